@@ -15,8 +15,8 @@ use tokio::{sync::watch, task::JoinHandle};
 use crate::api::{self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder};
 use crate::commands::stores::{Both, check_is_lost, open, open_both};
 use crate::config::{
-    Config, ExpressStore, InspectConfig, LambdaConfig, LogConfig, RecoverConfig, Role, ServeConfig,
-    SetupConfig, Stores, SweepConfig, UsageError, environment,
+    Command, ExpressStore, InspectConfig, Invocation, LambdaConfig, LogConfig, RecoverConfig, Role,
+    ServeConfig, SetupConfig, Stores, SweepConfig, UsageError, environment, tools::Tool,
 };
 use crate::inspect::Inspector;
 use crate::serve::{self, Certificate, Ended, Shutdown};
@@ -46,7 +46,7 @@ pub fn main() -> ExitCode {
     if let Err(why) = environment::trim_line_ends() {
         return usage(&UsageError::Values(vec![why]));
     }
-    let config = match Config::from_process() {
+    let config = match Invocation::from_process() {
         Ok(config) => config,
         Err(error) => return usage(&error),
     };
@@ -58,14 +58,17 @@ pub fn main() -> ExitCode {
     outcome.unwrap_or_else(|error| fail(&describe(&*error)))
 }
 
-async fn run(config: Config) -> Result<ExitCode, BoxError> {
+async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
     serve::install_crypto();
     let LogConfig { format, filter, otlp_endpoint } = &config.log;
     let traces = telemetry::start_log(*format, filter, otlp_endpoint.as_deref())?;
     for line in environment::misspelled_variables() {
         tracing::warn!("{line}");
     }
-    let outcome = Box::pin(run_role(config.role, &config.stores, traces.clone())).await;
+    let outcome = match config.command {
+        Command::Role(role) => Box::pin(run_role(*role, &config.stores, traces.clone())).await,
+        Command::Tool(tool) => Box::pin(run_tool(*tool, &config.stores)).await,
+    };
     if let Some(traces) = traces {
         traces.flush().await;
     }
@@ -94,6 +97,10 @@ async fn run_role(role: Role, stores: &Stores, traces: Option<Traces>) -> Result
         Role::Inspect(inspect) => run_inspect(&inspect, stores).await,
         Role::SweepFunction(sweep) => run_sweep_function(sweep, stores).await,
     }
+}
+
+async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
+    match tool {}
 }
 
 async fn run_server(config: ServeConfig, stores: &Stores) -> Result<Ended, BoxError> {

@@ -4,6 +4,8 @@
 
 use clap::{Args, Command, Parser, Subcommand};
 
+use crate::config::tools::ToolArgs;
+
 const SERVE_EXAMPLES: &str = "\
 Examples:
   Store the data in the folder ./leat-data:
@@ -82,6 +84,8 @@ pub(crate) enum RoleArgs {
     /// Show what the store contains
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(InspectArgs),
+    #[command(flatten)]
+    Tool(ToolArgs),
 }
 
 // Values are parsed in `check.rs` and not by clap, which would report only the first wrong one.

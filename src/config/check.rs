@@ -231,7 +231,7 @@ impl<'a> Checker<'a> {
         };
         let advice = match text {
             Some(text) if !is_bucket && BucketName::try_from(text).is_ok() => {
-                format!("; for a bucket of Durable Streams, use `leat inspect --bucket {text}`")
+                format!("; for a bucket of Durable Streams, write `--bucket {text}`")
             }
             _ => String::new(),
         };
@@ -397,7 +397,7 @@ impl<'a> Checker<'a> {
         text
     }
 
-    fn store(&mut self, flag: &str, url: &str) -> StoreUrl {
+    pub(crate) fn store(&mut self, flag: &str, url: &str) -> StoreUrl {
         // A name alone could also be that of a bucket.
         let is_path = ["/", ".", ".."].iter().any(|start| Path::new(url).starts_with(start));
         let folder: PathBuf = self.folder.join(url).components().collect();
@@ -419,7 +419,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Reports AWS settings that the SDK would ignore silently, or cannot send.
-    fn aws(&mut self) {
+    pub(crate) fn aws(&mut self) {
         let lookup = self.lookup;
         // The SDK treats an empty variable as unset.
         let get = |name: &str| lookup(name).filter(|value| !value.is_empty());

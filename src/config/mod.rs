@@ -12,12 +12,14 @@ use clap::Parser as _;
 mod args;
 mod check;
 pub(crate) mod environment;
+pub(crate) mod tools;
 
 use crate::api::Allowed;
 use crate::config::args::{
     CommandLine, InspectArgs, LambdaArgs, RecoverArgs, RoleArgs, ServeArgs, SetupArgs, SweepArgs,
 };
 use crate::config::check::Checker;
+use crate::config::tools::{Tool, ToolArgs};
 use crate::root_token::AuthConfig;
 use crate::service;
 use crate::store::StoreUrl;
@@ -246,8 +248,43 @@ impl UsageError {
 }
 
 impl Config {
-    /// Reads the flags and environment variables of this process.
+    /// Reads the flags and environment variables of this process. Fails for a command that is no [`Role`].
     pub fn from_process() -> Result<Self, UsageError> {
+        Invocation::from_process()?.try_into()
+    }
+}
+
+/// Like [`Config`], for all commands of the program.
+#[derive(Debug)]
+pub(crate) struct Invocation {
+    pub(crate) command: Command,
+    pub(crate) stores: Stores,
+    pub(crate) log: LogConfig,
+}
+
+/// What the program does.
+#[derive(Debug)]
+pub(crate) enum Command {
+    Role(Box<Role>),
+    Tool(Box<Tool>),
+}
+
+impl TryFrom<Invocation> for Config {
+    type Error = UsageError;
+
+    fn try_from(Invocation { command, stores, log }: Invocation) -> Result<Self, UsageError> {
+        match command {
+            Command::Role(role) => Ok(Self { role: *role, stores, log }),
+            Command::Tool(_) => {
+                Err(UsageError::Values(vec!["only the program `leat` has this command".to_owned()]))
+            }
+        }
+    }
+}
+
+impl Invocation {
+    /// Reads the flags and environment variables of this process.
+    pub(crate) fn from_process() -> Result<Self, UsageError> {
         let command_line =
             CommandLine::try_parse().map_err(|error| UsageError::CommandLine(Box::new(error)))?;
         #[allow(clippy::disallowed_methods, reason = "no other code reads the environment")]
@@ -259,7 +296,8 @@ impl Config {
     /// Checks all values. The error has one line for each invalid value.
     fn check(command_line: CommandLine, folder: &Path, lookup: Lookup<'_>) -> Result<Self, UsageError> {
         let mut checker = Checker::new(folder, lookup);
-        let config = match command_line.role {
+        let Config { role, stores, log } = match command_line.role {
+            Some(RoleArgs::Tool(args)) => return Self::of_tool(checker, args),
             Some(RoleArgs::Serve(args)) => serve(&mut checker, args),
             Some(RoleArgs::Lambda(args)) => lambda(&mut checker, args),
             Some(RoleArgs::Setup(args)) => setup(&mut checker, args),
@@ -281,7 +319,17 @@ impl Config {
             },
             None => serve(&mut checker, command_line.serve),
         };
-        checker.finish(config).map_err(UsageError::Values)
+        checker
+            .finish(Self { command: Command::Role(Box::new(role)), stores, log })
+            .map_err(UsageError::Values)
+    }
+
+    fn of_tool(mut checker: Checker<'_>, args: ToolArgs) -> Result<Self, UsageError> {
+        let (tool, common) = args.check(&mut checker);
+        let (stores, log) = checker.common(common);
+        checker
+            .finish(Self { command: Command::Tool(Box::new(tool)), stores, log })
+            .map_err(UsageError::Values)
     }
 }
 

@@ -23,7 +23,8 @@ fn check(args: &[&str], variables: &[(&str, &str)]) -> Result<Config, Vec<String
         let found = variables.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| (*value).to_owned())
     };
-    match Config::check(command_line, Path::new("/somewhere/my data"), &lookup) {
+    match Invocation::check(command_line, Path::new("/somewhere/my data"), &lookup).and_then(Config::try_from)
+    {
         Ok(config) => Ok(config),
         Err(UsageError::Values(lines)) => Err(lines),
         Err(UsageError::CommandLine(error)) => panic!("{error}"),
@@ -127,7 +128,7 @@ fn inspect_shows_the_store_a_basin_a_bucket_or_a_stream() {
     let config = inspect(&["inspect", "--bucket", "some_bucket", "a/b"]).expect("the flags are valid");
     assert_eq!(config.container, BucketName::try_from("some_bucket").map(ContainerName::Bucket).ok());
     let error = inspect(&["inspect", "chats"]).expect_err("the name is too short for a basin");
-    assert!(error[0].contains("`leat inspect --bucket chats`"), "{error:?}");
+    assert!(error[0].contains("`--bucket chats`"), "{error:?}");
     assert_eq!(inspect(&["inspect", "--bucket"]).expect_err("the name is missing").len(), 1);
 }
 

@@ -8,19 +8,21 @@ use crate::source::{Named, Source};
 const FILE_LINES_MAX: usize = 400;
 
 /// The layers from top to bottom. A module may import modules of lower layers only.
-const LAYERS: [&[&str]; 15] = [
+const LAYERS: [&[&str]; 17] = [
     &["main", "lib"],
     &["commands"],
+    &["repair", "transfer"],
     &["serve", "lambda", "setup", "inspect", "recover"],
     &["config"],
+    &["backup"],
     &["root_token"],
     &["api"],
-    &["sweeper"],
+    &["sweeper", "walk"],
     &["service"],
     &["engine"],
     &["storage"],
     &["store"],
-    &["memory", "cpu"],
+    &["memory", "cpu", "progress", "question"],
     &["telemetry"],
     &["freeze"],
     &["types"],

@@ -1,0 +1,210 @@
+//! The walk over the streams of a store, for all commands that need every stream.
+//!
+//! It only reads, and runs beside writers and sweepers. Its memory does not depend on the number of streams.
+
+use std::panic::resume_unwind;
+use std::{sync::Arc, time::Duration};
+
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::ready};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::engine::{self, Engine, ManifestVersion};
+use crate::storage::cas::document::load;
+use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, identity::Identity};
+use crate::storage::key::{self, CatalogEntry, StreamKind};
+use crate::storage::{self, Error};
+use crate::store::{self, ListQuery, Listed, Store};
+use crate::types::limits::LIST_PAGE_NAMES_MAX;
+use crate::types::name::{BucketName, ContainerName, StreamName, StreamNamePart};
+
+/// Streams that are loaded at the same time. With the latency of S3, that is about 2,000 a second.
+pub(crate) const STREAMS_AT_ONCE: usize = 128;
+/// Pauses before a stream is loaded again. One failed request among millions must not end a walk.
+const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(4)];
+
+/// Record of a basin or a bucket, in any state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Container {
+    Basin(BasinRecord),
+    Bucket(BucketRecord),
+}
+
+impl Container {
+    /// Names of all basins, then of all buckets, each in byte order. Deleted ones are among them.
+    pub(crate) async fn names(store: &dyn Store) -> Result<Vec<ContainerName>, Error> {
+        let parse = |key: &str| match key.strip_prefix(key::BUCKETS) {
+            Some(name) => BucketName::try_from(name).ok().map(ContainerName::Bucket),
+            None => key::parse_basin(key).map(ContainerName::Basin),
+        };
+        let records = objects(store, key::BASINS, None).chain(objects(store, key::BUCKETS, None));
+        records.try_filter_map(|listed| ready(Ok(parse(&listed.key)))).try_collect().await
+    }
+
+    /// Loads the record; `None` if the name was never used.
+    pub(crate) async fn load(store: &dyn Store, name: &ContainerName) -> Result<Option<Self>, Error> {
+        Ok(match name {
+            ContainerName::Basin(name) => load(store, name).await?.map(|found| Self::Basin(found.doc)),
+            ContainerName::Bucket(name) => load(store, name).await?.map(|found| Self::Bucket(found.doc)),
+        })
+    }
+
+    pub(crate) fn name(&self) -> ContainerName {
+        match self {
+            Self::Basin(basin) => (&basin.name).into(),
+            Self::Bucket(bucket) => (&bucket.name).into(),
+        }
+    }
+
+    pub(crate) fn header(&self) -> &DocumentHeader {
+        match self {
+            Self::Basin(basin) => &basin.header,
+            Self::Bucket(bucket) => &bucket.header,
+        }
+    }
+
+    /// Whether its streams can be used. A bucket in state `Deleting` stays if it has any.
+    pub(crate) fn is_open(&self) -> bool {
+        match self {
+            Self::Basin(basin) => basin.header.is_live(),
+            Self::Bucket(bucket) => bucket.header.state != State::Tombstone,
+        }
+    }
+
+    /// Identity of a stream in it.
+    pub(crate) fn identity(&self, name: &StreamName) -> Identity {
+        let kind = match self {
+            Self::Basin(_) => StreamKind::S2,
+            Self::Bucket(_) => StreamKind::Durable,
+        };
+        Identity { kind, container: self.header().incarnation, name: name.clone() }
+    }
+}
+
+/// Streams of a basin or bucket that a walk visits.
+#[derive(Clone, Debug)]
+pub(crate) enum Names {
+    All,
+    After(StreamName),
+    WithPrefix(StreamNamePart),
+    /// This stream, even if it is not listed.
+    Only(StreamName),
+}
+
+/// What a walk finds in a catalog.
+#[derive(Debug)]
+pub(crate) enum Found {
+    Stream(FoundStream),
+    /// Key of an entry that cannot be parsed.
+    DamagedEntry(String),
+}
+
+/// A name in a catalog, and its stream.
+#[derive(Debug)]
+pub(crate) struct FoundStream {
+    pub(crate) identity: Identity,
+    /// Entries of the name. An interrupted creation or a lost manifest can leave more than one.
+    pub(crate) entries: Vec<CatalogEntry>,
+    /// What [`load_stream`] has yielded after the entries were listed. A sweeper may have replaced its objects since.
+    pub(crate) version: engine::Result<Option<Arc<ManifestVersion>>>,
+}
+
+/// Lists and loads streams, and yields them in byte order of their names.
+pub(crate) fn streams<'a>(
+    engine: &'a Engine,
+    container: &'a Container,
+    names: Names,
+) -> BoxStream<'a, Result<Found, Error>> {
+    let load = |mut found: Found| {
+        let engine = engine.clone();
+        spawned(async move {
+            if let Found::Stream(stream) = &mut found {
+                stream.version = load_stream(&engine, &stream.identity).await;
+            }
+            Ok(found)
+        })
+    };
+    catalog(&**engine.store(), container, names).map_ok(load).try_buffered(STREAMS_AT_ONCE).boxed()
+}
+
+/// The names in a catalog with their entries, not loaded yet.
+fn catalog<'a>(
+    store: &'a dyn Store,
+    container: &'a Container,
+    names: Names,
+) -> BoxStream<'a, Result<Found, Error>> {
+    let id = container.header().incarnation;
+    let named = |name: &StreamName, entries| FoundStream {
+        identity: container.identity(name),
+        entries,
+        version: Ok(None),
+    };
+    let (prefix, after, mut current) = match &names {
+        Names::All => (key::catalog(id), None, None),
+        Names::After(name) => (key::catalog(id), Some(key::catalog_after(id, name.as_str())), None),
+        Names::WithPrefix(prefix) => (key::catalog_prefix(id, prefix), None, None),
+        Names::Only(name) => (key::catalog_name(id, name), None, Some(named(name, Vec::new()))),
+    };
+    let mut group = move |listed: Option<Listed>| {
+        let Some(Listed { key, .. }) = listed else { return current.take().map(Found::Stream) };
+        let Some(entry) = key::parse_catalog_entry(id, &key) else { return Some(Found::DamagedEntry(key)) };
+        match (&names, &mut current) {
+            (Names::WithPrefix(prefix), _) if !entry.name.as_str().starts_with(prefix.as_str()) => None,
+            (_, Some(same)) if same.identity.name == entry.name => {
+                same.entries.push(entry);
+                None
+            }
+            _ => current.replace(named(&entry.name.clone(), vec![entry])).map(Found::Stream),
+        }
+    };
+    let with_end = objects(store, &prefix, after).map_ok(Some).chain(stream::iter([Ok(None)]));
+    with_end.try_filter_map(move |listed| ready(Ok(group(listed)))).boxed()
+}
+
+/// The current version of a stream with the records in its journal, a tombstone, or `None` if it was never created.
+pub(crate) async fn load_stream(
+    engine: &Engine,
+    identity: &Identity,
+) -> engine::Result<Option<Arc<ManifestVersion>>> {
+    for pause in PAUSES {
+        match engine.load_stream(identity).await {
+            Err(engine::Error::Storage(error))
+                if matches!(*error, storage::Error::Store(store::Error::Indefinite { .. })) =>
+            {
+                tokio::time::sleep(pause).await;
+            }
+            loaded => return loaded,
+        }
+    }
+    engine.load_stream(identity).await
+}
+
+/// Lists the objects with a prefix in byte order, one page at a time.
+pub(crate) fn objects<'a>(
+    store: &'a dyn Store,
+    prefix: &str,
+    start_after: Option<String>,
+) -> BoxStream<'a, Result<Listed, Error>> {
+    let first = ListQuery { prefix: prefix.to_owned(), start_after, limit: LIST_PAGE_NAMES_MAX };
+    let pages = stream::try_unfold(Some(first), move |query| async move {
+        let Some(query) = query else { return Ok::<_, Error>(None) };
+        let page = store.list(query.clone()).await.map_err(Error::Store)?;
+        let last = page.last().filter(|_| page.len() == query.limit);
+        let next = last.map(|last| ListQuery { start_after: Some(last.key.clone()), ..query });
+        Ok(Some((stream::iter(page).map(Ok), next)))
+    });
+    pages.try_flatten().boxed()
+}
+
+/// Runs work as a task, which ends when the result is dropped. In a buffered stream, other work would stand still while the
+/// consumer is busy, and its requests would time out.
+pub(crate) fn spawned<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> impl Future<Output = T> + Send + 'static {
+    let task = AbortOnDropHandle::new(tokio::spawn(work));
+    task.map(|done| {
+        // Only the end of the runtime cancels a task that is awaited.
+        done.unwrap_or_else(|error| resume_unwind(error.try_into_panic().unwrap_or_else(|e| Box::new(e))))
+    })
+}
