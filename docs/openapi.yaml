@@ -28,7 +28,7 @@ info:
     | 400 | `bad_frame` | a frame of a session is malformed |
     | 400 | `decryption_failed` | the encryption key is not the one of a record |
     | 401 | `authn` | the token is missing or wrong |
-    | 403 | `permission_denied` | the token does not permit the request, or a web page of another origin sent it |
+    | 403 | `permission_denied` | the token does not permit the request, the basin is protected, or a web page of another origin sent it |
     | 404 | `basin_not_found` | the basin does not exist |
     | 404 | `stream_not_found` | the stream does not exist |
     | 404 | `access_token_not_found` | the access token does not exist |
@@ -54,7 +54,7 @@ info:
     | 400 | `bad_epoch` | a new epoch of a producer must start with the number 0 |
     | 400 | `beyond_tail` | the offset lies beyond the end of the stream |
     | 403 | `stale_epoch` | a newer epoch of this producer exists |
-    | 403 | `permission_denied` | the token does not permit the request |
+    | 403 | `permission_denied` | the token does not permit the request, or the bucket is protected |
     | 404 | `not_found` | no such bucket, stream or snapshot |
     | 408 | `request_timeout` | the body arrived too slowly |
     | 409 | `already_exists`, `bucket_exists`, `taken` | the name is in use, or the stream has other properties |
@@ -230,6 +230,33 @@ paths:
         '400': { $ref: '#/components/responses/Malformed' }
         '404': { $ref: '#/components/responses/NotFound' }
         default: { $ref: '#/components/responses/Error' }
+
+  /v1/basins/{basin}/protection:
+    parameters:
+      - $ref: '#/components/parameters/BasinInPath'
+    get:
+      operationId: getBasinProtection
+      summary: Find out whether a basin is protected
+      tags: [Basins]
+      responses: &protection_responses
+        '200':
+          description: The protection
+          content: &protection
+            application/json:
+              schema: { $ref: '#/components/schemas/Protection' }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409': { $ref: '#/components/responses/Conflict' }
+        default: { $ref: '#/components/responses/Error' }
+    put:
+      operationId: setBasinProtection
+      summary: Protect a basin, or lift its protection
+      description: Needs the operation `reconfigure-basin`. Lifting also needs `delete-basin`.
+      tags: [Basins]
+      requestBody:
+        required: true
+        content: *protection
+      responses: *protection_responses
 
   /v1/streams:
     parameters:
@@ -816,6 +843,24 @@ paths:
         '400': { $ref: '#/components/responses/Malformed' }
         default: { $ref: '#/components/responses/Error' }
 
+  /v1/buckets/{bucket}/protection:
+    parameters:
+      - $ref: '#/components/parameters/BucketInPath'
+    get:
+      operationId: getBucketProtection
+      summary: Find out whether a bucket is protected
+      tags: [Buckets]
+      responses: *protection_responses
+    put:
+      operationId: setBucketProtection
+      summary: Protect a bucket, or lift its protection
+      description: Needs the operation `reconfigure-basin`. Lifting also needs `delete-basin`.
+      tags: [Buckets]
+      requestBody:
+        required: true
+        content: *protection
+      responses: *protection_responses
+
   /v1/buckets/{bucket}/streams/{stream}:
     parameters:
       - $ref: '#/components/parameters/BucketInPath'
@@ -915,6 +960,10 @@ paths:
                     type: array
                     maxItems: 1000
                     items: { $ref: '#/components/schemas/DurableStreamInfo' }
+                  damaged_streams:
+                    type: array
+                    description: Streams of this page that are not in `streams`, because their stored data is damaged
+                    items: { type: string }
                   next_cursor: { type: [string, 'null'] }
                   has_more: { $ref: '#/components/schemas/HasMore' }
         '400': { $ref: '#/components/responses/Malformed' }
@@ -1800,6 +1849,13 @@ components:
         stream_cipher: { $ref: '#/components/schemas/OptionalCipher' }
         create_stream_on_append: { type: boolean, default: false }
         create_stream_on_read: { type: boolean, default: false }
+    Protection:
+      type: object
+      required: [protected]
+      properties:
+        protected:
+          type: boolean
+          description: Whether deletions, trims, snapshots and shorter retentions are refused with 403 `permission_denied`
     BasinReconfiguration:
       type: object
       description: A field that is left out keeps its value. Null stands for the default

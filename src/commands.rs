@@ -301,7 +301,7 @@ async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode
         report(config.format, &verification)?;
         return Ok(if verification.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
-    report(config.format, &inspector.inspect(container, stream).await?)?;
+    report(config.format, &inspector.overview(container, stream).await?)?;
     Ok(ExitCode::SUCCESS)
 }
 

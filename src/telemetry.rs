@@ -42,6 +42,9 @@ pub(crate) const SWEEP_FAILURES: &str = "leat_sweep_failures_total";
 pub(crate) const MEMORY_HELD: &str = "leat_memory_held_bytes";
 pub(crate) const CACHE_REQUESTS: &str = "leat_cache_requests_total";
 
+/// Target of the log of deletions and changes.
+pub(crate) const AUDIT: &str = "leat::audit";
+
 /// Counts a cache lookup.
 pub fn count_cache(cache: &'static str, hit: bool) {
     metrics::counter!(CACHE_REQUESTS, "cache" => cache, "result" => if hit { "hit" } else { "miss" })
@@ -104,7 +107,10 @@ fn parse_filter(filter: &str) -> Option<Targets> {
             None => default = level(part)?,
         }
     }
-    // Added first, so that the filter may lower it.
+    // Added first, so that the filter may lower them.
+    if default != LevelFilter::OFF || modules.iter().any(|(_, level)| *level != LevelFilter::OFF) {
+        modules.insert(0, (AUDIT, LevelFilter::INFO));
+    }
     modules.insert(0, (LOGS_REQUESTS, default.min(LevelFilter::DEBUG)));
     let quiet = if default <= LevelFilter::INFO { &QUIET_LIBRARIES[..] } else { &[] };
     let quiet = quiet.iter().map(|(library, level)| (*library, (*level).min(default)));

@@ -18,6 +18,7 @@ pub use show::{ContainerReport, ContainerSummary, JournalReport, ObjectReport, S
 pub use verify::{Problem, Verification};
 
 use crate::engine::{self, Engine, JournalSummary};
+use crate::inspect::show::Settings;
 use crate::storage;
 use crate::storage::cas::{document::load, header::State};
 use crate::storage::format::{
@@ -91,6 +92,25 @@ impl fmt::Display for Report {
     }
 }
 
+/// A report with the settings of its basins and buckets.
+#[derive(Debug, Serialize)]
+pub(crate) struct Overview {
+    #[serde(flatten)]
+    report: Report,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    settings: Vec<Settings>,
+}
+
+impl fmt::Display for Overview {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.report {
+            Report::Store(store) => store.write(f, &self.settings),
+            Report::Container(container) => container.write(f, &self.settings),
+            Report::Stream(stream) => stream.fmt(f),
+        }
+    }
+}
+
 /// Reads a store and reports on its content.
 #[derive(Debug)]
 pub struct Inspector {
@@ -106,6 +126,7 @@ struct Container {
     incarnation: Incarnation,
     state: State,
     created_at_ms: u64,
+    settings: Settings,
 }
 
 impl Inspector {
@@ -122,21 +143,34 @@ impl Inspector {
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
     ) -> Result<Report> {
+        Ok(self.overview(container, stream).await?.report)
+    }
+
+    /// The same, with retention and protection.
+    pub(crate) async fn overview(
+        &self,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Overview> {
         Ok(match (container, stream) {
-            (None, _) => Report::Store(self.inspect_store().await?),
-            (Some(container), None) => Report::Container(self.inspect_container(container).await?),
+            (None, _) => self.inspect_store().await?,
+            (Some(container), None) => self.inspect_container(container).await?,
             (Some(container), Some(stream)) => {
                 let manifest = self.load_live_stream(container, stream).await?;
-                Report::Stream(Box::new(StreamReport::new(stream, &manifest)))
+                let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
+                Overview { report, settings: Vec::new() }
             }
         })
     }
 
-    async fn inspect_store(&self) -> Result<StoreReport> {
-        let (mut basins, mut buckets) = (Vec::new(), Vec::new());
+    async fn inspect_store(&self) -> Result<Overview> {
+        let (mut basins, mut buckets, mut settings) = (Vec::new(), Vec::new(), Vec::new());
         for name in self.container_names().await? {
             let summary = match self.load_container(&name).await {
-                Ok(Some(found)) => ContainerSummary::new(&name, found.state, found.created_at_ms),
+                Ok(Some(found)) => {
+                    settings.extend((found.state != State::Tombstone).then_some(found.settings));
+                    ContainerSummary::new(&name, found.state, found.created_at_ms)
+                }
                 Ok(None) => continue,
                 Err(error) if error.is_damage() => ContainerSummary::damaged(&name),
                 Err(error) => return Err(error),
@@ -147,11 +181,13 @@ impl Inspector {
             }
         }
         let journals = self.engine.list_journals().await?.into_iter().map(JournalReport::from).collect();
-        Ok(StoreReport { journals, ..StoreReport::new(&self.record, basins, buckets) })
+        let report = StoreReport { journals, ..StoreReport::new(&self.record, basins, buckets) };
+        Ok(Overview { report: Report::Store(report), settings })
     }
 
-    async fn inspect_container(&self, name: &ContainerName) -> Result<ContainerReport> {
-        let Container { incarnation, state, created_at_ms } = self.load_existing_container(name).await?;
+    async fn inspect_container(&self, name: &ContainerName) -> Result<Overview> {
+        let Container { incarnation, state, created_at_ms, settings } =
+            self.load_existing_container(name).await?;
         let (mut streams, mut damaged_streams) = (Vec::new(), Vec::new());
         for entry in self.catalog(incarnation).await?.into_iter().flatten() {
             match self.load_stream(&identity(name, incarnation, &entry.name)).await {
@@ -167,7 +203,8 @@ impl Inspector {
             }
         }
         let summary = ContainerSummary::new(name, state, created_at_ms);
-        Ok(ContainerReport { kind: name.kind(), summary, streams, damaged_streams })
+        let report = ContainerReport { kind: name.kind(), summary, streams, damaged_streams };
+        Ok(Overview { report: Report::Container(report), settings: vec![settings] })
     }
 
     /// Loads a basin or bucket. It may be deleted.
@@ -175,17 +212,26 @@ impl Inspector {
         let found = match name {
             ContainerName::Basin(name) => {
                 let found = load::<BasinRecord>(&*self.store, name).await?;
-                found.map(|found| (found.doc.header, found.doc.created_at_ms))
+                found.map(|found| {
+                    let retention = found.doc.config.default_stream_config.retention_policy;
+                    (found.doc.header, found.doc.created_at_ms, retention.unwrap_or_default().age_secs())
+                })
             }
             ContainerName::Bucket(name) => {
                 let found = load::<BucketRecord>(&*self.store, name).await?;
-                found.map(|found| (found.doc.header, found.doc.created_at_ms))
+                found.map(|found| (found.doc.header, found.doc.created_at_ms, None))
             }
         };
-        Ok(found.map(|(header, created_at_ms)| Container {
+        Ok(found.map(|(header, created_at_ms, retention_secs)| Container {
             incarnation: header.incarnation,
             state: header.state,
             created_at_ms,
+            settings: Settings {
+                kind: name.kind(),
+                name: name.as_str().to_owned(),
+                protected: header.is_protected(),
+                retention_secs,
+            },
         }))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each report can be formatted as text for people and serialized as JSON for programs.
 
-use std::fmt;
+use std::{collections::HashMap, fmt};
 
 use serde::Serialize;
 
@@ -64,6 +64,16 @@ pub struct ContainerSummary {
     pub state: &'static str,
     /// Time of creation; `unknown` if the record of the basin or bucket is damaged.
     pub created_at: String,
+}
+
+/// What keeps the records of a basin or bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Settings {
+    pub(crate) kind: &'static str,
+    pub(crate) name: String,
+    pub(crate) protected: bool,
+    /// Retention of new streams; `None` if their records are kept until trimmed.
+    pub(crate) retention_secs: Option<u64>,
 }
 
 /// Basin or bucket with its streams.
@@ -233,8 +243,25 @@ fn state_name(state: State) -> &'static str {
     }
 }
 
+fn retention(secs: Option<u64>) -> String {
+    secs.map_or_else(|| "infinite".to_owned(), duration)
+}
+
+impl Settings {
+    /// Retention and protection as text.
+    fn cells(&self) -> [String; 2] {
+        [retention(self.retention_secs), if self.protected { "yes" } else { "no" }.to_owned()]
+    }
+}
+
 impl fmt::Display for StoreReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, &[])
+    }
+}
+
+impl StoreReport {
+    pub(super) fn write(&self, f: &mut fmt::Formatter<'_>, settings: &[Settings]) -> fmt::Result {
         writeln!(f, "Store {}", self.id)?;
         write_property(f, "created", &self.created_at)?;
         match (&self.probed_at, &self.probed_endpoint) {
@@ -249,9 +276,18 @@ impl fmt::Display for StoreReport {
         }
         for (kind, containers) in [("BASIN", &self.basins), ("BUCKET", &self.buckets)] {
             if !containers.is_empty() {
-                let row =
-                    |c: &ContainerSummary| vec![c.name.clone(), c.state.to_owned(), c.created_at.clone()];
-                write_table(f, &[kind, "STATE", "CREATED"], containers.iter().map(row).collect())?;
+                let of_kind = settings.iter().filter(|of| of.kind.eq_ignore_ascii_case(kind));
+                let by_name: HashMap<_, _> = of_kind.map(|of| (&of.name, of)).collect();
+                let row = |c: &ContainerSummary| {
+                    let mut row = vec![c.name.clone(), c.state.to_owned(), c.created_at.clone()];
+                    row.extend(by_name.get(&c.name).into_iter().flat_map(|of| of.cells()));
+                    row
+                };
+                let mut header = vec![kind, "STATE", "CREATED"];
+                if !by_name.is_empty() {
+                    header.extend(["RETENTION", "PROTECTED"]);
+                }
+                write_table(f, &header, containers.iter().map(row).collect())?;
             }
         }
         if self.journals.is_empty() {
@@ -269,10 +305,20 @@ impl fmt::Display for StoreReport {
 
 impl fmt::Display for ContainerReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, &[])
+    }
+}
+
+impl ContainerReport {
+    pub(super) fn write(&self, f: &mut fmt::Formatter<'_>, settings: &[Settings]) -> fmt::Result {
         let is_bucket = self.kind == "bucket";
         writeln!(f, "{} {}", if is_bucket { "Bucket" } else { "Basin" }, self.summary.name)?;
         write_property(f, "state", self.summary.state)?;
         write_property(f, "created", &self.summary.created_at)?;
+        if let Some([retention, protected]) = settings.first().map(Settings::cells) {
+            write_property(f, "default retention", retention)?;
+            write_property(f, "protected", protected)?;
+        }
         for stream in &self.damaged_streams {
             write_property(f, "damaged", quoted(stream))?;
         }
@@ -290,12 +336,14 @@ impl fmt::Display for ContainerReport {
             ];
             if is_bucket {
                 row.push(or_never(stream.durable.as_ref().and_then(|durable| durable.expires_at.as_ref())));
+            } else {
+                row.push(retention(stream.retention_secs));
             }
             row.push(quoted(&stream.name));
             row
         };
         let mut header = vec!["STATE", "FIRST", "NEXT", "SIZE", "LAST APPEND"];
-        header.extend(is_bucket.then_some("EXPIRES"));
+        header.push(if is_bucket { "EXPIRES" } else { "RETENTION" });
         header.push("STREAM");
         write_table(f, &header, self.streams.iter().map(row).collect())
     }
@@ -316,7 +364,7 @@ impl fmt::Display for StreamReport {
         }
         write_property(f, "size", size(self.metered_bytes))?;
         write_property(f, "storage class", self.storage_class)?;
-        write_property(f, "retention", self.retention_secs.map_or_else(|| "infinite".to_owned(), duration))?;
+        write_property(f, "retention", retention(self.retention_secs))?;
         if let Some(cipher) = self.cipher {
             write_property(f, "cipher", cipher)?;
         }

@@ -14,6 +14,9 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// Source of an [`Error`].
 pub type Source = Arc<dyn std::error::Error + Send + Sync>;
 
+/// End of the message of every refusal by a protection.
+const UNTIL_LIFTED: &str = " until the protection is lifted";
+
 /// Why a call failed. Every variant except [`Error::Indefinite`] promises that nothing was written.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
@@ -37,7 +40,7 @@ pub enum Error {
     /// Other changes came first until the deadline. Try again.
     #[error("`{0}` is being changed by other requests; try again")]
     TransactionConflict(String),
-    /// The request is invalid.
+    /// The request is invalid, or a protection refuses it: see [`Error::is_protected`].
     #[error("{0}")]
     Invalid(String),
     /// The stream is encrypted, and the call has no valid key.
@@ -118,6 +121,20 @@ impl Error {
     #[must_use]
     pub fn is_outage(&self) -> bool {
         matches!(self, Self::Unavailable { .. })
+    }
+
+    /// Whether the protection of a basin or bucket has refused the call.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        matches!(self, Self::Invalid(message) if message.ends_with(UNTIL_LIFTED))
+    }
+
+    pub(crate) fn protected(refusal: &str) -> Self {
+        Self::Invalid(format!("{refusal}{UNTIL_LIFTED}"))
+    }
+
+    pub(crate) fn session_ended() -> Self {
+        Self::Invalid("an earlier batch of the session failed".to_owned())
     }
 
     fn unavailable(message: &str, source: Source) -> Self {
@@ -205,7 +222,7 @@ fn rejected(name: &StreamName, rejection: Rejection) -> Error {
         Rejection::TimestampMissing { record } => Error::Invalid(format!(
             "record {record} has no `timestamp`, which the stream's timestamping mode `client-require` demands"
         )),
-        Rejection::SessionEnded => Error::Invalid("an earlier batch of the session failed".to_owned()),
+        Rejection::SessionEnded => Error::session_ended(),
         // Streams of the other kind, and their errors, belong to the other API.
         Rejection::StreamRecreated
         | Rejection::OtherEncryption

@@ -2,13 +2,14 @@
 //!
 //! `s2` holds basins, streams and records; `durable` holds buckets and Durable Streams; `lifecycle` is the protocol by which
 //! both create and end streams; `access_tokens` issues and revokes tokens; `usage` is what the metrics are made of; `details`
-//! describes streams of both kinds.
+//! describes streams of both kinds; `protection` refuses removals.
 
 mod access_tokens;
 mod details;
 pub mod durable;
 mod error;
 mod lifecycle;
+mod protection;
 mod readiness;
 pub mod s2;
 pub mod usage;

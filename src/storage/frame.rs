@@ -30,7 +30,10 @@ pub const FORMAT: u8 = 4;
 /// | 3 | producer page of durable states |
 /// | 4 | outcomes of the inbox in manifests, checksums of footers in refs to chunks |
 /// | 5 | pending trims and visits of the sweeper in manifests |
+/// | 6 | protection of basins and buckets. Only protected records have this version, so the next one is 7 |
 pub const WRITER: u8 = 5;
+/// Writer version of protected records. Older processes read them, but can neither change nor delete them.
+pub(crate) const PROTECTED_WRITER: u8 = 6;
 
 const MAGIC: &[u8; 4] = b"LEAT";
 const HEADER_BYTES: usize = 12;
@@ -143,14 +146,20 @@ pub fn seal(kind: Kind, payload: &[u8]) -> Bytes {
 
 /// Like [`seal`], but `write` writes the document, of about `payload_bytes`, directly to the result.
 #[must_use]
-pub fn build(
+pub fn build(of: (Kind, u8, Place), payload_bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    build_for(WRITER, of, payload_bytes, write)
+}
+
+/// Like [`build`], for a document that needs this writer version.
+pub(crate) fn build_for(
+    min_writer: u8,
     (kind, format, place): (Kind, u8, Place),
     payload_bytes: usize,
     write: impl FnOnce(&mut BytesMut),
 ) -> Bytes {
     let mut out = BytesMut::with_capacity(HEADER_BYTES + payload_bytes);
     out.put_slice(MAGIC);
-    out.put_slice(&[kind as u8, format, WRITER, place as u8]);
+    out.put_slice(&[kind as u8, format, min_writer, place as u8]);
     let crc = crc32c::crc32c(&out);
     out.put_u32_le(0);
     write(&mut out);

@@ -252,6 +252,12 @@ pub struct BasinConfig {
     pub create_stream_on_read: bool,
 }
 
+/// Whether a basin or bucket refuses requests that remove records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Protection {
+    pub(crate) protected: bool,
+}
+
 /// Changes of a basin configuration. `None` keeps a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BasinConfigPatch {

@@ -264,6 +264,15 @@ impl AppendInput {
         &self.records
     }
 
+    /// Highest sequence number in the trim commands of the batch, if it has any.
+    pub(crate) fn trim_point(&self) -> Option<u64> {
+        let trim = |record: &Record| match record.command() {
+            Ok(Some(Command::Trim(seq_num))) => Some(seq_num),
+            _ => None,
+        };
+        self.records.iter().filter_map(trim).max()
+    }
+
     /// Whether the records are encrypted.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {

@@ -55,11 +55,16 @@ async fn inspect_shows_the_store_a_basin_and_a_stream() {
     let server = ServerOptions::on_folder(folder.path()).start();
     let _client = filled(&server).await;
     let shown = text(&leat(folder.path(), &["inspect"]));
-    assert!(shown.contains("\nBASIN       STATE  CREATED\ndemo-basin  live   20"), "{shown}");
+    assert!(shown.contains("\nBASIN       STATE  CREATED  "), "{shown}");
+    assert!(
+        shown.contains("RETENTION  PROTECTED\ndemo-basin  live   20")
+            && shown.ends_with("Z  7 days     no\n"),
+        "{shown}"
+    );
     assert!(!shown.contains("BUCKET"), "{shown}");
     let shown = text(&leat(folder.path(), &["inspect", "demo-basin"]));
     for stream in ["orders/42", "other"] {
-        let line = shown.lines().find(|line| line.ends_with(&format!(" {stream}")));
+        let line = shown.lines().find(|line| line.ends_with(&format!(" 7 days     {stream}")));
         assert!(line.expect("listed").starts_with("live   0      60    53.3 KiB  20"), "{shown}");
     }
     let shown = text(&leat(folder.path(), &["inspect", "demo-basin", "orders/42"]));
@@ -160,7 +165,8 @@ async fn inspect_shows_buckets_and_durable_streams() {
     let fork = client.root("PUT", "/ds/chats/fork").header("stream-forked-from", "/v1/stream/chats/42");
     fork.header("stream-closed", "true").send().await.is(201);
     let store = text(&leat(folder.path(), &["inspect"]));
-    assert!(store.contains("\nBUCKET  STATE  CREATED\nchats   live   20"), "{store}");
+    assert!(store.contains("\nBUCKET  STATE  CREATED  "), "{store}");
+    assert!(store.contains("RETENTION  PROTECTED\nchats   live   20"), "{store}");
     let shown = text(&leat(folder.path(), &["inspect", "--bucket", "chats"]));
     let line =
         |name: &str| shown.lines().find(|line| line.ends_with(name)).unwrap_or_else(|| panic!("{shown}"));

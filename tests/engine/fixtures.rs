@@ -351,6 +351,17 @@ fn a_bucket_record_is_read() {
 }
 
 #[test]
+fn protected_records_are_read_and_need_a_writer_that_knows_the_protection() {
+    let bytes = Bytes::from_static(include_bytes!("../fixtures/basin-6-protected.bin"));
+    let basin = BasinRecord::decode(&bytes, &"demo-basin".try_into().expect("valid")).expect("readable");
+    assert_eq!((basin.header.is_protected(), basin.header.min_writer, basin.encode()), (true, 6, bytes));
+    assert!(basin.check_next(&basin.next(State::Deleting), &()).is_err());
+    let bytes = Bytes::from_static(include_bytes!("../fixtures/bucket-6-protected.bin"));
+    let bucket = BucketRecord::decode(&bytes, &"chats".try_into().expect("valid")).expect("readable");
+    assert_eq!((bucket.header.is_protected(), bucket.header.min_writer, bucket.encode()), (true, 6, bytes));
+}
+
+#[test]
 fn a_tombstone_of_format_1_is_read() {
     let wanted = manifest().tombstone("due/0000500001/aa/y".to_owned());
     // Version 1 did not store the data class.

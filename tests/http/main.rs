@@ -38,6 +38,7 @@ mod metrics;
 mod names;
 mod observability;
 mod openapi;
+mod protection;
 mod records;
 mod soak;
 mod streams;

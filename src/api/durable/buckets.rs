@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{position, respond::ResponseBuilder, stream_path::BucketInPath};
-use crate::api::http::{access::Access, gateway::GatewayLimits, respond::json, uri::Query};
+use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits, respond::json, uri::Query};
 use crate::service::durable::StreamPage;
 use crate::types::access::Operation;
 use crate::types::name::NamePart;
@@ -24,6 +24,8 @@ struct ListBody<'a> {
     prefix: &'a str,
     stream_count: usize,
     streams: Vec<StreamBody>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    damaged_streams: Vec<&'a str>,
     next_cursor: Option<String>,
     has_more: bool,
 }
@@ -55,7 +57,8 @@ pub(crate) async fn info(access: Access, BucketInPath(bucket): BucketInPath) -> 
 
 /// `DELETE /ds/{bucket}`
 pub(crate) async fn delete(access: Access, BucketInPath(bucket): BucketInPath) -> Result<Response> {
-    access.basin(Operation::DeleteBasin, &bucket)?.delete_bucket(&bucket).await?;
+    let service = access.basin(Operation::DeleteBasin, &bucket)?;
+    Audit::container(&access, "delete-bucket", &bucket).run(service.delete_bucket(&bucket)).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }
 
@@ -80,9 +83,9 @@ pub(crate) async fn list(
     let prefix = request.prefix.clone();
     let service = access.basin(Operation::ListStreams, &bucket)?;
     let visible = access.visible_streams();
-    let page = match visible.narrow(request) {
-        Some(request) => service.list_durable(&bucket, request).await?,
-        None => StreamPage { items: Vec::new(), next_after: None },
+    let (page, damaged) = match visible.narrow(request) {
+        Some(request) => service.list_durable_and_damaged(&bucket, request).await?,
+        None => (StreamPage { items: Vec::new(), next_after: None }, Vec::new()),
     };
     let next_after = page.next_after.as_ref().and_then(|name| visible.stream(name));
     let streams: Vec<_> = page
@@ -105,6 +108,7 @@ pub(crate) async fn list(
         stream_count: streams.len(),
         next_cursor: next_after.as_ref().map(ToString::to_string),
         streams,
+        damaged_streams: damaged.iter().filter_map(|name| visible.shown(name.as_str())).collect(),
         has_more: next_after.is_some(),
     };
     Ok(json(StatusCode::OK, &body))

@@ -94,6 +94,7 @@ impl Error {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", message).header(header::RETRY_AFTER, 1)
             }
             E::AlreadyExists { .. } => Self::conflict("already_exists", message),
+            E::Invalid(_) if error.is_protected() => HttpError::new(Code::PermissionDenied, message).into(),
             // Durable Streams are not encrypted.
             E::Invalid(_) | E::BeyondTail { .. } | E::InvalidKey { .. } | E::DecryptionFailed { .. } => {
                 Self::bad_request(message)

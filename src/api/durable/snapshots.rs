@@ -12,7 +12,7 @@ use crate::api::durable::{
     header_names, headers, position, precondition, respond::ResponseBuilder, stream_path::SnapshotInPath,
     stream_path::authorize,
 };
-use crate::api::http::{access::Access, body, gateway::GatewayLimits, uri::Query};
+use crate::api::http::{access::Access, audit::Audit, body, gateway::GatewayLimits, uri::Query};
 use crate::api::state::Api;
 use crate::service::durable::{StreamReader, StreamSnapshot};
 use crate::types::access::Operation;
@@ -42,8 +42,9 @@ pub(crate) async fn put(
     let content_type = headers::content_type(&headers)?.unwrap_or_else(ContentType::octet_stream);
     let at = at.ok_or_else(no_snapshot)?;
     let bytes = body::read(&headers, body, api.options.body_limits(DURABLE_APPEND_BYTES_MAX)).await?;
-    let tail =
-        service.put_snapshot_if(&stream, &StreamSnapshot { at, content_type, bytes }, &condition).await?;
+    let snapshot = StreamSnapshot { at, content_type, bytes };
+    let audit = Audit::stream(&access, Operation::Trim, &stream.bucket, &stream.name).detail(at.to_string());
+    let tail = audit.run(service.put_snapshot_if(&stream, &snapshot, &condition)).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT)
         .next_offset(tail)
         .header(header_names::SNAPSHOT_OFFSET, position::offset(at))

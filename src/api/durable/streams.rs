@@ -11,7 +11,7 @@ use crate::api::durable::position::{self, Tags};
 use crate::api::durable::stream_path::{self, StreamInPath, authorize};
 use crate::api::durable::{header_names, headers, precondition, respond::ResponseBuilder};
 use crate::api::http::forward::{self, Transfer};
-use crate::api::http::{access::Access, body, uri::origin};
+use crate::api::http::{access::Access, audit::Audit, body, uri::origin};
 use crate::api::state::Api;
 use crate::service::durable::{Append, Creation, Expected, ForkOf, Outcome};
 use crate::types::access::Operation;
@@ -195,6 +195,7 @@ pub(crate) async fn delete(
     Parts { uri, headers, .. }: Parts,
 ) -> Result<Response> {
     let (service, stream) = authorize(&access, &[Operation::DeleteStream], stream)?;
-    service.delete_durable_if(&stream, &precondition::of_deletion(&uri, &headers)?).await?;
+    let audit = Audit::stream(&access, Operation::DeleteStream, &stream.bucket, &stream.name);
+    audit.run(service.delete_durable_if(&stream, &precondition::of_deletion(&uri, &headers)?)).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }

@@ -3,10 +3,10 @@
 use std::sync::{Arc, OnceLock};
 
 use axum::extract::FromRequestParts;
-use http::request::Parts;
+use http::{HeaderValue, request::Parts};
 
 use crate::api::http::error::{Code, HttpError};
-use crate::api::http::link::Claims;
+use crate::api::http::{link::Claims, request_log::REQUEST_ID};
 use crate::memory::Budget;
 use crate::service::{self, Service, Writers};
 use crate::types::access::{IssuedToken, Names, Operation, Resource, Scope};
@@ -75,6 +75,8 @@ pub(crate) struct Access {
     client: Client,
     /// The operation of the request, and its basin or bucket.
     called: Arc<OnceLock<(Operation, Option<ContainerName>)>>,
+    /// Id of the request, for the audit log.
+    pub(super) request_id: Option<HeaderValue>,
 }
 
 impl<S: Sync> FromRequestParts<S> for Access {
@@ -85,14 +87,17 @@ impl<S: Sync> FromRequestParts<S> for Access {
         parts
             .extensions
             .get()
-            .cloned()
+            .map(|access: &Self| Self {
+                request_id: parts.headers.get(REQUEST_ID).cloned(),
+                ..access.clone()
+            })
             .ok_or_else(|| HttpError::new(Code::Authn, "this request needs a token"))
     }
 }
 
 impl Access {
     pub(super) fn new(service: &Protected, client: Client) -> Self {
-        Self { service: service.0.clone(), client, called: Arc::default() }
+        Self { service: service.0.clone(), client, called: Arc::default(), request_id: None }
     }
 
     /// The service, for an operation on the whole store.

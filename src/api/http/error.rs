@@ -36,7 +36,7 @@ pub(crate) enum Code {
     DecryptionFailed,
     /// The token is missing or wrong.
     Authn,
-    /// The token does not permit the request, or a web page of another origin sent it.
+    /// The token does not permit the request, a protection refuses it, or a web page of another origin sent it.
     PermissionDenied,
     /// The basin does not exist.
     BasinNotFound,

@@ -27,3 +27,8 @@ pub(crate) fn json_bytes(status: StatusCode, json: impl Into<Body>) -> Response 
     (status, [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], json.into())
         .into_response()
 }
+
+/// A value as JSON, for the log.
+pub(crate) fn json_text(value: &impl Serialize) -> String {
+    String::from_utf8_lossy(&to_json(value)).into_owned()
+}

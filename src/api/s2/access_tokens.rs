@@ -3,7 +3,7 @@
 use axum::{extract::State, response::Response};
 use http::StatusCode;
 
-use crate::api::http::{access::Access, respond::json};
+use crate::api::http::{access::Access, audit::Audit, respond::json};
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::extract::{InPath, Json, Query, list_request};
 use crate::api::s2::respond;
@@ -45,14 +45,16 @@ pub(crate) async fn issue(
     }
     let access_token = new_token(&token.id);
     let public_key = SigningKey::of_token(access_token.as_bytes()).public_key();
-    service.issue_access_token(token, public_key).await?;
+    let audit = Audit::new(&access, Operation::IssueAccessToken.as_str()).detail(token.id.to_string());
+    audit.run(service.issue_access_token(token, public_key)).await?;
     Ok(json(StatusCode::CREATED, &IssuedAccessToken { access_token }))
 }
 
 /// `DELETE /v1/access-tokens/{id}`
 pub(crate) async fn revoke(access: Access, InPath(id): InPath<TokenId>) -> Result<Response> {
     let service = access.token(Operation::RevokeAccessToken, &id)?;
-    if service.revoke_access_token(&id).await? {
+    let audit = Audit::new(&access, Operation::RevokeAccessToken.as_str()).detail(id.to_string());
+    if audit.run_change(service.revoke_access_token(&id), |existed| existed.then(|| id.to_string())).await? {
         return Ok(respond::no_content());
     }
     Err(Error::new(Code::AccessTokenNotFound, format!("access token `{id}` does not exist")))

@@ -13,7 +13,9 @@ use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use http_body_util::BodyExt;
 use tokio::sync::watch;
 
-use crate::api::http::{access::Access, compression::Coding, error::HttpError, streamed::StreamedBody};
+use crate::api::http::{
+    access::Access, audit::Audit, compression::Coding, error::HttpError, streamed::StreamedBody,
+};
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::{frame, proto};
@@ -35,13 +37,22 @@ const INPUT_OVERHEAD_BYTES: usize = 256;
 /// A pending acknowledgement and the bytes of its input.
 type Ack = BoxFuture<'static, (service::Result<AppendAck>, usize)>;
 
-/// An input that waits for memory or is being encrypted, with its memory and its size.
-type Waiting = BoxFuture<'static, (PreparedBatch, Held, usize)>;
+/// An input that waits for memory, or is being checked or encrypted.
+type Waiting = BoxFuture<'static, Prepared>;
+
+/// An input that can be submitted.
+struct Prepared {
+    batch: PreparedBatch,
+    held: Held,
+    bytes: usize,
+    trim_point: Option<u64>,
+}
 
 /// Starts a session: answers 200 at once, then sends one frame for each input.
 pub(crate) fn respond(
     api: &Api,
     (session, access): (AppendSession, Access),
+    trims: Audit,
     body: Body,
     coding: Option<Coding>,
 ) -> Response {
@@ -58,6 +69,7 @@ pub(crate) fn respond(
         is_over: false,
         session,
         access,
+        trims,
     };
     exchange.respond(SESSION)
 }
@@ -74,6 +86,8 @@ enum Ending {
 struct Exchange {
     session: AppendSession,
     access: Access,
+    /// Line of the audit log for inputs that trim.
+    trims: Audit,
     body: Body,
     decoder: frame::Decoder,
     /// Set when no more input is accepted.
@@ -121,9 +135,9 @@ impl Exchange {
                     self.ending = Some(Ending::Failed(HttpError::draining().into()));
                 }
                 Some(first) = self.acks.next(), if !self.acks.is_empty() => return Some(self.acks_from(first)),
-                (batch, held, bytes) = ready(&mut self.waiting), if self.waiting.is_some() => {
+                prepared = ready(&mut self.waiting), if self.waiting.is_some() => {
                     self.waiting = None;
-                    self.submit(batch, held, bytes);
+                    self.submit(prepared);
                 }
                 piece = self.body.frame(), if reads => self.take_piece(piece),
             }
@@ -199,18 +213,24 @@ impl Exchange {
         let (session, memory, bytes) = (self.session.clone(), self.memory.clone(), cost(&input));
         let mut waiting: Waiting = Box::pin(async move {
             let held = memory.take(bytes).await;
-            (session.prepare(input).await, held, bytes)
+            Prepared { trim_point: input.trim_point(), batch: session.prepare(input).await, held, bytes }
         });
         match (&mut waiting).now_or_never() {
-            Some((batch, held, bytes)) => self.submit(batch, held, bytes),
+            Some(prepared) => self.submit(prepared),
             None => self.waiting = Some(waiting),
         }
     }
 
-    fn submit(&mut self, batch: PreparedBatch, held: Held, bytes: usize) {
+    fn submit(&mut self, Prepared { batch, held, bytes, trim_point }: Prepared) {
         self.bytes_in_flight += bytes;
         let outcome = self.session.append(batch, Some(held));
-        self.acks.push_back(Box::pin(outcome.map(move |outcome| (outcome, bytes))));
+        let with_bytes = move |outcome| (outcome, bytes);
+        self.acks.push_back(match trim_point {
+            Some(seq_num) => {
+                self.trims.clone().detail(seq_num.to_string()).run(outcome).map(with_bytes).boxed()
+            }
+            None => outcome.map(with_bytes).boxed(),
+        });
     }
 
     fn fail(&mut self, error: &Error) -> Bytes {
@@ -237,7 +257,7 @@ fn cost(input: &AppendInput) -> usize {
 }
 
 /// Completes when the waiting input can be submitted; never if there is none.
-async fn ready(waiting: &mut Option<Waiting>) -> (PreparedBatch, Held, usize) {
+async fn ready(waiting: &mut Option<Waiting>) -> Prepared {
     match waiting {
         Some(waiting) => waiting.await,
         None => std::future::pending().await,

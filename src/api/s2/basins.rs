@@ -3,7 +3,8 @@
 use axum::{Extension, extract::State, response::Response};
 use http::StatusCode;
 
-use crate::api::http::{access::Access, gateway::GatewayLimits, respond::json};
+use crate::api::http::respond::{json, json_text};
+use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
 use crate::api::s2::extract::{InPath, Json, OptionalJson, Query, Token, list_request};
 use crate::api::s2::wire::config::{BasinConfig, BasinReconfiguration};
 use crate::api::s2::wire::object::Strict;
@@ -54,7 +55,12 @@ pub(crate) async fn ensure(
     body.location.as_deref().map_or(Ok(()), |location| locations::check(&api, location))?;
     let service = access.basin(Operation::CreateBasin, &name)?;
     access.basin(Operation::ReconfigureBasin, &name)?;
-    let (info, result) = service.ensure_basin(&name, body.try_into()?).await?;
+    let config = body.try_into()?;
+    let audit = Audit::container(&access, Operation::ReconfigureBasin.as_str(), &name);
+    let ensured = audit.run_change(service.ensure_basin(&name, config), |(_, result)| {
+        (*result == stream::Provision::Updated).then(|| json_text(&BasinConfig::from(config)))
+    });
+    let (info, result) = ensured.await?;
     Ok(respond::ensured(result, &BasinInfo::new(info, &api.options.location)))
 }
 
@@ -65,7 +71,9 @@ pub(crate) async fn reconfigure(
     Json(body): Json<BasinReconfiguration>,
 ) -> Result<Response> {
     let service = access.basin(Operation::ReconfigureBasin, &name)?;
-    let config = service.reconfigure_basin(&name, body.try_into()?).await?;
+    let audit = Audit::container(&access, Operation::ReconfigureBasin.as_str(), &name);
+    let call = service.reconfigure_basin(&name, body.try_into()?);
+    let config = audit.run_change(call, |config| Some(json_text(&BasinConfig::from(*config)))).await?;
     Ok(json(StatusCode::OK, &BasinConfig::from(config)))
 }
 
@@ -76,11 +84,12 @@ pub(crate) async fn delete(
     InPath(name): InPath<BasinName>,
 ) -> Result<Response> {
     let service = access.basin(Operation::DeleteBasin, &name)?;
+    let audit = Audit::container(&access, Operation::DeleteBasin.as_str(), &name);
     match gateway {
         Some(Extension(GatewayLimits { wait_deadline, keeps_running: false, .. })) => {
-            service.delete_basin_within(&name, wait_deadline).await?;
+            audit.run(service.delete_basin_within(&name, wait_deadline)).await?;
         }
-        _ => service.delete_basin(&name).await?,
+        _ => audit.run(service.delete_basin(&name)).await?,
     }
     Ok(respond::accepted())
 }

@@ -94,8 +94,8 @@ fn target<'a>(
     Ok((service, DurableRef { bucket, name, missing_bucket: MissingBucket::Refuse }))
 }
 
-/// An error of a read of a Durable Stream, as the S2 API reports it.
-fn from_durable(error: durable::Error) -> Error {
+/// An error of a bucket or a Durable Stream, as the S2 API reports it.
+pub(super) fn from_durable(error: durable::Error) -> Error {
     let code = match &error {
         durable::Error::BucketNotFound(_) => Code::BasinNotFound,
         durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_) => Code::StreamNotFound,

@@ -12,6 +12,7 @@ mod extract;
 mod headers;
 mod locations;
 mod metrics;
+mod protection;
 mod read_params;
 mod read_session;
 mod records;
@@ -54,6 +55,8 @@ pub(crate) fn routes(api: &Api) -> Router<Api> {
             get(streams::config).put(streams::ensure).patch(streams::reconfigure).delete(streams::delete),
         )
         .route("/v1/basins/{basin}/streams/{stream}", get(details::stream))
+        .route("/v1/basins/{basin}/protection", get(protection::of_basin).put(protection::set_for_basin))
+        .route("/v1/buckets/{bucket}/protection", get(protection::of_bucket).put(protection::set_for_bucket))
         .route("/v1/buckets", get(details::buckets))
         .route("/v1/buckets/{bucket}/streams/{stream}", get(details::durable_stream))
         .route("/v1/buckets/{bucket}/streams/{stream}/records", get(details::records))

@@ -5,13 +5,13 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, request::Parts};
 
-use crate::api::http::access::Access;
 use crate::api::http::compression;
 use crate::api::http::error::HttpError;
 use crate::api::http::forward::{self, Transfer};
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
 use crate::api::http::respond::{json, json_bytes, to_json};
 use crate::api::http::uri::Query;
+use crate::api::http::{access::Access, audit::Audit};
 use crate::api::s2::error::{Code, Error, Result, TailResponse};
 use crate::api::s2::extract::{BasinHeader, InPath, body_bytes};
 use crate::api::s2::headers::{self, BodyKind, ResponseKind};
@@ -82,13 +82,15 @@ pub(crate) async fn append(
     let (Parts { version, headers, extensions, .. }, body) = request.into_parts();
     let (service, name) = access.stream(&[Operation::Append], &basin, &name)?;
     let stream = stream_ref(basin, name, &headers)?;
+    let trims = || Audit::stream(&access, Operation::Trim, &stream.basin, &stream.name);
     let input = match headers::body_kind(&headers) {
         BodyKind::Session if GatewayLimits::of(&extensions).is_some() => return Err(needs_server()),
         BodyKind::Session if version < Version::HTTP_2 => return Err(needs_http_2()),
         BodyKind::Session => {
             let session = service.append_session(&stream).await?;
             let coding = compression::accepted_coding(&headers);
-            return Ok(append_session::respond(&api, (session, access), body, coding));
+            let trims = trims();
+            return Ok(append_session::respond(&api, (session, access), trims, body, coding));
         }
         BodyKind::Proto => {
             let body = body_bytes(&api, &headers, body, Code::BadProto).await?;
@@ -102,7 +104,12 @@ pub(crate) async fn append(
         }
     };
     access.check_commands(&input)?;
-    let ack = service.append(&stream, input).await?;
+    let audit = input.trim_point().map(|seq_num| trims().detail(seq_num.to_string()).begin());
+    let appended = service.append(&stream, input).await;
+    if let Some(audit) = audit {
+        audit.end(&appended);
+    }
+    let ack = appended?;
     Ok(match headers::response_kind(&headers) {
         ResponseKind::Proto => respond::proto(proto::encode_ack(ack)),
         ResponseKind::Json | ResponseKind::Events => json(StatusCode::OK, &ack),

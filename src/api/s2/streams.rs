@@ -3,7 +3,8 @@
 use axum::{Extension, response::Response};
 use http::StatusCode;
 
-use crate::api::http::{access::Access, gateway::GatewayLimits, respond::json};
+use crate::api::http::respond::{json, json_text};
+use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
 use crate::api::s2::extract::{BasinHeader, InPath, Json, OptionalJson, Query, Token, list_request};
 use crate::api::s2::wire::config::{StreamConfig, StreamReconfiguration};
 use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
@@ -62,7 +63,11 @@ pub(crate) async fn ensure(
 ) -> Result<Response> {
     let operations = [Operation::CreateStream, Operation::ReconfigureStream];
     let (service, stored) = access.stream(&operations, &basin, &name)?;
-    let (info, result) = service.ensure_stream(&basin, &stored, body.try_into()?).await?;
+    let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &stored);
+    let call = service.ensure_stream(&basin, &stored, body.clone().try_into()?);
+    let ensured = audit
+        .run_change(call, |(_, result)| (*result == stream::Provision::Updated).then(|| json_text(&body)));
+    let (info, result) = ensured.await?;
     Ok(respond::ensured(result, &StreamInfo::from(stream::StreamInfo { name, ..info })))
 }
 
@@ -74,7 +79,9 @@ pub(crate) async fn reconfigure(
     Json(body): Json<StreamReconfiguration>,
 ) -> Result<Response> {
     let (service, name) = access.stream(&[Operation::ReconfigureStream], &basin, &name)?;
-    let config = service.reconfigure_stream(&basin, &name, body.try_into()?).await?;
+    let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &name);
+    let call = service.reconfigure_stream(&basin, &name, body.try_into()?);
+    let config = audit.run_change(call, |config| Some(json_text(&StreamConfig::from(*config)))).await?;
     Ok(json(StatusCode::OK, &StreamConfig::from(config)))
 }
 
@@ -85,6 +92,7 @@ pub(crate) async fn delete(
     InPath(name): InPath<StreamName>,
 ) -> Result<Response> {
     let (service, name) = access.stream(&[Operation::DeleteStream], &basin, &name)?;
-    service.delete_stream(&basin, &name).await?;
+    let audit = Audit::stream(&access, Operation::DeleteStream, &basin, &name);
+    audit.run(service.delete_stream(&basin, &name)).await?;
     Ok(respond::accepted())
 }

@@ -12,6 +12,7 @@ use crate::engine;
 use crate::service::durable::error::{Error, Result, stream_error};
 use crate::service::durable::{StreamProperties, durable_state};
 use crate::service::lifecycle::{container::Container, end::EntryState};
+use crate::service::protection::Removal;
 use crate::service::{self, Service};
 use crate::storage::cas::backoff::Backoff;
 use crate::storage::cas::document::load;
@@ -50,6 +51,12 @@ pub struct StreamPage {
     pub items: Vec<ListedStream>,
     /// Name after which the next page begins, if there is one.
     pub next_after: Option<StreamName>,
+}
+
+/// A stream of the catalog that has not ended.
+enum Listed {
+    Usable(ListedStream),
+    Damaged(StreamName),
 }
 
 impl Container for BucketRecord {
@@ -98,9 +105,10 @@ impl Service {
             let listed = self.store().list(query).await?;
             let is_last = listed.len() < LIST_PAGE_NAMES_MAX;
             after = listed.last().map(|listed| listed.key.clone());
-            let names = listed.iter().filter_map(|listed| listed.key.strip_prefix(key::BUCKETS));
-            let loads: Vec<_> = names.filter_map(|name| BucketName::try_from(name).ok()).collect();
-            let loads = loads.into_iter().map(|name| self.load_bucket(name));
+            let loads = listed.into_iter().filter_map(|listed| {
+                let name = BucketName::try_from(listed.key.strip_prefix(key::BUCKETS)?).ok()?;
+                Some(self.load_bucket(name, listed.last_modified_ms))
+            });
             let mut loaded = futures::stream::iter(loads).buffered(LOADS_AT_ONCE);
             while let Some(bucket) = loaded.try_next().await? {
                 match bucket {
@@ -115,8 +123,14 @@ impl Service {
     }
 
     /// Loads a listed bucket. Returns `None` if it was deleted.
-    async fn load_bucket(&self, name: BucketName) -> service::Result<Option<ListedBucket>> {
-        let found = load::<BucketRecord>(self.store(), &name).await?;
+    async fn load_bucket(&self, name: BucketName, listed_ms: u64) -> service::Result<Option<ListedBucket>> {
+        let found = match load::<BucketRecord>(self.store(), &name).await {
+            Err(error) if error.is_damaged() => {
+                tracing::error!(error = %describe(&error), "listing a bucket whose record is damaged");
+                return Ok(Some(ListedBucket { name, created_at_ms: listed_ms }));
+            }
+            found => found?,
+        };
         let found = found.filter(|found| found.doc.header.state != State::Tombstone);
         Ok(found.map(|found| ListedBucket { name, created_at_ms: found.doc.created_at_ms }))
     }
@@ -150,7 +164,9 @@ impl Service {
     /// Deletes an empty bucket.
     pub async fn delete_bucket(&self, name: &BucketName) -> Result<()> {
         let mut backoff = Backoff::new(self.engine.latency().estimate(), self.deadline());
-        let incarnation = self.open_container::<BucketRecord>(name).await?.header.incarnation;
+        let record = self.open_container::<BucketRecord>(name).await?;
+        Removal::Container.check(&record, name)?;
+        let incarnation = record.header.incarnation;
         self.buckets.remove(name);
         loop {
             self.check_empty(name, incarnation).await?;
@@ -181,6 +197,9 @@ impl Service {
             Some(bucket)
                 if bucket.header.incarnation == incarnation && bucket.header.state != State::Tombstone =>
             {
+                if state != State::Live {
+                    Removal::Container.check(bucket, name)?;
+                }
                 Ok((bucket.header.state != state).then(|| bucket.next(state)))
             }
             _ => Err(Error::BucketNotFound(name.to_string())),
@@ -252,38 +271,49 @@ impl Service {
         name: &BucketName,
         request: ListRequest<StreamNamePart>,
     ) -> Result<StreamPage> {
+        Ok(self.list_durable_and_damaged(name, request).await?.0)
+    }
+
+    /// The same, with the names of the damaged streams of the page.
+    pub(crate) async fn list_durable_and_damaged(
+        &self,
+        name: &BucketName,
+        request: ListRequest<StreamNamePart>,
+    ) -> Result<(StreamPage, Vec<StreamName>)> {
         let incarnation = self.open_container::<BucketRecord>(name).await?.header.incarnation;
         let Page { items, has_more } = self.list_catalog(incarnation, &request).await?;
         let last = items.last().map(|entry| entry.name.clone());
         let loads: Vec<_> =
             items.into_iter().map(|entry| self.load_listed_stream(incarnation, entry)).collect();
         let loaded: Vec<_> = futures::stream::iter(loads).buffered(LOADS_AT_ONCE).try_collect().await?;
-        Ok(StreamPage {
-            items: loaded.into_iter().flatten().collect(),
-            next_after: last.filter(|_| has_more),
-        })
+        let (mut items, mut damaged) = (Vec::new(), Vec::new());
+        for listed in loaded.into_iter().flatten() {
+            match listed {
+                Listed::Usable(stream) => items.push(stream),
+                Listed::Damaged(name) => damaged.push(name),
+            }
+        }
+        Ok((StreamPage { items, next_after: last.filter(|_| has_more) }, damaged))
     }
 
-    async fn load_listed_stream(
-        &self,
-        bucket: Incarnation,
-        entry: CatalogEntry,
-    ) -> Result<Option<ListedStream>> {
+    async fn load_listed_stream(&self, bucket: Incarnation, entry: CatalogEntry) -> Result<Option<Listed>> {
         let stream = self.stream_in::<BucketRecord>(bucket, &entry.name);
         let found = match stream.refresh().await {
-            Err(engine::Error::Storage(error)) if error.is_damaged() => {
-                let error = describe(&*error);
-                tracing::error!(error, stream = %entry.name, "leaving a damaged stream out of a listing");
-                return Ok(None);
+            Err(error) if error.is_damage() => {
+                let error = describe(&error);
+                tracing::error!(error, stream = %entry.name, "listing a damaged stream");
+                return Ok(Some(Listed::Damaged(entry.name)));
             }
             found => found.map_err(|error| stream_error(&entry.name, error))?,
         };
         let Some(found) = found.filter(|found| found.doc.header.is_live()) else { return Ok(None) };
         let durable = durable_state(&found.doc)?;
         let is_usable = durable.check_usable(self.now_ms()).is_ok();
-        Ok(is_usable.then(|| ListedStream {
-            name: entry.name,
-            properties: StreamProperties::new(&found.doc, durable),
+        Ok(is_usable.then(|| {
+            Listed::Usable(ListedStream {
+                name: entry.name,
+                properties: StreamProperties::new(&found.doc, durable),
+            })
         }))
     }
 }

@@ -8,6 +8,7 @@ use crate::engine::{self, ManifestVersion, Stream, Updated};
 use crate::service::durable::error::{Error, Result, stream_error};
 use crate::service::durable::{DurableRef, Precondition, durable_state, state_tag, unusable};
 use crate::service::lifecycle::end::EntryState;
+use crate::service::protection::Removal;
 use crate::service::{self, Service};
 use crate::storage::cas::backoff::Backoff;
 use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
@@ -30,6 +31,7 @@ impl Service {
         target: &DurableRef,
         condition: &Precondition,
     ) -> Result<()> {
+        Removal::Stream.check_now::<BucketRecord>(self.store(), &target.bucket).await?;
         let name = &target.name;
         let mut backoff = Backoff::new(self.engine.latency().estimate(), self.deadline());
         loop {

@@ -6,8 +6,9 @@ use crate::engine::{self, Reader, Updated};
 use crate::service::Service;
 use crate::service::durable::error::{Error, Result, stream_error};
 use crate::service::durable::{DurableRef, Precondition, StreamReader, durable_state, state_tag, unusable};
+use crate::service::protection::Removal;
 use crate::storage::format::durable_state::{DurableState, SnapshotRef};
-use crate::storage::format::manifest::Manifest;
+use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
 use crate::types::{durable::ContentType, limits::DURABLE_APPEND_BYTES_MAX};
 
 /// A snapshot.
@@ -41,6 +42,7 @@ impl Service {
                 bytes.len()
             )));
         }
+        Removal::Snapshot.check_now::<BucketRecord>(self.store(), &target.bucket).await?;
         let not_found = || Error::StreamNotFound(target.name.to_string());
         let (stream, version) = self.usable_stream(target).await?;
         let (at, now_ms, incarnation) = (*at, self.now_ms(), version.doc.header.incarnation);

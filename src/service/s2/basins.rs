@@ -8,6 +8,7 @@ use crate::engine;
 use crate::service::Service;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::lifecycle::container::Container;
+use crate::service::protection::check_basin_config;
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::format::basin::BasinRecord;
@@ -147,9 +148,7 @@ impl Service {
         name: &BasinName,
         config: BasinConfig,
     ) -> Result<(BasinInfo, Provision)> {
-        let existing = |basin: &BasinRecord| {
-            Ok((basin.config != config).then(|| BasinRecord { config, ..basin.next(State::Live) }))
-        };
+        let existing = |basin: &BasinRecord| reconfigured(basin, config);
         self.provision_basin(name, config, None, existing).await
     }
 
@@ -225,11 +224,16 @@ impl Service {
         self.check_class(patch.apply(BasinConfig::default()).default_stream_config.storage_class)?;
         let basin = self.change_container(name, |current: Option<&BasinRecord>| {
             let basin = BasinRecord::check_open(current.cloned(), name)?;
-            let config = patch.apply(basin.config);
-            Ok((config != basin.config).then(|| BasinRecord { config, ..basin.next(State::Live) }))
+            reconfigured(&basin, patch.apply(basin.config))
         });
         Ok(basin.await?.config)
     }
+}
+
+/// The next version of a basin, unless it has this configuration.
+fn reconfigured(basin: &BasinRecord, config: BasinConfig) -> Result<Option<BasinRecord>> {
+    check_basin_config(basin, config)?;
+    Ok((config != basin.config).then(|| BasinRecord { config, ..basin.next(State::Live) }))
 }
 
 fn info(basin: &BasinRecord) -> BasinInfo {

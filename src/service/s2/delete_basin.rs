@@ -9,6 +9,7 @@ use crate::freeze::Stopwatch;
 use crate::service::Service;
 use crate::service::error::{Error, Result};
 use crate::service::lifecycle::end::EntryState;
+use crate::service::protection::Removal;
 use crate::storage::cas::{document::load, header::State};
 use crate::storage::format::{basin::BasinRecord, due_marker::DueMarker};
 use crate::storage::key::{self, CatalogEntry};
@@ -51,9 +52,10 @@ impl Service {
     /// Sets a basin to `Deleting`, unless it is already.
     async fn begin_basin_deletion(&self, name: &BasinName) -> Result<Incarnation> {
         let not_found = || Error::BasinNotFound(name.to_string());
-        let found = load::<BasinRecord>(self.store(), name).await?.ok_or_else(not_found)?.doc.header;
-        let incarnation = found.incarnation;
-        match found.state {
+        let found = load::<BasinRecord>(self.store(), name).await?.ok_or_else(not_found)?.doc;
+        Removal::Container.check(&found, name)?;
+        let incarnation = found.header.incarnation;
+        match found.header.state {
             State::Deleting => {}
             State::Tombstone => return Err(not_found()),
             State::Live => {
@@ -82,6 +84,7 @@ impl Service {
         let moved = self.change_container(name, |current: Option<&BasinRecord>| {
             let basin =
                 current.filter(|basin| basin.header.incarnation == incarnation && basin.header.state == from);
+            basin.map_or(Ok(()), |basin| Removal::Container.check(basin, name))?;
             Ok(basin.map(|basin| BasinRecord {
                 deleted_at_ms: Some(basin.deleted_at_ms.unwrap_or(now_ms)),
                 ..basin.next(to)

@@ -1,5 +1,6 @@
 //! Records of an S2 stream: append, read, check the tail.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use crate::cpu;
@@ -8,6 +9,7 @@ use crate::memory::{Held, Share};
 use crate::service::Service;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::lifecycle::container::Called;
+use crate::service::protection::{SessionGuard, check_batch};
 use crate::service::s2::encryption::{RecordCipher, work_bytes};
 use crate::service::s2::read_session::ReadSession;
 use crate::storage::format::basin::BasinRecord;
@@ -64,11 +66,12 @@ pub struct AppendSession {
     stream: Arc<Stream>,
     session: Arc<Session>,
     cipher: Option<Arc<RecordCipher>>,
+    guard: Arc<SessionGuard>,
 }
 
 /// A batch as the stream stores it: encrypted if the stream is.
 #[derive(Debug)]
-pub struct PreparedBatch(Arc<AppendInput>);
+pub struct PreparedBatch(Arc<AppendInput>, AssertUnwindSafe<Result<()>>);
 
 impl AppendSession {
     /// Memory for the inputs of all sessions on the stream.
@@ -77,22 +80,26 @@ impl AppendSession {
         &self.stream.memory
     }
 
-    /// Encrypts a batch, if the stream is encrypted.
+    /// Checks a batch against the protection of the basin, and encrypts it if the stream is encrypted.
     pub async fn prepare(&self, input: AppendInput) -> PreparedBatch {
-        PreparedBatch(encrypt(self.cipher.as_ref(), &Arc::new(input)).await)
+        let checked = AssertUnwindSafe(self.guard.check(&input).await);
+        PreparedBatch(encrypt(self.cipher.as_ref(), &Arc::new(input)).await, checked)
     }
 
     /// Queues a batch at once. The future yields its outcome. The memory is released with the batch, even if the future is
     /// never polled.
     pub fn append(
         &self,
-        PreparedBatch(input): PreparedBatch,
+        PreparedBatch(input, checked): PreparedBatch,
         memory: Option<Held>,
     ) -> impl Future<Output = Result<AppendAck>> + Send + 'static {
-        let submitted = self.stream.submit(input, Some(self.session.clone()), memory);
+        let submitted = self
+            .guard
+            .admit(checked.0)
+            .map(|()| self.stream.submit(input, Some(self.session.clone()), memory));
         let stream = self.stream.clone();
         async move {
-            let outcome = match submitted {
+            let outcome = match submitted? {
                 Ok(submitted) => submitted.outcome().await,
                 Err(error) => Err(error),
             };
@@ -109,6 +116,7 @@ impl AppendSession {
 impl Service {
     /// Appends a batch whole or not at all.
     pub async fn append(&self, target: &StreamRef, input: AppendInput) -> Result<AppendAck> {
+        check_batch(self.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
         let append = |stream: Arc<Stream>| append(stream, target.key.clone(), input.clone());
         self.call_or_create(target, Use::Append, append).await?
@@ -120,7 +128,7 @@ impl Service {
             let version = stream.refresh_live().await?;
             Ok(record_cipher(&version, target.key.as_ref()).map(|cipher| {
                 let session = Session::begin(version.doc.header.incarnation);
-                AppendSession { stream, session, cipher }
+                AppendSession { stream, session, cipher, guard: SessionGuard::new(self, &target.basin) }
             }))
         };
         self.call_or_create(target, Use::Append, open).await?

@@ -6,6 +6,7 @@ use crate::engine::{ManifestVersion, Stream, Updated};
 use crate::service::Service;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::lifecycle::{container::Called, create::NewStream};
+use crate::service::protection::{Removal, check_stream_config};
 use crate::storage::cas::{backoff::Backoff, document::load, header::State};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::storage::key::{CatalogEntry, creation_digest};
@@ -64,9 +65,10 @@ impl Service {
             if provision == Provision::Created {
                 return Ok((info(name, &found), provision));
             }
-            let default = self.open_container::<BasinRecord>(basin).await?.config.default_stream_config;
+            let record = self.open_container::<BasinRecord>(basin).await?;
+            let default = record.config.default_stream_config;
             let resolved = config.merge(default).resolve(self.default_storage_class);
-            match self.set_config(basin, name, |_| resolved).await {
+            match self.set_config(&record, name, |_| resolved).await {
                 Ok((manifest, provision)) => return Ok((info(name, &manifest), provision)),
                 Err(Error::StreamNotFound(_)) if deadline.has_passed() => {
                     return Err(Error::TransactionConflict(name.to_string()));
@@ -91,16 +93,19 @@ impl Service {
         patch: StreamConfigPatch,
     ) -> Result<StreamConfig> {
         self.check_class(patch.storage_class.apply(None))?;
-        let default = self.open_container::<BasinRecord>(basin).await?.config.default_stream_config;
+        let record = self.open_container::<BasinRecord>(basin).await?;
+        let default = record.config.default_stream_config;
         let storage_class = self.default_storage_class;
         let apply = |current: StreamConfig| patch.apply(current.into()).merge(default).resolve(storage_class);
-        Ok(self.set_config(basin, name, apply).await?.0.config)
+        Ok(self.set_config(&record, name, apply).await?.0.config)
     }
 
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
     pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         let not_found = || Error::StreamNotFound(name.to_string());
-        let basin = self.open_container::<BasinRecord>(basin).await?.header.incarnation;
+        let record = self.open_container::<BasinRecord>(basin).await?;
+        Removal::Stream.check(&record, basin)?;
+        let basin = record.header.incarnation;
         let stream = self.stream_in::<BasinRecord>(basin, name);
         let found = stream.refresh().await.map_err(|error| stream_error(name, error))?;
         let found = found.ok_or_else(not_found)?;
@@ -154,30 +159,34 @@ impl Service {
 
     async fn set_config(
         &self,
-        basin: &BasinName,
+        basin: &BasinRecord,
         name: &StreamName,
         apply: impl Fn(StreamConfig) -> StreamConfig,
     ) -> Result<(Manifest, Provision)> {
-        let (stream, _) = self.live_stream(basin, name).await?;
+        let (stream, _) = self.live_stream(&basin.name, name).await?;
         let deadline = self.deadline();
         let mut due: Option<(Incarnation, String)> = None;
         loop {
             // A change of retention needs a new due marker for now, which must exist before the commit that names it.
             let mut lacks_due = false;
             let mut replaced = String::new();
+            let mut allowed = Ok(());
             let change = |manifest: &Manifest| {
                 let config = apply(manifest.config);
+                allowed = check_stream_config(basin, manifest.config, config);
                 let needs_visit = !config.expires_like(&manifest.config);
                 let due = due.as_ref().filter(|(incarnation, _)| *incarnation == manifest.header.incarnation);
                 lacks_due = needs_visit && due.is_none();
-                if config == manifest.config || lacks_due {
+                if config == manifest.config || lacks_due || allowed.is_err() {
                     return None;
                 }
                 let due = due.filter(|_| needs_visit).map(|(_, due)| due.clone());
                 replaced.clone_from(&manifest.due);
                 Some(manifest.reconfigured(config, due, self.now_ms()))
             };
-            match stream.update(change).await.map_err(|error| stream_error(name, error))? {
+            let updated = stream.update(change).await.map_err(|error| stream_error(name, error))?;
+            allowed?;
+            match updated {
                 Updated::Changed(manifest) => {
                     if manifest.due != replaced {
                         self.remove_unused(&replaced).await;

@@ -15,7 +15,6 @@ use crate::storage::Error;
 use crate::storage::cas::backoff::Backoff;
 use crate::storage::cas::document::Versioned;
 use crate::storage::cas::header::{Document, DocumentHeader};
-use crate::storage::frame::WRITER;
 use crate::store::{self, ETag, Object, Store};
 use crate::types::time::{Deadline, monotonic};
 
@@ -72,7 +71,11 @@ impl<D: Document> Commit<'_, D> {
 /// Checks that this version of Leat may replace a document.
 pub fn check_writer<D: Document>(base: &D, id: &D::Id) -> Result<(), Error> {
     let min_writer = base.header().min_writer;
-    if min_writer > WRITER { Err(Error::NewerFormat { key: D::key(id), min_writer }) } else { Ok(()) }
+    if min_writer > base.header().writer() {
+        Err(Error::NewerFormat { key: D::key(id), min_writer })
+    } else {
+        Ok(())
+    }
 }
 
 /// The conditional PUT of a commit, however often it is sent.

@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 
-use crate::storage::frame::{Damaged, WRITER};
+use crate::storage::frame::{Damaged, PROTECTED_WRITER, WRITER};
+use crate::types::config::Protection;
 use crate::types::id::{CommitId, Incarnation};
 use crate::types::limits::RING_COMMITS_MAX;
 
@@ -71,6 +72,8 @@ pub struct DocumentHeader {
     pub min_writer: u8,
     /// Ids of recent commits, oldest first; the last one is the id of this version.
     ring: Vec<CommitId>,
+    /// Whether this incarnation of a basin or bucket is protected.
+    is_protected: bool,
 }
 
 /// Stored form: field 1 of every document.
@@ -84,21 +87,55 @@ pub struct DocumentHeaderProto {
     state: i32,
     #[prost(bytes = "bytes", tag = "4")]
     ring: Bytes,
+    #[prost(bool, tag = "5")]
+    is_protected: bool,
 }
 
 impl DocumentHeader {
     /// Header of the first version of a key.
     #[must_use]
     pub fn first(incarnation: Incarnation, state: State) -> Self {
-        Self { version: 1, incarnation, state, min_writer: WRITER, ring: vec![CommitId::fresh()] }
+        Self {
+            version: 1,
+            incarnation,
+            state,
+            min_writer: WRITER,
+            ring: vec![CommitId::fresh()],
+            is_protected: false,
+        }
     }
 
-    /// Header of the next version, with a fresh commit id.
+    /// Header of the next version, with a fresh commit id. An incarnation keeps its protection.
     #[must_use]
     pub fn next(&self, incarnation: Incarnation, state: State) -> Self {
         let skip = (self.ring.len() + 1).saturating_sub(RING_COMMITS_MAX);
         let ring = self.ring.iter().skip(skip).copied().chain([CommitId::fresh()]).collect();
-        Self { version: self.version + 1, incarnation, state, min_writer: WRITER, ring }
+        let next = Self { version: self.version + 1, incarnation, state, ring, ..*self };
+        next.with_protection(Protection { protected: self.is_protected && incarnation == self.incarnation })
+    }
+
+    /// Whether the basin or bucket refuses requests that remove records.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        self.is_protected
+    }
+
+    /// This header, protected if and only if `other` is.
+    #[must_use]
+    pub fn with_protection_of(self, other: &Self) -> Self {
+        self.with_protection(Protection { protected: other.is_protected })
+    }
+
+    /// This header with another protection.
+    pub(crate) fn with_protection(mut self, protection: Protection) -> Self {
+        self.is_protected = protection.protected;
+        self.min_writer = self.writer();
+        self
+    }
+
+    /// Writer version of this process for a document with this header.
+    pub(crate) fn writer(&self) -> u8 {
+        if self.is_protected { WRITER.max(PROTECTED_WRITER) } else { WRITER }
     }
 
     /// Header of a new incarnation, over nothing or over the tombstone of an earlier one.
@@ -153,6 +190,9 @@ impl DocumentHeader {
         if self.incarnation == old.incarnation && old.state == State::Tombstone {
             return Err("an incarnation cannot continue after its tombstone".to_owned());
         }
+        if old.is_protected && old.is_live() && !self.is_live() {
+            return Err("a protected basin or bucket cannot be deleted".to_owned());
+        }
         Ok(())
     }
 
@@ -164,13 +204,14 @@ impl DocumentHeader {
             incarnation: Bytes::copy_from_slice(self.incarnation.as_bytes()),
             state: self.state as i32,
             ring: self.ring.iter().flat_map(|id| id.as_bytes().iter().copied()).collect(),
+            is_protected: self.is_protected,
         }
     }
 
     /// Reads the stored form.
     pub fn from_proto(proto: Option<&DocumentHeaderProto>, min_writer: u8) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("document header", why);
-        let DocumentHeaderProto { version, incarnation, state, ring } =
+        let DocumentHeaderProto { version, incarnation, state, ring, is_protected } =
             proto.ok_or_else(|| damaged("missing"))?;
         let ring: Option<Vec<_>> = ring.chunks(CommitId::BYTES).map(CommitId::from_slice).collect();
         let ring = ring.filter(|ring| !ring.is_empty()).ok_or_else(|| damaged("invalid commit ids"))?;
@@ -181,6 +222,7 @@ impl DocumentHeader {
             state: State::from_number(*state).ok_or_else(|| damaged("unknown state"))?,
             min_writer,
             ring,
+            is_protected: *is_protected,
         })
     }
 }

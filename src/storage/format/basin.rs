@@ -87,9 +87,14 @@ impl Document for BasinRecord {
         };
         // Every version can read a basin that accepts no new streams.
         let format = frame::format_for(self.config.stream_cipher.filter(|_| self.header.is_live()));
-        frame::build((Kind::Basin, format, Place::Main), proto.encoded_len(), |out| {
-            proto.encode(out).expect("a growing buffer has room");
-        })
+        frame::build_for(
+            self.header.writer(),
+            (Kind::Basin, format, Place::Main),
+            proto.encoded_len(),
+            |out| {
+                proto.encode(out).expect("a growing buffer has room");
+            },
+        )
     }
 
     fn decode(bytes: &Bytes, name: &BasinName) -> Result<Self, Damaged> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
-use crate::storage::frame::{self, Damaged, Kind};
+use crate::storage::frame::{self, Damaged, Kind, Place};
 use crate::storage::key;
 use crate::types::name::BucketName;
 
@@ -59,7 +59,9 @@ impl Document for BucketRecord {
             name: self.name.as_str().to_owned(),
             created_at_ms: self.created_at_ms,
         };
-        frame::seal(Kind::Bucket, &proto.encode_to_vec())
+        frame::build_for(self.header.writer(), (Kind::Bucket, 1, Place::Main), proto.encoded_len(), |out| {
+            proto.encode(out).expect("a growing buffer has room");
+        })
     }
 
     fn decode(bytes: &Bytes, name: &BucketName) -> Result<Self, Damaged> {

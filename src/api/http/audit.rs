@@ -1,0 +1,135 @@
+//! The audit log: who has deleted or changed what.
+
+use http::HeaderValue;
+
+use crate::api::http::access::Access;
+use crate::service::{self, durable};
+use crate::telemetry::AUDIT;
+use crate::types::access::Operation;
+use crate::types::name::{ContainerName, StreamName, TokenId};
+
+const UNKNOWN: &str = "unknown";
+
+/// An error of the service.
+pub(crate) trait Failure {
+    /// Outcome in the log; `None` for an ordinary error that has changed nothing.
+    fn outcome(&self) -> Option<&'static str>;
+}
+
+impl Failure for service::Error {
+    fn outcome(&self) -> Option<&'static str> {
+        if self.is_protected() { Some("refused") } else { self.is_indefinite().then_some(UNKNOWN) }
+    }
+}
+
+impl Failure for durable::Error {
+    fn outcome(&self) -> Option<&'static str> {
+        if let Self::Other(error) = self { error.outcome() } else { None }
+    }
+}
+
+/// A line of the audit log. It is written when it is dropped, because a call can take effect although its client has
+/// disconnected or its time is over.
+#[derive(Clone, Debug)]
+pub(crate) struct Audit {
+    action: &'static str,
+    token: Option<TokenId>,
+    request_id: Option<HeaderValue>,
+    container: Option<ContainerName>,
+    stream: Option<StreamName>,
+    detail: Option<String>,
+    /// Nothing is written without one.
+    outcome: Option<&'static str>,
+}
+
+impl Audit {
+    pub(crate) fn new(access: &Access, action: &'static str) -> Self {
+        let token = access.issuer().map(|issued| issued.token.id.clone());
+        let request_id = access.request_id.clone();
+        Self { action, token, request_id, container: None, stream: None, detail: None, outcome: None }
+    }
+
+    /// A line about a basin or bucket.
+    pub(crate) fn container(access: &Access, action: &'static str, name: impl Into<ContainerName>) -> Self {
+        let mut audit = Self::new(access, action);
+        audit.container = Some(name.into());
+        audit
+    }
+
+    /// A line about a stream, with its stored name.
+    pub(crate) fn stream(
+        access: &Access,
+        operation: Operation,
+        container: impl Into<ContainerName>,
+        name: &StreamName,
+    ) -> Self {
+        let mut audit = Self::container(access, operation.as_str(), container);
+        audit.stream = Some(name.clone());
+        audit
+    }
+
+    pub(crate) fn detail(mut self, detail: String) -> Self {
+        self.detail = Some(detail);
+        self
+    }
+
+    /// Notes that the call may take effect from now on.
+    pub(crate) fn begin(mut self) -> Self {
+        self.outcome = Some(UNKNOWN);
+        self
+    }
+
+    /// Logs the result of the call.
+    pub(crate) fn end<T, E: Failure>(mut self, result: &Result<T, E>) {
+        self.outcome = result.as_ref().map_or_else(Failure::outcome, |_| Some("done"));
+    }
+
+    fn discard(mut self) {
+        self.outcome.take();
+    }
+
+    /// Runs a call and logs its result.
+    pub(crate) fn run<T, E: Failure>(
+        self,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        let audit = self.begin();
+        futures::FutureExt::inspect(call, |result| audit.end(result))
+    }
+
+    /// The same for a call whose result has the detail. If `change` yields none, the call has changed nothing.
+    pub(crate) fn run_change<T, E: Failure>(
+        self,
+        call: impl Future<Output = Result<T, E>>,
+        change: impl FnOnce(&T) -> Option<String>,
+    ) -> impl Future<Output = Result<T, E>> {
+        let audit = self.begin();
+        futures::FutureExt::inspect(call, move |result| match result.as_ref().map(change) {
+            Ok(None) => audit.discard(),
+            Ok(Some(detail)) => audit.detail(detail).end(result),
+            Err(_) => audit.end(result),
+        })
+    }
+}
+
+impl Drop for Audit {
+    fn drop(&mut self) {
+        let Some(outcome) = self.outcome else { return };
+        let named =
+            |kind| self.container.as_ref().filter(|name| name.kind() == kind).map(ContainerName::as_str);
+        // Fields of type `str` are quoted and escaped, so that a name cannot forge a line.
+        tracing::info!(
+            target: AUDIT,
+            action = self.action,
+            outcome,
+            basin = named("basin"),
+            bucket = named("bucket"),
+            stream = self.stream.as_ref().map(StreamName::as_str),
+            token = self.token.as_ref().map(TokenId::as_str),
+            root = self.token.is_none().then_some(true),
+            detail = self.detail.as_deref(),
+            request_id = self.request_id.as_ref().and_then(|id| id.to_str().ok()),
+            "change requested"
+        );
+    }
+}

@@ -1,0 +1,144 @@
+//! Protection of basins and buckets against requests that remove records.
+//!
+//! The protection is a part of the basin or bucket record, so it and the deletion of the container exclude each other by
+//! compare-and-swap. Every other removal checks a record that was requested after the call began, never a cached one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::service::error::{Error, Result};
+use crate::service::lifecycle::container::Container;
+use crate::service::{Service, durable};
+use crate::storage::cas::{document::load, header::State};
+use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord};
+use crate::storage::key::StreamKind;
+use crate::store::Store;
+use crate::types::config::{BasinConfig, Protection, StorageClass, StreamConfig};
+use crate::types::display::duration;
+use crate::types::name::{BasinName, BucketName};
+use crate::types::record::AppendInput;
+
+/// What a protection refuses.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum Removal {
+    #[error("it cannot be deleted")]
+    Container,
+    #[error("its streams cannot be deleted")]
+    Stream,
+    #[error("its streams cannot be trimmed")]
+    Trim,
+    #[error("a snapshot cannot replace messages")]
+    Snapshot,
+    #[error("a retention cannot be shortened to {}", duration(*.0))]
+    Retention(u64),
+    #[error("`delete_on_empty` cannot be enabled or shortened")]
+    DeleteOnEmpty,
+}
+
+impl Removal {
+    /// Fails if this record of a container is protected.
+    pub(crate) fn check<C: Container>(self, record: &C, name: &C::Id) -> Result<()> {
+        if !record.header().is_protected() {
+            return Ok(());
+        }
+        let kind = if C::KIND == StreamKind::S2 { "basin" } else { "bucket" };
+        Err(Error::protected(&format!("{kind} `{name}` is protected: {self}")))
+    }
+
+    /// Fails if a container is protected, by a request sent now.
+    pub(crate) async fn check_now<C: Container>(self, store: &dyn Store, name: &C::Id) -> Result<()> {
+        load::<C>(store, name).await?.map_or(Ok(()), |found| self.check(&found.doc, name))
+    }
+}
+
+/// Fails if a basin is protected, and the new configuration of a stream removes anything sooner than the old one.
+pub(crate) fn check_stream_config(basin: &BasinRecord, old: StreamConfig, new: StreamConfig) -> Result<()> {
+    // `None` is never.
+    let sooner = |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
+    let empty_secs =
+        |config: StreamConfig| Some(config.delete_on_empty_min_age_secs).filter(|secs| *secs > 0);
+    let removal = sooner(old.retention_policy.age_secs(), new.retention_policy.age_secs())
+        .map(Removal::Retention)
+        .or(sooner(empty_secs(old), empty_secs(new)).map(|_| Removal::DeleteOnEmpty));
+    removal.map_or(Ok(()), |removal| removal.check(basin, &basin.name))
+}
+
+/// The same for the defaults of new streams.
+pub(crate) fn check_basin_config(basin: &BasinRecord, new: BasinConfig) -> Result<()> {
+    let defaults = |config: BasinConfig| config.default_stream_config.resolve(StorageClass::default());
+    check_stream_config(basin, defaults(basin.config), defaults(new))
+}
+
+/// Fails if a batch trims a stream of a protected basin. Other batches cost no request.
+pub(crate) async fn check_batch(store: &dyn Store, basin: &BasinName, input: &AppendInput) -> Result<()> {
+    match input.trim_point() {
+        // Boxed, so that it does not enlarge the future of every append.
+        Some(_) => Box::pin(Removal::Trim.check_now::<BasinRecord>(store, basin)).await,
+        None => Ok(()),
+    }
+}
+
+/// Checks the batches of an append session, which may be older than the protection.
+#[derive(Debug)]
+pub(crate) struct SessionGuard {
+    store: Arc<dyn Store>,
+    basin: BasinName,
+    has_refused: AtomicBool,
+}
+
+impl SessionGuard {
+    pub(crate) fn new(service: &Service, basin: &BasinName) -> Arc<Self> {
+        let store = service.engine.store().clone();
+        Arc::new(Self { store, basin: basin.clone(), has_refused: AtomicBool::new(false) })
+    }
+
+    /// See [`check_batch`].
+    pub(crate) async fn check(&self, input: &AppendInput) -> Result<()> {
+        check_batch(&*self.store, &self.basin, input).await
+    }
+
+    /// Takes the results of the checks in the order of the session, and refuses every batch after a refused one. Ending the
+    /// session instead would also drop earlier batches that are still queued.
+    pub(crate) fn admit(&self, checked: Result<()>) -> Result<()> {
+        if self.has_refused.fetch_or(checked.is_err(), Ordering::Relaxed) {
+            return Err(Error::session_ended());
+        }
+        checked
+    }
+}
+
+impl Service {
+    /// Returns the protection of a basin.
+    pub(crate) async fn basin_protection(&self, name: &BasinName) -> Result<Protection> {
+        Ok(Protection { protected: self.open_container::<BasinRecord>(name).await?.header.is_protected() })
+    }
+
+    /// Returns the protection of a bucket.
+    pub(crate) async fn bucket_protection(&self, name: &BucketName) -> durable::Result<Protection> {
+        Ok(Protection { protected: self.open_container::<BucketRecord>(name).await?.header.is_protected() })
+    }
+
+    /// Protects a basin, or lifts its protection.
+    pub(crate) async fn set_basin_protection(&self, name: &BasinName, wanted: Protection) -> Result<()> {
+        let changed = self.change_container(name, |current: Option<&BasinRecord>| {
+            let next = BasinRecord::check_open(current.cloned(), name)?.next(State::Live);
+            let differs = next.header.is_protected() != wanted.protected;
+            Ok(differs.then_some(BasinRecord { header: next.header.with_protection(wanted), ..next }))
+        });
+        changed.await.map(drop)
+    }
+
+    /// Protects a bucket, which cancels a deletion that is under way, or lifts its protection.
+    pub(crate) async fn set_bucket_protection(
+        &self,
+        name: &BucketName,
+        wanted: Protection,
+    ) -> durable::Result<()> {
+        let changed = self.change_container(name, |current: Option<&BucketRecord>| {
+            let next = BucketRecord::check_open(current.cloned(), name)?.next(State::Live);
+            let differs = next.header.is_protected() != wanted.protected;
+            Ok(differs.then_some(BucketRecord { header: next.header.with_protection(wanted), ..next }))
+        });
+        changed.await.map(drop)
+    }
+}
