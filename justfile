@@ -68,8 +68,14 @@ measure-encryption:
 measure-sweeps:
     cargo test --release --test engine measure_sweeps -- --ignored --nocapture --test-threads 1
 
-# Compare Leat with `s2 lite`, using `s2 bench`; needs `just cli-tour` once
-bench-peer:
+# Compare Leat with s2-lite, which the first run builds; needs Linux, Python and wrk
+bench-peer *args:
+    cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite" --version 0.43.4 --bin server s2-lite
+    cargo build --release
+    target="${CARGO_TARGET_DIR:-target}" && benches/peer/compare.py --leat "$target/release/leat" --s2-lite "$target/s2-lite/bin/server" {{args}}
+
+# Compare the sessions of Leat and `s2 lite`, using `s2 bench`; needs `just cli-tour` once
+bench-sessions:
     cargo build --profile dist
     benches/peer/s2-lite.sh
 

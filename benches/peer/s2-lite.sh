@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs `s2 bench` against Leat and against `s2 lite`, both on a local folder: `just bench-peer`. It prints the results of
+# Runs `s2 bench` against Leat and against `s2 lite`, both on a local folder: `just bench-sessions`. It prints the results of
 # `s2 bench`, and the CPU time and memory of the server.
 #
 # Needs the `s2` command line, which `just cli-tour` builds. `S2=path` uses another one.
