@@ -19,6 +19,24 @@ Parameters:
     Type: String
     Default: ''
     Description: Directory bucket with the express store of ExistingBucket, if it has one
+  BackupIntervalHours:
+    Type: Number
+    Default: 0
+    Description: Hours between two backups into a second bucket; 0 makes none
+    MinValue: 0
+    MaxValue: 720
+  BackupKeepDays:
+    Type: Number
+    Default: 90
+    Description: Days after which a generation of the backup is removed. The newest one always stays
+    MinValue: 1
+    MaxValue: 36500
+  ExistingBackupBucket:
+    Type: String
+    Default: ''
+    Description: >-
+      Bucket for the backup in this region, perhaps of another account. Empty creates a bucket. Leat uses the keys under
+      leat-backup/
   MemorySize:
     Type: Number
     Default: 512
@@ -94,6 +112,8 @@ Conditions:
     - !Not [!Equals [!Ref ExpressZone, '']]
     - !Equals [!Ref ExistingExpressBucket, '']
   HasExpressBucket: !Or [!Condition CreateExpressBucket, !Not [!Equals [!Ref ExistingExpressBucket, '']]]
+  HasBackup: !Not [!Equals [!Ref BackupIntervalHours, 0]]
+  CreateBackupBucket: !And [!Condition HasBackup, !Equals [!Ref ExistingBackupBucket, '']]
   HasReservedConcurrency: !Not [!Equals [!Ref ReservedConcurrency, -1]]
   HasAlarmEmail: !Not [!Equals [!Ref AlarmEmail, '']]
 
@@ -449,6 +469,105 @@ Resources:
       AlarmActions: [!Ref AlarmTopic]
       OKActions: [!Ref AlarmTopic]
 
+  # Deleting the stack does not delete the bucket. It must have no lifecycle rule: new generations need old objects.
+  BackupBucket:
+    Type: AWS::S3::Bucket
+    Condition: CreateBackupBucket
+    DeletionPolicy: RetainExceptOnCreate
+    UpdateReplacePolicy: Retain
+    Properties:
+      PublicAccessBlockConfiguration:
+        BlockPublicAcls: true
+        BlockPublicPolicy: true
+        IgnorePublicAcls: true
+        RestrictPublicBuckets: true
+
+  # Each invocation continues the unfinished generation, or begins one if it is due.
+  Backup:
+    Type: AWS::Serverless::Function
+    Condition: HasBackup
+    Properties:
+      Description: Backup of Leat
+      MemorySize: 1024
+      # Ends before the next invocation.
+      Timeout: 840
+      Role: !GetAtt BackupRole.Arn
+      LoggingConfig:
+        LogGroup: !Ref Logs
+      Environment:
+        Variables:
+          LEAT_ROLE: backup
+          LEAT_BACKUP: !Sub
+            - s3://${Name}/leat-backup
+            - Name: !If [CreateBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
+          LEAT_BACKUP_INTERVAL_HOURS: !Ref BackupIntervalHours
+          LEAT_BACKUP_KEEP_DAYS: !Ref BackupKeepDays
+      EventInvokeConfig:
+        MaximumRetryAttempts: 0
+      Events:
+        Schedule:
+          Type: ScheduleV2
+          Properties:
+            OmitName: true
+            ScheduleExpression: rate(15 minutes)
+            RetryPolicy:
+              MaximumRetryAttempts: 0
+
+  # The only role with rights to the backup. It cannot change the bucket with the data.
+  BackupRole:
+    Type: AWS::IAM::Role
+    Condition: HasBackup
+    Properties:
+      AssumeRolePolicyDocument:
+        Version: '2012-10-17'
+        Statement:
+          - Effect: Allow
+            Principal: { Service: lambda.amazonaws.com }
+            Action: sts:AssumeRole
+      ManagedPolicyArns: [!Ref StorePolicy]
+      Policies:
+        - PolicyName: backup
+          PolicyDocument:
+            Version: '2012-10-17'
+            Statement:
+              - Effect: Deny
+                Action: [s3:PutObject, s3:DeleteObject]
+                Resource: !Sub
+                  - arn:${AWS::Partition}:s3:::${Name}/leat/*
+                  - Name: !If [CreateBucket, !Ref Bucket, !Ref ExistingBucket]
+              - Effect: Allow
+                Action: [s3:GetObject, s3:PutObject, s3:DeleteObject]
+                Resource: !Sub
+                  - arn:${AWS::Partition}:s3:::${Name}/leat-backup/*
+                  - Name: !If [CreateBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
+              - Effect: Allow
+                Action: [s3:ListBucket, s3:GetLifecycleConfiguration]
+                Resource: !Sub
+                  - arn:${AWS::Partition}:s3:::${Name}
+                  - Name: !If [CreateBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
+
+  BackupAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasBackup
+    Properties:
+      AlarmDescription: >-
+        The backup fails, takes longer than its interval, has found damage in the store, or has stopped running
+        (insufficient data)
+      Namespace: AWS/Lambda
+      MetricName: Errors
+      Dimensions:
+        - Name: FunctionName
+          Value: !Ref Backup
+      Statistic: Sum
+      Period: 3600
+      EvaluationPeriods: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: missing
+      InsufficientDataActions: [!Ref AlarmTopic]
+      AlarmActions: [!Ref AlarmTopic]
+      OKActions: [!Ref AlarmTopic]
+
 Outputs:
   Endpoint:
     Description: Address of the API, for SDKs and curl
@@ -464,6 +583,10 @@ Outputs:
     Condition: HasExpressBucket
     Description: Directory bucket with the newest records of express streams; deleting the stack does not delete it
     Value: !If [CreateExpressBucket, !Ref ExpressBucket, !Ref ExistingExpressBucket]
+  BackupBucketName:
+    Condition: HasBackup
+    Description: Bucket with the backup; deleting the stack does not delete it
+    Value: !If [CreateBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
   FunctionName:
     Description: Parameter of infra/dashboard.yaml
     Value: !Ref Api

@@ -4,6 +4,7 @@
 //!
 //! Exit codes: 0 success, 1 the command failed, found a problem or was interrupted, 2 wrong usage.
 
+mod backup;
 mod stores;
 
 use std::io::{self, Write};
@@ -100,7 +101,9 @@ async fn run_role(role: Role, stores: &Stores, traces: Option<Traces>) -> Result
 }
 
 async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
-    match tool {}
+    match tool {
+        Tool::Backup(config) => Box::pin(backup::run(config, stores)).await,
+    }
 }
 
 async fn run_server(config: ServeConfig, stores: &Stores) -> Result<Ended, BoxError> {

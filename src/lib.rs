@@ -4,6 +4,7 @@
 //! `engine/append/admission.rs`, `engine/append/commit.rs`, `service/s2/records.rs`, `api/s2/records.rs`.
 
 pub mod api;
+pub mod backup;
 pub mod commands;
 pub mod config;
 mod cpu;

@@ -5,16 +5,17 @@
 use std::panic::resume_unwind;
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt, future::ready};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::engine::{self, Engine, ManifestVersion};
 use crate::storage::cas::document::load;
-use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, identity::Identity};
 use crate::storage::key::{self, CatalogEntry, StreamKind};
-use crate::storage::{self, Error};
+use crate::storage::{self, Error, frame::Damaged};
 use crate::store::{self, ListQuery, Listed, Store};
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{BucketName, ContainerName, StreamName, StreamNamePart};
@@ -48,6 +49,20 @@ impl Container {
             ContainerName::Basin(name) => load(store, name).await?.map(|found| Self::Basin(found.doc)),
             ContainerName::Bucket(name) => load(store, name).await?.map(|found| Self::Bucket(found.doc)),
         })
+    }
+
+    pub(crate) fn decode(bytes: &Bytes, name: &ContainerName) -> Result<Self, Damaged> {
+        match name {
+            ContainerName::Basin(name) => BasinRecord::decode(bytes, name).map(Self::Basin),
+            ContainerName::Bucket(name) => BucketRecord::decode(bytes, name).map(Self::Bucket),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        match self {
+            Self::Basin(basin) => basin.encode(),
+            Self::Bucket(bucket) => bucket.encode(),
+        }
     }
 
     pub(crate) fn name(&self) -> ContainerName {

@@ -30,6 +30,12 @@ pub(super) async fn open(
     Ok((store, opened))
 }
 
+/// Whether the main store was created.
+pub(super) async fn exists(stores: &Stores) -> Result<bool, BoxError> {
+    let store = Retrying::new(connect(&stores.main, &Clock::system()).await?.store);
+    Ok(store.get(key::STORE).await?.is_some())
+}
+
 /// The main store and the express store.
 pub(super) struct Both {
     /// The two as one.

@@ -68,7 +68,10 @@ impl<'a> Checker<'a> {
 
     /// Adds an error.
     pub(crate) fn problem(&mut self, line: impl Into<String>) {
-        self.problems.push(line.into());
+        let line = line.into();
+        if !self.problems.contains(&line) {
+            self.problems.push(line);
+        }
     }
 
     /// Settings of all roles.

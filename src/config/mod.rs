@@ -312,8 +312,10 @@ impl Invocation {
             None if lookup("AWS_LAMBDA_RUNTIME_API").is_some() => match lookup("LEAT_ROLE").as_deref() {
                 None | Some("lambda") => lambda(&mut checker, variables_only()?),
                 Some("sweep") => sweep(&mut checker, variables_only()?, Role::SweepFunction),
+                Some("backup") => return Self::of_tool(checker, ToolArgs::BackupFunction(variables_only()?)),
                 Some(other) => {
-                    checker.problem(format!("LEAT_ROLE is `{other}`; it must be `lambda` or `sweep`"));
+                    checker
+                        .problem(format!("LEAT_ROLE is `{other}`; it must be `lambda`, `sweep` or `backup`"));
                     lambda(&mut checker, variables_only()?)
                 }
             },

@@ -15,8 +15,8 @@ mod event;
 mod runtime;
 #[cfg(test)]
 mod sample_events;
+mod scheduled;
 mod shutdown;
-mod sweep;
 
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -37,7 +37,8 @@ pub use crate::lambda::embedded_metrics::EmbeddedMetrics;
 use crate::lambda::empty_body::EmptyBody;
 use crate::lambda::event::{Gateway, Incoming};
 use crate::lambda::runtime::{Chunks, Output, diagnostic};
-pub use crate::lambda::sweep::run_sweeps;
+pub(crate) use crate::lambda::scheduled::run_backups;
+pub use crate::lambda::scheduled::run_sweeps;
 use crate::service::Service;
 use crate::telemetry::traces::Traces;
 use crate::types::time::{Clock, Deadline};

@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 
 pub use error::{Error, Result, Source};
 pub(crate) use lifecycle::end::EntryState;
+pub(crate) use lifecycle::restore::Restoration;
 
 use crate::engine::{self, Engine, Stream};
 use crate::memory::Budget;

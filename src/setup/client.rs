@@ -55,8 +55,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) async fn new(target: Target) -> std::result::Result<Self, Source> {
-        let mut config = config::Builder::from(&service_config().await?);
+    pub(crate) async fn new(target: Target, profile: Option<&str>) -> std::result::Result<Self, Source> {
+        let mut config = config::Builder::from(&service_config(profile).await?);
         config.set_endpoint_url(None);
         if let Some(endpoint) = &target.endpoint {
             check_endpoint(endpoint)?;

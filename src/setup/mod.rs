@@ -13,10 +13,11 @@ use std::error::Error;
 use std::io::{self, Write};
 
 use crate::config::SetupConfig;
+use crate::setup::client::{Client, Failure};
 use crate::setup::report::{Outcome, Report};
-use crate::setup::{bucket::Bucket, client::Client, plan::Target};
+use crate::setup::{bucket::Bucket, plan::Target};
 use crate::storage::startup::{OpenedStore, StartupError};
-use crate::store::{S3Options, StoreUrl, sdk_config};
+use crate::store::{S3Options, Source, StoreUrl, profile_config};
 use crate::types::error::describe;
 
 /// A run of `leat setup`.
@@ -31,7 +32,7 @@ pub struct Setup {
 impl Setup {
     /// Prepares a run that writes its report to `out`.
     pub async fn new(url: &StoreUrl, config: SetupConfig, out: Box<dyn Write + Send>) -> Self {
-        let target = target(url).await;
+        let target = target(url, None).await;
         let report = Report::new(out, config.format);
         Self { store_url: url.to_string(), target, dry_run: config.dry_run, report }
     }
@@ -52,7 +53,7 @@ impl Setup {
             );
             return self.report.step("bucket", Outcome::Failed, &what);
         }
-        match Client::new(target).await {
+        match Client::new(target, None).await {
             Ok(client) => Bucket { client, dry_run: self.dry_run }.set_up(&mut self.report).await,
             Err(error) => self.report.step("bucket", Outcome::Failed, &error.to_string()),
         }
@@ -60,8 +61,8 @@ impl Setup {
 
     /// Creates the bucket of the express store if it does not exist.
     pub async fn express_bucket(&mut self, url: &StoreUrl) -> io::Result<()> {
-        let Some(target) = target(url).await else { return Ok(()) };
-        match Client::new(target).await {
+        let Some(target) = target(url, None).await else { return Ok(()) };
+        match Client::new(target, None).await {
             Ok(client) => Bucket { client, dry_run: self.dry_run }.set_up_express(&mut self.report).await,
             Err(error) => self.report.step("express bucket", Outcome::Failed, &error.to_string()),
         }
@@ -116,10 +117,36 @@ impl Setup {
     }
 }
 
+/// Fails if a lifecycle rule deletes or archives objects in these folders of a backup.
+pub(crate) async fn check_kept(
+    url: &StoreUrl,
+    profile: Option<&str>,
+    folders: &[&str],
+) -> Result<(), Source> {
+    let Some(target) = target(url, profile).await else { return Ok(()) };
+    let client = Client::new(target, profile).await?;
+    let rules = match client.lifecycle().await {
+        Ok(found) => found.rules,
+        // A backup that may expire is better than none.
+        Err(Failure::Invalid(why) | Failure::Other(why)) => {
+            tracing::warn!(why, "cannot check that no lifecycle rule removes the backup");
+            return Ok(());
+        }
+        Err(Failure::NotFound | Failure::Exists | Failure::Unsupported) => return Ok(()),
+    };
+    match rules.iter().find_map(|rule| client.target.harm(rule, &[], folders)) {
+        Some(harm) => Err(format!(
+            "{harm}, but new generations need old objects: limit the rule to other prefixes, and use --keep-days"
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
 /// The bucket that [`crate::store::open`] uses for this URL; `None` if the store is not in a bucket.
-async fn target(url: &StoreUrl) -> Option<Target> {
+async fn target(url: &StoreUrl, profile: Option<&str>) -> Option<Target> {
     let (bucket, prefix) = url.bucket()?;
-    let S3Options { endpoint, region, .. } = url.options(&S3Options::new(&sdk_config().await));
+    let S3Options { endpoint, region, .. } = url.options(&S3Options::new(&profile_config(profile).await));
     Some(Target {
         bucket: bucket.to_owned(),
         prefix: prefix.to_owned(),

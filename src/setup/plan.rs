@@ -88,7 +88,7 @@ impl Target {
         let own = self.rules(Form::Filter, Versioning::Off, Uploads::Abort);
         // Changed rules of Leat are restored.
         let foreign = existing.iter().filter(|rule| own.iter().all(|own| own.id() != rule.id()));
-        let harms: Vec<_> = foreign.filter_map(|rule| self.harm(rule, &own)).collect();
+        let harms: Vec<_> = foreign.filter_map(|rule| self.harm(rule, &own, &key::FOLDERS)).collect();
         if harms.is_empty() {
             return Ok(());
         }
@@ -98,10 +98,10 @@ impl Target {
         )))
     }
 
-    /// Describes what a rule does to objects of Leat before its `own` rules would delete them.
-    fn harm(&self, rule: &Rule, own: &[Rule]) -> Option<String> {
+    /// Describes what a rule does to objects in these folders before the `own` rules of Leat would delete them.
+    pub(crate) fn harm(&self, rule: &Rule, own: &[Rule], folders: &[&str]) -> Option<String> {
         let (Loss { verb, days }, prefix) = (rule.first_loss()?, rule.prefix());
-        let mut folders = key::FOLDERS.iter().map(|folder| format!("{}{folder}", self.prefix));
+        let mut folders = folders.iter().map(|folder| format!("{}{folder}", self.prefix));
         let applies = folders.any(|folder| folder.starts_with(prefix) || prefix.starts_with(&folder));
         let is_earlier = |own: &Rule| {
             prefix.starts_with(own.prefix()) && own.first_loss().is_some_and(|loss| loss.days <= days)

@@ -21,7 +21,8 @@ use crate::types::encryption::Cipher;
 /// | 2 | streams with a cipher, and basins that give their new streams one. The layout is the same, but a process that knows no ciphers must not read them: it would return encrypted records, and store new ones as they are |
 /// | 3 | streams whose newest records are in a journal. A process that knows no journals would miss them |
 /// | 4 | streams whose manifest is in the express store, and the pointers to them |
-pub const FORMAT: u8 = 4;
+/// | 5 | encrypted streams that were restored from a backup. Their key is derived from another incarnation |
+pub const FORMAT: u8 = 5;
 /// Writer version of this process. Increase it when a document gets a field that older versions must not drop.
 ///
 /// | version | new fields |

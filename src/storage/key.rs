@@ -6,6 +6,7 @@
 //! | `meta/probe/<id>` | object of a running consistency probe |
 //! | `meta/clock` | empty; written to measure the time of the store |
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |
+//! | `meta/restore` | key of the generation from which the whole store is being restored |
 //! | `basins/<basin>` | basin record |
 //! | `basin-catalog/<basin>!<incarnation>` | empty; lists a basin |
 //! | `buckets/<bucket>` | bucket record (Durable Streams) |
@@ -13,6 +14,7 @@
 //! | `manifest/<hh>/<hash>` | manifest of a stream |
 //! | `data/<class>/<hh>/<incarnation>/<id>` | chunk: records of a stream |
 //! | `index/<hh>/<incarnation>/<id>` | index page: references to chunks or other pages |
+//! | `index/<hh>/<incarnation>/00…0` | empty; the stream is being restored |
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `due/<slot>/basin-<incarnation>-<nonce>` | due marker of a basin that is being deleted |
 //! | `due/<slot>/journal-<id>-<nonce>` | due marker of a journal |
@@ -268,6 +270,33 @@ pub fn page(hash: &StreamHash, incarnation: Incarnation, id: ObjectId) -> String
     format!("index/{}/{incarnation}/{id}", hash.partition())
 }
 
+/// Object that exists while a whole store is being restored.
+pub(crate) const RESTORE: &str = "meta/restore";
+/// Incarnations that get their chunks before their first commit start with this.
+const RESTORED: [u8; 4] = *b"rest";
+
+/// Creates an incarnation for a stream that is restored with chunks.
+pub(crate) fn new_restored_incarnation() -> Incarnation {
+    tagged(RESTORED)
+}
+
+/// Whether an incarnation may have objects of which no manifest knows the data class.
+pub(crate) fn is_restored(incarnation: Incarnation) -> bool {
+    incarnation.as_bytes().starts_with(&RESTORED)
+}
+
+/// Key of the object that exists until the first commit of such an incarnation. After that it is an orphan.
+pub(crate) fn restore_note(hash: &StreamHash, incarnation: Incarnation) -> Option<String> {
+    is_restored(incarnation).then(|| page(hash, incarnation, ObjectId::from_bytes([0; ObjectId::BYTES])))
+}
+
+/// A random id that starts with a tag.
+fn tagged(tag: [u8; 4]) -> Incarnation {
+    let mut id: [u8; Incarnation::BYTES] = random();
+    id[..4].copy_from_slice(&tag);
+    Incarnation::from_bytes(id)
+}
+
 /// Prefix of due markers.
 pub const DUE: &str = "due/";
 /// Object that is written to measure the time of the store.
@@ -387,9 +416,7 @@ const EXPRESS_JOURNAL: [u8; 4] = *b"expr";
 /// Creates an id for a journal in the express store.
 #[must_use]
 pub fn new_express_journal() -> Incarnation {
-    let mut id: [u8; Incarnation::BYTES] = random();
-    id[..4].copy_from_slice(&EXPRESS_JOURNAL);
-    Incarnation::from_bytes(id)
+    tagged(EXPRESS_JOURNAL)
 }
 
 /// Store in which a journal is.

@@ -49,6 +49,11 @@ impl LostStream {
         if prefixes.is_empty() {
             return Ok(None);
         }
+        if let Some(note) = key::restore_note(&hash, incarnation)
+            && store.get(&note).await.map_err(Error::Store)?.is_some()
+        {
+            return Ok(None);
+        }
         let current = load::<Manifest>(store, identity).await?;
         if current.is_some_and(|current| current.doc.header.incarnation == incarnation) {
             return Ok(None);

@@ -11,7 +11,7 @@ use crate::types::id::{Incarnation, random_hex};
 use crate::types::time::{Clock, Deadline};
 
 /// Time for the consistency probe, which sends dozens of requests.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Attempts to write the store record.
 const RECORD_ATTEMPTS_MAX: usize = 5;
 

@@ -5,13 +5,15 @@ use std::time::Duration;
 use aws_config::identity::IdentityCache;
 use aws_config::imds::region::ImdsRegionProvider;
 use aws_config::meta::region::ProvideRegion as _;
+use aws_config::profile::{self, ProfileFileCredentialsProvider};
 use aws_config::{
     BehaviorVersion, ConfigLoader, Region, SdkConfig, environment::EnvironmentVariableRegionProvider,
     profile::ProfileFileRegionProvider, provider_config::ProviderConfig, timeout::TimeoutConfig,
 };
 use aws_credential_types::provider::{ProvideCredentials as _, SharedCredentialsProvider};
 use aws_smithy_http_client::{Connector, proxy::ProxyConfig, tls};
-use aws_types::{sdk_config::SharedHttpClient, service_config::ServiceConfigKey};
+use aws_types::sdk_config::SharedHttpClient;
+use aws_types::service_config::{LoadServiceConfig, ServiceConfigKey};
 use tokio::sync::OnceCell;
 
 use crate::store::credentials::NoCredentials;
@@ -34,9 +36,41 @@ pub async fn sdk_config() -> SdkConfig {
     LOADED.get_or_init(load).await.clone()
 }
 
+/// Configuration with the credentials, region and endpoint of a profile, whatever the variables say; or the usual one.
+pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
+    let Some(name) = name else { return sdk_config().await };
+    let (files, selected) = (Default::default(), Some(name.to_owned().into()));
+    // The provider of credentials reports why a profile cannot be read.
+    let profile = profile::load(&Default::default(), &Default::default(), &files, selected).await.ok();
+    let setting = |key: &str| Some(profile.as_ref()?.get(key)?.to_owned());
+    let region = setting("region").map(Region::new).or(named_region().await);
+    let region = region.unwrap_or_else(|| Region::from_static(DEFAULT_REGION));
+    let settings =
+        ProviderConfig::default().with_http_client(http_client()).with_region(Some(region.clone()));
+    let credentials =
+        ProfileFileCredentialsProvider::builder().configure(&settings).profile_name(name).build();
+    let loader = loader().profile_name(name).region(region).credentials_provider(credentials);
+    let mut config = Box::pin(loader.load()).await.into_builder();
+    config.set_endpoint_url(setting("endpoint_url"));
+    if setting("services").is_none() {
+        config.set_service_config(Some(NoServices));
+    }
+    config.build()
+}
+
+/// Hides the endpoints that variables set for single services.
+#[derive(Debug)]
+struct NoServices;
+
+impl LoadServiceConfig for NoServices {
+    fn load_config(&self, _: ServiceConfigKey<'_>) -> Option<String> {
+        None
+    }
+}
+
 /// Configuration for a short-lived client of the SDK, with the current credentials and its own connections.
-pub(crate) async fn service_config() -> Result<SdkConfig, NoCredentials> {
-    let config = sdk_config().await;
+pub(crate) async fn service_config(profile: Option<&str>) -> Result<SdkConfig, NoCredentials> {
+    let config = profile_config(profile).await;
     let provider = config.credentials_provider().expect("the loader sets the default chain of providers");
     let credentials = provider.provide_credentials().await.map_err(|error| NoCredentials::new(&error))?;
     Ok(config

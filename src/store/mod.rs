@@ -50,7 +50,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 pub use aws::sdk_config;
-pub(crate) use aws::{DEFAULT_REGION, service_config};
+pub(crate) use aws::{DEFAULT_REGION, profile_config, service_config};
 pub use aws_client::{AwsClient, AwsError, AwsResponse};
 pub(crate) use explain::explain_sdk_error;
 pub use express::WithExpress;

@@ -10,7 +10,7 @@ use crate::store::explain::explain_sdk_error;
 ///
 /// Each call has its own connection, so it also works after the process was frozen.
 pub(crate) async fn read_secret(id: &str) -> Result<String, Source> {
-    let shared = service_config().await?;
+    let shared = service_config(None).await?;
     let mut config = config::Builder::from(&shared);
     config.set_endpoint_url(endpoint(&shared, "secrets manager"));
     let request = Client::from_conf(config.build()).get_secret_value().secret_id(id);

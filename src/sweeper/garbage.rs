@@ -39,10 +39,13 @@ pub(crate) async fn list_incarnation(
     let hash = &manifest.hash;
     // Uploads that were never committed are in the class of the current configuration.
     let current = if manifest.header.is_live() { manifest.data_class().bit() } else { 0 };
-    let used = manifest.classes_used | current;
+    // No manifest knows what an interrupted restore has uploaded.
+    let is_own = manifest.header.is_live() && manifest.header.incarnation == incarnation;
+    let is_unknown = key::is_restored(incarnation) && !is_own;
+    let used = if is_unknown { u32::MAX } else { manifest.classes_used | current };
     let classes = DataClass::ALL.into_iter().filter(|class| used & class.bit() != 0);
     let mut prefixes: Vec<_> = classes.map(|class| key::chunks(class, hash, incarnation)).collect();
-    if manifest.may_have_chunks() || manifest.header.min_writer < INDEX_USED_SINCE {
+    if is_unknown || manifest.may_have_chunks() || manifest.header.min_writer < INDEX_USED_SINCE {
         prefixes.push(key::pages(hash, incarnation));
     }
     // A process that was interrupted leaves its submission. If it was the only one, a lifecycle rule removes it.

@@ -198,7 +198,7 @@ async fn a_versioned_bucket_is_refused_until_versioning_is_suspended() {
 }
 
 /// Gives a bucket one lifecycle rule with the id `theirs` and this content. Returns the configuration.
-async fn set_rule(server: &S3, bucket: &str, content: &str) -> String {
+pub(crate) async fn set_rule(server: &S3, bucket: &str, content: &str) -> String {
     let rules =
         format!("<LifecycleConfiguration><Rule><ID>theirs</ID>{content}</Rule></LifecycleConfiguration>");
     s3(server, "PUT", bucket, "").await;

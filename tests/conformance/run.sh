@@ -34,4 +34,4 @@ for emulator in ministack localstack; do
 done
 LEAT_TEST_S3=ministack cargo test --test cli --test lambda -- setup:: store
 # The skipped test needs ten appends a second from one writer, which depends on the disk below MinIO.
-LEAT_TEST_S3=minio cargo test --test store --test servers -- s3:: forwarding:: --skip busy_servers_know_each_other
+LEAT_TEST_S3=minio cargo test --test store --test servers --test cli -- s3:: forwarding:: drill --skip busy_servers_know_each_other

@@ -58,7 +58,7 @@ fn incarnation(bytes: [u8; 16]) -> Incarnation {
 
 /// The content of a fixture.
 #[allow(clippy::disallowed_methods, reason = "writes fixtures only when told to")]
-fn frozen(file: &str, current: &Bytes) -> Bytes {
+pub(crate) fn frozen(file: &str, current: &Bytes) -> Bytes {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(file);
     if std::env::var("LEAT_WRITE_FIXTURES").is_ok() && !path.exists() {
         std::fs::write(&path, current).expect("written");

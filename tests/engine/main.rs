@@ -10,6 +10,7 @@ extern crate macro_rules_attribute;
 #[path = "../support/simulated_time.rs"]
 mod simulated_time;
 
+mod backups;
 mod buckets;
 mod cluster;
 mod contention;
@@ -37,6 +38,7 @@ mod memory;
 mod producers;
 mod reads;
 mod request_counts;
+mod restores;
 mod scale;
 mod sessions;
 mod simulated;

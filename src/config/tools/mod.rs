@@ -2,20 +2,41 @@
 //!
 //! They are no variants of [`Role`](crate::config::Role), because programs that match on it must keep compiling.
 
+pub(crate) mod backup;
+
 use clap::Subcommand;
 
 use crate::config::{args::CommonArgs, check::Checker};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum ToolArgs {}
+pub(crate) enum ToolArgs {
+    /// Save the store as a new generation of a backup
+    #[command(after_help = backup::BACKUP_EXAMPLES)]
+    Backup(backup::BackupArgs),
+    /// List, verify or prune the generations of a backup
+    #[command(after_help = backup::GENERATIONS_EXAMPLES)]
+    Generations(backup::GenerationsArgs),
+    /// Restore a store, a basin or a stream from a backup
+    #[command(after_help = backup::RESTORE_EXAMPLES)]
+    Restore(backup::RestoreArgs),
+    #[command(skip)]
+    BackupFunction(backup::FunctionArgs),
+}
 
 /// A command with its settings. All values are valid.
 #[derive(Debug)]
-pub(crate) enum Tool {}
+pub(crate) enum Tool {
+    Backup(backup::BackupConfig),
+}
 
 impl ToolArgs {
     /// Checks the flags of the command, and returns those that all commands have.
     pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
-        match self {}
+        match self {
+            Self::Backup(args) => args.check(checker),
+            Self::Generations(args) => args.check(checker),
+            Self::Restore(args) => args.check(checker),
+            Self::BackupFunction(args) => args.check(checker),
+        }
     }
 }

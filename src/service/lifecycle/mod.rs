@@ -5,6 +5,7 @@
 //! | `container` | basins and buckets: load, change, find their streams |
 //! | `create` | due marker, catalog entry, container once more, manifest |
 //! | `end` | tombstone, catalog entry; tombstones for interrupted creations |
+//! | `restore` | creation with the content of a backup |
 //! | `catalog` | pages of stream names |
 //!
 //! A stream exists once its manifest is committed. An interrupted creation can leave behind what it wrote before. The due
@@ -14,6 +15,7 @@ mod catalog;
 pub(crate) mod container;
 pub(crate) mod create;
 pub(crate) mod end;
+pub(crate) mod restore;
 
 use crate::service::Service;
 

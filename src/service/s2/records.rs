@@ -235,7 +235,7 @@ fn record_cipher(
         .ok_or_else(|| Invalid("there is no key: send 32 bytes in base64".to_owned()))
         .and_then(EncryptionKey::decode);
     let key = key.map_err(|Invalid(why)| Error::InvalidKey { cipher, why })?;
-    Ok(Some(Arc::new(RecordCipher::new(cipher, version.doc.header.incarnation, &key))))
+    Ok(Some(Arc::new(RecordCipher::new(cipher, version.doc.header.origin(), &key))))
 }
 
 async fn encrypt(cipher: Option<&Arc<RecordCipher>>, input: &Arc<AppendInput>) -> Arc<AppendInput> {

@@ -74,6 +74,8 @@ pub struct DocumentHeader {
     ring: Vec<CommitId>,
     /// Whether this incarnation of a basin or bucket is protected.
     is_protected: bool,
+    /// First incarnation of an encrypted stream that was restored from a backup.
+    origin: Option<Incarnation>,
 }
 
 /// Stored form: field 1 of every document.
@@ -89,6 +91,8 @@ pub struct DocumentHeaderProto {
     ring: Bytes,
     #[prost(bool, tag = "5")]
     is_protected: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    origin: Bytes,
 }
 
 impl DocumentHeader {
@@ -102,6 +106,7 @@ impl DocumentHeader {
             min_writer: WRITER,
             ring: vec![CommitId::fresh()],
             is_protected: false,
+            origin: None,
         }
     }
 
@@ -110,7 +115,8 @@ impl DocumentHeader {
     pub fn next(&self, incarnation: Incarnation, state: State) -> Self {
         let skip = (self.ring.len() + 1).saturating_sub(RING_COMMITS_MAX);
         let ring = self.ring.iter().skip(skip).copied().chain([CommitId::fresh()]).collect();
-        let next = Self { version: self.version + 1, incarnation, state, ring, ..*self };
+        let origin = self.origin.filter(|_| state != State::Tombstone);
+        let next = Self { version: self.version + 1, incarnation, state, ring, origin, ..*self };
         next.with_protection(Protection { protected: self.is_protected && incarnation == self.incarnation })
     }
 
@@ -150,6 +156,20 @@ impl DocumentHeader {
     #[must_use]
     pub fn restored(&self) -> Self {
         Self { version: self.version + LOST_VERSIONS_MAX, ring: vec![CommitId::fresh()], ..self.clone() }
+    }
+
+    /// Incarnation from which the key of an encrypted stream is derived: its own, unless it comes from a backup.
+    pub(crate) fn origin(&self) -> Incarnation {
+        self.origin.unwrap_or(self.incarnation)
+    }
+
+    pub(crate) fn set_origin(&mut self, origin: Incarnation) {
+        self.origin = Some(origin);
+    }
+
+    /// This header without what each commit changes.
+    pub(crate) fn without_history(&self) -> Self {
+        Self { version: 1, ring: vec![CommitId::from_bytes([0; CommitId::BYTES])], ..*self }
     }
 
     /// Commit id of this version.
@@ -205,13 +225,14 @@ impl DocumentHeader {
             state: self.state as i32,
             ring: self.ring.iter().flat_map(|id| id.as_bytes().iter().copied()).collect(),
             is_protected: self.is_protected,
+            origin: self.origin.map(|origin| Bytes::copy_from_slice(origin.as_bytes())).unwrap_or_default(),
         }
     }
 
     /// Reads the stored form.
     pub fn from_proto(proto: Option<&DocumentHeaderProto>, min_writer: u8) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("document header", why);
-        let DocumentHeaderProto { version, incarnation, state, ring, is_protected } =
+        let DocumentHeaderProto { version, incarnation, state, ring, is_protected, origin } =
             proto.ok_or_else(|| damaged("missing"))?;
         let ring: Option<Vec<_>> = ring.chunks(CommitId::BYTES).map(CommitId::from_slice).collect();
         let ring = ring.filter(|ring| !ring.is_empty()).ok_or_else(|| damaged("invalid commit ids"))?;
@@ -223,6 +244,7 @@ impl DocumentHeader {
             min_writer,
             ring,
             is_protected: *is_protected,
+            origin: Incarnation::from_slice(origin),
         })
     }
 }

@@ -133,6 +133,12 @@ impl DurableState {
         snapshot_ref.into_iter().chain(self.producers.page.map(|page| page.object))
     }
 
+    /// The same, to change them.
+    pub(crate) fn objects_mut(&mut self) -> impl Iterator<Item = &mut Ref> {
+        let snapshot = self.snapshot_ref.iter_mut().map(|snapshot_ref| &mut snapshot_ref.object);
+        snapshot.chain(self.producers.page.iter_mut().map(|page| &mut page.object))
+    }
+
     /// Adds a fork. Returns whether there was room for it.
     #[must_use]
     pub fn add_fork(&mut self, fork: StreamId) -> bool {

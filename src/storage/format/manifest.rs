@@ -193,6 +193,14 @@ impl Manifest {
         Self { header, journal: None, place: Place::Main, ..self.clone() }
     }
 
+    /// The stream as a backup keeps it: with all its chunks in level 0, and without anything about its place in this store.
+    pub(crate) fn for_backup(&self, chunks: Vec<Ref>) -> Self {
+        let Self { identity, creation_digest, config, cipher, log, tail, .. } = self.clone();
+        let blank =
+            Self::blank(self.hash, self.header.without_history(), None, self.created_at_ms, String::new());
+        Self { identity, creation_digest, config, cipher, log, tail, levels: vec![chunks], ..blank }
+    }
+
     /// Puts this version in the express store.
     pub fn set_express(&mut self) {
         self.place = Place::Express;
@@ -383,10 +391,11 @@ impl Document for Manifest {
         Ok(manifest)
     }
 
-    /// A first version names no object, because the sweeper could remove it before the commit (I-5).
+    /// A first version names no object, because the sweeper could remove it before the commit. Only a restore prevents that (I-5).
     fn check_first(&self) -> Result<(), String> {
         let side_object = self.log.durable.as_deref().and_then(|durable| durable.objects().next());
-        if side_object.is_some() || self.levels.iter().any(|refs| !refs.is_empty()) {
+        let has_objects = side_object.is_some() || self.levels.iter().any(|refs| !refs.is_empty());
+        if has_objects && !key::is_restored(self.header.incarnation) {
             return Err("the first commit of a stream cannot name an object".to_owned());
         }
         if self.due.is_empty() {

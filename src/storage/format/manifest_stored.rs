@@ -161,6 +161,7 @@ impl Manifest {
             proto.encode(out).expect("a growing buffer has room");
         };
         let format = match self.journal {
+            _ if self.header.origin() != self.header.incarnation => 5,
             _ if self.place == Place::Express => 4,
             Some(_) => 3,
             // Every version can read a tombstone.

@@ -2,6 +2,7 @@
 
 pub mod access_token;
 pub mod arrivals;
+pub(crate) mod backup;
 pub mod basin;
 pub mod bucket;
 pub mod chunk;

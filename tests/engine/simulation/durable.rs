@@ -13,7 +13,7 @@ use super::plan::{Kind, millis};
 use super::{SECOND, pick};
 use crate::cluster::name;
 
-fn bucket() -> BucketName {
+pub(super) fn bucket() -> BucketName {
     BucketName::try_from("test-bucket").expect("valid")
 }
 

@@ -7,9 +7,10 @@
 //! | `plan` | the features and faults that a seed enables |
 //! | `scenario`, `workload` | what happens when: calls, faults of processes, pauses, sweeps |
 //! | `world`, `network` | processes with their own clocks, and their requests to the store |
-//! | `s2`, `durable`, `history` | clients, and what they have sent and received |
+//! | `s2`, `durable`, `backup`, `history` | clients, and what they have sent and received |
 //! | `model`, `linearize`, `reads`, `bucket` | the checks |
 
+mod backup;
 mod bucket;
 mod durable;
 mod history;

@@ -81,6 +81,8 @@ pub(super) enum Incident {
     Congestion,
     ClockStep,
     Sweep,
+    /// It makes a backup, and may prune earlier ones.
+    Backup,
 }
 
 /// What happens to a request.
@@ -190,7 +192,7 @@ impl Plan {
             gap_ms_max: pick(&[30, 150, 150, 600]),
             cancels: one_in(4),
             has_cold_readers: false,
-            incidents: subset(&[Crash, Restart, Freeze, CutOff, Congestion, ClockStep, Sweep]),
+            incidents: subset(&[Crash, Restart, Freeze, CutOff, Congestion, ClockStep, Sweep, Backup]),
             calls_per_incident: pick(&[3, 10, 20]),
             faults: if one_in(5) { Vec::new() } else { subset(&faults) },
             requests_per_fault: pick(&[15, 50, 300]),

@@ -13,7 +13,7 @@ use super::network::{LATE_MS_MAX, Network};
 use super::plan::{Incident, Plan, Role, SKEW_MS_MAX, millis};
 use super::workload::{Job, Workload, call};
 use super::world::{Monotonic, Trace, World, time};
-use super::{DAY, HOUR, MINUTE, SECOND, bucket, linearize, one_in, pick, reads};
+use super::{DAY, HOUR, MINUTE, SECOND, backup, bucket, linearize, one_in, pick, reads};
 
 const READ_ALL: Request = Request::Read { from: 0, follow_ms: 0 };
 
@@ -49,10 +49,57 @@ impl Scenario {
         }
         self.recover();
         self.clean_up();
-        let history = self.history.lock();
+        let history = std::mem::take(&mut *self.history.lock());
         linearize::check(&self.plan, &history);
         reads::check(&self.plan, &history);
         bucket::check(&self.world.network.store);
+        if self.plan.incidents.contains(&Incident::Backup) {
+            self.restore_drill();
+            bucket::check(&self.world.network.store);
+        }
+    }
+
+    /// Saves and deletes everything, restores it with faults and in several processes at once, and compares.
+    fn restore_drill(&mut self) {
+        self.world.processes.clear();
+        for role in &self.plan.roles {
+            self.world.start(*role, self.plan.options(*role));
+        }
+        let before = self.contents();
+        let (client, store) = (self.client(0), self.world.processes[0].store.clone());
+        self.world.complete(0, async move {
+            backup::save(client.clone(), store).await;
+            for stream in 0..client.plan.streams.len() {
+                let job = if one_in(4) { Job::ReplaceContainer } else { Job::Call(Request::Delete) };
+                job.run(&client, stream).await;
+            }
+        });
+        self.world.network.has_faults.store(true, Ordering::Relaxed);
+        let pause_ms = pick(&[MINUTE, 3 * DAY, 40 * DAY]);
+        for _ in 0..3 {
+            let process = self.any_process();
+            let restore = backup::restore(self.client(process), self.world.processes[process].store.clone());
+            self.jobs.push(self.world.processes[process].runtime.spawn(async { drop(restore.await) }));
+            self.world.run_for(fastrand::u64(..800));
+            let incident = pick(&[Incident::Crash, Incident::Freeze, Incident::CutOff, Incident::Sweep]);
+            self.inject(process, incident, pause_ms);
+        }
+        self.pause(pause_ms);
+        self.end_faults();
+        let restore = backup::restore(self.client(0), self.world.processes[0].store.clone());
+        self.world.complete(0, restore).expect("restored without faults");
+        self.clean_up();
+        assert_eq!(self.contents(), before, "the restored streams differ");
+    }
+
+    /// Verifies the backup, and reads all streams.
+    fn contents(&mut self) -> Vec<backup::Content> {
+        let client = self.client(0);
+        self.world.complete(0, async move {
+            backup::verify(&client).await;
+            let streams = 0..client.plan.streams.len();
+            futures::future::join_all(streams.map(|stream| backup::content(&client, stream))).await
+        })
     }
 
     fn client(&self, process: usize) -> Client {
@@ -118,7 +165,8 @@ impl Scenario {
 
     fn inject(&mut self, index: usize, incident: Incident, pause_ms: u64) {
         let now_ms = self.world.now_ms;
-        let Client { service, host, network, .. } = self.client(index);
+        let client = self.client(index);
+        let Client { service, host, network, .. } = client.clone();
         network.trace.line(now_ms, format_args!("{} ! {incident:?}", host.name));
         let process = &mut self.world.processes[index];
         let until_ms = now_ms + fastrand::u64(..pick(&[SECOND, 4 * SECOND, 15 * SECOND]));
@@ -136,6 +184,9 @@ impl Scenario {
             Incident::Congestion => host.state.lock().congested_ms = until_ms,
             Incident::ClockStep => {
                 host.state.lock().skew_ms = fastrand::i64(-(SKEW_MS_MAX as i64)..SKEW_MS_MAX as i64);
+            }
+            Incident::Backup => {
+                self.jobs.push(process.runtime.spawn(backup::save(client, process.store.clone())));
             }
             Incident::Sweep => self.jobs.push(process.runtime.spawn(async { drop(sweep(service).await) })),
         }
@@ -207,14 +258,19 @@ impl Scenario {
         self.call(process, stream, Request::Create(Batch::default(), None))
     }
 
-    /// Ends the faults. Then no call hangs, and every process can use every stream.
-    fn recover(&mut self) {
+    /// Ends the faults. Then no call hangs.
+    fn end_faults(&mut self) {
         self.world.network.has_faults.store(false, Ordering::Relaxed);
         self.world.run_for(5 * MINUTE);
         assert!(self.jobs.iter().all(JoinHandle::is_finished), "a call or a sweep hangs");
         if self.world.network.next_arrival_ms().is_some() {
             self.pause(LATE_MS_MAX);
         }
+    }
+
+    /// Ends the faults. Then every process can use every stream.
+    fn recover(&mut self) {
+        self.end_faults();
         // Completes the deletion of a basin.
         self.sweep();
         for stream in 0..self.plan.streams.len() {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Once, mpsc};
 use std::time::Instant;
 
 use leat::service::{self, Service};
-use leat::store::Retrying;
+use leat::store::{Retrying, Store};
 use leat::types::machine::{Machine, simulate};
 use leat::types::time::{Clock, monotonic};
 use parking_lot::Mutex;
@@ -99,6 +99,7 @@ pub(super) enum Monotonic {
 pub(super) struct Process {
     pub(super) host: Arc<Host>,
     pub(super) service: Service,
+    pub(super) store: Arc<dyn Store>,
     pub(super) runtime: Runtime,
     /// Time at which it continues.
     now_ms: u64,
@@ -177,14 +178,15 @@ impl World {
             state: Mutex::new(HostState { uncounted_ms: self.now_ms, ..HostState::default() }),
             is_ahead: Notify::new(),
         });
-        let service = simulate(host.clone(), || {
+        let (service, store) = simulate(host.clone(), || {
             let clock = Clock::system();
             let store =
                 Connection { network: self.network.clone(), host: host.clone(), clock: clock.clone() };
-            Service::new(Arc::new(Retrying::new(Arc::new(store))), clock, options)
+            let store = Arc::new(Retrying::new(Arc::new(store)));
+            (Service::new(store.clone(), clock, options), store)
         });
         drop(entered);
-        self.processes.push(Process { host, service, runtime, now_ms: self.now_ms, jump_ms: 0 });
+        self.processes.push(Process { host, service, store, runtime, now_ms: self.now_ms, jump_ms: 0 });
         self.processes.len() - 1
     }
 

@@ -1,0 +1,241 @@
+//! Results of backups and restores, as text and JSON (*pure*).
+
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::storage::format::backup::{Generation, Subject};
+use crate::types::display::{count, size};
+use crate::types::time::rfc3339;
+
+/// Findings that are described.
+const DESCRIBED_MAX: usize = 100;
+
+/// Things of one kind that need attention.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Findings {
+    /// Number of all.
+    pub count: u64,
+    /// Descriptions of the first hundred.
+    pub first: Vec<String>,
+}
+
+impl Findings {
+    pub(super) fn add(&mut self, description: String) {
+        self.count += 1;
+        if self.first.len() < DESCRIBED_MAX {
+            self.first.push(description);
+        }
+    }
+
+    fn write_below(&self, f: &mut fmt::Formatter<'_>, title: &str) -> fmt::Result {
+        if self.count == 0 { Ok(()) } else { write!(f, "{title}:\n{self}") }
+    }
+}
+
+impl fmt::Display for Findings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.first.iter().try_for_each(|description| writeln!(f, "  {description}"))?;
+        match self.count.saturating_sub(self.first.len() as u64) {
+            0 => Ok(()),
+            more => writeln!(f, "  and {more} more"),
+        }
+    }
+}
+
+/// A generation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// Time at which the run began, in RFC 3339. It names the generation.
+    pub started_at: String,
+    /// `None` if the run is under way or was interrupted. Then the generation cannot be restored.
+    pub finished_at: Option<String>,
+    /// `store`, or the basin or bucket.
+    pub scope: String,
+    /// Number of streams.
+    pub streams: u64,
+    /// Metered size of their records.
+    pub bytes: u64,
+    /// What could not be read in the store.
+    pub damage: Findings,
+}
+
+impl From<&Generation> for Summary {
+    fn from(generation: &Generation) -> Self {
+        let mut damage = Findings::default();
+        for found in &generation.damage {
+            damage.add(format!("{}: {}", Subject::describe(&found.key), found.message));
+        }
+        Self {
+            started_at: rfc3339(generation.started_ms),
+            finished_at: generation.finished_ms.map(rfc3339),
+            scope: generation.scope.as_deref().map_or_else(|| "store".to_owned(), Subject::describe),
+            streams: generation.sections.iter().map(|section| section.streams).sum(),
+            bytes: generation.sections.iter().map(|section| section.metered_bytes).sum(),
+            damage,
+        }
+    }
+}
+
+/// Result of a run.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Saved {
+    /// The new generation.
+    pub generation: Summary,
+    /// Size of the new packs and chunks.
+    pub written_bytes: u64,
+}
+
+impl fmt::Display for Saved {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Summary { started_at, streams, bytes, damage, .. } = &self.generation;
+        let (streams, bytes, written) = (count(*streams, "stream"), size(*bytes), size(self.written_bytes));
+        writeln!(f, "Saved generation {started_at}: {streams} with {bytes}. Wrote {written}.")?;
+        damage.write_below(f, "The store is damaged; `leat repair` shows what can be saved")
+    }
+}
+
+/// The generations of a backup.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Generations {
+    /// Oldest first.
+    pub generations: Vec<Summary>,
+    /// Generations that cannot be read.
+    pub problems: Findings,
+}
+
+impl fmt::Display for Generations {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:<26}{:<13}{:>9}{:>12}  OF", "GENERATION", "STATE", "STREAMS", "SIZE")?;
+        for Summary { started_at, finished_at, scope, streams, bytes, damage } in &self.generations {
+            let state = match (finished_at, damage.count) {
+                (None, _) => "unfinished",
+                (Some(_), 0) => "complete",
+                (Some(_), _) => "with damage",
+            };
+            writeln!(f, "{started_at:<26}{state:<13}{streams:>9}{:>12}  {scope}", size(*bytes))?;
+        }
+        self.problems.write_below(f, "Generations that cannot be read")
+    }
+}
+
+/// Result of reading all generations.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Verified {
+    /// Number of complete generations.
+    pub generations: u64,
+    /// Number of intact packs and chunks.
+    pub objects: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Objects that are damaged or missing, for each generation that names them.
+    pub problems: Findings,
+}
+
+impl fmt::Display for Verified {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (generations, objects) = (count(self.generations, "generation"), count(self.objects, "object"));
+        let found = match self.problems.count {
+            0 => "no problems".to_owned(),
+            problems => count(problems, "problem"),
+        };
+        writeln!(f, "Checked {generations} with {objects} and {}: found {found}.", size(self.bytes))?;
+        self.problems
+            .write_below(f, "`leat backup --full` makes a generation that needs none of these objects")
+    }
+}
+
+/// Result of pruning.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Pruned {
+    /// Number of removed generations.
+    pub generations: u64,
+    /// Number of remaining ones.
+    pub kept: u64,
+    /// Number of removed packs and chunks.
+    pub objects: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Whether nothing was changed.
+    pub dry_run: bool,
+}
+
+impl fmt::Display for Pruned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (removed, kept) = if self.dry_run { ("Would remove", "keep") } else { ("Removed", "kept") };
+        let (generations, objects) = (count(self.generations, "generation"), count(self.objects, "object"));
+        let (bytes, rest) = (size(self.bytes), count(self.kept, "generation"));
+        writeln!(f, "{removed} {generations} and {objects} with {bytes}, and {kept} {rest}.")
+    }
+}
+
+/// Result of a restore.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The generation that it comes from.
+    pub generation: String,
+    /// Number of basins and buckets that were created.
+    pub containers: u64,
+    /// Number of streams that were created.
+    pub streams: u64,
+    /// Metered size of their records.
+    pub bytes: u64,
+    /// Number of access tokens that were created.
+    pub tokens: u64,
+    /// Number of streams that the store has already.
+    pub existing: u64,
+    /// Streams with records that have expired since the backup.
+    pub expired: Findings,
+    /// Whether these streams are kept for good.
+    pub keeps_expired: bool,
+    /// What could not be restored.
+    pub problems: Findings,
+    /// Whether nothing was changed.
+    pub dry_run: bool,
+}
+
+impl Restored {
+    /// Whether nothing is created.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.containers + self.streams + self.tokens == 0
+    }
+}
+
+impl fmt::Display for Restored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verb = if self.dry_run { "To restore" } else { "Restored" };
+        write!(
+            f,
+            "{verb} from generation {}: {} with {}",
+            self.generation,
+            count(self.streams, "stream"),
+            size(self.bytes)
+        )?;
+        match self.containers {
+            0 => {}
+            1 => write!(f, ", 1 basin or bucket")?,
+            containers => write!(f, ", {containers} basins or buckets")?,
+        }
+        if self.tokens > 0 {
+            write!(f, ", {}", count(self.tokens, "access token"))?;
+        }
+        writeln!(f, ".")?;
+        if self.existing > 0 {
+            writeln!(f, "Already in the store, and left unchanged: {}.", count(self.existing, "stream"))?;
+        }
+        let title = match self.keeps_expired {
+            true => "Expired, and kept without a time limit",
+            false => "Expired, and removed at once; --keep-expired keeps them",
+        };
+        self.expired.write_below(f, title)?;
+        self.problems.write_below(f, "Problems")
+    }
+}

@@ -1,0 +1,176 @@
+//! `leat backup`, `leat generations`, `leat restore`, and the function that makes backups.
+
+use std::io::{self, Write};
+use std::{process::ExitCode, sync::Arc};
+
+use crate::backup::{Backup, Expired, Mode};
+use crate::commands::{BoxError, Stdout, USAGE_TIMEOUT, for_stores, report, stores};
+use crate::config::Stores;
+use crate::config::tools::backup::{Action, BackupConfig, RestoreConfig};
+use crate::question::confirm;
+use crate::service::{Options, Service};
+use crate::storage::format::backup::{GENERATIONS, OBJECTS};
+use crate::storage::key;
+use crate::storage::startup::{OpenMode, PROBE_TIMEOUT};
+use crate::store::{self, ListQuery, Retrying, S3Options, Store, probe_with_workarounds};
+use crate::telemetry::OutputFormat;
+use crate::types::time::{Clock, Deadline};
+use crate::types::{error::ErrorWithCause, id::random_hex};
+use crate::{lambda, setup};
+
+/// Memory for the caches of the engine. Each stream is used once.
+const CACHES_BYTES: usize = 64 * 1024 * 1024;
+
+pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let (format, clock) = (config.format, Clock::system());
+    let problems = match &config.action {
+        Action::Save { scope, copies, keep_ms } => {
+            let source = service(stores, OpenMode::ReadOnly).await?;
+            let backup = open_to_write(&config, stores, &clock).await?;
+            let saved = backup.save(&source, scope.as_ref(), *copies).await?;
+            report(format, &saved)?;
+            if let Some(keep_ms) = keep_ms {
+                report(format, &backup.prune(clock.now_ms().saturating_sub(*keep_ms), Mode::Apply).await?)?;
+            }
+            saved.generation.damage.count
+        }
+        Action::Function(schedule) => {
+            // Each invocation opens both anew: the store may not exist yet, and the rules of the bucket may change.
+            let step = async |deadline| {
+                if !stores::exists(stores).await? {
+                    return Ok(None);
+                }
+                let source = service(stores, OpenMode::ReadOnly).await?;
+                Ok(schedule.step(&open_to_write(&config, stores, &clock).await?, &source, deadline).await?)
+            };
+            lambda::run_backups(step).await?;
+            0
+        }
+        Action::List => {
+            let list = open(&config, &clock).await?.list().await?;
+            report(format, &list).map(|()| list.problems.count)?
+        }
+        Action::Verify => {
+            let verified = open(&config, &clock).await?.verify().await?;
+            report(format, &verified).map(|()| verified.problems.count)?
+        }
+        Action::Prune { keep_ms, mode } => {
+            let backup = open(&config, &clock).await?;
+            report(format, &backup.prune(clock.now_ms().saturating_sub(*keep_ms), *mode).await?)
+                .map(|()| 0)?
+        }
+        Action::Restore(settings) => {
+            check_apart(&config, stores)?;
+            return Box::pin(restore(&open(&config, &clock).await?, settings, stores, format)).await;
+        }
+    };
+    Ok(exit_code(problems))
+}
+
+fn exit_code(problems: u64) -> ExitCode {
+    if problems == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Says what would be restored, asks, and restores it.
+async fn restore(
+    backup: &Backup,
+    config: &RestoreConfig,
+    stores: &Stores,
+    format: OutputFormat,
+) -> Result<ExitCode, BoxError> {
+    let exists = stores::exists(stores).await?;
+    let current = match exists {
+        true => service(stores, OpenMode::ReadOnly).await?,
+        false => Service::new(store::memory(), Clock::system(), Options::default()),
+    };
+    let restore = backup.restore(&current, config.selection.clone(), config.at_ms).await?;
+    let plan = restore.run(config.expired, Mode::DryRun).await?;
+    let mut dialog: Box<dyn Write> =
+        if format == OutputFormat::Text { Box::new(Stdout) } else { Box::new(io::stderr()) };
+    writeln!(dialog, "Store: {}{}", stores.main, if exists { "" } else { " (new, empty)" })?;
+    if config.dry_run {
+        report(format, &plan)?;
+        return Ok(exit_code(plan.problems.count));
+    }
+    let mut expired = config.expired;
+    if !plan.is_empty() {
+        write!(dialog, "{plan}")?;
+        if !config.yes && !confirm(&mut dialog, "Restore?")? {
+            writeln!(dialog, "Nothing was changed.")?;
+            return Ok(ExitCode::FAILURE);
+        }
+        let may_keep = !config.yes && plan.expired.count > 0 && expired == Expired::Remove;
+        if may_keep
+            && confirm(&mut dialog, "Keep what has expired, by removing the time limits of its streams?")?
+        {
+            expired = Expired::Keep;
+        }
+    }
+    drop(current);
+    let target = service(stores, OpenMode::ReuseProbe).await?;
+    let restored = restore.through(&target).run(expired, Mode::Apply).await;
+    drop(tokio::time::timeout(USAGE_TIMEOUT, target.write_usage()).await);
+    let restored = restored.map_err(|error| {
+        ErrorWithCause::new("the restore is not complete; run it again to continue", error)
+    })?;
+    report(format, &restored)?;
+    Ok(exit_code(restored.problems.count))
+}
+
+async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
+    let clock = Clock::system();
+    let (store, _) = Box::pin(stores::open(stores, mode, &clock)).await?;
+    let mut options = for_stores(Options::default(), stores);
+    options.engine = options.engine.with_memory(CACHES_BYTES);
+    Ok(Service::new(Arc::new(Retrying::new(store)), clock, options))
+}
+
+/// Opens a backup that exists.
+async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> {
+    let store = connect(config, clock).await?;
+    let first = ListQuery { prefix: GENERATIONS.to_owned(), start_after: None, limit: 1 };
+    if store.list(first).await?.is_empty() {
+        return Err(format!("there is no backup at `{}`", config.url).into());
+    }
+    Ok(Backup::new(store).with_progress())
+}
+
+/// Opens a backup after checking that its place keeps what is written.
+async fn open_to_write(config: &BackupConfig, stores: &Stores, clock: &Clock) -> Result<Backup, BoxError> {
+    check_apart(config, stores)?;
+    let store = connect(config, clock).await?;
+    Box::pin(setup::check_kept(&config.url, config.profile.as_deref(), &[GENERATIONS, OBJECTS])).await?;
+    let probe = probe_with_workarounds(&*store, &random_hex(), Deadline::after(PROBE_TIMEOUT)).await;
+    let (_, quirks) =
+        probe.map_err(|error| ErrorWithCause::new(format!("cannot write to `{}`", config.url), error))?;
+    Ok(Backup::new(quirks.work_around(store)).with_progress())
+}
+
+/// Fails if the backup lies in the store, where it would share its fate.
+fn check_apart(BackupConfig { url, profile, .. }: &BackupConfig, stores: &Stores) -> Result<(), BoxError> {
+    // With a profile, the same name may be a bucket of another server.
+    if profile.is_none() && format!("{url}/").starts_with(&format!("{}/", stores.main)) {
+        return Err(format!(
+            "the backup `{url}` is within the store `{}`: choose another place",
+            stores.main
+        )
+        .into());
+    }
+    Ok(())
+}
+
+async fn connect(
+    BackupConfig { url, profile, .. }: &BackupConfig,
+    clock: &Clock,
+) -> Result<Arc<dyn Store>, BoxError> {
+    let options = match url.bucket() {
+        Some(_) => S3Options::new(&store::profile_config(profile.as_deref()).await),
+        None => S3Options::default(),
+    };
+    let store = Retrying::new(store::open(url, &S3Options { clock: Some(clock.clone()), ..options })?);
+    match store.get(key::STORE).await {
+        Ok(None) => Ok(Arc::new(store)),
+        Ok(Some(_)) => Err(format!("`{url}` is a store, not a backup").into()),
+        Err(error) => Err(ErrorWithCause::new(format!("cannot open the backup `{url}`"), error).into()),
+    }
+}

@@ -1,0 +1,278 @@
+//! Flags and settings of `leat backup`, `leat generations` and `leat restore`.
+
+use std::{ops::RangeInclusive, time::Duration};
+
+use clap::Args;
+
+use crate::backup::{Copies, Expired, Mode, Schedule, Selection};
+use crate::config::{args::CommonArgs, check::Checker};
+use crate::store::StoreUrl;
+use crate::telemetry::OutputFormat;
+use crate::types::{name::ContainerName, time::rfc3339_ms};
+
+pub(super) const BACKUP_EXAMPLES: &str = "\
+Examples:
+  leat backup --to ./leat-backup
+  leat backup --store s3://my-bucket/leat --to s3://my-backup/leat --keep-days 90
+  leat backup --store s3://my-bucket/leat --to s3://my-backup/leat --backup-profile other-account
+
+Each stream is saved in a consistent state, but not all streams at the same instant.
+Exit codes: 0 success, 1 the command failed or the store is damaged, 2 wrong usage.";
+
+pub(super) const GENERATIONS_EXAMPLES: &str = "\
+Examples:
+  leat generations --from ./leat-backup                             list them
+  leat generations --from ./leat-backup --verify                    read all their data
+  leat generations --from ./leat-backup --keep-days 90 --dry-run    show what pruning would remove
+
+Exit codes: 0 success, 1 the command failed or found errors, 2 wrong usage.";
+
+pub(super) const RESTORE_EXAMPLES: &str = "\
+Examples:
+  leat restore --from ./leat-backup --store s3://new/leat           everything, into an empty store
+  leat restore --from ./leat-backup demo-basin                      what a basin has lost
+  leat restore --from ./leat-backup --at 2026-11-30 demo-basin a    a stream from an earlier day
+
+Streams that exist are never changed, so you can repeat the command.
+Exit codes: 0 success, 1 something was not restored or not confirmed, 2 wrong usage.";
+
+const HOUR_MS: u64 = 60 * 60 * 1_000;
+const KEEP_DAYS: RangeInclusive<u64> = 0..=36_500;
+const INTERVAL_HOURS: RangeInclusive<u64> = 1..=720;
+
+/// Flags of all three commands.
+#[derive(Debug, Args)]
+struct SharedArgs {
+    /// Name of the AWS profile with the credentials, region and endpoint of the backup [default: the same as for the store]
+    #[arg(long, env = "LEAT_BACKUP_PROFILE", value_name = "NAME")]
+    backup_profile: Option<String>,
+
+    /// Format of the report on stdout: text or json
+    #[arg(long, env = "LEAT_FORMAT", value_name = "FORMAT", default_value = "text")]
+    format: String,
+
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(next_line_help = true)]
+pub(crate) struct BackupArgs {
+    /// Save only this basin, or with --bucket this bucket
+    #[arg(value_name = "BASIN")]
+    container: Option<String>,
+
+    /// Where the backup is written, in the form of --store
+    #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
+    to: String,
+
+    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    #[arg(long)]
+    bucket: bool,
+
+    /// Copy everything, and use nothing of earlier generations
+    #[arg(long)]
+    full: bool,
+
+    /// Remove generations that are older than this, except for the newest one: 0 to 36500
+    #[arg(long, value_name = "DAYS")]
+    keep_days: Option<String>,
+
+    #[command(flatten)]
+    shared: SharedArgs,
+}
+
+/// Variables of the function that makes backups.
+#[derive(Debug, Args)]
+pub(crate) struct FunctionArgs {
+    #[arg(long, env = "LEAT_BACKUP")]
+    to: String,
+
+    #[arg(long, env = "LEAT_BACKUP_INTERVAL_HOURS", default_value = "24")]
+    interval_hours: String,
+
+    #[arg(long, env = "LEAT_BACKUP_KEEP_DAYS")]
+    keep_days: Option<String>,
+
+    #[command(flatten)]
+    shared: SharedArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(next_line_help = true)]
+#[command(mut_arg("store", |arg| arg.hide(true)), mut_arg("express_store", |arg| arg.hide(true)))]
+pub(crate) struct GenerationsArgs {
+    /// Where the backup is, in the form of --store
+    #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
+    from: String,
+
+    /// Read all data and report errors
+    #[arg(long, conflicts_with = "keep_days")]
+    verify: bool,
+
+    /// Remove generations that are older than this, except for the newest one: 0 to 36500
+    #[arg(long, value_name = "DAYS")]
+    keep_days: Option<String>,
+
+    /// Print what would be done and change nothing
+    #[arg(long, requires = "keep_days")]
+    dry_run: bool,
+
+    #[command(flatten)]
+    shared: SharedArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(next_line_help = true)]
+pub(crate) struct RestoreArgs {
+    /// Restore only this basin, or with --bucket this bucket
+    #[arg(value_name = "BASIN")]
+    container: Option<String>,
+
+    /// Restore only this stream
+    stream: Option<String>,
+
+    /// Where the backup is, in the form of --store
+    #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
+    from: String,
+
+    /// Use no generation that began after this time, such as 2026-11-30T12:00:00Z, or after this day in UTC
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+
+    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    #[arg(long)]
+    bucket: bool,
+
+    /// Remove the time limits of streams whose records have expired since the backup
+    #[arg(long)]
+    keep_expired: bool,
+
+    /// Print what would be done and change nothing
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+
+    #[command(flatten)]
+    shared: SharedArgs,
+}
+
+/// A command that uses a backup.
+#[derive(Debug)]
+pub(crate) struct BackupConfig {
+    pub(crate) url: StoreUrl,
+    pub(crate) profile: Option<String>,
+    pub(crate) format: OutputFormat,
+    pub(crate) action: Action,
+}
+
+#[derive(Debug)]
+pub(crate) enum Action {
+    Save { scope: Option<ContainerName>, copies: Copies, keep_ms: Option<u64> },
+    Function(Schedule),
+    List,
+    Verify,
+    Prune { keep_ms: u64, mode: Mode },
+    Restore(RestoreConfig),
+}
+
+#[derive(Debug)]
+pub(crate) struct RestoreConfig {
+    pub(crate) selection: Selection,
+    pub(crate) at_ms: Option<u64>,
+    pub(crate) expired: Expired,
+    pub(crate) dry_run: bool,
+    pub(crate) yes: bool,
+}
+
+type Checked = (super::Tool, CommonArgs);
+
+impl SharedArgs {
+    fn check(self, checker: &mut Checker<'_>, flag: &str, url: &str, action: Action) -> Checked {
+        let flag = format!("{flag} (LEAT_BACKUP)");
+        if url.starts_with("memory:") {
+            checker.problem(format!(
+                "{flag}: a backup in memory would end with the command; name a folder or a bucket"
+            ));
+        }
+        let url = checker.store(&flag, url);
+        if url.bucket().is_some() {
+            checker.aws();
+        }
+        let format = checker.format("--format", &self.format);
+        (super::Tool::Backup(BackupConfig { url, profile: self.backup_profile, format, action }), self.common)
+    }
+}
+
+impl BackupArgs {
+    pub(super) fn check(self, checker: &mut Checker<'_>) -> Checked {
+        let action = Action::Save {
+            scope: checker.container(self.container.as_deref(), self.bucket),
+            copies: if self.full { Copies::Everything } else { Copies::Changes },
+            keep_ms: keep_ms(checker, "--keep-days", self.keep_days),
+        };
+        self.shared.check(checker, "--to", &self.to, action)
+    }
+}
+
+impl FunctionArgs {
+    pub(super) fn check(self, checker: &mut Checker<'_>) -> Checked {
+        let hours = number(checker, "LEAT_BACKUP_INTERVAL_HOURS", &self.interval_hours, INTERVAL_HOURS);
+        let keep_ms = keep_ms(checker, "LEAT_BACKUP_KEEP_DAYS", self.keep_days);
+        let schedule = Schedule { interval: Duration::from_millis(hours * HOUR_MS), keep_ms };
+        self.shared.check(checker, "--to", &self.to, Action::Function(schedule))
+    }
+}
+
+impl GenerationsArgs {
+    pub(super) fn check(self, checker: &mut Checker<'_>) -> Checked {
+        let action = match keep_ms(checker, "--keep-days", self.keep_days) {
+            Some(keep_ms) => {
+                Action::Prune { keep_ms, mode: if self.dry_run { Mode::DryRun } else { Mode::Apply } }
+            }
+            None if self.verify => Action::Verify,
+            None => Action::List,
+        };
+        self.shared.check(checker, "--from", &self.from, action)
+    }
+}
+
+impl RestoreArgs {
+    pub(super) fn check(self, checker: &mut Checker<'_>) -> Checked {
+        let container = checker.container(self.container.as_deref(), self.bucket);
+        let selection = match (container, checker.stream(self.stream.as_deref())) {
+            (Some(container), Some(stream)) => Selection::Stream(container, stream),
+            (Some(container), None) => Selection::Container(container),
+            (None, _) => Selection::Store,
+        };
+        let at_ms = self.at.as_deref().and_then(last_ms_of);
+        if let (Some(text), None) = (self.at, at_ms) {
+            checker.problem(format!(
+                "--at is `{text}`; it must be a day such as 2026-11-30, or a time with a zone such as 2026-11-30T12:00:00Z"
+            ));
+        }
+        let expired = if self.keep_expired { Expired::Keep } else { Expired::Remove };
+        let config = RestoreConfig { selection, at_ms, expired, dry_run: self.dry_run, yes: self.yes };
+        self.shared.check(checker, "--from", &self.from, Action::Restore(config))
+    }
+}
+
+/// A time, or the end of a day.
+fn last_ms_of(text: &str) -> Option<u64> {
+    rfc3339_ms(text).or_else(|| rfc3339_ms(&format!("{text}T23:59:59.999Z")))
+}
+
+fn keep_ms(checker: &mut Checker<'_>, name: &str, days: Option<String>) -> Option<u64> {
+    Some(number(checker, name, &days?, KEEP_DAYS) * 24 * HOUR_MS)
+}
+
+fn number(checker: &mut Checker<'_>, name: &str, text: &str, range: RangeInclusive<u64>) -> u64 {
+    text.parse().ok().filter(|number| range.contains(number)).unwrap_or_else(|| {
+        let (min, max) = range.into_inner();
+        checker.problem(format!("{name} is `{text}`; it must be a number from {min} to {max}"));
+        max
+    })
+}

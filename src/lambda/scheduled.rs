@@ -1,0 +1,49 @@
+//! The Lambda functions that a schedule invokes: the sweeper and the backup.
+
+use lambda_runtime::{self, Diagnostic, LambdaEvent, service_fn};
+use serde_json::Value;
+
+use crate::backup::Summary;
+use crate::lambda::{Error, MARGIN_PART, TIME_MAX, runtime::diagnostic};
+use crate::store::Source;
+use crate::sweeper::{Report, Sweeper};
+use crate::types::error::describe;
+use crate::types::time::{Clock, Deadline};
+
+/// Runs a sweep for each event, whatever it contains. AWS can deliver an event twice, which is harmless.
+pub async fn run_sweeps(sweeper: Sweeper) -> Result<(), Error> {
+    let sweeper = &sweeper;
+    let handler = service_fn(|event: LambdaEvent<Value>| pass(sweeper, event.context.deadline));
+    lambda_runtime::run(handler).await.map_err(Error::RuntimeApi)
+}
+
+/// Runs one sweep. An incomplete sweep is an error of the function, so that its alarm is triggered.
+async fn pass(sweeper: &Sweeper, deadline_ms: u64) -> Result<Report, Diagnostic> {
+    let report = sweeper
+        .sweep_once(Some(deadline(deadline_ms)))
+        .await
+        .map_err(|error| diagnostic("SweepFailed", describe(&error)))?;
+    report.log();
+    if report.is_successful() { Ok(report) } else { Err(diagnostic("SweepIncomplete", report.to_string())) }
+}
+
+/// Runs one step of the backup for each event. Its error is an error of the function, so that the alarm is triggered.
+pub(crate) async fn run_backups(
+    step: impl AsyncFn(Deadline) -> Result<Option<Summary>, Source>,
+) -> Result<(), Error> {
+    let step = &step;
+    let handler = service_fn(|event: LambdaEvent<Value>| async move {
+        let newest = Box::pin(step(deadline(event.context.deadline))).await;
+        newest.map_err(|error| diagnostic("BackupFailed", describe(&*error)))
+    });
+    lambda_runtime::run(handler).await.map_err(Error::RuntimeApi)
+}
+
+/// Deadline for the work of an invocation. The margin lets the current stream finish; otherwise the next invocation repeats it.
+fn deadline(deadline_ms: u64) -> Deadline {
+    let left = match deadline_ms.saturating_sub(Clock::system().local_ms()) {
+        0 => TIME_MAX,
+        left_ms => std::time::Duration::from_millis(left_ms),
+    };
+    Deadline::after(left - left / MARGIN_PART)
+}

@@ -1,0 +1,216 @@
+//! Creates basins, buckets and streams with the content that a backup has.
+//!
+//! Each gets a new incarnation, so nothing that is pending for the former one can touch it. A stream appears whole, with one
+//! commit. Its chunks are uploaded before that, but after its catalog entry: from then on, the sweeper removes them only after
+//! a tombstone has made that commit impossible (I-5).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::engine::{self, Attempt, ManifestVersion, Stream};
+use crate::freeze::Stopwatch;
+use crate::service::{Error, Service, lifecycle::container::Container};
+use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::{backup, basin::BasinRecord, bucket::BucketRecord};
+use crate::storage::format::{expiry::next_visit_ms, manifest::Manifest};
+use crate::storage::{self, key};
+use crate::store::Source;
+use crate::types::id::{Incarnation, ObjectId};
+use crate::types::name::ContainerName;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Longest time until the sweeper cleans up after an interruption.
+const FIRST_VISIT_MS_MAX: u64 = 30 * DAY_MS;
+/// Slowest upload that is complete before that visit.
+const BYTES_PER_MS_MIN: u64 = 1_000;
+
+impl Service {
+    /// Creates a basin like the saved one, unless the name is in use. Yields the basin that has the name.
+    pub(crate) async fn restore_basin(&self, saved: &BasinRecord) -> Result<BasinRecord, Source> {
+        let incarnation = Incarnation::fresh();
+        let entry = key::basin_entry(&saved.name, incarnation);
+        self.store().put(&entry, Bytes::new()).await?;
+        let created = self.change_container(&saved.name, |current: Option<&BasinRecord>| {
+            let header = restored_header(current.map(|basin| &basin.header), &saved.header, incarnation);
+            Ok::<_, Error>(header.map(|header| BasinRecord { header, ..saved.clone() }))
+        });
+        let basin = created.await?;
+        if basin.header.incarnation != incarnation {
+            self.remove_unused(&entry).await;
+        }
+        Ok(basin)
+    }
+
+    /// The same for a bucket.
+    pub(crate) async fn restore_bucket(&self, saved: &BucketRecord) -> Result<BucketRecord, Source> {
+        let created = self.change_container(&saved.name, |current: Option<&BucketRecord>| {
+            let header =
+                restored_header(current.map(|bucket| &bucket.header), &saved.header, Incarnation::fresh());
+            Ok(header.map(|header| BucketRecord { header, ..saved.clone() }))
+        });
+        Ok(created.await?)
+    }
+}
+
+/// Header of a restored basin or bucket; `None` if the name is in use.
+fn restored_header(
+    current: Option<&DocumentHeader>,
+    saved: &DocumentHeader,
+    new: Incarnation,
+) -> Option<DocumentHeader> {
+    let is_free = current.is_none_or(|current| current.state == State::Tombstone);
+    is_free.then(|| DocumentHeader::of_new_incarnation(current, new, State::Live).with_protection_of(saved))
+}
+
+/// A stream that is listed, and waits for its chunks and its first commit.
+pub(crate) struct Restoration<'a> {
+    service: &'a Service,
+    stream: &'a Stream,
+    tombstone: Option<Arc<ManifestVersion>>,
+    /// It names all chunks in level 0.
+    manifest: Manifest,
+}
+
+impl<'a> Restoration<'a> {
+    /// Writes the due marker and the catalog entry. `current` is the stream as it was just loaded. Yields `None` if the restore must
+    /// start over.
+    pub(crate) async fn begin(
+        service: &'a Service,
+        container: &ContainerName,
+        stream: &'a Stream,
+        current: Option<Arc<ManifestVersion>>,
+        saved: &Manifest,
+    ) -> Result<Option<Self>, Source> {
+        let tombstone = current.as_ref().map(|current| &current.doc);
+        if tombstone.is_some_and(|current| current.header.is_live()) {
+            return Ok(None);
+        }
+        let (mut manifest, now_ms) = (successor(saved, stream, tombstone), service.now_ms());
+        let uploaded_ms = now_ms + DAY_MS + saved.metered_bytes() / BYTES_PER_MS_MIN;
+        let visit_ms = next_visit_ms(&manifest, now_ms).min(now_ms + FIRST_VISIT_MS_MAX).max(uploaded_ms);
+        let step = Stopwatch::start(service.engine.clock());
+        manifest.due = stream.schedule_visit(manifest.header.incarnation, visit_ms).await?;
+        service.remove_entry(stream, tombstone).await?;
+        if step.is_overdue() {
+            return Ok(None);
+        }
+        let restoration = Self { service, stream, tombstone: current, manifest };
+        match restoration.list(container).await {
+            Ok(true) if !step.is_overdue() => Ok(Some(restoration)),
+            refused => {
+                restoration.abandon().await;
+                refused.map(|_| None)
+            }
+        }
+    }
+
+    /// Adds the catalog entry, and then checks that the basin or bucket accepts streams (I-10).
+    async fn list(&self, container: &ContainerName) -> Result<bool, Source> {
+        let (service, id) = (self.service, self.stream.identity.container);
+        if let Some(note) = self.note() {
+            self.put(note, Bytes::new()).await?;
+        }
+        self.check_time(self.entry())?;
+        service.store().create(&self.entry(), Bytes::new()).await?;
+        Ok(match container {
+            ContainerName::Basin(name) => BasinRecord::accepts_streams(service, name, id).await?,
+            ContainerName::Bucket(name) => BucketRecord::accepts_streams(service, name, id).await?,
+        })
+    }
+
+    /// Uploads a chunk of the saved manifest.
+    pub(crate) async fn put_chunk(&self, chunk: Ref, bytes: Bytes) -> Result<(), storage::Error> {
+        let Manifest { hash, header, .. } = &self.manifest;
+        self.put(key::chunk(self.manifest.data_class(), hash, header.incarnation, chunk.id), bytes).await
+    }
+
+    /// Commits the stream, after all chunks were uploaded. Yields `None` if another writer came first.
+    pub(crate) async fn commit(mut self) -> engine::Result<Option<Manifest>> {
+        let committed = async {
+            self.manifest.levels = self.put_index().await?;
+            self.check_time(key::manifest(&self.manifest.hash))?;
+            self.stream.commit(self.tombstone.as_deref(), &self.manifest, self.service.deadline()).await
+        };
+        match committed.await {
+            Ok(Attempt::Committed) => {
+                if let Some(note) = self.note() {
+                    self.service.remove_unused(&note).await;
+                }
+                Ok(Some(self.manifest))
+            }
+            // The stream may exist, so its entry must stay.
+            Err(error) if error.is_indefinite() => Err(error.into()),
+            failed => {
+                self.abandon().await;
+                Ok(failed.map(|_| None)?)
+            }
+        }
+    }
+
+    /// Removes the catalog entry. The due marker leads the sweeper to the uploads.
+    pub(crate) async fn abandon(self) {
+        self.service.remove_unused(&self.entry()).await;
+    }
+
+    /// Moves refs into pages until each level has room for appends.
+    async fn put_index(&self) -> Result<Vec<Vec<Ref>>, storage::Error> {
+        let limits = self.service.engine.options().manifest_limits;
+        let (hash, incarnation) = (&self.manifest.hash, self.manifest.header.incarnation);
+        let (mut levels, mut refs, mut level) = (Vec::new(), self.manifest.levels.concat(), 0);
+        while refs.len() > limits.refs_max / 2 {
+            levels.push(refs.split_off(refs.len() - 1));
+            for refs_of_page in std::mem::take(&mut refs).chunks(limits.page_refs_max) {
+                let (id, page) =
+                    (ObjectId::fresh(), Page { incarnation, level, refs: refs_of_page.to_vec() });
+                self.put(key::page(hash, incarnation, id), page.encode()).await?;
+                refs.extend(Ref::over(id, level, refs_of_page));
+            }
+            level += 1;
+        }
+        levels.extend(Some(refs).filter(|refs| !refs.is_empty()));
+        Ok(levels)
+    }
+
+    async fn put(&self, key: String, bytes: Bytes) -> Result<(), storage::Error> {
+        self.check_time(key.clone())?;
+        self.service.store().put(&key, bytes).await.map(drop).map_err(storage::Error::Store)
+    }
+
+    /// Fails once the marker is due. After its visit, nothing would remove what is written.
+    fn check_time(&self, key: String) -> Result<(), storage::Error> {
+        let is_due = key::due_at_ms(&self.manifest.due) <= Some(self.service.now_ms());
+        if is_due { Err(storage::Error::Expired { key }) } else { Ok(()) }
+    }
+
+    fn entry(&self) -> String {
+        let identity = &self.stream.identity;
+        key::catalog_entry(identity.container, &self.manifest.catalog_entry(&identity.name))
+    }
+
+    fn note(&self) -> Option<String> {
+        key::restore_note(&self.manifest.hash, self.manifest.header.incarnation)
+    }
+}
+
+/// First version of a new incarnation with the content of a saved stream.
+fn successor(saved: &Manifest, stream: &Stream, tombstone: Option<&Manifest>) -> Manifest {
+    let has_chunks = backup::chunks(saved).next().is_some();
+    let mut entry = saved.catalog_entry(&stream.identity.name);
+    entry.incarnation = if has_chunks { key::new_restored_incarnation() } else { Incarnation::fresh() };
+    let Manifest { config, creation_digest, log, tail, levels, .. } = saved.clone();
+    let new = Manifest::new(&stream.identity, tombstone, &entry, String::new());
+    let mut next = Manifest { config, creation_digest, log, tail, levels, ..new };
+    if saved.cipher.is_some() {
+        next.header.set_origin(saved.header.origin());
+    }
+    let side_objects = next.log.durable.iter_mut().flat_map(|durable| durable.objects_mut());
+    for chunk in next.levels.iter_mut().flatten().chain(side_objects) {
+        if let Target::Chunk { class, writer, .. } = &mut chunk.target {
+            (*class, *writer) = (saved.data_class(), writer.or(Some(saved.header.incarnation)));
+            next.classes_used |= class.bit();
+        }
+    }
+    next
+}

@@ -1,0 +1,294 @@
+//! Keys and formats of the objects of a backup (*pure*).
+//!
+//! | key | content |
+//! |---|---|
+//! | `generations/<started>-<run>` | a [`Generation`]; changed by compare-and-swap until it is complete |
+//! | `objects/<run>/<id>` | a [`Pack`], or a chunk exactly as the store had it; never changed |
+//!
+//! ```text
+//! generation, pack := "LEATBAK"  version(1)  CRC32C(4, little endian)  zstd( protobuf )
+//! ```
+//! A generation is a sorted table with a [`Row`] for each basin, bucket, stream and token. The table is divided into sections.
+//! The first pack of a section has its rows, and each further pack has the changes of one later backup.
+
+use std::fmt;
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::storage::format::{index::Ref, manifest::Manifest};
+use crate::storage::{frame::Damaged, key};
+use crate::types::id::ObjectId;
+use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
+
+/// Prefix of generations.
+pub(crate) const GENERATIONS: &str = "generations/";
+/// Prefix of packs and chunks.
+pub(crate) const OBJECTS: &str = "objects/";
+
+const MAGIC: &[u8; 7] = b"LEATBAK";
+/// Increase it for every change that an older process must not ignore.
+const VERSION: u8 = 1;
+const COMPRESSION_LEVEL: i32 = 3;
+
+/// What one run of a backup has saved.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Generation {
+    /// Random id of the run, in hexadecimal digits.
+    #[prost(string, tag = "1")]
+    pub(crate) run: String,
+    #[prost(uint64, tag = "2")]
+    pub(crate) started_ms: u64,
+    /// `None` until the generation is complete.
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) finished_ms: Option<u64>,
+    /// Id of the store.
+    #[prost(string, tag = "4")]
+    pub(crate) source: String,
+    /// Row key of the only basin or bucket; `None` for the whole store.
+    #[prost(string, optional, tag = "5")]
+    pub(crate) scope: Option<String>,
+    /// Key of the only generation whose objects the run may use again.
+    #[prost(string, optional, tag = "6")]
+    pub(crate) parent: Option<String>,
+    #[prost(message, repeated, tag = "7")]
+    pub(crate) sections: Vec<Section>,
+    /// The first things that were damaged in the store.
+    #[prost(message, repeated, tag = "8")]
+    pub(crate) damage: Vec<Damage>,
+    /// Row keys of basins and buckets that were deleted during the run. Their rows do not count, because some are missing.
+    #[prost(string, repeated, tag = "9")]
+    pub(crate) deleted: Vec<String>,
+}
+
+impl Generation {
+    pub(crate) fn key(&self) -> String {
+        format!("{GENERATIONS}{:013}-{}", self.started_ms, self.run)
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.finished_ms.is_some()
+    }
+
+    pub(crate) fn packs(&self) -> impl Iterator<Item = &PackRef> {
+        self.sections.iter().flat_map(|section| &section.packs)
+    }
+}
+
+/// Something that a run could not read.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Damage {
+    #[prost(string, tag = "1")]
+    pub(crate) key: String,
+    #[prost(string, tag = "2")]
+    pub(crate) message: String,
+}
+
+/// Adjacent rows.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Section {
+    #[prost(string, tag = "1")]
+    pub(crate) last_key: String,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) packs: Vec<PackRef>,
+    #[prost(uint64, tag = "3")]
+    pub(crate) streams: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) metered_bytes: u64,
+}
+
+/// Names a pack.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct PackRef {
+    #[prost(string, tag = "1")]
+    pub(crate) key: String,
+    #[prost(uint64, tag = "2")]
+    pub(crate) bytes: u64,
+    /// Size of its rows in memory.
+    #[prost(uint64, tag = "3")]
+    pub(crate) row_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) written_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub(crate) names_chunks: bool,
+}
+
+/// Rows in one object.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Pack {
+    /// Its own key, so that a read notices another pack in its place.
+    #[prost(string, tag = "1")]
+    pub(crate) key: String,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) rows: Vec<Row>,
+}
+
+/// A basin, bucket, stream or token.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Row {
+    /// See [`Subject::key`].
+    #[prost(string, tag = "1")]
+    pub(crate) key: String,
+    /// The document in the format of the store. A manifest names all its chunks in level 0. Empty removes the row.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) document: Vec<u8>,
+    /// For each of the [`chunks`] of a stream, the run that has copied it.
+    #[prost(string, repeated, tag = "3")]
+    pub(crate) runs: Vec<String>,
+    /// Size of the records, if it is a stream.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) metered_bytes: Option<u64>,
+}
+
+impl Row {
+    /// A row without records.
+    pub(crate) fn new(key: String, document: &[u8]) -> Self {
+        Self { key, document: document.to_vec(), ..Self::default() }
+    }
+
+    /// Approximate size in memory.
+    pub(crate) fn bytes(&self) -> u64 {
+        (self.encoded_len() + size_of::<Self>()) as u64
+    }
+
+    pub(crate) fn document(&self) -> Bytes {
+        Bytes::copy_from_slice(&self.document)
+    }
+
+    pub(crate) fn manifest(&self) -> Result<Manifest, Damaged> {
+        Manifest::decode_any(&self.document())
+    }
+
+    /// The chunks of its manifest, with their keys in the backup.
+    pub(crate) fn chunks(&self, manifest: &Manifest) -> Vec<(Ref, String)> {
+        chunks(manifest).zip(&self.runs).map(|(chunk, run)| (chunk, object_key(run, chunk.id))).collect()
+    }
+}
+
+/// The chunks of a manifest without index pages: those with records, then side objects.
+pub(crate) fn chunks(manifest: &Manifest) -> impl Iterator<Item = Ref> {
+    let side_objects = manifest.log.durable.iter().flat_map(|durable| durable.objects());
+    manifest.levels.iter().flatten().copied().chain(side_objects)
+}
+
+/// Key of a pack or chunk. No run writes a key of another one, so that a late DELETE cannot remove what is in use.
+pub(crate) fn object_key(run: &str, id: ObjectId) -> String {
+    format!("{OBJECTS}{run}/{id}")
+}
+
+/// Parses the run and the id in the key of a pack or chunk.
+pub(crate) fn parse_object_key(key: &str) -> Option<(ObjectId, ObjectId)> {
+    let (run, id) = key.strip_prefix(OBJECTS)?.split_once('/')?;
+    ObjectId::parse(run).zip(ObjectId::parse(id))
+}
+
+/// Parses the start in the key of a generation.
+pub(crate) fn started_ms(key: &str) -> Option<u64> {
+    let (started_ms, run) = key.strip_prefix(GENERATIONS)?.split_once('-')?;
+    ObjectId::parse(run).and(started_ms.parse().ok())
+}
+
+/// What a row describes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Container(ContainerName),
+    Stream(ContainerName, StreamName),
+    /// Key of a token in the store.
+    Token(String),
+}
+
+impl Subject {
+    /// Key of the row. Keys sort in the order of a walk: each basin before its streams, then buckets, then tokens.
+    pub(crate) fn key(&self) -> String {
+        match self {
+            Self::Container(name) => format!("{}/{}\0", name.kind(), name.as_str()),
+            Self::Stream(container, name) => format!("{}{name}", Self::Container(container.clone()).key()),
+            Self::Token(key) => key.clone(),
+        }
+    }
+
+    pub(crate) fn parse(key: &str) -> Result<Self, Damaged> {
+        let parse = || {
+            let (container, stream) = key.split_once('\0')?;
+            let container = match container.split_once('/')? {
+                ("basin", name) => ContainerName::Basin(BasinName::try_from(name).ok()?),
+                ("bucket", name) => ContainerName::Bucket(BucketName::try_from(name).ok()?),
+                _ => return None,
+            };
+            Some(match stream {
+                "" => Self::Container(container),
+                name => Self::Stream(container, StreamName::try_from(name).ok()?),
+            })
+        };
+        let subject = if key.starts_with(key::TOKENS) { Some(Self::Token(key.to_owned())) } else { parse() };
+        subject.ok_or_else(|| Damaged::new("backup", format!("unknown row {key:?}")))
+    }
+
+    /// A row key for people.
+    pub(crate) fn describe(key: &str) -> String {
+        Self::parse(key).map_or_else(|_unknown| format!("{key:?}"), |subject| subject.to_string())
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Container(name) => name.fmt(f),
+            Self::Stream(container, name) => write!(f, "{container}, stream {name:?}"),
+            Self::Token(key) => write!(f, "token `{key}`"),
+        }
+    }
+}
+
+/// Stored form of a generation or pack.
+pub(crate) fn encode(message: &impl Message) -> Bytes {
+    let compressed = zstd::bulk::compress(&message.encode_to_vec(), COMPRESSION_LEVEL);
+    let compressed = compressed.expect("compression into memory does not fail");
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&[VERSION]), &compressed);
+    [&MAGIC[..], &[VERSION], &crc.to_le_bytes(), &compressed].concat().into()
+}
+
+/// Reads the stored form of a generation or pack.
+pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Damaged> {
+    let damaged = |why: &str| Damaged::new("backup", why);
+    let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<5>);
+    let (&[version, ref crc @ ..], compressed) = parts.ok_or_else(|| damaged("not an object of a backup"))?;
+    if crc32c::crc32c_append(crc32c::crc32c(&[version]), compressed).to_le_bytes() != *crc {
+        return Err(damaged("checksum mismatch"));
+    }
+    if version > VERSION {
+        return Err(damaged(&format!(
+            "format {version} is newer than this version reads ({VERSION}): update Leat"
+        )));
+    }
+    let plain = zstd::stream::decode_all(compressed).map_err(|e| damaged(&e.to_string()))?;
+    M::decode(&*plain).map_err(|e| damaged(&e.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_is_noticed() {
+        let pack = Pack { key: "objects/a".to_owned(), rows: vec![Row::new("tokens/a".to_owned(), b"b")] };
+        let bytes = encode(&pack);
+        assert_eq!(decode(&bytes), Ok(pack));
+        for bit in 0..bytes.len() * 8 {
+            let mut flipped = bytes.to_vec();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode::<Pack>(&flipped).is_err() && decode::<Pack>(&bytes[..bit / 8]).is_err(), "{bit}");
+        }
+    }
+
+    #[test]
+    fn row_keys_sort_in_the_order_of_a_walk() {
+        let keys =
+            ["basin/orders-1\0", "basin/orders-1\0~/é", "basin/orders-1-b\0", "bucket/aaaa\0a", "tokens/0"];
+        assert!(keys.is_sorted());
+        for key in keys {
+            assert_eq!(Subject::parse(key).unwrap().key(), key);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! `leat backup`, `leat generations` and `leat restore`.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+
+use crate::setup::set_rule;
+use crate::support::client::{Client, eventually, unique};
+use crate::support::fault_proxy::FaultProxy;
+use crate::support::{s3::S3, s3_server::Ignored, server::ServerOptions};
+
+/// Runs a command, checks its exit code and a part of its output, and returns the output.
+async fn leat(line: &str, variables: &[(String, String)], code: i32, part: &str) -> String {
+    let (args, variables) = (format!("{line} --log warn"), variables.to_vec());
+    let run = move || crate::leat(&args.split(' ').collect::<Vec<_>>(), &variables);
+    let output = tokio::task::spawn_blocking(run).await.unwrap();
+    let text = crate::stdout(&output) + &crate::stderr(&output);
+    assert!(output.status.code() == Some(code) && text.contains(part), "{line}: {text}");
+    text
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drill_back_up_under_load_delete_the_basin_restore_and_compare() {
+    let s3 = S3::shared().await;
+    let (store, backup, aws) = (s3.store(&unique("drill")), s3.store(&unique("backup")), s3.variables());
+    let server = ServerOptions::on(&store).variables(&aws).flag("--append-timeout-ms", "15000").start();
+    let client = Client::with_basin_on(&server, "drill-basin").await;
+    let streams: Vec<_> = (0..16).map(|n| (format!("order-{n}"), AtomicUsize::new(0))).collect();
+    let is_saved = AtomicBool::new(false);
+    let write = async |(stream, acknowledged): &(String, AtomicUsize)| {
+        client.stream(stream).await;
+        while !is_saved.load(SeqCst) && acknowledged.load(SeqCst) < 900 {
+            let n = acknowledged.load(SeqCst);
+            client
+                .append_bodies(stream, &[&format!("{n}{}", ".".repeat(if n == 1 { 40_000 } else { 99 }))])
+                .await;
+            acknowledged.fetch_add(1, SeqCst);
+        }
+        client.read(stream, "seq_num=0").await.is(200).json()["records"].as_array().unwrap().clone()
+    };
+    let save = async {
+        let mut counts = Vec::new();
+        for least in [3, 12] {
+            eventually("appends", async || streams.iter().all(|(_, count)| count.load(SeqCst) >= least))
+                .await;
+            counts = streams.iter().map(|(_, count)| count.load(SeqCst)).collect();
+            leat(&format!("backup --store {store} --to {backup}"), &aws, 0, "16 streams").await;
+        }
+        is_saved.store(true, SeqCst);
+        counts
+    };
+    let (written, before_backup) = tokio::join!(join_all(streams.iter().map(write)), save);
+
+    client.delete("/basins/drill-basin").send().await.is(202);
+    client.basin_is_gone().await;
+    leat(&format!("restore --store {store} --from {backup} drill-basin --yes"), &aws, 0, "16 streams").await;
+    leat(&format!("sweep --store {store}"), &aws, 0, "").await;
+    leat(&format!("inspect --store {store} --verify"), &aws, 0, "no problems").await;
+    for (((stream, _), written), least) in streams.iter().zip(written).zip(before_backup) {
+        let read = client.read(stream, "seq_num=0").await.is(200).json();
+        let read = read["records"].as_array().unwrap();
+        assert!(read.len() >= least && written.starts_with(read), "{stream}");
+        assert_eq!(client.append_bodies(stream, &["more"]).await["start"]["seq_num"], read.len());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_folder_moves_to_a_bucket_with_its_tokens_and_protection() {
+    const ROOT: &str = "the-root-token-of-this-test";
+    let (folder, s3) = (tempfile::tempdir().unwrap(), S3::in_process(Ignored::Nothing));
+    let (path, store, aws) = (folder.path().display(), s3.store("moved"), s3.variables());
+    let root = crate::variables([("LEAT_ROOT_TOKEN", ROOT)]);
+    let old = ServerOptions::on(&format!("{path}/data")).variables(&root).start();
+    let client = Client::on(&old, "demo-basin").with_token(ROOT);
+    client.create_basin(json!({ "create_stream_on_append": true })).await;
+    client.append_bodies("s", &["a", "b"]).await;
+    client.put("/basins/demo-basin/protection").json(&json!({ "protected": true })).send().await.is(200);
+    let scope = json!({ "basins": { "prefix": "" }, "streams": { "prefix": "" }, "ops": ["read"] });
+    let token = client
+        .post("/access-tokens")
+        .json(&json!({ "id": "reader", "scope": scope }))
+        .send()
+        .await
+        .is(201)
+        .json();
+
+    let save = format!("backup --store {path}/data --to {path}/backup");
+    let printed = leat(&format!("{save} --format json"), &[], 0, "").await;
+    let saved: Value = serde_json::from_str(&printed).expect("a pipe gets the report, and no progress");
+    leat(&format!("{save} demo-basin"), &[], 0, "1 stream").await;
+    let at = saved["generation"]["started_at"].as_str().unwrap();
+    leat(&format!("generations --from {path}/backup"), &[], 0, at).await;
+    leat(&format!("generations --from {path}/backup --verify"), &[], 0, "2 generations").await;
+    leat(&format!("generations --from {path}/backup --keep-days 0"), &[], 0, "kept 2 generations").await;
+
+    let restore = format!("restore --from {path}/backup --store {store} --at {at}");
+    leat(&format!("{restore} --dry-run"), &aws, 0, "1 stream with 18 B, 1 basin or bucket, 1 access token")
+        .await;
+    leat(&restore, &aws, 1, "Nothing was changed").await;
+    leat(&format!("{restore} --yes"), &aws, 0, "(new, empty)").await;
+    leat(&restore, &aws, 0, "Already in the store, and left unchanged: 1 stream").await;
+    let new = ServerOptions::on(&store).variables(&aws).variables(&root).start();
+    let client = Client::on(&new, "demo-basin");
+    let read = client.with_token(token["access_token"].as_str().unwrap()).read("s", "seq_num=0").await;
+    assert_eq!(read.is(200).bodies(), ["a", "b"]);
+    assert!(client.with_token(ROOT).delete("/streams/s").send().await.text().contains("protected"));
+
+    for (line, code, part) in [
+        (format!("backup --store {store} --to {path}/backup"), 1, "use another folder or prefix"),
+        (format!("backup --store {store} --to {path}/data"), 1, "is a store, not a backup"),
+        (format!("backup --store {store} --to {store}/data/4d"), 1, "is within the store"),
+        (format!("{save} other-basin"), 1, "there is no basin `other-basin`"),
+        (format!("{save} --keep-days 1w"), 2, "a number from 0 to 36500"),
+        (format!("generations --from {path}/none"), 1, "there is no backup at"),
+        (format!("{restore} demo-basin t"), 1, "has basin `demo-basin`, stream \"t\""),
+        (
+            format!("restore --from {path}/backup --store {store} --at 2020-01-01"),
+            1,
+            "no complete generation up to",
+        ),
+        (format!("restore --from {path}/backup --at yesterday"), 2, "such as 2026-11-30"),
+    ] {
+        leat(&line, &aws, code, part).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_at_another_endpoint_has_its_own_credentials_and_no_rule_may_remove_it() {
+    let [source, target] = [(); 2].map(|()| S3::in_process(Ignored::Nothing));
+    let (proxy, folder) = (FaultProxy::before(&target.address).await, tempfile::tempdir().unwrap());
+    let profiles = folder.path().join("config");
+    let profile = format!(
+        "[profile vault]\naws_access_key_id = vault-key\naws_secret_access_key = s\nendpoint_url = http://{}\n",
+        proxy.address
+    );
+    std::fs::write(&profiles, profile).unwrap();
+    let mut aws = source.variables();
+    aws.extend(crate::variables([("AWS_CONFIG_FILE", profiles.to_str().unwrap())]));
+    let store = source.store("leat");
+    leat(&format!("setup --store {store}"), &aws, 0, "").await;
+    let rule = "<Status>Enabled</Status><Filter><Prefix>old/</Prefix></Filter><Expiration><Days>90</Days></Expiration>";
+    set_rule(&target, "vault", rule).await;
+
+    let save = format!("backup --store {store} --backup-profile vault --to s3://vault");
+    leat(&format!("{save}/old"), &aws, 1, "the rule `theirs` deletes objects under `old/` after 90 days")
+        .await;
+    leat(&format!("{save}/new"), &aws, 0, "Saved generation").await;
+    assert!(proxy.seen("PUT", "/generations/") > 0 && proxy.signers().iter().all(|key| key == "vault-key"));
+}

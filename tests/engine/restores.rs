@@ -1,0 +1,197 @@
+//! Restores into a store in use: live streams, the sweeper, retention and interruptions.
+
+use std::time::Duration;
+
+use leat::backup::{self, Expired, Mode, Restored, Selection};
+use leat::service::durable::Creation;
+use leat::store::Operation;
+use leat::types::{durable::Lifetime, name::ContainerName};
+
+use crate::backups::{DAY, keeping, small};
+use crate::cluster::{Cluster, Process, basin, name};
+use crate::durable::{at, is_gone, new};
+use crate::faulty::Fault;
+use crate::sweeps::assert_tidy;
+
+fn whole_basin() -> Selection {
+    Selection::Container(ContainerName::Basin(basin()))
+}
+
+async fn restore(process: &Process, selection: Selection, expired: Expired) -> backup::Result<Restored> {
+    process.backup().restore(&process.service, selection, None).await?.run(expired, Mode::Apply).await
+}
+
+async fn delete_basin(process: &Process) {
+    process.service.delete_basin(&basin()).await.expect("deleted");
+    process.service.finish().await;
+}
+
+/// Sweeps until all that is pending is done.
+async fn sweep_all(cluster: &Cluster) {
+    for days in [0, 2, 40, 2, 2] {
+        cluster.clock.advance_ms(days * DAY);
+        let report = cluster.process().sweep().await.expect("swept");
+        assert_eq!(report.failures, 0, "{report}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_restore_can_crash_at_any_store_call_and_the_sweeper_removes_only_remains() {
+    for calls in 0.. {
+        let cluster = small();
+        let (process, dying) = (keeping(&cluster).await, cluster.process());
+        process.append_chunks("long", 4).await;
+        process.append("short", &["a"]).await.expect("appended");
+        let records = process.read_all("long", 0).await.expect("readable");
+        process.save().await;
+        delete_basin(&process).await;
+        dying.faults.die_after(calls / 2, Fault::DropAfterApply);
+        let work =
+            tokio::time::timeout(Duration::from_secs(60), restore(&dying, whole_basin(), Expired::Remove));
+        let is_done = matches!(work.await, Ok(Ok(_)));
+        if process.tail("long").await.is_ok() {
+            assert_eq!(process.read_all("long", 0).await.expect("whole or absent"), records);
+        }
+        if calls % 2 == 0 {
+            sweep_all(&cluster).await;
+        }
+        let again = restore(&process, whole_basin(), Expired::Remove).await.expect("restored");
+        assert_eq!(again.streams + again.existing, 2, "{calls}: {again}");
+        sweep_all(&cluster).await;
+        assert_tidy(&cluster).await;
+        assert_eq!(cluster.process().read_all("long", 0).await.expect("readable"), records);
+        if is_done {
+            return assert!(calls > 50);
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_commit_that_arrives_after_the_sweeper_has_removed_its_chunks_fails() {
+    let cluster = small();
+    let (process, slow) = (keeping(&cluster).await, cluster.process());
+    process.append_chunks("s", 3).await;
+    process.save().await;
+    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    slow.faults.hold(Operation::Replace, "manifest/");
+    let sweep = async {
+        slow.faults.seen(1, Operation::Replace, "manifest/").await;
+        sweep_all(&cluster).await;
+        assert_eq!(process.service_list("data/").await, []);
+        slow.faults.release();
+    };
+    assert_eq!(
+        tokio::join!(restore(&slow, whole_basin(), Expired::Remove), sweep).0.expect("restored").streams,
+        1
+    );
+    assert_eq!(cluster.process().bodies("s").await.len(), 3);
+}
+
+#[apply(simulated_test!)]
+async fn live_streams_stay_as_they_are_even_if_they_are_created_during_the_restore() {
+    let cluster = small();
+    let (client, process) = (keeping(&cluster).await, cluster.process());
+    for stream in ["kept", "raced", "replaced"] {
+        client.append_chunks(stream, 1).await;
+    }
+    client.save().await;
+    for stream in ["raced", "replaced"] {
+        client.service.delete_stream(&basin(), &name(stream)).await.expect("deleted");
+    }
+    process.faults.hold(Operation::Put, "data/");
+    client.append("replaced", &["new"]).await.expect("appended");
+    client.append("kept", &["new"]).await.expect("appended");
+    let race = async {
+        process.faults.seen(1, Operation::Put, "data/").await;
+        client.append("raced", &["new"]).await.expect("appended");
+        process.faults.release();
+    };
+    let restored = tokio::join!(restore(&process, whole_basin(), Expired::Remove), race).0.expect("done");
+    assert_eq!((restored.streams, restored.existing, restored.problems.count), (0, 1, 2), "{restored}");
+    assert!(restored.to_string().contains("\"raced\": not restored, because another stream has its name"));
+    sweep_all(&cluster).await;
+    assert_tidy(&cluster).await;
+    for (stream, records) in [("kept", 2), ("raced", 1), ("replaced", 1)] {
+        assert_eq!(client.bodies(stream).await[records - 1..], ["new"]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_basin_comes_from_the_last_generation_that_has_all_of_it() {
+    let cluster = small();
+    let (client, process) = (keeping(&cluster).await, cluster.process());
+    for stream in ["a", "ab"] {
+        client.append(stream, &["x"]).await.expect("appended");
+    }
+    let whole = client.save().await;
+    process.faults.hold(Operation::Get, "manifest/");
+    let delete = async {
+        process.faults.seen(1, Operation::Get, "manifest/").await;
+        delete_basin(&client).await;
+        process.faults.release();
+    };
+    tokio::join!(process.save(), delete);
+    process.save().await;
+    let one = Selection::Stream(ContainerName::Basin(basin()), name("a"));
+    assert_eq!(restore(&process, one, Expired::Remove).await.expect("restored").streams, 1);
+    let restored = restore(&process, whole_basin(), Expired::Remove).await.expect("restored");
+    assert_eq!(
+        (restored.generation, restored.streams, restored.existing),
+        (whole.generation.started_at, 1, 1)
+    );
+}
+
+#[apply(simulated_test!)]
+async fn what_has_expired_is_named_beforehand_and_can_be_kept() {
+    for (expired, first) in [(Expired::Remove, 2), (Expired::Keep, 0)] {
+        let cluster = small();
+        let process = cluster.process_with_basin().await;
+        process.append_chunks("s", 2).await;
+        cluster.clock.advance_ms(5 * DAY);
+        process.append("s", &["new"]).await.expect("appended");
+        let brief = Creation { lifetime: Some(Lifetime::IdleSecs(60)), ..new("a") };
+        process.create("brief", &brief).await.expect("created");
+        process.save().await;
+        delete_basin(&process).await;
+        cluster.clock.advance_ms(3 * DAY);
+
+        let before = process.service_list("").await;
+        let planned = process.backup().restore(&process.service, whole_basin(), None).await.expect("found");
+        let planned = planned.run(expired, Mode::DryRun).await.expect("planned").expired.first;
+        assert_eq!(
+            planned,
+            ["basin `test-basin`, stream \"s\": records 0 to 1, which are older than 7 days"]
+        );
+        assert_eq!(process.service_list("").await, before);
+        for selection in [whole_basin(), Selection::Container(ContainerName::Bucket(at("brief").bucket))] {
+            assert_eq!(restore(&process, selection, expired).await.expect("restored").expired.count, 1);
+        }
+        assert_eq!(process.read_all("s", 0).await.expect("readable")[0].seq_num, first);
+        sweep_all(&cluster).await;
+        assert_eq!(cluster.process().bodies("s").await.len(), if first == 0 { 3 } else { 0 });
+        assert_eq!(is_gone(&process.text("brief").await), expired == Expired::Remove);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_whole_store_continues_after_an_interruption_but_needs_an_empty_one() {
+    let source = keeping(&small()).await;
+    source.append("s", &["a"]).await.expect("appended");
+    source.save().await;
+    let target = small().process();
+    let restore = async || {
+        source
+            .backup()
+            .restore(&target.service, Selection::Store, None)
+            .await?
+            .run(Expired::Remove, Mode::Apply)
+            .await
+    };
+    target.faults.inject(Operation::Create, "catalog/", usize::MAX, Fault::Unavailable);
+    restore().await.expect_err("the store fails");
+    target.faults.heal();
+    source.append("later", &["b"]).await.expect("appended");
+    source.save().await;
+    assert_eq!(restore().await.expect("continued with the same generation").streams, 1);
+    assert!(restore().await.expect_err("in use").to_string().contains("the store is not empty"));
+}

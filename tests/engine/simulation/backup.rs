@@ -1,0 +1,117 @@
+//! Backups and restores. The backup has keys of its own in the store, so its requests meet the same faults.
+
+use std::sync::Arc;
+
+use leat::backup::{self, Backup, Copies, Expired, Mode, Selection};
+use leat::service::{Error, Service};
+use leat::store::{Store, memory};
+use leat::types::name::ContainerName;
+use leat::types::time::{Clock, rfc3339_ms};
+
+use super::history::{COMMAND, Client, Mark, ReadStart, Request, Response, Status};
+use super::plan::{Action, Role};
+use super::workload::call;
+use super::{durable, one_in, pick};
+use crate::cluster::{basin, name};
+
+/// All that a reader can find out about a stream, apart from its incarnation.
+#[derive(Debug, PartialEq)]
+pub(super) struct Content {
+    response: Response,
+    /// Sequence numbers, marks and timestamps.
+    records: Vec<(u64, Mark, u64)>,
+}
+
+/// Reads a stream without creating it, and without a trace in the history.
+pub(super) async fn content(client: &Client, stream: usize) -> Content {
+    let client = Client { history: Arc::default(), ..client.clone() };
+    if !client.plan.streams[stream].is_durable()
+        && let Err(error) = client.service.stream_config(&basin(), &name(&format!("s{stream}"))).await
+    {
+        return Content { response: error.into(), records: Vec::new() };
+    }
+    let response = match call(&client, stream, Request::Read { from: 0, follow_ms: 0 }).await {
+        Response::Done(status) => Response::Done(Status { incarnation: None, ..status }),
+        response => response,
+    };
+    assert!(!matches!(response, Response::Failed(_) | Response::Unknown(_)), "s{stream}: {response:?}");
+    let history = client.history.lock();
+    let records = history.records.iter().map(|(at, mark)| (at.1, *mark, history.timestamps[at]));
+    Content { response, records: records.collect() }
+}
+
+/// Makes a generation, which counts as a read of every stream, and may prune all others.
+pub(super) async fn save(client: Client, store: Arc<dyn Store>) {
+    let backup = Backup::new(store).with_pack_bytes(pick(&[200, 100_000]));
+    let calls: Vec<_> = (0..client.plan.streams.len()).map(|s| client.begin(s, Request::CheckTail)).collect();
+    let copies = if one_in(8) { Copies::Everything } else { Copies::Changes };
+    if let Ok(saved) = backup.save(&client.service, None, copies).await {
+        assert_eq!(saved.generation.damage.count, 0, "{saved}");
+        check_generation(&client, &saved.generation.started_at, &calls).await;
+    }
+    if one_in(2) {
+        drop(backup.prune(u64::MAX, Mode::Apply).await);
+        verify(&client).await;
+    }
+}
+
+/// Checks that every complete generation has all its objects.
+pub(super) async fn verify(client: &Client) {
+    let verified = Backup::new(client.network.store.clone()).verify().await.expect("in memory");
+    assert_eq!(verified.problems.count, 0, "{verified}");
+}
+
+/// Restores a generation into a new store, in no time, and answers the calls with what that has.
+async fn check_generation(client: &Client, started_at: &str, calls: &[usize]) {
+    let backup = Backup::new(client.network.store.clone());
+    let all = backup.list().await.expect("in memory").generations;
+    // Another process may have pruned it, or begun another one in the same millisecond.
+    if all.iter().filter(|generation| generation.started_at == started_at).count() != 1 {
+        return;
+    }
+    let service = Service::new(memory(), Clock::system(), client.plan.options(Role::Function));
+    let restore = backup.restore(&service, Selection::Store, rfc3339_ms(started_at)).await.expect("found");
+    let restored = restore.run(Expired::Keep, Mode::Apply).await.expect("in memory");
+    assert_eq!(restored.problems.count, 0, "{restored}");
+    // The streams of a basin can be used for a moment after its deletion has begun.
+    let is_deleted = matches!(service.basin_config(&basin()).await, Err(Error::BasinNotFound(_)))
+        && client.plan.actions.contains(&Action::DeleteContainer);
+    let copy = Client { service, ..client.clone() };
+    for (stream, (&call, kind)) in calls.iter().zip(&client.plan.streams).enumerate() {
+        if is_deleted && !kind.is_durable() {
+            continue;
+        }
+        let Content { response, records } = content(&copy, stream).await;
+        client.end(call, response);
+        let mut history = client.history.lock();
+        let mut original = None;
+        for (seq_num, mark, _) in records.iter().filter(|(_, mark, _)| *mark != COMMAND) {
+            let Some((at, _)) = history.records.iter().find(|(_, known)| *known == mark) else { continue };
+            assert_eq!(at.1, *seq_num, "a backup has moved a record of s{stream}");
+            original = Some(at.0);
+        }
+        // A fork has the marks of its source, so only those of S2 streams tell the incarnation.
+        let Some(incarnation) = original.filter(|_| !kind.is_durable()) else { continue };
+        let (first, at_ms) = (records[0].0, client.host.now_ms());
+        history.read_starts.push(ReadStart { call, incarnation, from: 0, first, at_ms });
+        for (seq_num, mark, timestamp) in records {
+            history.note_record((incarnation, seq_num), mark);
+            history.note_timestamp((incarnation, seq_num), timestamp);
+        }
+    }
+}
+
+/// Restores the basin and the bucket.
+pub(super) async fn restore(client: Client, store: Arc<dyn Store>) -> backup::Result<()> {
+    for (is_durable, name) in
+        [(false, ContainerName::Basin(basin())), (true, ContainerName::Bucket(durable::bucket()))]
+    {
+        if client.plan.streams.iter().any(|kind| kind.is_durable() == is_durable) {
+            let restore =
+                Backup::new(store.clone()).restore(&client.service, Selection::Container(name), None).await?;
+            let restored = restore.run(Expired::Remove, Mode::Apply).await?;
+            assert_eq!(restored.problems.count, 0, "{restored}");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,49 @@
+//! The binary as the function that makes backups on a schedule.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::function::{Environment, Function, TIMEOUT, append};
+use crate::gateway_events::Gateway;
+use crate::runtime_api::{Piece, Runtime};
+use crate::support::fault_proxy::{ANY, Fault, FaultProxy};
+use crate::support::{s3, s3::S3, s3_server::Ignored};
+
+async fn invoke(runtime: &Runtime, time: Duration) -> Result<Value, Value> {
+    match runtime.invoke(&json!({ "source": "aws.scheduler" }), time).piece().await {
+        Piece::Whole(report) => Ok(serde_json::from_slice(&report).unwrap()),
+        Piece::Failed(error) => Err(serde_json::from_slice(&error).unwrap()),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_generation_continues_across_invocations_and_failures_are_errors_of_the_function() {
+    let function = Function::with_basin(&[]).await;
+    function.call(Gateway::Url, append("s", &"x".repeat(50_000))).await.is(200);
+    let server = S3::in_process(Ignored::Nothing);
+    let (proxy, backup) = (FaultProxy::before(&server.address).await, server.store("backup"));
+    let aws = s3::variables(&proxy.address);
+    let mut variables =
+        vec![("LEAT_ROLE", "backup"), ("LEAT_BACKUP", &backup), ("LEAT_BACKUP_KEEP_DAYS", "30")];
+    variables.extend(aws.iter().map(|(name, value)| (&**name, &**value)));
+    let runtime = Runtime::start().await;
+    let _backup = Environment::start(&runtime, &function.store(), &variables);
+
+    proxy.inject("PUT", "/objects/", usize::MAX, Fault::Hold);
+    while proxy.met() == 0 {
+        assert_eq!(invoke(&runtime, Duration::from_secs(2)).await, Ok(Value::Null), "nothing is complete");
+    }
+    proxy.heal();
+    let newest = invoke(&runtime, TIMEOUT).await.unwrap();
+    assert_eq!(newest["streams"], 1, "{newest}");
+    assert_eq!(invoke(&runtime, TIMEOUT).await.unwrap(), newest, "the next one is not due");
+    let mut generations = proxy.log();
+    generations.retain(|(method, path)| method == "PUT" && path.contains("/generations/"));
+    generations.dedup();
+    assert_eq!(generations.len(), 1, "{generations:?}");
+
+    proxy.inject(ANY, "", usize::MAX, Fault::Answer(403));
+    assert_eq!(invoke(&runtime, TIMEOUT).await.unwrap_err()["errorType"], "BackupFailed");
+}
