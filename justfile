@@ -79,6 +79,11 @@ bench-sessions:
     cargo build --profile dist
     benches/peer/s2-lite.sh
 
+# Measure verification, backup and restore on a simulated S3; needs Python
+bench-backup *streams:
+    cargo build --release
+    benches/peer/backup.py target/release/leat {{streams}}
+
 # Measure appends, compared with raw PUTs; takes about a minute
 bench *args:
     cargo bench --bench append -- {{args}}
