@@ -9,7 +9,7 @@ use crate::support::tools;
 const FOLDER: &str = "tests/conformance/console";
 const ROOT_TOKEN: &str = "0123456789abcdef";
 /// Number of steps in the script, so that a missing step is noticed.
-const STEPS: usize = 25;
+const STEPS: usize = 28;
 
 /// A script that gets a server with a root token besides the open one.
 fn script(name: &str) -> (Command, Server) {
@@ -28,6 +28,7 @@ fn the_console_shows_and_changes_everything() {
     script.env("LEAT_PYTHON", tools::python_script("s2_sessions").get_program());
     script.env("LEAT_PYTHON_DS", tools::python_script("durable_streams_client").get_program());
     let folder = tempfile::tempdir().expect("a temporary folder");
+    script.env("LEAT_FOLDER", folder.path());
     let options = ServerOptions::on_folder(folder.path());
     ReplaceableServer::start(&options, Replacement::ByShutdown).run(script, STEPS);
 }

@@ -98,6 +98,12 @@ export const isDurable = (stream) => stream.kind === "buckets"
 /** Path of the details of a stream. */
 export const details = ({ kind, container, name }) => `v1/${kind}/${segment(container)}/streams/${segment(name)}`
 
+/** Path of the protection of a basin or bucket. */
+export const protection = (kind, container) => `v1/${kind}/${segment(container)}/protection`
+
+/** Retention policy that a basin gives its new streams, if it has one. */
+export const defaultRetention = async (basin) => (await call("GET", `v1/basins/${segment(basin)}`)).default_stream_config?.retention_policy
+
 /** Path of a stream in its own API. */
 export const own = (stream) =>
   isDurable(stream) ? `v1/stream/${segment(stream.container)}/${segment(stream.name)}` : `v1/streams/${segment(stream.name)}`

@@ -1,7 +1,7 @@
 // Pages: basins and buckets, and the streams of one of them.
 
-import { call, details, inBasin, isDurable, own } from "./api.js"
-import { ago, badge, button, bytes, confirmName, count, duration, empty, field, h, since, toast } from "./dom.js"
+import { call, defaultRetention, details, inBasin, isDurable, own, protection } from "./api.js"
+import { ago, badge, button, bytes, confirmName, count, dialog, duration, empty, field, h, kept, since, toast } from "./dom.js"
 
 // Loaded when they are needed, so that the first page appears at once.
 const forms = () => import("./forms.js")
@@ -19,7 +19,7 @@ export const link = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`
 export const linkTo = ({ kind, container, name }) => link(kind, container, "streams", name)
 
 /**
- * A list with a search by prefix and pages. `load` gets `{ prefix, after }` and yields `{ items, more }`. What is shown is
+ * A list with a search by prefix and pages. `load` gets `{ prefix, after }` and yields `{ items, more, last? }`. What is shown is
  * part of the address, so that the browser can go back to it.
  */
 function listing({ noun, query, fixed = {}, load, columns, row, none, onshown = () => {} }) {
@@ -59,9 +59,9 @@ function listing({ noun, query, fixed = {}, load, columns, row, none, onshown = 
     const own = ++latest
     table.setAttribute("aria-busy", "true")
     try {
-      const { items, more } = await load(state)
+      const { items, more, last } = await load(state)
       if (own !== latest) return
-      state.last = items.at(-1)?.name
+      state.last = last ?? items.at(-1)?.name
       body.replaceChildren(...items.map(row))
       table.hidden = items.length === 0
       pager.hidden = !more && !state.after
@@ -83,10 +83,16 @@ function listing({ noun, query, fixed = {}, load, columns, row, none, onshown = 
   return { element: h("div", { class: "card" }, note, table, pager), search, ready: show() }
 }
 
+const isDamage = (error) => error.body?.code === "storage" && /^(the .*, because )?stored data is (damaged|missing)/.test(error.body.message)
+const repairAdvice = () => ["Run ", h("code", {}, "leat repair"), " to see what can be saved."]
+const protectedBadge = () => badge("protected", "accent", "Deletions, trims and shorter retentions are refused.")
+const reload = () => window.dispatchEvent(new Event("hashchange"))
+
 /** What is shown instead of data. */
 export function refused(error) {
+  if (isDamage(error)) return empty("Stored data is damaged", [error.message, ". ", repairAdvice()], button("Try again", reload))
   if (error.status === 403) return empty("Your token does not permit this", error.message)
-  return empty("This cannot be shown", error.message, button("Try again", () => window.dispatchEvent(new Event("hashchange"))))
+  return empty("This cannot be shown", error.message, button("Try again", reload))
 }
 
 /** `#/`: basins and buckets. */
@@ -104,15 +110,17 @@ export function home(query) {
         const answer = await call("GET", `v1/${kind}`, { query: { prefix, start_after: after, limit: PAGE_SIZE } })
         return { items: answer[kind], more: answer.has_more }
       },
-      columns: ["Name", "Created"],
+      columns: kind === "basins" ? ["Name", "Default retention", "Created"] : ["Name", "Created"],
       row: (item) =>
         h(
           "tr",
-          {},
-          h("td", {}, h("a", { href: link(kind, item.name) }, item.name), item.deleted_at && badge("being deleted", "warn")),
+          { "data-name": item.deleted_at ? undefined : item.name },
+          h("td", {}, h("a", { href: link(kind, item.name) }, item.name), h("span", { class: "states" }, item.deleted_at && badge("being deleted", "warn"))),
+          kind === "basins" && h("td", { class: "soft" }),
           h("td", { class: "soft" }, since(item.created_at)),
         ),
       none: () => empty(`No ${noun} yet`, none, button(`Create a ${one.toLowerCase()}`, () => create(open), "main")),
+      onshown: (_items, body) => describeVisible(body, (row) => describeContainer(row, kind)),
     })
     const head = h("header", { class: "bar" }, h("h2", {}, many), h("span", { class: "soft" }, api), h("span", { class: "grow" }), search, button("Create", () => create(open), "", { "aria-label": `Create a ${one.toLowerCase()}` }))
     return { ready, section: h("section", {}, head, element) }
@@ -165,7 +173,7 @@ export function container(kind, name, query) {
     noun: "streams",
     query,
     load: (state) => (isBucket ? loadBucket(name, state) : loadBasin(name, state)),
-    columns: ["Stream", "Records", "Size", "Last append"],
+    columns: ["Stream", "Records", "Size", "Retention", "Last append"],
     row: (item) =>
       h(
         "tr",
@@ -174,28 +182,50 @@ export function container(kind, name, query) {
         h("td", { class: "number" }),
         h("td", { class: "number" }),
         h("td", { class: "soft" }),
+        h("td", { class: "soft" }),
       ),
     none: () => empty("No streams yet", "Create one here, or append with an SDK.", button("Create a stream", create, "main")),
-    onshown: (_items, body) => describeVisible(body, (row) => streamOf({ name: row.dataset.name })),
+    onshown: (_items, body) => describeVisible(body, (row) => describe(row, streamOf({ name: row.dataset.name }))),
   })
+  const guard = protectionControls(kind, name)
   return {
     title: name,
-    ready,
+    ready: Promise.all([ready, guard.ready]),
     content: [
       crumbs([many, "#/"]),
       h(
         "header",
         { class: "bar" },
-        h("h1", { class: "name" }, name),
+        h("h1", { class: "name" }, name, guard.state),
         h("span", { class: "grow" }),
         button("Copy as…", async () => (await snippets()).showListing(kind, name)),
         !isBucket && button("Configure", configure),
+        guard.toggle,
         button("Delete", remove, "danger quiet"),
       ),
       h("section", {}, h("header", { class: "bar" }, search, h("span", { class: "grow" }), button("Create a stream", create, "main")), element),
       usage(name),
     ],
   }
+}
+
+/** The badge of a protected basin or bucket, and the button that changes the protection. */
+function protectionControls(kind, name) {
+  const one = KINDS[kind].one.toLowerCase()
+  const refusals = `delete the ${one} or its streams, ${kind === "basins" ? "trim them, or shorten a retention" : "or replace messages by a snapshot"}`
+  const state = h("span", { class: "states" })
+  let isProtected = false
+  const show = (answer) => {
+    isProtected = answer.protected
+    state.replaceChildren(...(isProtected ? [protectedBadge()] : []))
+    toggle.textContent = isProtected ? "Lift protection" : "Protect"
+  }
+  const submit = async () => show(await call("PUT", protection(kind, name), { json: { protected: !isProtected } }))
+  const protect = () =>
+    dialog(`Protect the ${one}`, h("p", {}, `Until the protection is lifted, nobody can ${refusals}. Records still expire as they are configured.`), { label: "Protect", submit })
+  const lift = () => confirmName("Lift the protection", `Clients can then ${refusals}.`, name, submit, "Lift it")
+  const toggle = button("Protect", () => (isProtected ? lift() : protect()))
+  return { state, toggle, ready: call("GET", protection(kind, name)).then(show, () => (toggle.hidden = true)) }
 }
 
 /** Figures of a basin or bucket, which are loaded when they are opened. */
@@ -217,28 +247,48 @@ async function loadBasin(basin, { prefix, after }) {
 async function loadBucket(bucket, { prefix, after }) {
   const query = { prefix, after, limit: PAGE_SIZE }
   const answer = await call("GET", `ds/${encodeURIComponent(bucket)}/streams`, { query })
-  return { items: answer.streams.map(({ stream_id }) => ({ name: stream_id })), more: answer.has_more }
+  const names = [...(answer.damaged_streams ?? []), ...answer.streams.map(({ stream_id }) => stream_id)]
+  return { items: names.map((name) => ({ name })), more: answer.has_more, last: answer.next_cursor }
 }
 
-/** Loads the details of the streams that are on screen, so that a long page does not cause a request for each. */
-function describeVisible(body, streamOf) {
+/** Loads the details of the rows that are on screen, so that a long page does not cause a request for each. */
+function describeVisible(body, describeRow) {
   const watcher = new IntersectionObserver((entries) => {
     for (const { target, isIntersecting } of entries) {
       if (!isIntersecting) continue
       watcher.unobserve(target)
-      describe(target, streamOf(target)).catch((error) => {
-        if (error.status === 404) target.querySelector(".states").replaceChildren(badge("deleted", "warn"))
-      })
+      describeRow(target).catch((error) => explainRow(target, error))
     }
   })
-  for (const row of body.children) watcher.observe(row)
+  for (const row of body.querySelectorAll("[data-name]")) watcher.observe(row)
 }
+
+/** Says why a row has no details. */
+function explainRow(row, error) {
+  if (error.status === 401 || error.status === 403) return
+  const state = isDamage(error) ? "damaged" : error.status === 404 ? "deleted" : "unavailable"
+  row.querySelector(".states").replaceChildren(badge(state, "warn", error.message))
+  const [name, ...others] = row.children
+  if (isDamage(error)) row.replaceChildren(name, h("td", { colspan: others.length }, repairAdvice()))
+}
+
+async function describeContainer(row, kind) {
+  const { name } = row.dataset
+  const [found, retention] = await Promise.all([call("GET", protection(kind, name)), kind === "basins" && defaultRetention(name).then(kept)])
+  if (found.protected) row.querySelector(".states").replaceChildren(protectedBadge())
+  if (retention) row.children[1].textContent = retention
+}
+
+/** How long a Durable Stream is kept. */
+const lifetime = ({ ttl_secs, expires_at }) =>
+  ttl_secs ? `${duration(Number(ttl_secs))} unused` : expires_at ? `ends ${ago(expires_at)}` : "until deleted"
 
 async function describe(row, stream) {
   const found = await call("GET", details(stream))
-  const [name, records, size, last] = row.children
+  const [name, records, size, retention, last] = row.children
   records.textContent = count(found.tail.seq_num - found.first_seq_num)
   size.textContent = bytes(found.stored_bytes)
+  retention.textContent = found.durable ? lifetime(found.durable) : kept(found.config.retention_policy)
   last.replaceChildren(since(found.last_append_at))
   name.querySelector(".states").replaceChildren(...states(found))
 }

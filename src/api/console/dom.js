@@ -154,6 +154,12 @@ export function duration(secs) {
   return plural(secs / length, unit)
 }
 
+/** How long a retention policy keeps records. Without one, the default of the server applies. */
+export function kept(policy) {
+  const { age } = policy ?? { age: 604_800 }
+  return age === undefined ? "until trimmed" : duration(Number(age))
+}
+
 export function ago(time, now = Date.now()) {
   const secs = Math.round((now - new Date(time).getTime()) / 1000)
   if (Math.abs(secs) < 5) return "just now"

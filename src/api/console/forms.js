@@ -1,7 +1,7 @@
 // Forms that create and configure basins, buckets and streams.
 
-import { call, inBasin, own } from "./api.js"
-import { check, dialog, field, h, select, toast } from "./dom.js"
+import { call, defaultRetention, inBasin, own } from "./api.js"
+import { check, dialog, field, h, kept, select, toast } from "./dom.js"
 
 const UNITS = [["1", "seconds"], ["60", "minutes"], ["3600", "hours"], ["86400", "days"]]
 
@@ -25,14 +25,14 @@ const CHOICES = {
   ],
 }
 
-/** Fields for the configuration of a stream. With `inherits`, settings may be left to the basin or the server. */
+/** Fields for the configuration of a stream. With `inherits`, the default retention as text, settings may be left unset. */
 function streamFields(config, inherits) {
   const options = (name) => (inherits ? [["", "default"], ...CHOICES[name]] : CHOICES[name])
   const retention = config.retention_policy
   const kind = retention ? (retention.age === undefined ? "infinite" : "age") : ""
   const age = span("age", retention?.age ?? 604_800, "Delete records after")
   const kinds = select(
-    [...(inherits ? [["", "default"]] : []), ["age", "for a time"], ["infinite", "until they are trimmed"]],
+    [...(inherits ? [["", `${inherits} (default)`]] : []), ["age", "for a time"], ["infinite", "until they are trimmed"]],
     { name: "retention", value: kind, onchange: () => show() },
   )
   const show = () => (age.hidden = kinds.value !== "age")
@@ -83,7 +83,7 @@ export function createBasin(done) {
     [
       field("Name", name, "8 to 48 lowercase letters, digits and hyphens"),
       basinChecks({}),
-      h("details", {}, h("summary", {}, "Defaults for its streams"), streamFields({}, true)),
+      h("details", {}, h("summary", {}, "Defaults for its streams"), streamFields({}, kept())),
     ],
     {
       label: "Create",
@@ -115,7 +115,7 @@ export async function configureBasin(basin) {
   const config = await call("GET", path)
   return dialog(
     "Configure the basin",
-    [basinChecks(config), h("h3", {}, "Defaults for new streams"), streamFields(config.default_stream_config ?? {}, true)],
+    [basinChecks(config), h("h3", {}, "Defaults for new streams"), streamFields(config.default_stream_config ?? {}, kept())],
     {
       async submit(data) {
         const json = { ...basinFlags(data), default_stream_config: streamConfig(data, "defaults") }
@@ -143,8 +143,10 @@ export function createStream(kind, container, done) {
   return create(container, name, (stream) => done({ kind, container, name: stream }))
 }
 
-const createS2 = (container, name, done) =>
-  dialog("Create a stream", [field("Name", name, "Any text, for example order-42 or orders/42"), streamFields({}, true)], {
+async function createS2(container, name, done) {
+  // A token may permit to create streams, but not to read the configuration of their basin.
+  const inherited = await defaultRetention(container).then(kept, () => "as set for the basin")
+  return dialog("Create a stream", [field("Name", name, "Any text, for example order-42 or orders/42"), streamFields({}, inherited)], {
     label: "Create",
     async submit(data) {
       const json = { stream: name.value, config: streamConfig(data, "created") }
@@ -152,6 +154,7 @@ const createS2 = (container, name, done) =>
       done(name.value)
     },
   })
+}
 
 const createDurable = (container, name, done) => {
   const types = ["application/json", "text/plain; charset=utf-8", "application/octet-stream"]

@@ -1,4 +1,5 @@
 // Tests the web console in Chromium, with an open server at `LEAT_URL` and one with a root token at `LEAT_CLOSED_URL`.
+// `LEAT_FOLDER` is the store of the open one.
 //
 // `LEAT_PYTHON` and `LEAT_PYTHON_DS` are Python with the client of S2 and that of Durable Streams. When the script prints
 // "replace the server", the test does so and then writes a line to stdin.
@@ -6,7 +7,7 @@
 import assert from "node:assert/strict"
 import { execFile } from "node:child_process"
 import { createRequire } from "node:module"
-import { writeFile } from "node:fs/promises"
+import { copyFile, readdir, writeFile } from "node:fs/promises"
 import http from "node:http"
 import { createInterface } from "node:readline"
 import { promisify } from "node:util"
@@ -483,6 +484,63 @@ await step("the console works below a path of a gateway", async () => {
   await new Promise((resolve) => gateway.listen(0, "127.0.0.1", resolve))
   await go("stage/#/buckets/chat-rooms/streams/text", `http://127.0.0.1:${gateway.address().port}`)
   await shows("the messages", async () => (await numbers()).length === 2)
+})
+
+const rowOf = (name) => page.locator(`tr[data-name="${name}"]`)
+
+await step("lists and forms say how long records are kept", async () => {
+  await ask("POST", "/v1/basins", { basin: "kept-basin" })
+  await ask("POST", "/v1/streams", { stream: "week" }, { "s2-basin": "kept-basin" })
+  await go("#/basins/kept-basin")
+  await rowOf("week").getByText("7 days").waitFor()
+  for (const [retention_policy, text] of [[null, "7 days (default)"], [{ age: 2_592_000 }, "30 days (default)"]]) {
+    await ask("PATCH", "/v1/basins/kept-basin", { default_stream_config: { retention_policy } })
+    await press("Create a stream")
+    assert.equal(await dialog.getByLabel("Keep records").locator("option:checked").textContent(), text)
+    await closeDialog()
+  }
+  await go("")
+  await rowOf("kept-basin").getByText("30 days").waitFor()
+})
+
+await step("a protected basin or bucket is marked, and cannot be deleted", async () => {
+  for (const [kind, name] of [["basins", "kept-basin"], ["buckets", "chat-rooms"]]) {
+    await go(`#/${kind}/${name}`)
+    await press("Protect")
+    await press("Protect", dialog)
+    await dialog.waitFor({ state: "detached" })
+    await press("Delete")
+    await fill("to confirm", name)
+    await press("Delete", dialog)
+    await dialog.getByText("until the protection is lifted").waitFor()
+    await go("")
+    await rowOf(name).getByText("protected").waitFor()
+  }
+  await go("#/basins/kept-basin")
+  await press("Lift protection")
+  await fill("to confirm", "kept-basin")
+  await press("Lift it", dialog)
+  await dialog.waitFor({ state: "detached" })
+  assert.deepEqual(await ask("GET", "/v1/basins/kept-basin/protection"), { protected: false })
+})
+
+await step("damage is shown with the way to repair it", async () => {
+  const folder = process.env.LEAT_FOLDER
+  const damage = (key) => copyFile(`${folder}/meta/store`, `${folder}/${key}`)
+  const manifests = async () => (await readdir(`${folder}/manifest`, { recursive: true })).filter((name) => /\/[0-9a-f]{40}$/.test(name))
+  const before = new Set(await manifests())
+  await ask("POST", "/v1/streams", { stream: "broken" }, { "s2-basin": "kept-basin" })
+  await ask("PUT", "/ds/chat-rooms/broken")
+  for (const name of await manifests()) if (!before.has(name)) await damage(`manifest/${name}`)
+  for (const hash of ["#/basins/kept-basin", "#/buckets/chat-rooms"]) {
+    await go(hash)
+    await rowOf("broken").getByText("leat repair").waitFor()
+    await rowOf("broken").getByRole("link").click()
+    await page.getByRole("heading", { name: "Stored data is damaged" }).waitFor()
+  }
+  await damage("basins/kept-basin")
+  await go("")
+  await rowOf("kept-basin").getByText("damaged").waitFor()
 })
 
 await step("every page fits a phone, in light and dark", async () => {
