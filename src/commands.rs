@@ -6,6 +6,7 @@
 
 mod backup;
 mod stores;
+mod transfer;
 
 use std::io::{self, Write};
 use std::{error::Error, net::SocketAddr, process::ExitCode, sync::Arc, time::Duration};
@@ -103,6 +104,8 @@ async fn run_role(role: Role, stores: &Stores, traces: Option<Traces>) -> Result
 async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
     match tool {
         Tool::Backup(config) => Box::pin(backup::run(config, stores)).await,
+        Tool::Export(config) => Box::pin(transfer::export(config, stores)).await,
+        Tool::Import(config) => Box::pin(transfer::import(config, stores)).await,
     }
 }
 

@@ -24,5 +24,6 @@ pub mod storage;
 pub mod store;
 pub mod sweeper;
 pub mod telemetry;
+mod transfer;
 pub mod types;
 mod walk;

@@ -12,6 +12,7 @@ mod lifecycle;
 mod protection;
 mod readiness;
 pub mod s2;
+mod transfer;
 pub mod usage;
 
 use std::{sync::Arc, time::Duration};
@@ -19,9 +20,11 @@ use std::{sync::Arc, time::Duration};
 use quick_cache::sync::Cache;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use error::stream_error;
 pub use error::{Error, Result, Source};
 pub(crate) use lifecycle::end::EntryState;
 pub(crate) use lifecycle::restore::Restoration;
+pub(crate) use transfer::EmptyStream;
 
 use crate::engine::{self, Engine, Stream};
 use crate::memory::Budget;

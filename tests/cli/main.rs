@@ -15,6 +15,7 @@ mod serve;
 mod settings;
 mod setup;
 mod sweep_and_inspect;
+mod transfer;
 
 use std::process::Output;
 

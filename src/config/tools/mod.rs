@@ -3,6 +3,7 @@
 //! They are no variants of [`Role`](crate::config::Role), because programs that match on it must keep compiling.
 
 pub(crate) mod backup;
+pub(crate) mod transfer;
 
 use clap::Subcommand;
 
@@ -21,12 +22,20 @@ pub(crate) enum ToolArgs {
     Restore(backup::RestoreArgs),
     #[command(skip)]
     BackupFunction(backup::FunctionArgs),
+    /// Write records as JSON Lines
+    #[command(after_help = transfer::EXPORT_EXAMPLES)]
+    Export(transfer::ExportArgs),
+    /// Append records from JSON Lines, without duplicates
+    #[command(after_help = transfer::IMPORT_EXAMPLES)]
+    Import(transfer::ImportArgs),
 }
 
 /// A command with its settings. All values are valid.
 #[derive(Debug)]
 pub(crate) enum Tool {
     Backup(backup::BackupConfig),
+    Export(transfer::ExportConfig),
+    Import(transfer::ImportConfig),
 }
 
 impl ToolArgs {
@@ -37,6 +46,8 @@ impl ToolArgs {
             Self::Generations(args) => args.check(checker),
             Self::Restore(args) => args.check(checker),
             Self::BackupFunction(args) => args.check(checker),
+            Self::Export(args) => args.check(checker),
+            Self::Import(args) => args.check(checker),
         }
     }
 }

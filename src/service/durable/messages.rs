@@ -39,6 +39,23 @@ pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<R
     Ok(messages)
 }
 
+/// Checks that a record could have come from [`messages`].
+pub(crate) fn check_message(content_type: &ContentType, record: &Record) -> Result<(), String> {
+    if record.body.is_empty()
+        || record.headers.len() > 1
+        || record.headers.iter().any(|header| header.name != MORE || !header.value.is_empty())
+    {
+        return Err("a message of a Durable Stream must have a body and no headers".to_owned());
+    }
+    let is_value = || serde_json::from_slice(&record.body).is_ok_and(|value| depth(value) <= JSON_DEPTH_MAX);
+    if content_type.is_json() && !is_value() {
+        return Err(format!(
+            "with the `content_type` of JSON, a body must be one JSON value, nested at most {JSON_DEPTH_MAX} times"
+        ));
+    }
+    Ok(())
+}
+
 /// The elements of a JSON array, or the one value that is not an array.
 fn json_values(body: &[u8]) -> Result<Vec<&RawValue>, Invalid> {
     if without_bom(body)?.trim_ascii_start().starts_with(b"[") {

@@ -11,4 +11,5 @@ mod streams;
 pub(crate) use creation_rate::CreationRate;
 pub use delete_basin::DeletionProgress;
 pub use read_session::{ReadEvent, ReadSession};
+pub(super) use records::record_cipher;
 pub use records::{AppendSession, PreparedBatch, StreamRef};

@@ -226,7 +226,7 @@ async fn append(
 }
 
 /// The cipher for the records of a stream; `None` if it is not encrypted.
-fn record_cipher(
+pub(crate) fn record_cipher(
     version: &ManifestVersion,
     key: Option<&EncryptionKey>,
 ) -> Result<Option<Arc<RecordCipher>>> {

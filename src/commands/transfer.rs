@@ -1,0 +1,77 @@
+//! Connects `leat export` and `leat import` to their store, files and pipes.
+
+use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Write};
+use std::{fs::File, process::ExitCode, sync::Arc, time::Duration};
+
+use crate::commands::{BoxError, Stdout, USAGE_TIMEOUT, for_stores, stores::open};
+use crate::config::Stores;
+use crate::config::tools::transfer::{ExportConfig, ImportConfig};
+use crate::progress::Progress;
+use crate::service::{Options, Service};
+use crate::storage::startup::OpenMode;
+use crate::store::Retrying;
+use crate::transfer::{export::Export, import};
+use crate::types::time::Clock;
+
+/// No client waits for an import, so that it can be patient with a slow store.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size of each cache. It only has to hold what is read ahead.
+const CACHE_BYTES: u64 = 32 * 1024 * 1024;
+
+async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
+    let clock = Clock::system();
+    let (store, opened) = Box::pin(open(stores, mode, &clock)).await?;
+    if opened.is_new() {
+        writeln!(Stdout, "Created a store at `{}`.", stores.main)?;
+    }
+    let mut options = for_stores(Options::default(), stores);
+    options.engine.write_timeout = WRITE_TIMEOUT;
+    options.engine.streams_bytes_max = CACHE_BYTES;
+    options.engine.cache_bytes_max = CACHE_BYTES;
+    Ok(Service::new(Arc::new(Retrying::new(store)), clock, options))
+}
+
+pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let service = service(stores, OpenMode::ReadOnly).await?;
+    let export = Export::open(&service, &config).await?;
+    let out: Box<dyn Write> = match &config.output {
+        Some(path) => Box::new(
+            File::create(path).map_err(|error| format!("cannot write `{}`: {error}", path.display()))?,
+        ),
+        None => Box::new(io::stdout()),
+    };
+    let shows_records = config.output.is_none() && io::stdout().is_terminal();
+    let progress = if shows_records { Progress::default() } else { Progress::show("Exporting", "records") };
+    match export.run(&mut BufWriter::new(out), progress).await {
+        Ok(summary) => {
+            drop(write!(io::stderr(), "{summary}"));
+            Ok(if summary.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        }
+        Err(error) => match error.downcast_ref::<io::Error>() {
+            // The reader has enough, as in `leat export … | head`.
+            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
+            Some(error) => Err(format!("cannot write the export: {error}").into()),
+            None => Err(error),
+        },
+    }
+}
+
+pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let mut reader: Box<dyn BufRead> = match &config.input {
+        Some(path) => {
+            let file =
+                File::open(path).map_err(|error| format!("cannot read `{}`: {error}", path.display()))?;
+            Box::new(BufReader::new(file))
+        }
+        None if io::stdin().is_terminal() => {
+            return Err("there is no input: use --input FILE, or a pipe".into());
+        }
+        None => Box::new(io::stdin().lock()),
+    };
+    let service = service(stores, OpenMode::ReuseProbe).await?;
+    let (summary, outcome) =
+        import::run(&service, &config, &mut reader, Progress::show("Importing", "records")).await;
+    write!(Stdout, "{summary}")?;
+    drop(tokio::time::timeout(USAGE_TIMEOUT, service.write_usage()).await);
+    outcome.map(|()| ExitCode::SUCCESS)
+}

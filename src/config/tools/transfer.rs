@@ -1,0 +1,160 @@
+//! Flags and settings of `leat export` and `leat import`.
+
+use std::io::Read;
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+
+use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
+use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
+use crate::types::{encryption::EncryptionKey, error::Invalid, text::without_bom};
+
+/// Far more than a key with a byte order mark and line ends.
+const KEY_FILE_BYTES_MAX: u64 = 1024;
+
+pub(super) const EXPORT_EXAMPLES: &str = "\
+Examples:
+  Write all streams of a basin to a file:
+    leat export demo-basin --output orders.jsonl
+
+  Print the bodies of one stream:
+    leat export demo-basin order-42 | jq -r .body";
+
+pub(super) const IMPORT_EXAMPLES: &str = "\
+Examples:
+  Import an export, or continue after an interruption:
+    leat import copy-basin --input orders.jsonl
+
+  Store each line of a file of events as a record:
+    jq -cR '{body: .}' events.jsonl | leat import demo-basin events";
+
+#[derive(Debug, Args)]
+struct ScopeArgs {
+    /// The basin, or with --bucket the bucket
+    #[arg(value_name = "BASIN")]
+    container: String,
+
+    /// The only stream to read or write
+    stream: Option<String>,
+
+    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    #[arg(long)]
+    bucket: bool,
+
+    /// File with the key of encrypted streams, in base64
+    #[arg(long, value_name = "FILE", conflicts_with = "bucket")]
+    key_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+#[command(next_line_help = true)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    scope: ScopeArgs,
+
+    /// Only streams whose names begin with this text
+    #[arg(long, value_name = "TEXT", conflicts_with = "stream")]
+    prefix: Option<String>,
+
+    /// File to write; - is stdout
+    #[arg(long, value_name = "FILE", default_value = "-")]
+    output: PathBuf,
+
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(next_line_help = true)]
+pub(crate) struct ImportArgs {
+    #[command(flatten)]
+    scope: ScopeArgs,
+
+    /// File to read; - is stdin
+    #[arg(long, value_name = "FILE", default_value = "-")]
+    input: PathBuf,
+
+    /// Ignore the sequence numbers of the lines, and number the records of each stream from this one on
+    #[arg(long, value_name = "SEQ_NUM")]
+    start_at: Option<u64>,
+
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// Streams to read or write.
+#[derive(Debug)]
+pub(crate) struct Scope {
+    pub(crate) container: ContainerName,
+    pub(crate) stream: Option<StreamName>,
+    pub(crate) key: Option<EncryptionKey>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ExportConfig {
+    pub(crate) scope: Scope,
+    pub(crate) prefix: Option<StreamNamePart>,
+    /// `None` for stdout.
+    pub(crate) output: Option<PathBuf>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ImportConfig {
+    pub(crate) scope: Scope,
+    /// `None` for stdin.
+    pub(crate) input: Option<PathBuf>,
+    pub(crate) start_at: Option<u64>,
+}
+
+impl ScopeArgs {
+    fn check(self, checker: &mut Checker<'_>) -> Scope {
+        let any = || ContainerName::try_from("any-basin").expect("the name is valid");
+        Scope {
+            container: checker.container(Some(&self.container), self.bucket).unwrap_or_else(any),
+            stream: checker.stream(self.stream.as_deref()),
+            // The error does not repeat the value, which may be the key itself.
+            key: self.key_file.and_then(|path| {
+                read_key(&path).map_err(|why| checker.problem(format!("--key-file: {why}"))).ok()
+            }),
+        }
+    }
+}
+
+impl ExportArgs {
+    pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
+        let prefix = self.prefix.and_then(|text| {
+            StreamNamePart::parse(&text, "--prefix").map_err(|Invalid(why)| checker.problem(why)).ok()
+        });
+        let config = ExportConfig { scope: self.scope.check(checker), prefix, output: file(self.output) };
+        (Tool::Export(config), self.common)
+    }
+}
+
+impl ImportArgs {
+    pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
+        let (scope, input) = (self.scope.check(checker), file(self.input));
+        if let Some(name) =
+            scope.stream.as_ref().filter(|name| input.is_none() && Path::new(name.as_str()).is_file())
+        {
+            checker.problem(format!(
+                "`{name}` is a file: import it with --input. If it is the stream, add `--input /dev/stdin`"
+            ));
+        }
+        (Tool::Import(ImportConfig { scope, input, start_at: self.start_at }), self.common)
+    }
+}
+
+fn file(path: PathBuf) -> Option<PathBuf> {
+    (path != Path::new("-")).then_some(path)
+}
+
+fn read_key(path: &Path) -> Result<EncryptionKey, Invalid> {
+    let mut text = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut text));
+    read.map_err(|error| Invalid(format!("cannot read the file: {error}")))?;
+    let key = EncryptionKey::new(String::from_utf8_lossy(without_bom(&text)?).trim())?;
+    key.decode().map(|_| key)
+}

@@ -1,0 +1,212 @@
+//! Exports records, by stream name and sequence number. It only reads.
+
+use std::{fmt, io::Write, sync::Arc};
+
+use futures::TryStreamExt;
+
+use crate::config::tools::transfer::ExportConfig;
+use crate::engine::ManifestVersion;
+use crate::inspect;
+use crate::progress::Progress;
+use crate::service::{self, Service, s2::ReadSession};
+use crate::storage::lost_stream::LostStream;
+use crate::transfer::{BoxError, explain, line, printable};
+use crate::types::{display::count, encryption::EncryptionKey, name::StreamName, record::SequencedRecord};
+use crate::walk::{self, Container, Found, FoundStream, Names};
+
+/// Streams whose first batch is read ahead.
+const STREAMS_AHEAD: usize = 16;
+/// Incomplete streams that the summary names.
+const PROBLEMS_SHOWN_MAX: usize = 100;
+
+/// What an export has done.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    streams: u64,
+    records: u64,
+    snapshots: u64,
+    incomplete: u64,
+    problems: Vec<String>,
+}
+
+impl Summary {
+    pub(crate) fn is_complete(&self) -> bool {
+        self.incomplete == 0
+    }
+
+    fn problem(&mut self, line: &str) {
+        self.incomplete += 1;
+        if self.problems.len() < PROBLEMS_SHOWN_MAX {
+            self.problems.push(printable(line));
+        }
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "Exported {} of {}.", count(self.records, "record"), count(self.streams, "stream"))?;
+        if self.snapshots > 0 {
+            writeln!(
+                f,
+                "Left out {}. `leat backup` copies snapshots, too.",
+                count(self.snapshots, "snapshot")
+            )?;
+        }
+        if !self.is_complete() {
+            writeln!(f, "error: the export lacks records of {}:", count(self.incomplete, "stream"))?;
+        }
+        self.problems.iter().try_for_each(|problem| writeln!(f, "  {problem}"))
+    }
+}
+
+/// An export whose basin or bucket exists.
+pub(crate) struct Export<'a> {
+    service: &'a Service,
+    config: &'a ExportConfig,
+    container: Container,
+}
+
+/// A stream whose first records were read.
+struct Begun {
+    version: Arc<ManifestVersion>,
+    session: ReadSession,
+    records: Vec<SequencedRecord>,
+}
+
+/// Why records of a stream are missing.
+enum Failure {
+    /// The other streams can be exported.
+    Stream(String),
+    /// The store or the output has failed.
+    Fatal(BoxError),
+}
+
+impl From<service::Error> for Failure {
+    fn from(error: service::Error) -> Self {
+        match error {
+            service::Error::Unavailable { .. } => Self::Fatal(error.into()),
+            service::Error::Storage { .. } => Self::Stream(format!("{error}; run `leat repair`")),
+            _ => Self::Stream(explain(&error)),
+        }
+    }
+}
+
+impl<'a> Export<'a> {
+    /// Checks the names in the command, before an output file is replaced.
+    pub(crate) async fn open(service: &'a Service, config: &'a ExportConfig) -> Result<Self, BoxError> {
+        let (engine, name) = (service.engine(), &config.scope.container);
+        let container = Container::load(&**engine.store(), name).await?.filter(Container::is_open);
+        let container = container
+            .ok_or_else(|| format!("there is no {name}; `leat inspect` lists the basins and buckets"))?;
+        if let Some(stream) = &config.scope.stream {
+            let found = walk::load_stream(engine, &container.identity(stream)).await?;
+            if !found.is_some_and(|found| is_usable(service, &found)) {
+                return Err(inspect::Error::StreamNotFound(name.clone(), stream.clone()).into());
+            }
+        }
+        Ok(Self { service, config, container })
+    }
+
+    pub(crate) async fn run(&self, out: &mut dyn Write, progress: Progress) -> Result<Summary, BoxError> {
+        let ExportConfig { scope, prefix, .. } = self.config;
+        let names = scope.stream.clone().map(Names::Only).or(prefix.clone().map(Names::WithPrefix));
+        let read_ahead = |found| {
+            let (service, key) = (self.service.clone(), scope.key.clone());
+            walk::spawned(async move {
+                Ok(match found {
+                    Found::Stream(found) => {
+                        Ok((found.identity.name.clone(), begin(&service, found, key).await))
+                    }
+                    Found::DamagedEntry(key) => Err(key),
+                })
+            })
+        };
+        let found = walk::streams(self.service.engine(), &self.container, names.unwrap_or(Names::All));
+        let mut streams = found.map_ok(read_ahead).try_buffered(STREAMS_AHEAD);
+        let mut summary = Summary::default();
+        while let Some(found) = streams.try_next().await? {
+            let (name, written) = match found {
+                Ok((name, Ok(Some(begun)))) => {
+                    (name.clone(), begun.write(&name, out, &mut summary, &progress).await)
+                }
+                Ok((name, nothing)) => (name, nothing.map(drop)),
+                Err(key) => {
+                    summary.problem(&format!("catalog entry `{key}` is damaged; run `leat repair`"));
+                    continue;
+                }
+            };
+            match written {
+                Ok(()) => {}
+                Err(Failure::Stream(why)) => summary.problem(&format!("stream `{name}`: {why}")),
+                Err(Failure::Fatal(error)) => return Err(error),
+            }
+        }
+        out.flush()?;
+        Ok(summary)
+    }
+}
+
+fn is_usable(service: &Service, version: &ManifestVersion) -> bool {
+    let now_ms = service.engine().clock().now_ms();
+    version.doc.header.is_live()
+        && version.doc.log.durable.as_ref().is_none_or(|durable| durable.check_usable(now_ms).is_ok())
+}
+
+/// Reads the first records of a stream; `None` if it has ended or was never created.
+async fn begin(
+    service: &Service,
+    found: FoundStream,
+    key: Option<EncryptionKey>,
+) -> Result<Option<Begun>, Failure> {
+    let FoundStream { identity, entries, version } = found;
+    let Some(version) = version.map_err(|error| service::stream_error(&identity.name, error))? else {
+        for entry in entries {
+            let lost = LostStream::find(&**service.engine().store(), &identity, entry.incarnation).await;
+            if lost.map_err(service::Error::from)?.is_some() {
+                return Err(Failure::Stream("its manifest is missing; run `leat repair`".to_owned()));
+            }
+        }
+        return Ok(None);
+    };
+    if !is_usable(service, &version) {
+        return Ok(None);
+    }
+    let mut session =
+        Service::read_version(service.engine().stream(&identity), version.clone(), 0, key.as_ref())?;
+    let records = session.first_batch().await?.records;
+    // Streams that wait for their turn must not use up the memory budget of the current one.
+    drop(session.take_held());
+    Ok(Some(Begun { version, session, records }))
+}
+
+impl Begun {
+    async fn write(
+        mut self,
+        name: &StreamName,
+        out: &mut dyn Write,
+        summary: &mut Summary,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let log = &self.version.doc.log;
+        let content_type = log.durable.as_ref().map(|durable| &durable.content_type);
+        summary.streams += 1;
+        summary.snapshots +=
+            u64::from(log.durable.as_ref().is_some_and(|durable| durable.snapshot_ref.is_some()));
+        let (mut lines, mut gap) = (Vec::new(), None);
+        while let Some(next) = self.records.last().map(|last| last.seq_num + 1) {
+            lines.clear();
+            self.records.iter().for_each(|record| line::write(&mut lines, name, content_type, record));
+            out.write_all(&lines).map_err(|error| Failure::Fatal(error.into()))?;
+            summary.records += self.records.len() as u64;
+            progress.add(self.records.len() as u64);
+            progress.add_bytes(lines.len() as u64);
+            self.records = self.session.first_batch().await?.records;
+            if self.records.first().map_or(log.next_seq_num, |first| first.seq_num) > next {
+                gap.get_or_insert(next);
+            }
+        }
+        let removed =
+            |at| format!("records from `seq_num` {at} on were trimmed or expired during the export");
+        gap.map_or(Ok(()), |at| Err(Failure::Stream(removed(at))))
+    }
+}

@@ -1,0 +1,33 @@
+//! `leat export` and `leat import`: records as JSON Lines.
+
+pub(crate) mod export;
+pub(crate) mod import;
+mod input;
+mod line;
+mod summary;
+
+use std::{error::Error, fmt::Display};
+
+use crate::service;
+use crate::types::error::{Invalid, describe};
+
+/// Describes an error of the service, with advice for the command line.
+fn explain(error: &service::Error) -> String {
+    match error {
+        service::Error::InvalidKey { .. } => "it is encrypted: give its key with --key-file".to_owned(),
+        service::Error::SeqNumMismatch { .. } => "another writer has appended to it meanwhile".to_owned(),
+        error => describe(error),
+    }
+}
+
+/// An error about a line of the input.
+fn at_line(number: u64, why: impl Display) -> Invalid {
+    Invalid(printable(&format!("line {number}: {why}")))
+}
+
+/// Escapes control characters, which names and input may contain.
+fn printable(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
+}
+
+type BoxError = Box<dyn Error + Send + Sync>;

@@ -1,0 +1,68 @@
+//! What an import has done (*pure*).
+
+use std::{collections::BTreeMap, fmt};
+
+use crate::types::display::{count, duration};
+use crate::types::name::ContainerName;
+
+/// Something about a line that its author may not expect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Note {
+    Raised,
+    Lowered,
+    Replaced,
+    Uncapped,
+    Gone,
+    /// With the retention in seconds.
+    Expires(u64),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    pub(super) new_container: Option<ContainerName>,
+    pub(super) new_streams: u64,
+    pub(super) imported: u64,
+    pub(super) present: u64,
+    /// Number of lines, and the first of them.
+    notes: BTreeMap<Note, (u64, u64)>,
+}
+
+impl Summary {
+    pub(super) fn note(&mut self, note: Note, line: u64) {
+        let (lines, first) = self.notes.entry(note).or_insert((0, line));
+        (*lines, *first) = (*lines + 1, line.min(*first));
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(name) = &self.new_container {
+            writeln!(f, "Created {name}.")?;
+        }
+        writeln!(
+            f,
+            "Imported {} and created {}.",
+            count(self.imported, "record"),
+            count(self.new_streams, "stream")
+        )?;
+        if self.present > 0 {
+            writeln!(f, "Skipped {} that the store already has.", count(self.present, "record"))?;
+        }
+        for (note, (lines, first)) in &self.notes {
+            let [records, timestamps, streams] =
+                ["record", "timestamp", "stream"].map(|noun| count(*lines, noun));
+            match note {
+                Note::Raised => write!(f, "Raised {timestamps} to that of the record before"),
+                Note::Lowered => write!(f, "Lowered {timestamps} from the future to the present"),
+                Note::Replaced => write!(f, "Replaced {timestamps} in streams that use the arrival time"),
+                Note::Uncapped => {
+                    write!(f, "Created {streams} as `uncapped`, to keep timestamps in the future")
+                }
+                Note::Gone => write!(f, "Skipped {records} at sequence numbers that are trimmed or expired"),
+                Note::Expires(secs) => write!(f, "Retention will delete {records} in {}", duration(*secs)),
+            }?;
+            writeln!(f, " (first in line {first}).")?;
+        }
+        Ok(())
+    }
+}
