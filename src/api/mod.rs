@@ -30,7 +30,7 @@ pub(crate) use crate::api::http::compression::{Coding, accepted_coding, compress
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};
 pub use crate::api::http::forward::Forwarder;
 pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until};
-use crate::api::http::request_log::REQUEST_ID;
+use crate::api::http::respond::REQUEST_ID;
 pub use crate::api::http::root_token::RootToken;
 pub(crate) use crate::api::http::root_token::{TokenSource, TokenText, Tokens};
 pub use crate::api::http::streamed::Streamed;

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::service::Service;
 use crate::service::error::{Error, Result};
 use crate::service::lifecycle::container::Container;
-use crate::service::{Service, durable};
 use crate::storage::cas::{document::load, header::State};
-use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord};
+use crate::storage::format::basin::BasinRecord;
 use crate::storage::key::StreamKind;
 use crate::store::Store;
 use crate::types::config::{BasinConfig, Protection, StorageClass, StreamConfig};
 use crate::types::display::duration;
-use crate::types::name::{BasinName, BucketName};
+use crate::types::name::BasinName;
 use crate::types::record::AppendInput;
 
 /// What a protection refuses.
@@ -113,31 +113,12 @@ impl Service {
         Ok(Protection { protected: self.open_container::<BasinRecord>(name).await?.header.is_protected() })
     }
 
-    /// Returns the protection of a bucket.
-    pub(crate) async fn bucket_protection(&self, name: &BucketName) -> durable::Result<Protection> {
-        Ok(Protection { protected: self.open_container::<BucketRecord>(name).await?.header.is_protected() })
-    }
-
     /// Protects a basin, or lifts its protection.
     pub(crate) async fn set_basin_protection(&self, name: &BasinName, wanted: Protection) -> Result<()> {
         let changed = self.change_container(name, |current: Option<&BasinRecord>| {
             let next = BasinRecord::check_open(current.cloned(), name)?.next(State::Live);
             let differs = next.header.is_protected() != wanted.protected;
             Ok(differs.then_some(BasinRecord { header: next.header.with_protection(wanted), ..next }))
-        });
-        changed.await.map(drop)
-    }
-
-    /// Protects a bucket, which cancels a deletion that is under way, or lifts its protection.
-    pub(crate) async fn set_bucket_protection(
-        &self,
-        name: &BucketName,
-        wanted: Protection,
-    ) -> durable::Result<()> {
-        let changed = self.change_container(name, |current: Option<&BucketRecord>| {
-            let next = BucketRecord::check_open(current.cloned(), name)?.next(State::Live);
-            let differs = next.header.is_protected() != wanted.protected;
-            Ok(differs.then_some(BucketRecord { header: next.header.with_protection(wanted), ..next }))
         });
         changed.await.map(drop)
     }

@@ -119,7 +119,7 @@ const CONFINED: [(&str, &[&str]); 39] = [
     ("getrandom", &["src/types/id.rs"]),
     ("std::env", &["src/config/mod.rs", "src/config/environment.rs"]),
     ("std::time::SystemTime", &["src/types/time.rs"]),
-    ("std::process", &["src/commands.rs", "src/config/environment.rs", "src/main.rs"]),
+    ("std::process", &["src/commands*", "src/config/environment.rs", "src/main.rs"]),
 ];
 
 /// Whether a path equals a pattern, which may end in `*`.

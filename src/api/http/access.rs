@@ -6,7 +6,7 @@ use axum::extract::FromRequestParts;
 use http::{HeaderValue, request::Parts};
 
 use crate::api::http::error::{Code, HttpError};
-use crate::api::http::{link::Claims, request_log::REQUEST_ID};
+use crate::api::http::{link::Claims, respond::REQUEST_ID};
 use crate::memory::Budget;
 use crate::service::{self, Service, Writers};
 use crate::types::access::{IssuedToken, Names, Operation, Resource, Scope};

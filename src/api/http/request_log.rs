@@ -6,16 +6,13 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use tracing::{Instrument, Span};
 
-use crate::api::http::{auth::IsPublic, error::HttpError};
+use crate::api::http::{auth::IsPublic, error::HttpError, respond::REQUEST_ID};
 use crate::telemetry::traces::{self, Parent};
 use crate::telemetry::{HTTP_REQUEST_DURATION, HTTP_REQUESTS};
 use crate::types::{id::random_hex, time::monotonic};
-
-/// Header with the id of a request, in requests and responses.
-pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Longest request id that is accepted from a client.
 const REQUEST_ID_BYTES_MAX: usize = 64;

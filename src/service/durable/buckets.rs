@@ -23,7 +23,7 @@ use crate::store::ListQuery;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{BucketName, StreamName, StreamNamePart};
 use crate::types::stream::{ListRequest, ListedBucket, Page};
-use crate::types::{error::describe, id::Incarnation};
+use crate::types::{config::Protection, error::describe, id::Incarnation};
 
 /// Buckets or streams that a listing loads at the same time.
 const LOADS_AT_ONCE: usize = 16;
@@ -159,6 +159,21 @@ impl Service {
         let tombstone = tombstone.map(|bucket| &bucket.header);
         let header = DocumentHeader::of_new_incarnation(tombstone, Incarnation::fresh(), State::Live);
         BucketRecord { header, name: name.clone(), created_at_ms: self.now_ms() }
+    }
+
+    /// Returns the protection of a bucket.
+    pub(crate) async fn bucket_protection(&self, name: &BucketName) -> Result<Protection> {
+        Ok(Protection { protected: self.open_container::<BucketRecord>(name).await?.header.is_protected() })
+    }
+
+    /// Protects a bucket, which cancels a deletion that is under way, or lifts its protection.
+    pub(crate) async fn set_bucket_protection(&self, name: &BucketName, wanted: Protection) -> Result<()> {
+        let changed = self.change_container(name, |current: Option<&BucketRecord>| {
+            let next = BucketRecord::check_open(current.cloned(), name)?.next(State::Live);
+            let differs = next.header.is_protected() != wanted.protected;
+            Ok(differs.then_some(BucketRecord { header: next.header.with_protection(wanted), ..next }))
+        });
+        changed.await.map(drop)
     }
 
     /// Deletes an empty bucket.
