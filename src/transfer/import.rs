@@ -316,7 +316,8 @@ impl Import<'_> {
                 }
                 Some(given) if given < last => summary.note(Note::Raised, *line),
                 Some(given) if given > last => summary.note(Note::Lowered, *line),
-                _ => {}
+                Some(_) => {}
+                None => summary.note(Note::Undated, *line),
             }
             if let Some(secs) = config.retention_policy.age_secs() {
                 summary.note(Note::Expires(secs), *line);

@@ -139,7 +139,10 @@ fn parse_object(json: &[u8]) -> Result<Given<'_>, Invalid> {
         }
         [b'{', ..] => {
             return serde_json::from_slice(json).map_err(|error| {
-                Invalid(explain_json(json, &error).0.replace(" at line 1 column", " at column"))
+                let why = explain_json(json, &error).0.replace(" at line 1 column", " at column");
+                let advice =
+                    if json.contains(&b'\r') { "; lines must end with LF or CR LF, not CR" } else { "" };
+                Invalid(why + advice)
             });
         }
         _ => "expected a JSON object, such as {\"body\":\"text\"}",
@@ -149,7 +152,10 @@ fn parse_object(json: &[u8]) -> Result<Given<'_>, Invalid> {
 
 /// A number of 64 bits. Programs without such numbers write them as strings; one with an exponent was probably rounded.
 fn number(field: &str, raw: &RawValue) -> Result<u64, Invalid> {
-    raw.get().trim_matches('"').parse().map_err(|_syntax| {
+    let text = raw.get().trim_matches('"');
+    // Data frames write `7.0`, which is exact with so few digits.
+    let whole = text.strip_suffix(".0").filter(|digits| digits.len() <= f64::DIGITS as usize);
+    whole.unwrap_or(text).parse().map_err(|_syntax| {
         Invalid(format!(
             "`{field}` is {:.40}; it must be a whole number below 2^64, in digits only",
             raw.get()

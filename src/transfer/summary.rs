@@ -8,6 +8,7 @@ use crate::types::name::ContainerName;
 /// Something about a line that its author may not expect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Note {
+    Undated,
     Raised,
     Lowered,
     Replaced,
@@ -52,6 +53,7 @@ impl fmt::Display for Summary {
             let [records, timestamps, streams] =
                 ["record", "timestamp", "stream"].map(|noun| count(*lines, noun));
             match note {
+                Note::Undated => write!(f, "Dated {records} without a timestamp to the present"),
                 Note::Raised => write!(f, "Raised {timestamps} to that of the record before"),
                 Note::Lowered => write!(f, "Lowered {timestamps} from the future to the present"),
                 Note::Replaced => write!(f, "Replaced {timestamps} in streams that use the arrival time"),

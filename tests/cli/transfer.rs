@@ -135,6 +135,7 @@ fn files_are_read_as_people_save_them_and_errors_name_their_line() {
     for (line, why) in [
         (r#"{"body":"cut"#, "EOF while parsing"),
         (r#"{"\u001b":1}"#, r"unknown field `\u{1b}`"),
+        ("{}\r{}", "trailing characters at column 4; lines must end with LF"),
         ("{}", "`body` is missing"),
         ("[]", "expected one JSON object per line"),
         (r#"{"body":"","timestamp":1.8e18}"#, "`timestamp` is 1.8e18"),
@@ -150,7 +151,7 @@ fn files_are_read_as_people_save_them_and_errors_name_their_line() {
 fn encrypted_streams_need_their_key_and_a_key_is_never_ignored() {
     let folder = Folder::new();
     fs::write(folder.0.path().join("key"), format!("{}=\r\n", "A".repeat(43))).unwrap();
-    let line = r#"{"stream":"s","seq_num":3,"body":"secret"}"#;
+    let line = r#"{"stream":"s","seq_num":3.0,"body":"secret"}"#;
     for _ in 0..2 {
         folder.ok("import demo-basin --key-file key", line);
     }
