@@ -90,7 +90,7 @@ const reload = () => window.dispatchEvent(new Event("hashchange"))
 
 /** What is shown instead of data. */
 export function refused(error) {
-  if (isDamage(error)) return empty("Stored data is damaged", [error.message, ". ", repairAdvice()], button("Try again", reload))
+  if (isDamage(error)) return empty("This needs a repair", [error.message, ". ", repairAdvice()], button("Try again", reload))
   if (error.status === 403) return empty("Your token does not permit this", error.message)
   return empty("This cannot be shown", error.message, button("Try again", reload))
 }

@@ -536,7 +536,7 @@ await step("damage is shown with the way to repair it", async () => {
     await go(hash)
     await rowOf("broken").getByText("leat repair").waitFor()
     await rowOf("broken").getByRole("link").click()
-    await page.getByRole("heading", { name: "Stored data is damaged" }).waitFor()
+    await page.getByRole("heading", { name: "This needs a repair" }).waitFor()
   }
   await damage("basins/kept-basin")
   await go("")
