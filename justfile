@@ -68,6 +68,10 @@ measure-encryption:
 measure-sweeps:
     cargo test --release --test engine measure_sweeps -- --ignored --nocapture --test-threads 1
 
+# Measure the first year of an order, full load, and readers of a journal, in simulated time
+measure-loads:
+    cargo test --release --test engine measure_loads -- --ignored --nocapture
+
 # Compare Leat with s2-lite, which the first run builds; needs Linux, Python and wrk
 bench-peer *args:
     cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite" --version 0.43.4 --bin server s2-lite

@@ -20,6 +20,7 @@ use crate::config::{
     Command, ExpressStore, InspectConfig, Invocation, LambdaConfig, LogConfig, RecoverConfig, Role,
     ServeConfig, SetupConfig, Stores, SweepConfig, UsageError, environment, tools::Tool,
 };
+use crate::engine::JournalOptions;
 use crate::inspect::Inspector;
 use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::service::{Options, Service, usage::Prices};
@@ -127,10 +128,10 @@ async fn run_server(config: ServeConfig, stores: &Stores) -> Result<Ended, BoxEr
     let own_address = listener.local_addr()?;
     let mut options = for_stores(config.service.options, stores);
     if stores.main.bucket().is_none() {
-        // Requests cost nothing, so that a journal would only take time.
-        options.engine.journal = None;
-    }
-    if let Some(journal) = &mut options.engine.journal {
+        // In memory, a journal would only take time.
+        let is_used = options.engine.journal.is_some() && stores.main.is_folder();
+        options.engine.journal = is_used.then(JournalOptions::for_folder);
+    } else if let Some(journal) = &mut options.engine.journal {
         journal.address = journal.address.take().or_else(|| address_for_others(own_address, tls.is_some()));
     }
     let forwarder =

@@ -121,7 +121,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "LEAT_ADVERTISE", value_name = "URL", help_heading = "Network")]
     pub(crate) advertise: Option<String>,
 
-    /// Whether a busy server on S3 commits small appends to many streams together, which costs less: auto or off
+    /// Whether a busy server commits small appends to many streams together, with fewer writes: auto or off
     #[arg(long, env = "LEAT_JOURNAL", value_name = "MODE", help_heading = "Store")]
     #[arg(default_value = "auto")]
     pub(crate) journal: String,

@@ -213,7 +213,7 @@ impl StreamReport {
             journal: manifest.journal.map(|at| at.journal.to_string()),
             merged_to: manifest.maintenance.compacted_to,
             copies_pending: manifest.maintenance.copy.map(|copy| (copy.from, copy.to.saturating_sub(1))),
-            next_sweep_at: key::due_at_ms(&manifest.due).map(rfc3339),
+            next_sweep_at: key::due_at_ms(&manifest.due).filter(|_| manifest.has_marker()).map(rfc3339),
             objects: refs().map(|r| ObjectReport::new(manifest, r)).collect(),
         }
     }

@@ -338,7 +338,9 @@ impl StreamReader<'_> {
             }
         }
         self.check_inline_records(manifest);
-        if let Ok(None) = self.store.get(&manifest.due).await {
+        if manifest.has_marker()
+            && let Ok(None) = self.store.get(&manifest.due).await
+        {
             let due = &manifest.due;
             self.problem(format!("object `{due}` is missing, so the stream is never swept"));
         }

@@ -31,7 +31,7 @@ use crate::memory::Budget;
 use crate::service::readiness::Readiness;
 use crate::service::usage::{Prices, UsageWriter};
 use crate::storage::basin_catalog::BasinCatalog;
-use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord};
+use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, catalog_marker::CatalogMarker};
 use crate::store::Store;
 use crate::types::access::Operation;
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
@@ -92,6 +92,8 @@ pub struct Service {
     basin_catalog: Arc<BasinCatalog>,
     /// Incarnations of open buckets.
     buckets: Arc<Cache<BucketName, Incarnation>>,
+    /// Catalog markers that are known to exist.
+    catalog_markers: Arc<Cache<CatalogMarker, ()>>,
     /// Streams that reads have created.
     creations_by_reads: Arc<s2::CreationRate>,
     /// Access tokens that were used recently.
@@ -118,6 +120,7 @@ impl Service {
             basins: Arc::new(Cache::new(CONTAINERS_CACHED_MAX)),
             basin_catalog: Arc::default(),
             buckets: Arc::new(Cache::new(CONTAINERS_CACHED_MAX)),
+            catalog_markers: Arc::new(Cache::new(CONTAINERS_CACHED_MAX)),
             tokens: Arc::default(),
             readiness: Arc::default(),
             tasks: TaskTracker::new(),

@@ -18,6 +18,7 @@
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `due/<slot>/basin-<incarnation>-<nonce>` | due marker of a basin that is being deleted |
 //! | `due/<slot>/journal-<id>-<nonce>` | due marker of a journal |
+//! | `due/catalog/<slot>/<container>-<step>` | catalog marker: when the sweeper checks the streams that a basin got on one day |
 //! | `journal/<hh>/<id>/<number>` | entry of a journal: appends to many streams |
 //! | `journal/<hh>/<id>/index` | which entry has the newest records of each stream |
 //! | `inbox/<hh>/<incarnation>/<epoch>/<id>` | submission: batches that another process may commit |
@@ -299,6 +300,11 @@ fn tagged(tag: [u8; 4]) -> Incarnation {
 
 /// Prefix of due markers.
 pub const DUE: &str = "due/";
+/// Prefix of catalog markers. They follow all due markers, and versions that do not know them take them for not due.
+pub(crate) const DUE_CATALOGS: &str = "due/catalog/";
+/// Stands in a manifest that needs no due marker. Versions that do not know it read it as a visit in the year 9999, and write a
+/// marker with their next commit. It is not a valid key, so that they do not report a missing object.
+pub(crate) const NEVER_DUE: &str = "due/0844674335/";
 /// Object that is written to measure the time of the store.
 pub const CLOCK: &str = "meta/clock";
 
@@ -339,7 +345,7 @@ pub fn due_journal_id(key: &str) -> Option<Incarnation> {
 /// Time at which a due marker is due; `None` if the key is not that of a due marker.
 #[must_use]
 pub fn due_at_ms(key: &str) -> Option<u64> {
-    let (slot, _) = key.strip_prefix(DUE)?.split_once('/')?;
+    let (slot, _) = key.strip_prefix(DUE_CATALOGS).or(key.strip_prefix(DUE))?.split_once('/')?;
     slot.parse::<u64>().ok()?.checked_mul(DUE_SLOT_MS)
 }
 

@@ -42,6 +42,11 @@ impl StoreUrl {
         self.bucket().is_some_and(|(bucket, _)| bucket.ends_with(DIRECTORY_BUCKET_SUFFIX))
     }
 
+    /// Whether the store is a local folder.
+    pub(crate) fn is_folder(&self) -> bool {
+        matches!(self.0, Location::File(_))
+    }
+
     /// Connection settings of this store. A server in the URL replaces the configured one.
     pub(crate) fn options(&self, configured: &S3Options) -> S3Options {
         match &self.0 {

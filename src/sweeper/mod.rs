@@ -1,18 +1,20 @@
 //! The sweeper: reclaims storage and merges small chunks.
 //!
 //! A sweep does not look at all streams. It visits the streams that have a **due marker**, an object under `due/` whose key
-//! contains a time that has passed. The manifest of each stream names its due marker. A visit writes the next marker,
+//! contains a time that has passed. The manifest of a stream names its due marker. A visit writes the next marker,
 //! commits a manifest that names it, and then removes the old one. So a sweep can be interrupted at any time, and several
 //! can run at once: work that is not finished remains due.
 //!
 //! | file | content |
 //! |---|---|
 //! | `visit` | visit of one stream: the order of its steps |
+//! | `catalog` | finds interrupted creations of streams that have no due marker |
 //! | `plan` | decisions: what to remove, merge and copy, and when to visit again (*pure*) |
 //! | `compaction` | merges and copies chunks, and removes old ones from the index |
 //! | `garbage` | finds and removes objects that no manifest refers to |
 //! | `report` | result of a sweep |
 
+mod catalog;
 mod compaction;
 mod garbage;
 mod plan;
@@ -30,7 +32,9 @@ pub use report::Report;
 use crate::engine::Settled;
 use crate::service::{Service, s2::DeletionProgress};
 use crate::storage;
-use crate::storage::format::{due_marker::DueMarker, identity::Identity, usage::UsageStream};
+use crate::storage::format::{
+    catalog_marker::CatalogMarker, due_marker::DueMarker, identity::Identity, usage::UsageStream,
+};
 use crate::storage::key;
 use crate::store::{ListQuery, Listed, Store};
 use crate::sweeper::{garbage::GRACE_MS, visit::DueStream};
@@ -254,14 +258,20 @@ impl Sweeper {
         loop {
             let query = ListQuery { prefix: key::DUE.to_owned(), start_after, limit: LIST_KEYS };
             let page = self.store.list(query).await?;
-            let is_last = page.len() < LIST_KEYS || !page.last().is_some_and(is_due);
-            start_after = page.last().map(|listed| listed.key.clone());
+            start_after = match page.get(LIST_KEYS - 1) {
+                Some(last) if is_due(last) => Some(last.key.clone()),
+                // The catalog markers follow those that are not due yet.
+                Some(last) if last.key.as_str() < key::DUE_CATALOGS => {
+                    Some(format!("{}0", key::DUE_CATALOGS))
+                }
+                _ => None,
+            };
             due.extend(page.into_iter().filter(|l| is_due(l) && !done.contains(&digest(&l.key))));
             if due.len() > limit {
                 due.truncate(limit);
                 return Ok((due, true));
             }
-            if is_last {
+            if start_after.is_none() {
                 return Ok((due, false));
             }
         }
@@ -271,6 +281,12 @@ impl Sweeper {
     async fn process(&self, listed: &Listed, report: &mut Report) -> Result<()> {
         // If the marker is gone, another sweeper has processed it.
         let Some(object) = self.store.get(&listed.key).await? else { return Ok(()) };
+        if let Some(marker) = CatalogMarker::parse(&listed.key) {
+            return match self.options.dry_run {
+                true => Ok(()),
+                false => catalog::check(self.service.engine(), marker, &object.bytes).await,
+            };
+        }
         let marker = DueMarker::decode(&object.bytes).map_err(|e| storage::Error::damaged(&listed.key, e))?;
         match marker.clone() {
             DueMarker::Stream { kind, container, name, incarnation, is_final } => {

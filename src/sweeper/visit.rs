@@ -155,8 +155,11 @@ impl Sweeper {
     ) -> Result<Attempt> {
         let now_ms = self.clock.now_ms();
         // If the marker named by the manifest is missing, it was removed before the commit that names it arrived. Then
-        // this marker replaces it.
-        if found.doc.due != due.key && due.store.get(&found.doc.due).await?.is_some() {
+        // this marker replaces it. A stream without a marker gets one, because an upload may have followed this one.
+        if found.doc.has_marker()
+            && found.doc.due != due.key
+            && due.store.get(&found.doc.due).await?.is_some()
+        {
             self.remove_replaced_marker(due, now_ms).await?;
             return Ok(Attempt::Finished);
         }

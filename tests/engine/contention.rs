@@ -237,6 +237,13 @@ fn several_busy_processes_share_commits() {
 }
 
 #[test]
+fn two_busy_writers_take_turns() {
+    let m = measure(Load { writers: 2, secs: 20, ..LOAD });
+    assert!(m.failures.is_empty() && m.p99_ms <= 400, "{m:?}");
+    assert!(m.appends_per_sec >= 18.0 && m.dollars_per_million <= 8.0, "{m:?}");
+}
+
+#[test]
 fn a_single_writer_pays_for_one_request() {
     let m = measure(Load { writers: 1, ..LOAD });
     assert!(m.failures.is_empty() && m.puts < 1.05 && m.gets < 0.3 && m.lists == 0.0, "{m:?}");
@@ -334,7 +341,7 @@ fn followers_ask_less_often_if_the_store_is_slow() {
 #[ignore = "prints a table"]
 #[allow(clippy::print_stdout, reason = "prints a table")]
 fn measure_contention() {
-    let standard = [1, 2, 4, 8, 16, 32, 100, 300].map(|writers| Load { writers, ..LOAD });
+    let standard = [1, 2, 3, 4, 8, 16, 32, 100, 300].map(|writers| Load { writers, ..LOAD });
     let busy = [4, 16].map(|writers| Load { writers, busy: 1, ..LOAD });
     let functions = [4, 32].map(|writers| Load { writers, are_functions: true, ..LOAD });
     let express = [1, 4, 16, 32].map(|writers| Load { class: EXPRESS, writers, ..LOAD });

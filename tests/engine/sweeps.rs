@@ -92,7 +92,10 @@ pub(crate) async fn assert_tidy(cluster: &Cluster) {
 async fn named(cluster: &Cluster) -> BTreeSet<String> {
     let mut named = BTreeSet::new();
     for manifest in manifests(cluster).await {
-        assert!(named.insert(manifest.due.clone()), "two streams have the same due marker");
+        assert!(
+            !manifest.has_marker() || named.insert(manifest.due.clone()),
+            "two streams have the same due marker"
+        );
         for refs in &manifest.levels {
             reach(cluster, &manifest, refs, &mut named).await;
         }

@@ -139,7 +139,7 @@ fn of_other_process(batches: Vec<SubmittedBatch<AppendInput>>, incarnation: Inca
             let session: &mut Arc<Session> = sessions.entry(n).or_insert_with(|| Session::begin(incarnation));
             session.clone()
         });
-        QueuedBatch::of_other_process(input, session)
+        QueuedBatch::without_caller(Arc::new(input), session)
     };
     batches.into_iter().map(batch).collect()
 }
@@ -286,7 +286,7 @@ mod tests {
 
     fn batch(body: &'static str) -> QueuedBatch {
         let record = Record { body: body.into(), ..Record::default() };
-        QueuedBatch::of_other_process(AppendInput::new(vec![record], None, None).expect("valid"), None)
+        QueuedBatch::without_caller(AppendInput::new(vec![record], None, None).expect("valid").into(), None)
     }
 
     /// The submissions were listed before another process committed some of them.

@@ -13,9 +13,11 @@ use crate::engine::append::admission::{Admission, Admitted, assign_timestamps};
 use crate::engine::append::contention::Route;
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::producers::{log_with_producers, spill_producers};
+use crate::engine::append::roll::is_worth_a_chunk;
 use crate::engine::append::writer::Writer;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::UploadContext;
+use crate::engine::versions::due::mark_for_upload;
 use crate::engine::versions::hint::Hint;
 use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Ticket};
 use crate::storage::format::index::Ref;
@@ -33,6 +35,12 @@ impl Writer<'_> {
             Some(Hint::Combine) => self.memory.contention.combine_next(),
             Some(Hint::Pause(time)) => tokio::time::sleep(time).await,
             None => {}
+        }
+        // A batch for a certain position would be rejected after the turn of another writer.
+        let is_at_position = group.own().iter().any(|batch| batch.input.match_seq_num.is_some())
+            || group.conditions().any(|conditions| conditions.expected.is_some());
+        if !is_at_position && !self.has_several(&group) && self.route(0) == Route::Direct {
+            self.memory.turns.wait(self.versions).await;
         }
         if let Err(error) = self.commit_all(&mut group).await {
             group.answer(std::iter::repeat_with(|| Err(error.clone())));
@@ -111,11 +119,9 @@ impl Writer<'_> {
         }
         match attempt {
             Ok(Attempt::Committed) => {
-                metrics::histogram!(COMMIT_BATCHES).record(group.len() as f64);
                 let records = next.log.next_seq_num - base.doc.log.next_seq_num;
-                metrics::histogram!(COMMIT_RECORDS).record(records as f64);
-                let appends = Counter::appends(next.config.storage_class);
-                shared.meter.count(&[(appends, admission.accepted().count() as i64)]);
+                count_commit(&shared, &next, admission.accepted().count(), records);
+                self.memory.turns.committed(&base.doc, &next);
                 self.memory.roller.committed();
                 if !versions.is_owned() {
                     self.memory.hints.committed(&shared, &next);
@@ -127,6 +133,7 @@ impl Writer<'_> {
             }
             Ok(Attempt::Conflict) => {
                 self.memory.roller.keep_applied(&shared, &base.doc);
+                self.memory.turns.lost_race();
                 let newest = versions.known().map(|known| known.doc.inbox.epoch);
                 // The commit that came first contained submissions, so other processes wait, too.
                 if newest > Some(base.doc.inbox.epoch) && self.has_several(group) {
@@ -236,7 +243,14 @@ impl Writer<'_> {
         self.memory.roller.keep_applied(&shared, base);
         self.memory.roller.apply_finished(&shared, &mut next).await?;
         let inline_max = shared.options.manifest_limits.inline_bytes_max;
-        match group.inline(admission, inline_max) {
+        let inline = group.inline(admission, inline_max);
+        if inline
+            .as_ref()
+            .is_none_or(|commit| is_worth_a_chunk(&shared, next.tail.bytes() + commit.bytes_max()))
+        {
+            mark_for_upload(&shared, &self.versions.identity, &mut next).await?;
+        }
+        match inline {
             // Appends to Durable Streams may have no records.
             Some(commit) if commit.count == 0 => {}
             Some(commit) => {
@@ -292,7 +306,11 @@ impl Writer<'_> {
         let inline_max = self.versions.shared.options.manifest_limits.inline_bytes_max;
         let mut commit = std::pin::pin!(commit);
         loop {
-            if self.prepared.is_none() && queue.bytes() > 2 * inline_max && !self.was_idle(base) {
+            if self.prepared.is_none()
+                && queue.bytes() > 2 * inline_max
+                && base.has_marker()
+                && !self.was_idle(base)
+            {
                 self.start_next(base);
             }
             tokio::select! {
@@ -324,6 +342,13 @@ impl Writer<'_> {
         group.start_chunk(shared, base.hash, UploadContext::new(base, now_ms), &assigned);
         self.prepared = Some(group);
     }
+}
+
+/// Counts the batches and records that a commit has added.
+pub(super) fn count_commit(shared: &Shared, committed: &Manifest, batches: usize, records: u64) {
+    metrics::histogram!(COMMIT_BATCHES).record(batches as f64);
+    metrics::histogram!(COMMIT_RECORDS).record(records as f64);
+    shared.meter.count(&[(Counter::appends(committed.config.storage_class), batches as i64)]);
 }
 
 /// Runs a step before the PUT of a commit. If it takes too long, nothing was committed, and nothing will be.

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::engine::append::contention::Contention;
 use crate::engine::append::roll::Roller;
+use crate::engine::append::turns::Turns;
 use crate::engine::error::{Error, Result};
 use crate::engine::versions::hint::HintReader;
 use crate::memory::Held;
@@ -112,11 +113,11 @@ pub(crate) struct QueuedBatch {
 }
 
 impl QueuedBatch {
-    /// A batch of another process. Nobody here waits for its outcome.
-    pub(crate) fn of_other_process(input: AppendInput, session: Option<Arc<Session>>) -> Self {
+    /// A batch that was not queued here, such as one of another process. Nobody waits for its outcome.
+    pub(crate) fn without_caller(input: Arc<AppendInput>, session: Option<Arc<Session>>) -> Self {
         let encoded_bytes = input.records().iter().map(encoded_len).sum();
         let deadline = Deadline::after(Duration::ZERO);
-        Self { input: Arc::new(input), encoded_bytes, deadline, session, _memory: None, reply: None }
+        Self { input, encoded_bytes, deadline, session, _memory: None, reply: None }
     }
 
     /// The session of the batch, and whether it may append to this incarnation of the stream.
@@ -183,6 +184,8 @@ pub(crate) struct WriterMemory {
     pub(crate) roller: Roller,
     /// What it has seen of writers in other processes.
     pub(crate) contention: Contention,
+    /// Whether it takes turns with another process.
+    pub(crate) turns: Turns,
     /// Hints of other processes.
     pub(crate) hints: HintReader,
     /// Whether the last commit has failed. Then the stream is loaded first, so that an outage gives definite errors.

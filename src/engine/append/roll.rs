@@ -22,6 +22,11 @@ use crate::types::id::StreamHash;
 /// Attempts to move an inline tail into chunks before the manifest is built without that.
 const TAIL_ROLLS_MAX: usize = 4;
 
+/// Whether an inline tail of this size is uploaded as a chunk.
+pub(super) fn is_worth_a_chunk(shared: &Shared, tail_bytes: usize) -> bool {
+    tail_bytes >= shared.options.manifest_limits.inline_bytes_max / 2
+}
+
 /// Uploads that a later commit will swap into the manifest.
 #[derive(Debug, Default)]
 pub(crate) struct Roller {
@@ -80,7 +85,7 @@ impl Roller {
     pub(crate) fn start_ahead(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
         (self.is_tail_ahead, self.is_page_ahead) = (self.tail.is_none(), self.page.is_none());
         let limits = shared.options.manifest_limits;
-        if manifest.tail.bytes() >= limits.inline_bytes_max / 2 {
+        if is_worth_a_chunk(shared, manifest.tail.bytes()) && manifest.has_marker() {
             self.start_tail(shared, manifest);
         }
         if self.page.is_none() {

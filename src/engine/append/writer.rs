@@ -3,6 +3,7 @@
 //! A stream has at most one writer per process. It ends when the queue is empty, and outlives its callers, because a
 //! queued batch may be committed although its client is gone.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -14,8 +15,7 @@ use tokio_util::task::TaskTracker;
 use crate::engine::Shared;
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::queue::{Queue, WriterMemory};
-use crate::engine::versions::Ticket;
-use crate::engine::versions::Versions;
+use crate::engine::versions::{EntryHold, Ticket, Versions};
 use crate::types::time::{Deadline, monotonic};
 
 /// A writer, at first polled by the caller that found the queue without one: a lone append wakes no other task. When
@@ -101,12 +101,14 @@ impl<'a> Writer<'a> {
     /// Commits until the queue is empty.
     pub(crate) async fn run(mut self) {
         let mut lease = QueueLease { queue: self.queue, is_returned: false };
+        let _active = self.versions.shared.journals.count_writer();
         let mut last = LastCommit::default();
         loop {
+            let mut hold = None;
             let group = match self.prepared.take() {
                 Some(group) => group,
                 None => {
-                    last.wait_for_more(self.versions, self.queue).await;
+                    hold = last.wait(self.versions, self.queue).await;
                     let batches = self.queue.take();
                     if batches.is_empty() {
                         if lease.return_if_empty(&mut self.memory) {
@@ -118,10 +120,22 @@ impl<'a> Writer<'a> {
                     BatchGroup::new(batches, self.versions.shared.clock.now_ms(), Ticket::take())
                 }
             };
+            let bytes = group.own().iter().map(|batch| batch.encoded_bytes).sum();
             let (batches, began) = (group.len(), monotonic());
-            self.commit(group).await;
+            let mut commit = std::pin::pin!(self.commit(group));
+            // When the commit first waits, it has joined the entry, or it needs the store and the entry goes without it.
+            poll_fn(|context| {
+                let _hold = hold.take();
+                commit.as_mut().poll(context)
+            })
+            .await;
             let ended = monotonic();
-            last = LastCommit { batches, took: ended.saturating_duration_since(began), ended: Some(ended) };
+            last = LastCommit {
+                batches,
+                bytes,
+                took: ended.saturating_duration_since(began),
+                ended: Some(ended),
+            };
         }
     }
 
@@ -140,11 +154,22 @@ impl<'a> Writer<'a> {
 #[derive(Debug, Default)]
 struct LastCommit {
     batches: usize,
+    bytes: usize,
     took: Duration,
     ended: Option<Instant>,
 }
 
 impl LastCommit {
+    /// Waits for more batches: until the next entry if they go into a journal.
+    async fn wait(&self, versions: &Versions, queue: &Queue) -> Option<EntryHold> {
+        match versions.journal_for(self.bytes.max(queue.bytes())) {
+            Some(journal) if queue.len() > 0 => return journal.next_entry().await,
+            Some(_) => {}
+            None => self.wait_for_more(versions, queue).await,
+        }
+        None
+    }
+
     /// Waits until as many batches are queued as the last commit had, at most the flush interval or the duration of that
     /// commit. A lone batch never waits.
     async fn wait_for_more(&self, versions: &Versions, queue: &Queue) {

@@ -101,6 +101,22 @@ impl Stream {
             .await
     }
 
+    /// Adds a batch to the manifest that will create the stream, if it fits and is accepted. The acknowledgement is valid once
+    /// that manifest is committed.
+    pub(crate) fn add_first_batch(&self, first: &mut Manifest, input: Arc<AppendInput>) -> Option<AppendAck> {
+        append::add_first_batch(self.shared(), first, input)
+    }
+
+    /// Commits the first manifest of an incarnation.
+    pub(crate) async fn create(
+        &self,
+        tombstone: Option<&ManifestVersion>,
+        first: &Manifest,
+        deadline: Deadline,
+    ) -> std::result::Result<Attempt, storage::Error> {
+        append::commit_first(&self.versions, tombstone, first, deadline).await
+    }
+
     /// Changes a live stream: commits what `change` makes of the current version, and starts over while other writers
     /// come first. `change` returns `None` if there is nothing to change.
     pub async fn update(&self, change: impl FnMut(&Manifest) -> Option<Manifest>) -> Result<Updated> {

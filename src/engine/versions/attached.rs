@@ -91,6 +91,11 @@ impl StreamJournal {
         self.own(manifest).is_some()
     }
 
+    /// The journal to which appends of this size are likely to go.
+    pub(super) fn writer_for(&self, manifest: &Manifest, bytes: usize) -> Option<Arc<JournalWriter>> {
+        self.own(manifest).filter(|_| bytes <= APPEND_BYTES_MAX).map(|own| own.writer)
+    }
+
     /// Finds out whether this process still owned the stream at most so long ago.
     pub(super) async fn confirm_own(&self, manifest: &Manifest, age: Duration) -> StorageResult<bool> {
         let Some(own) = self.own(manifest) else { return Ok(false) };
@@ -129,7 +134,12 @@ impl StreamJournal {
     pub(super) async fn read(&self, version: Option<&ManifestVersion>) -> StorageResult<Option<JournalRead>> {
         let Some(attached) = version.and_then(|version| version.doc.journal) else { return Ok(None) };
         let log = self.log(attached);
-        log.catch_up_for_read(attached.from).await?;
+        let writer = self.shared.journals.writer_of(attached.journal);
+        let arrived = Ticket::take();
+        if let Some(writer) = writer {
+            writer.probes.wait(arrived).await;
+        }
+        log.catch_up_for_read(attached.from, arrived).await?;
         Ok(Some(JournalRead { newest: log.newest_of(&self.hash), log }))
     }
 
@@ -167,14 +177,13 @@ impl StreamJournal {
         }
         let is_small = next.tail.0.last().is_none_or(|commit| commit.run.len() <= APPEND_BYTES_MAX);
         let mut route = Route::Direct;
-        if let (Purpose::Append, Some(base)) = (purpose, base)
-            && is_small
-            && journals.pays_for(&self.hash, next.place)
-        {
-            if let Some(own) = self.own(base).filter(|_| base.adds_commit_only(next)) {
+        if purpose == Purpose::Append && is_small && journals.pays_for(&self.hash, next.place) {
+            if let Some(own) = base.and_then(|base| self.own(base).filter(|_| base.adds_commit_only(next))) {
                 return Route::Entry(own);
             }
-            if let Some(writer) = journals.writer(next.place).filter(|_| self.may_attach(base, next.place)) {
+            if let Some(writer) =
+                journals.writer(next.place).filter(|_| self.may_attach(base.unwrap_or(next), next.place))
+            {
                 // The next entry may be under way. It has nothing of this stream.
                 let from = writer.log.next();
                 let attached = Attachment { journal: writer.log.id, from, included: from };

@@ -9,6 +9,8 @@ use crate::store;
 
 /// A planned visit that is too late by less than this stays as it is.
 const TOLERANCE_MS: u64 = 60 * 60 * 1_000;
+/// Time between the first upload for a stream without a marker and its first visit.
+const FIRST_UPLOAD_VISIT_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Time after which a marker that is due may not be named any more. The sweeper removes markers that nothing names, and
 /// looks for late commits only once, a day later.
 const OVERDUE_MS_MAX: u64 = 2 * 60 * 60 * 1_000;
@@ -20,10 +22,29 @@ pub(crate) async fn put_marker(shared: &Shared, marker: &DueMarker, at_ms: u64) 
     Ok(key)
 }
 
+/// Gives the next version of a stream its first due marker, before an object is uploaded for it (I-13). If that version is never
+/// committed, the sweeper gives the marker to the stream.
+pub(crate) async fn mark_for_upload(
+    shared: &Shared,
+    identity: &Identity,
+    next: &mut Manifest,
+) -> store::Result<()> {
+    if !next.has_marker() {
+        let marker = DueMarker::stream(identity, next.header.incarnation, false);
+        next.due =
+            put_marker(shared, &marker, key::due_not_before(shared.clock.now_ms() + FIRST_UPLOAD_VISIT_MS))
+                .await?;
+    }
+    Ok(())
+}
+
 /// Names an earlier due marker in the next version of a stream, if the planned visit would be too late for it. Returns whether
 /// it does.
 pub(super) async fn advance_visit(shared: &Shared, next: &mut Manifest) -> Result<bool, Error> {
     let Some(identity) = next.identity.as_ref().filter(|_| next.header.is_live()) else { return Ok(false) };
+    if !next.has_marker() && !next.needs_marker() {
+        return Ok(false);
+    }
     let at_ms = next_visit_ms(next, shared.clock.now_ms());
     let is_late =
         key::due_at_ms(&next.due).is_some_and(|planned_ms| planned_ms > at_ms.saturating_add(TOLERANCE_MS));

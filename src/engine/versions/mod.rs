@@ -25,8 +25,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 pub(crate) use freshness::Ticket;
+pub(crate) use journal::{EntryHold, Journals, find_servers, list_journals, settle_journal, verify_journals};
 pub use journal::{JournalOptions, JournalSummary, Settled};
-pub(crate) use journal::{Journals, find_servers, list_journals, settle_journal, verify_journals};
 pub(crate) use newest::OnResize;
 pub(crate) use places::Places;
 
@@ -36,6 +36,7 @@ use crate::engine::objects::hedge::hedged;
 use crate::engine::objects::upload::discard;
 use crate::engine::versions::attached::{Base, Route, StreamJournal};
 use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
+use crate::engine::versions::journal::JournalWriter;
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::places::CopySaver;
 use crate::storage;
@@ -80,7 +81,7 @@ pub enum Updated {
 /// What a commit does to a stream. This decides where it may be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Adds records.
+    /// Adds records, and may create the stream with them.
     Append,
     /// Leaves the records and the state as they are, as the sweeper does. Another process may append meanwhile.
     Maintenance,
@@ -167,6 +168,11 @@ impl Versions {
     /// Whether no other process can append without telling this one.
     pub(crate) fn is_owned(&self) -> bool {
         self.known().is_some_and(|known| self.journal.is_own(&known.doc))
+    }
+
+    /// The journal of this process, if an append of this size is likely to go there.
+    pub(crate) fn journal_for(&self, bytes: usize) -> Option<Arc<JournalWriter>> {
+        self.journal.writer_for(&self.known()?.doc, bytes)
     }
 
     /// Whether no other process has changed the stream in the last minute, as far as known.
@@ -380,7 +386,7 @@ impl Versions {
         }
         if let Some(base) = live {
             let unnamed = if attempt == Attempt::Committed { base } else { &*next };
-            if has_advanced {
+            if has_advanced && unnamed.has_marker() {
                 discard(&self.shared, unnamed.due.clone());
             }
             if attempt == Attempt::Committed {

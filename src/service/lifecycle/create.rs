@@ -1,6 +1,6 @@
 //! Creates streams.
 //!
-//! The order is: due marker, catalog entry, container, manifest. The marker comes first, so that the sweeper finds what an
+//! The order is: marker, catalog entry, container, manifest. The marker comes first, so that the sweeper finds what an
 //! interrupted creation leaves behind. The container is checked after the entry exists, so that a deletion of the
 //! container either finds the entry or is found by this check (I-10).
 
@@ -11,7 +11,9 @@ use crate::engine::{Attempt, ManifestVersion, Stream};
 use crate::freeze::Stopwatch;
 use crate::service::Service;
 use crate::service::lifecycle::container::Container;
-use crate::storage::format::{expiry::next_visit_ms, manifest::Manifest};
+use crate::storage::format::{
+    basin::BasinRecord, catalog_marker::CatalogMarker, expiry::next_visit_ms, manifest::Manifest,
+};
 use crate::storage::key::{self, CatalogEntry};
 use crate::store;
 use crate::types::encryption::Cipher;
@@ -36,6 +38,17 @@ pub(crate) struct NewStream<'a> {
     pub(crate) cipher: Option<Cipher>,
 }
 
+impl<'a> NewStream<'a> {
+    /// A new incarnation of an S2 stream.
+    pub(crate) fn in_basin(
+        basin: &BasinRecord,
+        stream: &'a Stream,
+        tombstone: Option<&'a ManifestVersion>,
+    ) -> Self {
+        Self { stream, tombstone, incarnation: Incarnation::fresh(), cipher: basin.config.stream_cipher }
+    }
+}
+
 impl Service {
     /// Tries once to create a stream; `fill` completes its empty manifest. Yields `None` if another writer came first, the marker or
     /// the catalog entry is in doubt, or the container does not accept streams any more.
@@ -51,13 +64,9 @@ impl Service {
         let tombstone_doc = tombstone.map(|tombstone| &tombstone.doc);
         let mut manifest = Manifest::new(identity, tombstone_doc, &entry, String::new());
         fill(&mut manifest);
-        let visit_at_ms = match next_visit_ms(&manifest, now_ms) {
-            at_ms if at_ms > now_ms + FIRST_VISIT_MS_MAX => now_ms + EXTRA_VISIT_MS,
-            at_ms => at_ms,
-        };
+        stream.choose_place(&mut manifest);
         let step = Stopwatch::start(self.engine.clock());
-        let scheduled = stream.schedule_visit(incarnation, key::due_not_before(visit_at_ms)).await;
-        manifest.due = scheduled.map_err(crate::service::Error::from)?;
+        manifest.due = self.mark_creation(stream, &manifest).await.map_err(crate::service::Error::from)?;
         if step.is_overdue() {
             return Ok(None);
         }
@@ -81,7 +90,7 @@ impl Service {
                 return refused.map(|_| None);
             }
         }
-        match stream.commit(tombstone, &manifest, self.deadline()).await {
+        match stream.create(tombstone, &manifest, self.deadline()).await {
             Ok(Attempt::Committed) => Ok(Some(manifest)),
             // The stream may exist, so its entry must stay.
             Err(error) if error.is_indefinite() => {
@@ -96,5 +105,27 @@ impl Service {
                 Ok(failed.map(|_| None)?)
             }
         }
+    }
+
+    /// Makes sure that a marker leads the sweeper to a new stream (I-13). Returns what its manifest must name.
+    async fn mark_creation(&self, stream: &Stream, manifest: &Manifest) -> store::Result<String> {
+        let now_ms = manifest.created_at_ms;
+        if manifest.needs_marker() {
+            let at_ms = match next_visit_ms(manifest, now_ms) {
+                at_ms if at_ms > now_ms + FIRST_VISIT_MS_MAX => now_ms + EXTRA_VISIT_MS,
+                at_ms => at_ms,
+            };
+            return stream.schedule_visit(manifest.header.incarnation, key::due_not_before(at_ms)).await;
+        }
+        let marker = CatalogMarker::of(stream.identity.container, now_ms);
+        // Creations do not wait for each other: in an outage, each would wait for all before it.
+        if self.catalog_markers.get(&marker).is_none() {
+            let (store, key) = (self.engine.store_of(marker.basin), marker.key());
+            if store.get(&key).await?.is_none() {
+                store.put(&key, Bytes::new()).await?;
+            }
+            self.catalog_markers.insert(marker, ());
+        }
+        Ok(key::NEVER_DUE.to_owned())
     }
 }

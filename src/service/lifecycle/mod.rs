@@ -3,13 +3,13 @@
 //! | file | content |
 //! |---|---|
 //! | `container` | basins and buckets: load, change, find their streams |
-//! | `create` | due marker, catalog entry, container once more, manifest |
+//! | `create` | marker, catalog entry, container once more, manifest |
 //! | `end` | tombstone, catalog entry; tombstones for interrupted creations |
 //! | `restore` | creation with the content of a backup |
 //! | `catalog` | pages of stream names |
 //!
 //! A stream exists once its manifest is committed. An interrupted creation can leave behind what it wrote before. The due
-//! marker, which is written first, leads the sweeper there.
+//! marker or catalog marker, which is written first, leads the sweeper there.
 
 mod catalog;
 pub(crate) mod container;
@@ -18,11 +18,14 @@ pub(crate) mod end;
 pub(crate) mod restore;
 
 use crate::service::Service;
+use crate::storage::key::NEVER_DUE;
 
 impl Service {
     /// Removes a due marker or catalog entry that is not needed any more. If that fails, it does no harm.
     pub(crate) async fn remove_unused(&self, key: &str) {
-        if let Err(error) = self.store().delete(key).await {
+        if key != NEVER_DUE
+            && let Err(error) = self.store().delete(key).await
+        {
             tracing::warn!(%error, key, "cannot remove an object that is not needed any more");
         }
     }

@@ -8,14 +8,15 @@ use crate::engine::{self, ManifestVersion, Reader, Session, Stream};
 use crate::memory::{Held, Share};
 use crate::service::Service;
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::lifecycle::container::Called;
+use crate::service::lifecycle::{container::Called, create::NewStream};
 use crate::service::protection::{SessionGuard, check_batch};
 use crate::service::s2::encryption::{RecordCipher, work_bytes};
 use crate::service::s2::read_session::ReadSession;
-use crate::storage::format::basin::BasinRecord;
+use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::types::config::{BasinConfig, StreamConfigLayer};
-use crate::types::encryption::EncryptionKey;
+use crate::types::encryption::{Cipher, EncryptionKey};
 use crate::types::error::Invalid;
+use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::record::{AppendAck, AppendInput, ReadBatch, ReadRequest, Rejection, StreamPosition};
 
@@ -119,7 +120,40 @@ impl Service {
         check_batch(self.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
         let append = |stream: Arc<Stream>| append(stream, target.key.clone(), input.clone());
-        self.call_or_create(target, Use::Append, append).await?
+        let basin = match self.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, &append).await? {
+            Called::Done(outcome) => return outcome,
+            Called::NoStream(basin) if Use::Append.creates_stream(&basin.config) => basin,
+            Called::NoStream(_) => return Err(Error::StreamNotFound(target.name.to_string())),
+        };
+        match Box::pin(self.create_with_batch(&basin, target, &input)).await? {
+            Some(ack) => Ok(ack),
+            None => Box::pin(self.call_or_create(target, Use::Append, append)).await?,
+        }
+    }
+
+    /// Tries once to create a stream that was just found missing, with a batch in its first commit. `None` if the batch is not
+    /// stored: another writer came first, or the stream was created without it, because it is large or is rejected.
+    async fn create_with_batch(
+        &self,
+        basin: &BasinRecord,
+        target: &StreamRef,
+        input: &Arc<AppendInput>,
+    ) -> Result<Option<AppendAck>> {
+        self.check_class(target.config.storage_class)?;
+        let stream = self.stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
+        let known = stream.known();
+        if known.as_ref().is_some_and(|known| known.doc.header.is_live()) {
+            return Ok(None);
+        }
+        let new = NewStream::in_basin(basin, &stream, known.as_deref());
+        let batch = match cipher_of(new.cipher, new.incarnation, target.key.as_ref()) {
+            Ok(cipher) => Some(encrypt(cipher.as_ref(), input).await),
+            Err(_) => None,
+        };
+        let mut ack = None;
+        let fill = |first: &mut Manifest| ack = batch.and_then(|batch| stream.add_first_batch(first, batch));
+        let created = self.try_create_in(basin, new, target.config, fill).await?;
+        Ok(created.and(ack))
     }
 
     /// Opens a session of appends.
@@ -230,12 +264,20 @@ pub(crate) fn record_cipher(
     version: &ManifestVersion,
     key: Option<&EncryptionKey>,
 ) -> Result<Option<Arc<RecordCipher>>> {
-    let Some(cipher) = version.doc.cipher else { return Ok(None) };
+    cipher_of(version.doc.cipher, version.doc.header.origin(), key)
+}
+
+fn cipher_of(
+    cipher: Option<Cipher>,
+    origin: Incarnation,
+    key: Option<&EncryptionKey>,
+) -> Result<Option<Arc<RecordCipher>>> {
+    let Some(cipher) = cipher else { return Ok(None) };
     let key = key
         .ok_or_else(|| Invalid("there is no key: send 32 bytes in base64".to_owned()))
         .and_then(EncryptionKey::decode);
     let key = key.map_err(|Invalid(why)| Error::InvalidKey { cipher, why })?;
-    Ok(Some(Arc::new(RecordCipher::new(cipher, version.doc.header.origin(), &key))))
+    Ok(Some(Arc::new(RecordCipher::new(cipher, origin, &key))))
 }
 
 async fn encrypt(cipher: Option<&Arc<RecordCipher>>, input: &Arc<AppendInput>) -> Arc<AppendInput> {

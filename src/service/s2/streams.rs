@@ -135,19 +135,9 @@ impl Service {
             if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
                 return Ok((live.doc.clone(), Provision::Noop));
             }
-            let default = record.config.default_stream_config;
-            let config = config.merge(default).resolve(self.default_storage_class);
-            let new = NewStream {
-                stream: &stream,
-                tombstone: found.as_deref(),
-                incarnation: Incarnation::fresh(),
-                cipher: record.config.stream_cipher,
-            };
-            let fill = |manifest: &mut Manifest| {
-                manifest.config = config;
-                manifest.creation_digest = digest;
-            };
-            if let Some(created) = self.try_create::<BasinRecord>(basin, new, fill).await? {
+            let new = NewStream::in_basin(&record, &stream, found.as_deref());
+            let fill = |manifest: &mut Manifest| manifest.creation_digest = digest;
+            if let Some(created) = self.try_create_in(&record, new, config, fill).await? {
                 return Ok((created, Provision::Created));
             }
             // Another process created the stream, or replaced the basin: look again.
@@ -155,6 +145,22 @@ impl Service {
                 return Err(Error::TransactionConflict(name.to_string()));
             }
         }
+    }
+
+    /// Tries once to create a stream with this configuration over the default of its basin.
+    pub(super) async fn try_create_in(
+        &self,
+        basin: &BasinRecord,
+        new: NewStream<'_>,
+        config: StreamConfigLayer,
+        fill: impl FnOnce(&mut Manifest) + Send,
+    ) -> Result<Option<Manifest>> {
+        let fill = |manifest: &mut Manifest| {
+            manifest.config =
+                config.merge(basin.config.default_stream_config).resolve(self.default_storage_class);
+            fill(manifest);
+        };
+        self.try_create::<BasinRecord>(&basin.name, new, fill).await
     }
 
     async fn set_config(

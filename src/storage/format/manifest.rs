@@ -103,7 +103,7 @@ pub struct Manifest {
     pub collection_epoch: u64,
     /// Bit set of every data class in which chunks may lie, and [`EXPRESS_USED`]. In a tombstone, also [`INDEX_USED`].
     pub classes_used: u32,
-    /// Key of the due marker under which the sweeper will visit the stream.
+    /// Key of the due marker under which the sweeper will visit the stream, if it [has one](Self::has_marker).
     pub due: String,
     /// Progress of the sweeper.
     pub maintenance: Maintenance,
@@ -257,6 +257,30 @@ impl Manifest {
         self.classes_used & any != 0
     }
 
+    /// Whether the manifest names a due marker. Once a stream has one, it always has one.
+    #[must_use]
+    pub fn has_marker(&self) -> bool {
+        self.due != key::NEVER_DUE
+    }
+
+    /// Whether the sweeper may have work. It has none with an S2 stream that keeps all its records, in its manifest (I-13).
+    pub(crate) fn needs_marker(&self) -> bool {
+        self.config.retention_policy != RetentionPolicy::Infinite
+            || self.config.delete_on_empty_min_age_secs > 0
+            || self.log.last_trim() > 0
+            || self.log.durable.is_some()
+            || self.classes_used != 0
+            || self.inbox.epoch > 0
+    }
+
+    /// Checks I-13.
+    fn check_marker(&self) -> Result<(), String> {
+        if self.due.is_empty() || !self.has_marker() && self.needs_marker() {
+            return Err("the stream needs a due marker".to_owned());
+        }
+        Ok(())
+    }
+
     /// Appends a ref to an index level.
     pub fn push_ref(&mut self, level: usize, r: Ref) {
         if self.levels.len() <= level {
@@ -398,13 +422,11 @@ impl Document for Manifest {
         if has_objects && !key::is_restored(self.header.incarnation) {
             return Err("the first commit of a stream cannot name an object".to_owned());
         }
-        if self.due.is_empty() {
-            return Err("a stream needs a due marker".to_owned());
-        }
+        self.check_marker()?;
         self.check_held()
     }
 
-    /// Checks I-1 to I-4, I-6, I-14 and I-15.
+    /// Checks I-1 to I-4, I-6, and I-13 to I-15.
     fn check_next(&self, next: &Self, limits: &ManifestLimits) -> Result<(), String> {
         next.header.check_follows(&self.header)?;
         if next.hash != self.hash {
@@ -443,6 +465,7 @@ impl Document for Manifest {
         {
             return Err("a stream cannot change its identity or cipher".to_owned());
         }
+        next.check_marker()?;
         next.check_held()?;
         next.check_size(limits)
     }

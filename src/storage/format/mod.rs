@@ -5,6 +5,7 @@ pub mod arrivals;
 pub(crate) mod backup;
 pub mod basin;
 pub mod bucket;
+pub(crate) mod catalog_marker;
 pub mod chunk;
 mod config;
 pub mod due_marker;

@@ -26,7 +26,8 @@ fn list(store: &Arc<dyn Store>, prefix: &str) -> Vec<Listed> {
 
 /// Time of the earliest due marker.
 pub(super) fn next_due_ms(store: &Arc<dyn Store>) -> Option<u64> {
-    Some(key::due_at_ms(&list(store, key::DUE).first()?.key)?.saturating_sub(START_MS))
+    let times = list(store, key::DUE).into_iter().filter_map(|listed| key::due_at_ms(&listed.key));
+    Some(times.min()?.saturating_sub(START_MS))
 }
 
 /// Applies the lifecycle rule for inboxes. The store itself applies those for chunks.

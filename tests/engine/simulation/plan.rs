@@ -138,7 +138,17 @@ fn subset<T: Copy>(all: &[T]) -> Vec<T> {
 impl Plan {
     pub(super) fn random() -> Self {
         let plan = Self::mixed();
-        if one_in(8) { plan.with_short_lives() } else { plan }
+        match fastrand::u32(..8) {
+            0 => plan.with_short_lives(),
+            1 | 2 => plan.with_many_streams(),
+            _ => plan,
+        }
+    }
+
+    /// Appends create so many streams that most stay short, and have no due marker.
+    fn with_many_streams(self) -> Self {
+        let streams = vec![Kind::S2(RetentionPolicy::Infinite); pick(&[6, 20])];
+        Self { streams, creates_on_use: true, has_express_store: self.has_express_store && one_in(3), ..self }
     }
 
     /// Streams and servers are replaced so often that one slow call can outlive both.

@@ -66,6 +66,9 @@ impl Workload<'_> {
         };
         let is_durable = self.plan.streams[self.stream].is_durable();
         Job::Call(match action {
+            Action::Create if !is_durable && self.plan.creates_on_use && one_in(2) => {
+                Request::Append(self.batch(pick(&[vec![], vec![Clause::AtTail(0)]])))
+            }
             Action::DeleteContainer if one_in(3) => return Job::ReplaceContainer,
             Action::SessionOrProducer if !is_durable => return Job::Session(self.session()),
             Action::CheckTail => Request::CheckTail,

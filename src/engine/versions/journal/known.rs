@@ -9,11 +9,20 @@ use crate::types::id::StreamHash;
 /// An owner that wrote nothing for so long has nothing to lose if its journal ends.
 const QUIET_MS: u64 = 10_000;
 
+/// New entries after which a reader loads the index, because it may be far behind.
+const READS_BEFORE_INDEX: u64 = 8;
+/// Time in which a busy server writes more entries than that.
+const FAR_BEHIND_MS: u64 = 600;
+/// Streams up to which an index is small enough to be written and loaded often.
+pub(super) const SMALL_INDEX_STREAMS: usize = 16_384;
+
 /// What the entries below `next` say.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
     /// Whether the index was read.
-    pub(super) has_index: bool,
+    has_index: bool,
+    /// Time at which this process last began to read new entries.
+    read_ms: u64,
     /// Number of the first entry that is not known.
     pub(super) next: u64,
     /// Since when it is known that the last entry ends the journal.
@@ -33,6 +42,17 @@ pub(super) struct Known {
 }
 
 impl Known {
+    /// Remembers that new entries are read now. Returns after how many of them the index should be loaded.
+    pub(super) fn begin_reading(&mut self, now_ms: u64) -> u64 {
+        let is_far_behind =
+            now_ms.saturating_sub(std::mem::replace(&mut self.read_ms, now_ms)) > FAR_BEHIND_MS;
+        match self.role {
+            _ if !self.has_index => 0,
+            Role::Reader if is_far_behind && self.newest.len() <= SMALL_INDEX_STREAMS => 1,
+            _ => READS_BEFORE_INDEX,
+        }
+    }
+
     /// Takes the content of the next entry. Others are known already.
     pub(super) fn add(&mut self, entry: &Entry) {
         if entry.number != self.next || self.ended.is_some() {

@@ -24,8 +24,8 @@ use crate::types::time::{Clock, Deadline};
 
 /// Entries that are requested at the same time.
 const READS_AT_ONCE_MAX: u64 = 32;
-/// New entries after which a reader loads the index, because it may be far behind.
-const READS_BEFORE_INDEX: u64 = 8;
+/// Requests of a probe. The owner of a journal seldom finds more than the entry that it is writing.
+const PROBE_READS_MAX: usize = 3;
 /// Entries that one look beyond the end covers.
 const LOOK_AHEAD: u8 = 32;
 /// Looks beyond the end of a journal that grows meanwhile.
@@ -107,6 +107,16 @@ impl Log {
         self.known().ended.is_some_and(|ended| ended < ticket)
     }
 
+    /// Whether all entries are known that the journal had when this ticket was taken.
+    fn is_known_since(&self, ticket: Ticket) -> bool {
+        self.freshness.is_known_since(ticket) || self.has_ended()
+    }
+
+    /// Number of streams that the journal has records of.
+    pub(super) fn streams(&self) -> usize {
+        self.known().newest.len()
+    }
+
     /// Memory of what is known, about.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let known = self.known();
@@ -165,18 +175,26 @@ impl Log {
 
     /// Reads all entries up to the end that the journal had at most so long ago.
     pub(crate) async fn catch_up_within(&self, age: Duration) -> Result<()> {
-        let arrived = Ticket::take();
-        let _one_at_a_time = self.reading.lock().await;
-        let is_recent = !age.is_zero() && self.freshness.is_known_within(age);
-        if is_recent || self.freshness.is_known_since(arrived) || self.has_ended() {
+        self.catch_up_since(Ticket::take(), age).await
+    }
+
+    /// Reads all entries up to the end that the journal had after a call arrived, or at most `age` ago.
+    async fn catch_up_since(&self, arrived: Ticket, age: Duration) -> Result<()> {
+        let is_done =
+            || self.is_known_since(arrived) || !age.is_zero() && self.freshness.is_known_within(age);
+        if is_done() {
             return Ok(());
         }
-        let sent = Ticket::take();
+        let _one_at_a_time = self.reading.lock().await;
+        if is_done() {
+            return Ok(());
+        }
+        let (sent, before_index) = (Ticket::take(), self.known().begin_reading(self.now_ms()));
         // Usually there are none or few new entries.
         let (mut found, mut at_once) = (0, 1);
         let mut has_loaded_index = false;
         while !self.has_ended() {
-            if !has_loaded_index && (found >= READS_BEFORE_INDEX || !self.known().has_index) {
+            if !has_loaded_index && found >= before_index {
                 self.load_index().await?;
                 (has_loaded_index, found, at_once) = (true, 0, READS_AT_ONCE_MAX / 8);
             }
@@ -190,7 +208,25 @@ impl Log {
                 self.known().add(&entry);
                 found += 1;
             }
-            at_once = at_once.max(found).min(READS_AT_ONCE_MAX);
+            // The index is seldom far behind, and each request beyond the end is wasted.
+            at_once = at_once.max(if has_loaded_index { found / 2 } else { found }).min(READS_AT_ONCE_MAX);
+        }
+        Ok(())
+    }
+
+    /// Reads a few entries to find the end of the journal, without waiting for other tasks that do so.
+    pub(super) async fn probe(&self, sent: Ticket) -> Result<()> {
+        for _ in 0..PROBE_READS_MAX {
+            if self.is_known_since(sent) {
+                break;
+            }
+            match load::<Entry>(&*self.shared.store, &self.entry_id(self.next())).await? {
+                Some(entry) => self.known().add(&entry.doc),
+                None => {
+                    self.freshness.answer(sent);
+                    break;
+                }
+            }
         }
         Ok(())
     }
@@ -219,8 +255,8 @@ impl Log {
 
     /// Like [`Log::catch_up`], for a stream that is attached since entry `from`. If the journal of another process has stopped
     /// without an end, checks it now and then.
-    pub(crate) async fn catch_up_for_read(&self, from: u64) -> Result<()> {
-        self.catch_up().await?;
+    pub(crate) async fn catch_up_for_read(&self, from: u64, arrived: Ticket) -> Result<()> {
+        self.catch_up_since(arrived, Duration::ZERO).await?;
         self.check_reaches(from).await?;
         let needs_check = || {
             let known = self.known();
@@ -441,6 +477,11 @@ impl Log {
             Outcome::Committed(Some(etag)) => Ok(Some(Versioned { doc, etag })),
             Outcome::Committed(None) | Outcome::Conflict(_) => Ok(None),
         }
+    }
+
+    /// Duration of a PUT to its store.
+    pub(super) fn latency(&self) -> &PutLatency {
+        &self.shared.latency
     }
 
     /// Time of the store.

@@ -11,6 +11,7 @@
 //! | `log`, `known` | reads a journal, and releases streams from it |
 //! | `recent` | the journals that stay in memory |
 //! | `writer` | writes the journal of this process |
+//! | `probes` | confirms for reads that no other process has written into it |
 //! | `ownership` | whether this process may append a stream to its journal |
 //! | `demand` | when a journal pays |
 //! | `servers` | finds the other servers that write journals |
@@ -21,6 +22,7 @@ mod demand;
 mod known;
 mod log;
 mod ownership;
+mod probes;
 mod recent;
 mod servers;
 mod settle;
@@ -34,7 +36,7 @@ use futures::future::OptionFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 pub(super) use log::Log;
 pub(super) use ownership::Ownership;
@@ -43,6 +45,7 @@ pub use settle::Settled;
 pub(crate) use settle::settle_journal;
 pub use show::JournalSummary;
 pub(crate) use show::{list_journals, verify_journals};
+pub(crate) use writer::EntryHold;
 pub(super) use writer::{Appended, JournalWriter};
 
 use crate::engine::Options;
@@ -61,6 +64,8 @@ use crate::types::time::{Clock, Deadline, monotonic};
 /// Age and size at which a journal is replaced by a new one, so that the sweeper can remove it.
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);
 const BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
+/// The same for the number of entries in the main store. Only a local folder gets so many, and lists them slowly.
+const ENTRIES_MAX: u64 = 100_000;
 /// Time between the opening of a journal and the first visit of the sweeper.
 const VISIT_AFTER_MS: u64 = 2 * 60 * 60 * 1_000;
 /// Time between two entries in the express store, if that is shorter.
@@ -75,7 +80,7 @@ pub struct JournalOptions {
     pub interval: Duration,
     /// Appends per second from which on the server uses a journal.
     pub appends_min: u64,
-    /// Streams among them from which on it does.
+    /// Streams among them from which on it does. Without an interval, they must be written at the same time.
     pub streams_min: usize,
     /// Shortest time between the openings of two journals.
     pub pause: Duration,
@@ -99,6 +104,14 @@ impl Default for JournalOptions {
     }
 }
 
+impl JournalOptions {
+    /// Settings for a local folder. Requests are free there, but each waits for the disk, and streams that are written at the
+    /// same time can share that.
+    pub(crate) fn for_folder() -> Self {
+        Self { interval: Duration::ZERO, appends_min: 100, streams_min: 12, ..Self::default() }
+    }
+}
+
 /// The journals that this process knows.
 #[derive(Debug)]
 pub(crate) struct Journals {
@@ -114,6 +127,8 @@ pub(crate) struct Journals {
     own_express: Mutex<Own>,
     /// Notified when this process has opened another journal.
     has_opened: Notify,
+    /// Counts the streams that are being appended to.
+    writers: TaskTracker,
 }
 
 /// The journal of this process.
@@ -139,8 +154,8 @@ impl Journals {
             Resources { store: places.store(), clock, latency: places.latency(Place::Main).clone(), objects };
         let logs = RecentLogs::new(options.cache_bytes_max / 4);
         let (write_timeout, options) = (options.write_timeout, options.journal.clone());
-        let (own, own_express, has_opened) = Default::default();
-        Self { shared, places, tasks, write_timeout, options, logs, own, own_express, has_opened }
+        let (own, own_express, has_opened, writers) = Default::default();
+        Self { shared, places, tasks, write_timeout, options, logs, own, own_express, has_opened, writers }
     }
 
     /// Completes when this process has opened another journal.
@@ -175,13 +190,26 @@ impl Journals {
         writer.filter(|writer| writer.log.id == id && writer.is_open())
     }
 
+    /// Counts a stream as being appended to, until the result is dropped.
+    pub(crate) fn count_writer(&self) -> TaskTrackerToken {
+        self.writers.token()
+    }
+
     /// Counts an append to a stream in this store. Returns whether a journal pays there.
     pub(super) fn pays_for(&self, hash: &StreamHash, place: Place) -> bool {
-        let Some(JournalOptions { mut appends_min, streams_min, .. }) = self.options else { return false };
+        let Some(JournalOptions { mut appends_min, streams_min, interval, .. }) = self.options else {
+            return false;
+        };
         if place == Place::Express {
             appends_min *= EXPRESS_APPENDS_FACTOR;
         }
-        self.own(place).demand.count(hash, self.shared.clock.now_ms(), appends_min, streams_min)
+        let (demand, now_ms) = (&mut self.own(place).demand, self.shared.clock.now_ms());
+        // Without an interval, only simultaneous appends share an entry. They are fewer once the journal makes them faster.
+        let writers_min = if demand.is_high(now_ms) { streams_min / 4 } else { streams_min };
+        if interval.is_zero() && self.writers.len() < writers_min {
+            return demand.is_high(now_ms);
+        }
+        demand.count(hash, now_ms, appends_min, streams_min)
     }
 
     /// Whether a journal has paid in the last seconds.
@@ -201,7 +229,8 @@ impl Journals {
         let mut own = self.own(place);
         if let Some(writer) = &own.writer {
             let (age, bytes) = writer.age_and_bytes();
-            if writer.is_open() && age < AGE_MAX && bytes < BYTES_MAX {
+            let is_long = place == Place::Main && writer.log.next() >= ENTRIES_MAX;
+            if writer.is_open() && age < AGE_MAX && bytes < BYTES_MAX && !is_long {
                 return Some(writer.clone());
             }
             self.retire(own.writer.take());

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
+use crate::engine::versions::journal::known::SMALL_INDEX_STREAMS;
 use crate::engine::versions::journal::log::Log;
+use crate::engine::versions::journal::probes::Probes;
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::journal::{Content, Entry, EntryId, Portion};
 use crate::storage::format::manifest::Manifest;
@@ -19,9 +21,13 @@ use crate::types::time::{Deadline, monotonic};
 
 /// Size of the records in an entry from which on it takes no further streams.
 const ENTRY_BYTES_MAX: usize = 1024 * 1024;
-/// Entries after which the index is written again. A process that reads the journal for the first time loads the index and
-/// as many entries.
-const ENTRIES_PER_INDEX: u64 = 32;
+/// Entries and time after which a small index is written again. A process that reads the journal for the first time loads the
+/// index and the entries after it.
+const SMALL_INDEX_AFTER: &[(u64, Duration)] = &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
+/// The same for a large one.
+const LARGE_INDEX_AFTER: &[(u64, Duration)] = &[(32, Duration::from_secs(1))];
+/// Longest time that an entry waits for the writers of streams, which only have to get the processor.
+const HOLD_MAX: Duration = Duration::from_millis(20);
 /// Time for which the index may be written.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a caller waits beyond its deadline for the writer, which knows more about the outcome.
@@ -38,10 +44,26 @@ pub(crate) enum Appended {
     Indefinite,
 }
 
+/// Delays the next entry while the writer of a stream gets ready for it.
+#[derive(Clone, Debug)]
+pub(crate) struct EntryHold {
+    _held: mpsc::Sender<()>,
+}
+
+impl EntryHold {
+    /// Waits until all copies are dropped that `hand_out` makes.
+    async fn hand_out(hand_out: impl FnOnce(&Self)) {
+        let (held, mut dropped) = mpsc::channel(1);
+        hand_out(&Self { _held: held });
+        let _ = tokio::time::timeout(HOLD_MAX, dropped.recv()).await;
+    }
+}
+
 /// Writer of a journal.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
     pub(crate) log: Arc<Log>,
+    pub(crate) probes: Arc<Probes>,
     /// Shortest time between two entries.
     interval: Duration,
     tasks: TaskTracker,
@@ -54,14 +76,17 @@ pub(crate) struct JournalWriter {
 #[derive(Debug, Default)]
 struct State {
     waiting: Vec<Waiting>,
+    /// Writers of streams that will append when the next entry is collected.
+    expected: Vec<oneshot::Sender<EntryHold>>,
     is_running: bool,
     /// Time at which the last entry was sent.
     sent: Option<Instant>,
     /// Where the records are that each stream got since its last commit of the manifest, oldest first.
     pieces: HashMap<StreamHash, Vec<Piece>>,
     bytes_written: u64,
-    /// Entries that the last index covers, and the task that writes it.
+    /// Entries that the last index covers, its time, and the task that writes it.
     indexed: u64,
+    indexed_at: Option<Instant>,
     indexing: Option<JoinHandle<()>>,
 }
 
@@ -82,13 +107,14 @@ struct Waiting {
     /// Its number is not known yet.
     piece: Piece,
     deadline: Deadline,
-    reply: oneshot::Sender<Appended>,
+    reply: oneshot::Sender<(Appended, Option<EntryHold>)>,
 }
 
 impl JournalWriter {
     pub(crate) fn new(log: Arc<Log>, interval: Duration, tasks: TaskTracker) -> Self {
         let (state, writing) = Default::default();
-        Self { log, interval, tasks, opened: monotonic(), state, writing }
+        let probes = Arc::new(Probes::new(log.clone(), tasks.clone()));
+        Self { log, probes, interval, tasks, opened: monotonic(), state, writing }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -110,6 +136,14 @@ impl JournalWriter {
         self.state().pieces.remove(hash);
     }
 
+    /// Waits until the next entry is collected. A stream has one commit in it, which should have all that is queued by then.
+    pub(crate) async fn next_entry(&self) -> Option<EntryHold> {
+        let (expected, hold) = oneshot::channel();
+        // An idle journal writes at once.
+        Some(self.state()).filter(|state| state.is_running)?.expected.push(expected);
+        tokio::time::timeout(self.interval + self.log.latency().hedge_after(), hold).await.ok()?.ok()
+    }
+
     /// Appends the newest commit of `next` to a stream that is attached since entry `from`. A stream must have one commit
     /// under way at most.
     pub(crate) async fn append(self: &Arc<Self>, from: u64, next: &Manifest, deadline: Deadline) -> Appended {
@@ -123,7 +157,8 @@ impl JournalWriter {
             }
         }
         let outcome = tokio::time::timeout(deadline.remaining() + OUTCOME_GRACE, outcome).await;
-        let outcome = outcome.ok().and_then(Result::ok).unwrap_or(Appended::Indefinite);
+        let outcome =
+            outcome.ok().and_then(Result::ok).map_or(Appended::Indefinite, |(outcome, _hold)| outcome);
         if outcome == Appended::Indefinite {
             // Its entry may still arrive. Only a release or the end of the journal decides.
             self.log.abandon();
@@ -134,21 +169,27 @@ impl JournalWriter {
     /// Writes entries until nothing waits.
     async fn run(self: Arc<Self>) {
         loop {
-            let sent = self.state().sent;
-            if let Some(sent) = sent {
-                tokio::time::sleep((sent + self.interval).saturating_duration_since(monotonic())).await;
+            let pause =
+                self.state().sent.map(|sent| (sent + self.interval).saturating_duration_since(monotonic()));
+            if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
+                tokio::time::sleep(pause).await;
             }
+            let expected = std::mem::take(&mut self.state().expected);
+            EntryHold::hand_out(|hold| {
+                expected.into_iter().for_each(|writer| drop(writer.send(hold.clone())))
+            })
+            .await;
             let Some(waiting) = self.take() else { return };
             self.write(waiting).await;
         }
     }
 
-    /// Takes what fits into one entry.
+    /// Takes what fits into one entry; `None` if nothing waits or is expected.
     fn take(&self) -> Option<Vec<Waiting>> {
         let mut state = self.state();
         if state.waiting.is_empty() {
-            state.is_running = false;
-            return None;
+            state.is_running = !state.expected.is_empty();
+            return state.is_running.then(Vec::new);
         }
         state.sent = Some(monotonic());
         let mut bytes = 0;
@@ -169,7 +210,7 @@ impl JournalWriter {
             let (kept, released): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|waiting| {
                 self.is_open() && !self.log.has_released(&waiting.portion.hash, waiting.from)
             });
-            answer(released, Appended::Refused);
+            answer(released, Appended::Refused, None);
             waiting = kept;
             let Some(deadline) = waiting.iter().map(|waiting| waiting.deadline).reduce(Deadline::max) else {
                 return;
@@ -180,7 +221,9 @@ impl JournalWriter {
             match self.log.commit(&entry, deadline).await {
                 Ok(Outcome::Committed(_)) => {
                     self.committed(id.number, &waiting);
-                    answer(waiting, Appended::Committed(id.number));
+                    // These streams may have queued more for the next entry.
+                    EntryHold::hand_out(|hold| answer(waiting, Appended::Committed(number), Some(hold)))
+                        .await;
                     return;
                 }
                 // Another process was faster. What it wrote is known now.
@@ -189,7 +232,7 @@ impl JournalWriter {
                     tracing::warn!(%error, "writing to the journal failed; its streams are written directly");
                     self.log.abandon();
                     let is_known = !error.is_indefinite();
-                    answer(waiting, if is_known { Appended::Refused } else { Appended::Indefinite });
+                    answer(waiting, if is_known { Appended::Refused } else { Appended::Indefinite }, None);
                     return;
                 }
             }
@@ -204,9 +247,13 @@ impl JournalWriter {
             pieces.truncate(portion.earlier.len());
             pieces.push(Piece { number, ..*piece });
         }
-        let is_due = number + 1 >= state.indexed + ENTRIES_PER_INDEX;
+        let after =
+            if self.log.streams() <= SMALL_INDEX_STREAMS { SMALL_INDEX_AFTER } else { LARGE_INDEX_AFTER };
+        let age = monotonic().saturating_duration_since(state.indexed_at.unwrap_or(self.opened));
+        let is_due =
+            after.iter().any(|(entries, time)| number + 1 >= state.indexed + entries && age >= *time);
         if is_due && state.indexing.as_ref().is_none_or(JoinHandle::is_finished) {
-            state.indexed = number + 1;
+            (state.indexed, state.indexed_at) = (number + 1, Some(monotonic()));
             let log = self.log.clone();
             let deadline = Deadline::after(INDEX_TIMEOUT);
             state.indexing = Some(self.tasks.spawn(async move {
@@ -231,10 +278,10 @@ impl JournalWriter {
     }
 }
 
-fn answer(waiting: Vec<Waiting>, outcome: Appended) {
+fn answer(waiting: Vec<Waiting>, outcome: Appended, hold: Option<&EntryHold>) {
     for waiting in waiting {
         // The caller may have gone.
-        let _ = waiting.reply.send(outcome);
+        let _ = waiting.reply.send((outcome, hold.cloned()));
     }
 }
 
@@ -305,8 +352,9 @@ mod tests {
                         (Waiting { from: 0, portion, piece, deadline, reply }, outcome)
                     });
                     let (waiting, mut outcomes): (Vec<_>, Vec<_>) = appends.unzip();
-                    writer.write(waiting).await;
-                    if outcomes.swap_remove(0).await == Ok(Appended::Refused) {
+                    outcomes.truncate(1);
+                    let first = async { outcomes.remove(0).await.unwrap().0 };
+                    if tokio::join!(writer.write(waiting), first).1 == Appended::Refused {
                         break;
                     }
                     tokio::time::sleep(Duration::from_millis(1)).await;

@@ -1,0 +1,47 @@
+//! Commits the first batch of a stream together with its creation.
+
+use std::sync::Arc;
+
+use crate::engine::Shared;
+use crate::engine::append::commit::{count_commit, outcomes};
+use crate::engine::append::group::BatchGroup;
+use crate::engine::append::queue::QueuedBatch;
+use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Ticket, Versions};
+use crate::storage::{self, format::manifest::Manifest};
+use crate::types::record::{AppendAck, AppendInput};
+use crate::types::time::Deadline;
+
+/// Adds a batch to the first manifest of a stream, unless it is rejected or needs a chunk (I-5). Returns its acknowledgement,
+/// which is valid once that manifest is committed.
+pub(crate) fn add_first_batch(
+    shared: &Shared,
+    first: &mut Manifest,
+    input: Arc<AppendInput>,
+) -> Option<AppendAck> {
+    let group =
+        BatchGroup::new(vec![QueuedBatch::without_caller(input, None)], first.created_at_ms, Ticket::take());
+    let admission = group.admit(first, first.log.clone());
+    let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max);
+    first.tail.0.push(commit.filter(|commit| commit.count > 0)?);
+    first.log = admission.log.clone();
+    outcomes(admission, Some(first)).pop()?.ok()
+}
+
+/// Commits the first manifest of a stream. With a batch from [`add_first_batch`], that is also an append.
+pub(crate) async fn commit_first(
+    versions: &Versions,
+    tombstone: Option<&ManifestVersion>,
+    first: &Manifest,
+    deadline: Deadline,
+) -> Result<Attempt, storage::Error> {
+    let has_batch = first.log.durable.is_none() && first.log.next_seq_num > 0;
+    let purpose = if has_batch { Purpose::Append } else { Purpose::Other };
+    let lock = versions.lock(deadline).await?;
+    let attempt = versions
+        .commit(&lock, Change { purpose, base: tombstone, next: &mut first.clone(), deadline })
+        .await?;
+    if has_batch && attempt == Attempt::Committed {
+        count_commit(&versions.shared, first, 1, first.log.next_seq_num);
+    }
+    Ok(attempt)
+}

@@ -1,0 +1,71 @@
+//! Two processes that append to one stream without a pause take turns.
+//!
+//! The winner of a race knows the next version first, so that it would win again and again. Instead it waits for a commit of
+//! the other process. Only waiting times depend on this.
+
+use std::time::{Duration, Instant};
+
+use crate::engine::versions::Versions;
+use crate::storage::format::manifest::Manifest;
+use crate::types::time::monotonic;
+
+/// Longest wait for the other process, in durations of a PUT.
+const WAIT_PUTS: u32 = 3;
+/// Turns that the other process may miss before it counts as gone.
+const MISSES_MAX: u8 = 2;
+/// Two races within so many durations of a PUT show a busy writer, and not one that appends now and then.
+const RACES_WITHIN_PUTS: u32 = 16;
+
+/// What the writer of a stream knows about a busy writer in another process.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    /// Time and revision of the last commit of this process.
+    committed: Option<(Instant, (u64, u64))>,
+    /// Times of the last two races since the last wait, oldest first.
+    races: [Option<Instant>; 2],
+    /// Turns that the other process may still miss.
+    misses_left: u8,
+}
+
+impl Turns {
+    /// Remembers that another process has committed first.
+    pub(super) fn lost_race(&mut self) {
+        let [_, last] = self.races;
+        self.races = [last, Some(monotonic())];
+    }
+
+    /// Remembers a commit of this process.
+    pub(super) fn committed(&mut self, base: &Manifest, next: &Manifest) {
+        self.committed = Some((monotonic(), next.revision()));
+        if next.inbox.epoch == base.inbox.epoch + 1 {
+            // It has the submission of a process that has lost its races.
+            self.lost_race();
+        }
+    }
+
+    /// Waits for a commit of the other process, if it is its turn.
+    pub(super) async fn wait(&mut self, versions: &Versions) {
+        let Some((committed, revision)) = self.committed.take() else { return };
+        let put = versions.latency().estimate();
+        let is_within = |at, time| monotonic().saturating_duration_since(at) < time;
+        if !is_within(committed, put / 2) || versions.is_owned() {
+            *self = Self::default();
+        }
+        if self.races.iter().all(|race| race.is_some_and(|at| is_within(at, put * RACES_WITHIN_PUTS))) {
+            (self.races, self.misses_left) = ([None; 2], self.misses_left.max(1));
+        }
+        if self.misses_left == 0 {
+            return;
+        }
+        let other_commit = async {
+            while versions.refresh_live().await.is_ok_and(|now| now.doc.revision() == revision) {
+                tokio::time::sleep(Duration::from_millis(1).max(put / 16)).await;
+            }
+        };
+        let longest = (put * WAIT_PUTS).min(versions.shared.options.write_timeout / 8);
+        self.misses_left = match tokio::time::timeout(longest, Box::pin(other_commit)).await {
+            Ok(()) => MISSES_MAX.min(self.misses_left + 1),
+            Err(_) => self.misses_left - 1,
+        };
+    }
+}

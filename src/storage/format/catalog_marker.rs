@@ -1,0 +1,54 @@
+//! Catalog markers: one marker for the streams that a basin gets in a day (*pure*).
+//!
+//! ```text
+//! due/catalog/<slot>/<basin incarnation>-<step>            content: key of the last entry that was checked, or nothing
+//! ```
+//! It leads the sweeper to interrupted creations of streams that have no due marker of their own (I-13). All processes use the
+//! same key. A large catalog is checked in steps, each of which writes the marker of the next.
+
+use crate::storage::key::{self, DUE_CATALOGS, DUE_SLOT_MS};
+use crate::types::id::Incarnation;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Time after which no request of a creation is expected any more.
+pub(crate) const CREATION_MS_MAX: u64 = 25 * 60 * 60 * 1_000;
+
+/// Identifies a catalog marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct CatalogMarker {
+    pub(crate) basin: Incarnation,
+    due_ms: u64,
+    step: u64,
+}
+
+impl CatalogMarker {
+    /// The marker for a stream that is created at this time.
+    pub(crate) fn of(basin: Incarnation, created_at_ms: u64) -> Self {
+        let due_ms = (created_at_ms - created_at_ms % DAY_MS).saturating_add(DAY_MS + CREATION_MS_MAX);
+        Self { basin, due_ms, step: 0 }
+    }
+
+    /// Whether it stands for the streams that were created at this time.
+    pub(crate) fn covers(self, created_at_ms: u64) -> bool {
+        Self::of(self.basin, created_at_ms).due_ms == self.due_ms
+    }
+
+    /// The marker for the rest of the catalog.
+    pub(crate) fn next_step(self) -> Self {
+        Self { step: self.step.wrapping_add(1), ..self }
+    }
+
+    pub(crate) fn key(self) -> String {
+        format!("{DUE_CATALOGS}{:010}/{}-{}", self.due_ms / DUE_SLOT_MS, self.basin, self.step)
+    }
+
+    /// `None` if the key is not that of a catalog marker.
+    pub(crate) fn parse(key: &str) -> Option<Self> {
+        let (basin, step) = key.strip_prefix(DUE_CATALOGS)?.split_once('/')?.1.split_once('-')?;
+        Some(Self {
+            basin: Incarnation::parse(basin)?,
+            due_ms: key::due_at_ms(key)?,
+            step: step.parse().ok()?,
+        })
+    }
+}

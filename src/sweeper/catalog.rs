@@ -1,0 +1,67 @@
+//! Finds interrupted creations of streams that have no due marker.
+//!
+//! This only asks for visits. They decide what is removed.
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::engine::Engine;
+use crate::storage::cas::document::load;
+use crate::storage::format::catalog_marker::{CREATION_MS_MAX, CatalogMarker};
+use crate::storage::format::{identity::Identity, manifest::Manifest};
+use crate::storage::key::{self, CatalogEntry, StreamKind};
+use crate::storage::lost_stream::LostStream;
+use crate::store::ListQuery;
+use crate::sweeper::compaction::CONCURRENT_REQUESTS;
+use crate::sweeper::{LIST_KEYS, Result};
+use crate::types::id::Incarnation;
+
+/// Pages that one step lists. It ends earlier when it has found a page full of entries to check.
+const PAGES_MAX: usize = 32;
+
+/// Checks the next entries that a catalog marker stands for, and replaces the marker by one for the rest.
+pub(super) async fn check(engine: &Engine, marker: CatalogMarker, content: &[u8]) -> Result<()> {
+    let (basin, store) = (marker.basin, engine.store_of(marker.basin));
+    let checked = str::from_utf8(content).ok().filter(|key| key::parse_catalog_entry(basin, key).is_some());
+    let (mut start_after, mut entries) = (checked.map(str::to_owned), Vec::new());
+    for _ in 0..PAGES_MAX {
+        let page =
+            store.list(ListQuery { prefix: key::catalog(basin), start_after, limit: LIST_KEYS }).await?;
+        start_after = page.get(LIST_KEYS - 1).map(|last| last.key.clone());
+        for listed in page {
+            let entry = key::parse_catalog_entry(basin, &listed.key)
+                .filter(|entry| marker.covers(entry.created_at_ms));
+            entries.extend(entry.map(|entry| (entry, listed.last_modified_ms)));
+        }
+        if start_after.is_none() || entries.len() >= LIST_KEYS {
+            break;
+        }
+    }
+    let check = |(entry, written_ms)| check_entry(engine, basin, entry, written_ms);
+    stream::iter(entries).map(Ok).try_for_each_concurrent(CONCURRENT_REQUESTS, check).await?;
+    if let Some(checked) = start_after {
+        store.put(&marker.next_step().key(), checked.into()).await?;
+    }
+    Ok(store.delete(&marker.key()).await?)
+}
+
+/// Asks for a visit, unless the entry stands for a live stream.
+async fn check_entry(
+    engine: &Engine,
+    basin: Incarnation,
+    entry: CatalogEntry,
+    written_ms: u64,
+) -> Result<()> {
+    let identity = Identity { kind: StreamKind::S2, container: basin, name: entry.name };
+    let store = engine.store_of(basin);
+    // A manifest that cannot be read is left to its visit, so that it does not stop the others.
+    let found = load::<Manifest>(&*store, &identity).await.ok().flatten().map(|found| found.doc.header);
+    let is_live = found.is_some_and(|found| found.is_live() && found.incarnation == entry.incarnation);
+    // A stream with chunks has a marker, whose visit reports the loss.
+    if is_live || matches!(LostStream::find(&*store, &identity, entry.incarnation).await, Ok(Some(_))) {
+        return Ok(());
+    }
+    // An entry can be much newer than the time in its key.
+    let at_ms = written_ms.saturating_add(CREATION_MS_MAX).max(engine.clock().now_ms());
+    engine.stream(&identity).schedule_visit(entry.incarnation, at_ms).await?;
+    Ok(())
+}

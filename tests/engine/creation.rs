@@ -1,0 +1,155 @@
+//! Appends that create their stream, and streams without a due marker.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use leat::service::Error;
+use leat::storage::key::{self, CatalogEntry};
+use leat::store::{Counts, Operation};
+use leat::types::config::{BasinConfig, Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch};
+use leat::types::id::Incarnation;
+use leat::types::record::{AppendInput, Header, Record};
+
+use crate::cluster::{Cluster, Process, basin, batch, name, record};
+use crate::faulty::Fault;
+use crate::sweeps::{assert_tidy, manifests};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// A process, after it has created a basin whose streams keep their records.
+async fn process(cluster: &Cluster) -> Process {
+    let process = cluster.process();
+    let default_stream_config = StreamConfigLayer {
+        retention_policy: Some(RetentionPolicy::Infinite),
+        ..StreamConfigLayer::default()
+    };
+    let config =
+        BasinConfig { create_stream_on_append: true, default_stream_config, ..BasinConfig::default() };
+    process.service.ensure_basin(&basin(), config).await.expect("created");
+    process
+}
+
+async fn sweep_after(cluster: &Cluster, days: &[u64]) {
+    for days in days {
+        cluster.clock.advance_ms(days * DAY_MS);
+        assert_eq!(cluster.process().sweep().await.expect("swept").failures, 0);
+    }
+}
+
+fn at(seq_num: u64, body: &str) -> AppendInput {
+    AppendInput::new(vec![record(body.as_bytes())], Some(seq_num), None).expect("valid")
+}
+
+#[apply(simulated_test!)]
+async fn a_creating_append_writes_an_entry_a_manifest_and_only_with_a_retention_a_marker() {
+    for (process, put) in
+        [(process(&Cluster::timed()).await, 0), (Cluster::timed().process_with_basin().await, 1)]
+    {
+        process.append("first", &["a"]).await.expect("created");
+        let before = process.meter.counts();
+        let ack = process.append("s", &["a", "b"]).await.expect("created");
+        assert_eq!(process.meter.counts() - before, Counts { get: 3, create: 2, put, ..Counts::default() });
+        assert_eq!((ack.start.seq_num, ack.end.seq_num, ack.tail.seq_num), (0, 2, 2));
+    }
+}
+
+#[apply(simulated_test!)]
+async fn of_simultaneous_first_appends_one_is_stored() {
+    for seed in 1..20 {
+        let cluster = Cluster::timed();
+        let (a, b) = (process(&cluster).await, cluster.process());
+        a.faults.interleave(seed);
+        b.faults.interleave(seed + 100);
+        let stored = match tokio::join!(a.append_input("s", at(0, "a")), b.append_input("s", at(0, "b"))) {
+            (Ok(_), Err(Error::SeqNumMismatch { next: 1 })) => "a",
+            (Err(Error::SeqNumMismatch { next: 1 }), Ok(_)) => "b",
+            outcomes => panic!("{outcomes:?}"),
+        };
+        assert_eq!(cluster.process().bodies("s").await, [stored]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_first_batch_is_stored_once_whatever_becomes_of_the_response() {
+    for fault in [Fault::DropAfterApply, Fault::SentTwice, Fault::Unavailable, Fault::Conflict] {
+        let process = process(&Cluster::timed()).await;
+        process.faults.inject(Operation::Create, "manifest/", 1, fault);
+        process.append("s", &["a"]).await.expect("created");
+        assert_eq!(process.bodies("s").await, ["a"], "{fault:?}");
+    }
+}
+
+/// The large append uploads a chunk, and the one of medium size the inline tail.
+#[apply(simulated_test!)]
+async fn nothing_stays_behind_if_a_process_dies_during_its_first_appends() {
+    for bytes in [20_000, 100_000] {
+        for requests in 0..14 {
+            let cluster = Cluster::timed();
+            let dying = process(&cluster).await;
+            dying.faults.die_after(requests, Fault::DropAfterApply);
+            let appends = async {
+                dying.append("s", &["a"]).await?;
+                dying.append("s", &[&"x".repeat(bytes)]).await
+            };
+            let outcome = tokio::time::timeout(Duration::from_secs(60), appends).await;
+            assert!(requests < 13 || matches!(outcome, Ok(Ok(_))), "some requests are never the last");
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            sweep_after(&cluster, &[3]).await;
+            assert!(manifests(&cluster).await.iter().all(|listed| listed.header.is_live()));
+            sweep_after(&cluster, &[40, 400, 2]).await;
+            assert_tidy(&cluster).await;
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_stream_gets_a_marker_when_the_sweeper_gets_work() {
+    let cluster = Cluster::timed();
+    let process = process(&cluster).await;
+    for stream in ["expiring", "large", "short", "trimmed"] {
+        process.append(stream, &["a"]).await.expect("created");
+    }
+    let patch =
+        StreamConfigPatch { retention_policy: Patch::Set(RetentionPolicy::Age(60)), ..Default::default() };
+    process.service.reconfigure_stream(&basin(), &name("expiring"), patch).await.expect("changed");
+    process.append("large", &[&"x".repeat(100_000)]).await.expect("appended");
+    let headers = vec![Header { name: "".into(), value: "trim".into() }];
+    let trim = Record { headers, ..record(&1u64.to_be_bytes()) };
+    process.append_input("trimmed", batch(vec![trim])).await.expect("trimmed");
+    sweep_after(&cluster, &[3]).await;
+    let found: Vec<_> = manifests(&cluster).await.iter().map(|m| (m.has_marker(), m.first_held())).collect();
+    assert_eq!(found, [(true, 1), (true, 0), (false, 0), (true, 1)]);
+    assert_tidy(&cluster).await;
+}
+
+/// The keys and the content in this test are stored formats.
+#[apply(simulated_test!)]
+async fn a_large_catalog_is_checked_in_steps_behind_many_markers_that_are_not_due() {
+    let cluster = Cluster::timed();
+    let process = process(&cluster).await;
+    for number in 0..1_001 {
+        process.append(&format!("s{number:04}"), &["a"]).await.expect("created");
+        cluster.store.put(&format!("due/0009999999/{number}"), Bytes::new()).await.expect("stored");
+    }
+    let first = manifests(&cluster).await.remove(0);
+    assert_eq!(first.due, "due/0844674335/");
+    let basin = first.identity.as_ref().expect("live").container;
+    let interrupted = CatalogEntry { incarnation: Incarnation::fresh(), ..first.catalog_entry(&name("z")) };
+    let interrupted = key::catalog_entry(basin, &interrupted);
+    cluster.store.put(&interrupted, Bytes::new()).await.expect("stored");
+
+    cluster.clock.advance_ms(49 * HOUR_MS);
+    let second_step = format!("due/catalog/0005967084/{basin}-1");
+    process.faults.inject(Operation::Get, &second_step, 1, Fault::Unavailable);
+    assert_eq!(process.sweep().await.expect("swept").failures, 1);
+    let checked = cluster.store.get(&second_step).await.expect("readable").expect("stored").bytes;
+    assert_eq!(checked, process.service_list("catalog/").await[999].key);
+
+    let next = cluster.process();
+    assert_eq!(next.sweep().await.expect("swept").failures, 0);
+    assert!(next.faults.count(Operation::Get, "manifest/") < 10);
+    assert!(cluster.store.get(&interrupted).await.expect("readable").is_none());
+    assert_eq!(next.service_list("catalog/").await.len(), 1_001);
+    assert!(next.service_list("due/catalog/").await.is_empty());
+}
