@@ -33,6 +33,7 @@ pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until
 use crate::api::http::respond::REQUEST_ID;
 pub use crate::api::http::root_token::RootToken;
 pub(crate) use crate::api::http::root_token::{TokenSource, TokenText, Tokens};
+use crate::api::http::shared_route::shared;
 pub use crate::api::http::streamed::Streamed;
 use crate::api::http::uri::echo;
 use crate::api::http::{
@@ -76,19 +77,19 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
         is_public,
     };
     routes
-        .layer(from_fn(usage::count_request))
-        .layer(from_fn(response_compression::compress_response))
-        .layer(from_fn_with_state(api.service.memory().clone(), memory::hold_body))
-        .layer(from_fn(gateway::enforce))
-        .layer(from_fn_with_state(api.clone(), reject_while_draining))
-        .layer(from_fn_with_state(authentication, auth::authenticate))
-        .layer(from_fn(request_log::catch_panic))
-        .layer(from_fn_with_state(api.options.browsers.clone(), browser::protect))
-        .layer(cors(api.options.browsers.clone()))
-        .layer(from_fn(durable::add_headers))
-        .layer(from_fn(caching::restrict))
-        .layer(from_fn(drain_body::drain_body))
-        .layer(from_fn_with_state(is_public, request_log::log_request))
+        .layer(shared(from_fn(usage::count_request)))
+        .layer(shared(from_fn(response_compression::compress_response)))
+        .layer(shared(from_fn_with_state(api.service.memory().clone(), memory::hold_body)))
+        .layer(shared(from_fn(gateway::enforce)))
+        .layer(shared(from_fn_with_state(api.clone(), reject_while_draining)))
+        .layer(shared(from_fn_with_state(authentication, auth::authenticate)))
+        .layer(shared(from_fn(request_log::catch_panic)))
+        .layer(shared(from_fn_with_state(api.options.browsers.clone(), browser::protect)))
+        .layer(shared(cors(api.options.browsers.clone())))
+        .layer(shared(from_fn(durable::add_headers)))
+        .layer(shared(from_fn(caching::restrict)))
+        .layer(shared(from_fn(drain_body::drain_body)))
+        .layer(shared(from_fn_with_state(is_public, request_log::log_request)))
         .with_state(api)
 }
 

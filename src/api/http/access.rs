@@ -21,11 +21,11 @@ type Result<T> = std::result::Result<T, HttpError>;
 
 /// The service for everything but requests for data, which need an [`Access`].
 #[derive(Clone, Debug)]
-pub(crate) struct Protected(Service);
+pub(crate) struct Protected(Arc<Service>);
 
 impl Protected {
     pub(crate) fn new(service: Service) -> Self {
-        Self(service)
+        Self(Arc::new(service))
     }
 
     /// Memory budget for what clients make the process hold.
@@ -71,7 +71,7 @@ pub(crate) struct Client {
 /// The service, for a client with these rights.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
-    service: Service,
+    service: Arc<Service>,
     client: Client,
     /// The operation of the request, and its basin or bucket.
     called: Arc<OnceLock<(Operation, Option<ContainerName>)>>,

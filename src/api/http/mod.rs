@@ -20,5 +20,6 @@ pub(crate) mod respond;
 pub(crate) mod response_compression;
 pub(crate) mod root_token;
 pub(crate) mod shared_events;
+pub(crate) mod shared_route;
 pub(crate) mod streamed;
 pub(crate) mod uri;
