@@ -513,7 +513,7 @@ Resources:
             RetryPolicy:
               MaximumRetryAttempts: 0
 
-  # The only role with rights to the backup. It cannot change the bucket with the data.
+  # The only role with rights to the backup. It cannot change Bucket; a session of the express store allows writes.
   BackupRole:
     Type: AWS::IAM::Role
     Condition: HasBackup

@@ -10,11 +10,11 @@ use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
 use crate::backup::{Error, Result};
 use crate::engine::{Engine, ManifestVersion};
 use crate::progress::Progress;
-use crate::storage;
 use crate::storage::cas::header::Document;
 use crate::storage::format::backup::{self, Row};
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::{expiry::Removable, manifest::Manifest};
+use crate::storage::{self, lost_stream::LostStream};
 use crate::types::{durable::Unusable, id::ObjectId};
 use crate::walk::{self, FoundStream};
 
@@ -32,6 +32,8 @@ pub(super) struct Copier {
     pub(super) started_ms: u64,
     /// Whether an interrupted process may have copied chunks for this run.
     pub(super) is_resumed: bool,
+    /// Whether the chunks that the parent has are copied again.
+    pub(super) is_full: bool,
     pub(super) written_bytes: AtomicU64,
     pub(super) progress: Progress,
 }
@@ -52,7 +54,14 @@ impl Copier {
             if version.is_none() && saved.hash == found.identity.hash() {
                 return Err(missing(&Manifest::key(&found.identity)));
             }
-            copied.extend(backup::chunks(&saved).map(|chunk| chunk.id).zip(row.runs.iter().cloned()));
+            if !self.is_full {
+                copied.extend(backup::chunks(&saved).map(|chunk| chunk.id).zip(row.runs.iter().cloned()));
+            }
+        }
+        for entry in if version.is_none() { &found.entries[..] } else { &[] } {
+            if LostStream::find(&**self.source.store(), &found.identity, entry.incarnation).await?.is_some() {
+                return Err(missing(&Manifest::key(&found.identity)));
+            }
         }
         // A time before the version was loaded. Later, its retention may have been extended.
         let (mut at_ms, mut last_damage) = (self.started_ms, String::new());

@@ -5,7 +5,7 @@
 //! | `archive` | reads and writes the objects of a backup |
 //! | `table` | the rows of a generation, which shares unchanged ones with its parent |
 //! | `save`, `copier` | a run over the store, and the copy of one stream |
-//! | `restore`, `restorer` | a run over a generation, and the return of one stream |
+//! | `selection`, `restore`, `restorer` | a part of a generation, a run over it, and the return of one stream |
 //! | `prune`, `verify` | removal and check of generations |
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
@@ -20,16 +20,18 @@ mod restore;
 mod restorer;
 mod save;
 mod schedule;
+mod selection;
 mod table;
 mod verify;
 
 use std::sync::Arc;
 
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
-pub use restore::{Restore, Selection};
+pub use restore::Restore;
 pub use restorer::Expired;
 pub use save::Copies;
 pub(crate) use schedule::Schedule;
+pub use selection::Selection;
 
 use crate::backup::archive::Archive;
 use crate::service::Service;

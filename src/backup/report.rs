@@ -181,6 +181,8 @@ impl fmt::Display for Pruned {
 pub struct Restored {
     /// The generation that it comes from.
     pub generation: String,
+    /// Whether an interrupted restore has chosen that generation.
+    pub is_continued: bool,
     /// Number of basins and buckets that were created.
     pub containers: u64,
     /// Number of streams that were created.
@@ -231,9 +233,18 @@ impl fmt::Display for Restored {
         if self.existing > 0 {
             writeln!(f, "Already in the store, and left unchanged: {}.", count(self.existing, "stream"))?;
         }
+        if self.is_continued {
+            writeln!(f, "This continues an unfinished restore; --at chooses another generation.")?;
+        } else if self.is_empty() {
+            writeln!(
+                f,
+                "Streams that exist are never changed. An earlier generation may have others: choose it with --at."
+            )?;
+        }
         let title = match self.keeps_expired {
             true => "Expired, and kept without a time limit",
-            false => "Expired, and removed at once; --keep-expired keeps them",
+            false if self.dry_run => "Expired, and removed at once; --keep-expired keeps them",
+            false => "Expired and removed; to get them, delete the stream and restore it with --keep-expired",
         };
         self.expired.write_below(f, title)?;
         self.problems.write_below(f, "Problems")

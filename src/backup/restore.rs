@@ -8,60 +8,18 @@ use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 
 use crate::backup::restorer::{Expired, Job, Outcome, Restorer};
 use crate::backup::table::{load_row, load_section, section_of};
-use crate::backup::{Error, Mode, Restored, Result, archive::Archive};
+use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive};
 use crate::progress::Progress;
 use crate::service::Service;
+use crate::storage::cas::header::State;
 use crate::storage::format::backup::{self, Generation, Row, Subject};
-use crate::storage::format::durable_state::{Stage, StreamId};
-use crate::storage::{cas::header::State, key};
-use crate::types::name::{ContainerName, StreamName};
+use crate::storage::format::durable_state::StreamId;
+use crate::types::name::ContainerName;
 use crate::types::{error::describe, id::Incarnation, time::rfc3339};
 use crate::walk::{self, Container};
 
 /// Streams that are restored at the same time.
 const STREAMS_AT_ONCE: usize = 64;
-
-/// What is restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Selection {
-    /// Everything, into an empty store.
-    Store,
-    /// A basin or bucket with its streams.
-    Container(ContainerName),
-    /// One stream, and its basin or bucket if that does not exist.
-    Stream(ContainerName, StreamName),
-}
-
-impl Selection {
-    /// Key of its first row, and prefix of the others.
-    fn key(&self) -> String {
-        match self.clone() {
-            Self::Store => String::new(),
-            Self::Container(name) => Subject::Container(name).key(),
-            Self::Stream(container, name) => Subject::Stream(container, name).key(),
-        }
-    }
-
-    fn contains(&self, generation: &Generation, key: &str) -> bool {
-        let is_named =
-            if let Self::Stream(..) = self { key == self.key() } else { key.starts_with(&self.key()) };
-        is_named && !generation.deleted.iter().any(|container| key.starts_with(container))
-    }
-
-    async fn is_in(&self, archive: &Archive, generation: &Generation) -> Result<bool> {
-        let key = self.key();
-        let is_covered = generation.scope.as_ref().is_none_or(|scope| key.starts_with(scope));
-        if !generation.is_complete() || !is_covered || !self.contains(generation, &key) {
-            return Ok(false);
-        }
-        let is_deleted = |row: &Row| {
-            row.manifest().is_ok_and(|saved| saved.log.durable.is_some_and(|it| it.stage != Stage::Ready))
-        };
-        Ok(*self == Self::Store
-            || load_row(archive, generation, &key).await?.is_some_and(|row| !is_deleted(&row)))
-    }
-}
 
 /// A restore that is ready to run. It never changes what exists, so it can be repeated.
 #[derive(Debug)]
@@ -72,6 +30,8 @@ pub struct Restore {
     generation: Generation,
     /// Whether a whole store is to be restored into one that is in use.
     is_in_use: bool,
+    /// Whether an interrupted restore has chosen the generation.
+    is_continued: bool,
 }
 
 impl Restore {
@@ -82,28 +42,35 @@ impl Restore {
         at_ms: Option<u64>,
     ) -> Result<Self> {
         let (store, mut keys) = (target.engine().store(), archive.generations().await?);
-        keys.retain(|key| at_ms.is_none() || backup::started_ms(key) <= at_ms);
-        let mut is_in_use = false;
-        if selection == Selection::Store {
-            match store.get(key::RESTORE).await? {
-                // An interrupted restore continues with its generation, even if there is a newer one.
-                Some(begun) if at_ms.is_none() && keys.iter().any(|key| begun.bytes == *key) => {
-                    keys.retain(|key| begun.bytes == *key);
-                }
-                Some(_) => {}
-                None => is_in_use = !Container::names(&**store).await?.is_empty(),
+        let begun = match selection.marker() {
+            Some(marker) => {
+                store.get(&marker).await?.filter(|begun| keys.iter().any(|key| begun.bytes == *key))
             }
-        }
+            None => None,
+        };
+        let is_in_use =
+            selection == Selection::Store && begun.is_none() && !Container::names(&**store).await?.is_empty();
+        let is_continued = begun.is_some() && at_ms.is_none();
+        keys.retain(|key| match (at_ms, &begun) {
+            (Some(_), _) => backup::started_ms(key) <= at_ms,
+            // A newer generation may have only what the interrupted restore has brought back.
+            (None, begun) => begun.as_ref().is_none_or(|begun| begun.bytes == *key),
+        });
         for key in keys.iter().rev() {
-            let Some(generation) = archive.load(key).await?.map(|found| found.doc) else { continue };
-            if selection.is_in(archive, &generation).await? {
-                return Ok(Self {
-                    archive: archive.clone(),
-                    target: target.clone(),
-                    selection,
-                    generation,
-                    is_in_use,
-                });
+            match selection.load(archive, key).await {
+                Ok(Some(generation)) => {
+                    let (archive, target) = (archive.clone(), target.clone());
+                    return Ok(Self { archive, target, selection, generation, is_in_use, is_continued });
+                }
+                Ok(None) => {}
+                Err(error) if error.is_damage() => {
+                    let before = rfc3339(backup::started_ms(key).unwrap_or_default().saturating_sub(1));
+                    return Err(Error::Refused(format!(
+                        "{}; for the generation before it, add --at {before}",
+                        describe(&error)
+                    )));
+                }
+                Err(error) => return Err(error),
             }
         }
         let what = match selection {
@@ -130,13 +97,14 @@ impl Restore {
             return if report.is_empty() { Ok(report) } else { Err(Error::Refused(why.to_owned())) };
         }
         let store = self.target.engine().store();
-        let is_marked = self.selection == Selection::Store && mode == Mode::Apply;
-        if is_marked {
-            store.put(key::RESTORE, self.generation.key().into()).await?;
-        }
+        let Some(marker) = self.selection.marker().filter(|_| mode == Mode::Apply) else {
+            return self.pass(expired, mode).await;
+        };
+        store.put(&marker, self.generation.key().into()).await?;
         let report = self.pass(expired, mode).await?;
-        if is_marked {
-            store.delete(key::RESTORE).await?;
+        // Without its marker, a store that is not complete could not be continued.
+        if self.selection != Selection::Store || report.problems.count == 0 {
+            store.delete(&marker).await?;
         }
         Ok(report)
     }
@@ -148,6 +116,7 @@ impl Restore {
         let restorer = Restorer { archive: archive.clone(), target: target.clone(), expired, mode, progress };
         let report = Restored {
             generation: rfc3339(generation.started_ms),
+            is_continued: self.is_continued,
             keeps_expired: expired == Expired::Keep,
             dry_run: mode == Mode::DryRun,
             ..Restored::default()

@@ -3,18 +3,21 @@
 //! A run uses only its own objects and those of its parent. It loads the parent *after* its own generation was stored, and
 //! `prune.rs` removes no object while an unfinished generation lacks its parent (I-23).
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, atomic::Ordering};
 
-use futures::{StreamExt, TryStreamExt, stream::FuturesOrdered};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream::FuturesOrdered};
 
+use crate::backup::archive::{Archive, missing};
 use crate::backup::table::{self, Parent, TableWriter};
-use crate::backup::{Error, Result, Saved, archive::Archive, copier::Copier};
+use crate::backup::{Error, Result, Saved, copier::Copier};
 use crate::engine::Engine;
 use crate::progress::Progress;
-use crate::storage::format::backup::{self, Damage, Generation, Row, Subject};
+use crate::storage::format::backup::{Damage, Generation, Row, Subject};
 use crate::storage::{cas::document::Versioned, format::store_record::StoreRecord, key};
-use crate::types::{access::IssuedToken, error::describe, id::ObjectId, name::ContainerName};
-use crate::walk::{self, Container, Found, Names, STREAMS_AT_ONCE};
+use crate::types::name::{ContainerName, StreamName};
+use crate::types::{access::IssuedToken, error::describe, id::ObjectId};
+use crate::walk::{self, Container, Found, FoundStream, Names, STREAMS_AT_ONCE};
 
 /// Damaged things that a generation names.
 const DAMAGE_MAX: usize = 1_000;
@@ -41,7 +44,7 @@ pub(super) async fn save(
         return Err(Error::Refused(format!("there is no {name}")));
     }
     let mut series = Series::find(archive, source, scope).await?;
-    if series.unfinished.as_ref().is_some_and(|run| run.doc.parent.is_none()) {
+    if series.unfinished.as_ref().is_some_and(|run| run.doc.is_full) {
         copies = Copies::Changes;
     }
     // The interrupted run lacks what was appended since it began, so another one follows.
@@ -109,7 +112,8 @@ impl<'a> Series<'a> {
             started_ms: self.source.clock().now_ms().max(last.map_or(0, |last| last.started_ms + 1)),
             source: self.source_id.clone(),
             scope: self.scope.map(container_key),
-            parent: last.filter(|_| copies == Copies::Changes).map(Generation::key),
+            parent: last.map(Generation::key),
+            is_full: copies == Copies::Everything,
             ..Generation::default()
         };
         let (etag, copier) = (self.archive.commit(&doc, None).await?, self.copier(&doc));
@@ -123,6 +127,7 @@ impl<'a> Series<'a> {
             run: generation.run.clone(),
             started_ms: generation.started_ms.min(self.source.clock().now_ms()),
             is_resumed: false,
+            is_full: generation.is_full,
             written_bytes: 0.into(),
             progress: self.archive.progress(|| Progress::show("Saving", "streams")),
         }
@@ -135,10 +140,18 @@ impl<'a> Series<'a> {
             }
             None => None,
         };
-        let parent = Parent::new(self.archive, parent.map(|parent| parent.doc.sections).unwrap_or_default());
-        let table = TableWriter::new(generation, parent.clone());
-        let mut run = Run { source: self.source, copier: Arc::new(copier), parent, table };
-        run.save(self.scope).await?;
+        let Generation { sections, containers, .. } = parent.map(|parent| parent.doc).unwrap_or_default();
+        let shared = if copier.is_full { Vec::new() } else { sections.clone() };
+        let table = TableWriter::new(generation, Parent::new(self.archive, shared));
+        let parent = Parent::new(self.archive, sections);
+        let mut run = Run {
+            source: self.source,
+            copier: Arc::new(copier),
+            parent,
+            table,
+            copies: FuturesOrdered::new(),
+        };
+        run.save(self.scope, &containers).await?;
         let written_bytes = run.table.written_bytes + run.copier.written_bytes.load(Ordering::Relaxed);
         let generation = self.complete.insert(run.table.generation);
         Ok(Saved { generation: (&*generation).into(), written_bytes })
@@ -149,39 +162,51 @@ fn container_key(name: &ContainerName) -> String {
     Subject::Container(name.clone()).key()
 }
 
+/// The row of something, or `None` if it does not exist.
+type Copied = Result<Option<Row>>;
+
 struct Run<'a> {
     source: &'a Engine,
     copier: Arc<Copier>,
     parent: Parent,
     table: TableWriter,
+    /// Streams that are being copied, with the keys of their rows.
+    copies: FuturesOrdered<BoxFuture<'static, (String, Copied)>>,
 }
 
 impl Run<'_> {
-    /// Saves everything after the last row.
-    async fn save(&mut self, scope: Option<&ContainerName>) -> Result<()> {
+    /// Saves everything after the last row. `known` are the basins and buckets of the parent.
+    async fn save(&mut self, scope: Option<&ContainerName>, known: &[String]) -> Result<()> {
         let done = self.table.last_key().to_owned();
-        self.table.generation.damage.retain(|damage| damage.key <= done);
-        self.table.generation.deleted.retain(|key| *key <= done);
+        let Generation { damage, deleted, containers, .. } = &mut self.table.generation;
+        damage.retain(|damage| damage.key <= done);
+        deleted.retain(|key| *key <= done);
+        containers.retain(|key| !done.starts_with(key) && *key < done);
         let names = match scope {
             Some(name) => vec![name.clone()],
             None => Container::names(&**self.source.store()).await?,
         };
-        for name in names {
-            let key = container_key(&name);
-            let (row, streams) = if key > done {
-                let found = Container::load(&**self.source.store(), &name).await.map_err(Error::from);
-                let row = |found: Container| found.is_open().then(|| Row::new(key.clone(), &found.encode()));
-                (self.add(&key, found.map(|found| found.and_then(row))).await?, Names::All)
-            } else if let Some(last) = done.strip_prefix(&key) {
-                let row = table::load_row(&self.copier.archive, &self.table.generation, &key).await?;
-                (row, last.try_into().map_or(Names::All, Names::After))
+        let keys: BTreeSet<_> = names.iter().map(container_key).chain(known.iter().cloned()).collect();
+        for key in keys {
+            let Ok(Subject::Container(name)) = Subject::parse(&key) else { continue };
+            let row = if key > done {
+                let row = match Container::load(&**self.source.store(), &name).await {
+                    Ok(Some(found)) => Ok(found.is_open().then(|| Row::new(key.clone(), &found.encode()))),
+                    // A deletion would have left a tombstone.
+                    Ok(None) => Err(missing(&format!("{}s/{}", name.kind(), name.as_str()))),
+                    Err(error) => Err(error.into()),
+                };
+                self.add(&key, row).await?
+            } else if done.starts_with(&key) {
+                table::load_row(&self.copier.archive, &self.table.generation, &key).await?
             } else {
-                continue;
+                None
             };
             if let Some(row) = row {
                 let container =
                     Container::decode(&row.document(), &name).map_err(|e| Error::damaged(&key, e))?;
-                self.save_streams(&container, streams).await?;
+                self.table.generation.containers.push(key);
+                self.save_streams(&container).await?;
             }
         }
         if scope.is_none() {
@@ -190,39 +215,47 @@ impl Run<'_> {
         self.table.finish(self.source.clock().now_ms()).await
     }
 
-    async fn save_streams(&mut self, container: &Container, names: Names) -> Result<()> {
-        let (name, mut copies) = (container.name(), FuturesOrdered::new());
-        let mut streams = walk::streams(self.source, container, names);
-        while let Some(found) = streams.try_next().await? {
-            let found = match found {
-                Found::Stream(found) => found,
-                Found::DamagedEntry(entry) => {
-                    self.note_damage(
-                        &container_key(&name),
-                        format!("catalog entry `{entry}` names no stream"),
-                    );
+    /// Saves the streams after the last row that the catalog or the parent has. So a stream leaves the backup only by its deletion.
+    async fn save_streams(&mut self, container: &Container) -> Result<()> {
+        let (name, last) = (container.name(), self.table.last_key().to_owned());
+        let prefix = container_key(&name);
+        let name_in = |key: &str| StreamName::try_from(key.strip_prefix(&prefix)?).ok();
+        let mut streams =
+            walk::streams(self.source, container, name_in(&last).map_or(Names::All, Names::After));
+        let (mut listed, mut known) = (streams.try_next().await?, self.parent.key_after(&last).await?);
+        loop {
+            let unlisted = known.as_deref().and_then(name_in).filter(|known| match &listed {
+                Some(Found::Stream(found)) => *known < found.identity.name,
+                other => other.is_none(),
+            });
+            let found = match (unlisted, listed.take()) {
+                (Some(name), later) => {
+                    listed = later;
+                    FoundStream {
+                        identity: container.identity(&name),
+                        entries: Vec::new(),
+                        version: Ok(None),
+                    }
+                }
+                (None, Some(Found::Stream(found))) => {
+                    listed = streams.try_next().await?;
+                    found
+                }
+                (None, Some(Found::DamagedEntry(entry))) => {
+                    self.note_damage(&prefix, format!("catalog entry `{entry}` names no stream"));
+                    listed = streams.try_next().await?;
                     continue;
                 }
+                (None, None) => break,
             };
-            let key = Subject::Stream(name.clone(), found.identity.name.clone()).key();
-            let is_inline =
-                matches!(&found.version, Ok(Some(it)) if backup::chunks(&it.doc).next().is_none());
-            let previous = if is_inline { None } else { self.parent.row(&key).await? };
-            let copier = self.copier.clone();
-            copies.push_back(walk::spawned(async move {
-                let row = copier.copy(&key, found, previous.as_ref()).await;
-                copier.progress.add(1);
-                (key, row)
-            }));
-            if copies.len() == STREAMS_AT_ONCE
-                && let Some((key, row)) = copies.next().await
-            {
-                self.add(&key, row).await?;
+            let (key, mut previous) = (format!("{prefix}{}", found.identity.name), None);
+            if known.as_ref() == Some(&key) {
+                (previous, known) = (self.parent.row(&key).await?, self.parent.key_after(&key).await?);
             }
+            self.start_copy(key, found, previous);
+            self.wait_until_fewer_than(STREAMS_AT_ONCE).await?;
         }
-        while let Some((key, row)) = copies.next().await {
-            self.add(&key, row).await?;
-        }
+        self.wait_until_fewer_than(1).await?;
         // What a deletion has left must not pass for the whole basin.
         match Container::load(&**self.source.store(), &name).await.map_err(Error::from) {
             Ok(Some(now)) if !now.is_open() || now.header().incarnation != container.header().incarnation => {
@@ -230,6 +263,28 @@ impl Run<'_> {
             }
             Err(error) if !error.is_damage() => return Err(error),
             Ok(_) | Err(_) => {}
+        }
+        Ok(())
+    }
+
+    fn start_copy(&mut self, key: String, mut found: FoundStream, previous: Option<Row>) {
+        let copier = self.copier.clone();
+        let copy = walk::spawned(async move {
+            if found.entries.is_empty() {
+                found.version = walk::load_stream(&copier.source, &found.identity).await;
+            }
+            let row = copier.copy(&key, found, previous.as_ref()).await;
+            copier.progress.add(1);
+            (key, row)
+        });
+        self.copies.push_back(copy.boxed());
+    }
+
+    async fn wait_until_fewer_than(&mut self, copies: usize) -> Result<()> {
+        while self.copies.len() >= copies
+            && let Some((key, row)) = self.copies.next().await
+        {
+            self.add(&key, row).await?;
         }
         Ok(())
     }
@@ -253,7 +308,7 @@ impl Run<'_> {
     }
 
     /// Adds a row, and returns it. What is damaged in the store keeps its row of the parent.
-    async fn add(&mut self, key: &str, row: Result<Option<Row>>) -> Result<Option<Row>> {
+    async fn add(&mut self, key: &str, row: Copied) -> Copied {
         let row = match row {
             Err(error) if error.is_damage() => {
                 let previous = self.parent.row(key).await?;

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use crate::backup::{Backup, Copies, Error, Mode, Result, Summary, save::Series};
 use crate::service::Service;
+use crate::storage::format::backup::{Generation, PRUNED};
 use crate::types::time::{Deadline, rfc3339};
 
 /// A step that comes this much too early begins the next generation. Otherwise each would be one step later than the last.
@@ -18,7 +21,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Works on the generation that is due, until the deadline at most, and yields the newest complete one. Fails for as long as
+    /// Works on the generation that is due, or prunes after the last one, and yields the newest complete one. Fails for as long as
     /// an operator is needed.
     pub(crate) async fn step(
         &self,
@@ -29,31 +32,36 @@ impl Schedule {
         let now_ms = source.engine().clock().now_ms();
         let age_ms = |started_ms: u64| u128::from(now_ms.saturating_sub(started_ms));
         let mut series = Series::find(&backup.0, source.engine(), None).await?;
-        let is_late = |started_ms: &u64| age_ms(*started_ms) > self.interval.as_millis();
-        let mut late = series.unfinished.as_ref().map(|run| run.doc.started_ms).filter(is_late);
         let last_ms = series.complete.as_ref().map_or(0, |last| last.started_ms);
-        let work = async {
-            let saved = match series.resume().await? {
-                Some(saved) => saved,
-                None if age_ms(last_ms) + EARLY_MS < self.interval.as_millis() => return Ok(()),
-                None => series.start(Copies::Changes).await?,
+        let begun_ms = series.unfinished.as_ref().map(|run| run.doc.started_ms);
+        if begun_ms.is_some() || age_ms(last_ms) + EARLY_MS >= self.interval.as_millis() {
+            let run = async {
+                match series.resume().await? {
+                    Some(saved) => Ok(saved),
+                    None => series.start(Copies::Changes).await,
+                }
             };
-            late = None;
-            tracing::info!("{}", saved.to_string().trim_end());
-            if let Some(keep_ms) = self.keep_ms {
-                let pruned = backup.prune(now_ms.saturating_sub(keep_ms), Mode::Apply).await?;
-                tracing::info!("{}", pruned.to_string().trim_end());
+            let late = begun_ms.filter(|begun_ms| age_ms(*begun_ms) > self.interval.as_millis());
+            match (timeout(deadline.remaining(), Box::pin(run)).await, late.map(rfc3339)) {
+                (Ok(saved), _) => saved.map(|saved| tracing::info!("{}", saved.to_string().trim_end()))?,
+                (Err(_elapsed), None) => tracing::info!("the time is over; the next invocation continues"),
+                (Err(_elapsed), Some(begun)) => {
+                    return Err(Error::Refused(format!(
+                        "the generation of {begun} takes longer than the interval"
+                    )));
+                }
             }
-            Ok::<_, Error>(())
-        };
-        match tokio::time::timeout(deadline.remaining(), Box::pin(work)).await {
-            Ok(done) => done?,
-            Err(_elapsed) => tracing::info!("the time is over; a later invocation continues"),
-        }
-        if let Some(started) = late.map(rfc3339) {
-            return Err(Error::Refused(format!(
-                "the generation of {started} takes longer than the interval"
-            )));
+        } else if let Some((keep_ms, newest)) =
+            self.keep_ms.zip(series.complete.as_ref().map(Generation::key))
+            && backup.0.store.get(PRUNED).await?.is_none_or(|pruned| pruned.bytes != newest)
+        {
+            let prune = Box::pin(backup.prune(now_ms.saturating_sub(keep_ms), Mode::Apply));
+            let slow = "pruning takes longer than an invocation: run `leat generations --keep-days`";
+            let pruned = timeout(deadline.remaining(), prune)
+                .await
+                .map_err(|_elapsed| Error::Refused(slow.to_owned()))??;
+            tracing::info!("{}", pruned.to_string().trim_end());
+            backup.0.store.put(PRUNED, newest.into()).await?;
         }
         match series.complete.as_ref().map(Summary::from) {
             Some(newest) if newest.damage.count > 0 => {

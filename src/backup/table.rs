@@ -1,7 +1,7 @@
 //! Reads and writes the rows of a generation, one section at a time.
 
 use std::collections::BTreeMap;
-use std::{sync::Arc, time::Duration};
+use std::{ops::Bound, time::Duration};
 
 use futures::future::try_join_all;
 
@@ -17,6 +17,8 @@ const PACKS_MAX: usize = 32;
 const REPLACED_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
 /// Time after which a run saves how far it is, even if it had little to write.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(10);
+/// Time after which a section ends, however small it is. Otherwise a function might never get to a checkpoint.
+const SECTION_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Rows by key.
 pub(super) type Rows = BTreeMap<String, Row>;
@@ -49,26 +51,35 @@ pub(super) async fn load_row(archive: &Archive, generation: &Generation, key: &s
 }
 
 /// The rows of the generation that a run builds on. Keeps the last section that was needed in memory.
-#[derive(Clone)]
 pub(super) struct Parent {
     archive: Archive,
-    sections: Arc<[Section]>,
+    sections: Vec<Section>,
     loaded: Option<usize>,
     rows: Rows,
 }
 
 impl Parent {
     pub(super) fn new(archive: &Archive, sections: Vec<Section>) -> Self {
-        Self { archive: archive.clone(), sections: sections.into(), loaded: None, rows: Rows::new() }
+        Self { archive: archive.clone(), sections, loaded: None, rows: Rows::new() }
     }
 
     pub(super) async fn row(&mut self, key: &str) -> Result<Option<Row>> {
-        Ok(self.section(key).await?.1.get(key).cloned())
+        Ok(self.section(section_of(&self.sections, key)).await?.1.get(key).cloned())
     }
 
-    /// Packs and rows of the section in which a key belongs. A damaged section has none, so that the run writes it again.
-    async fn section(&mut self, key: &str) -> Result<(&[PackRef], &Rows)> {
-        let index = section_of(&self.sections, key);
+    /// The first key after this one.
+    pub(super) async fn key_after(&mut self, key: &str) -> Result<Option<String>> {
+        for index in self.sections.partition_point(|section| *section.last_key <= *key)..self.sections.len() {
+            let (_, rows) = self.section(index).await?;
+            if let Some((next, _)) = rows.range::<str, _>((Bound::Excluded(key), Bound::Unbounded)).next() {
+                return Ok(Some(next.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Packs and rows of a section. A damaged one has none, so that the run writes it again.
+    async fn section(&mut self, index: usize) -> Result<(&[PackRef], &Rows)> {
         let Some(section) = self.sections.get(index) else { return Ok((&[], &self.rows)) };
         if self.loaded.replace(index) != Some(index) {
             self.rows.clear();
@@ -97,13 +108,24 @@ pub(super) struct TableWriter {
     rows: Vec<Row>,
     row_bytes: u64,
     checkpoint: Deadline,
+    section_end: Deadline,
 }
 
 impl TableWriter {
     /// Continues a generation after its last section.
     pub(super) fn new(Versioned { doc: generation, etag }: Versioned<Generation>, parent: Parent) -> Self {
-        let checkpoint = Deadline::after(CHECKPOINT_EVERY);
-        Self { generation, written_bytes: 0, etag, parent, rows: Vec::new(), row_bytes: 0, checkpoint }
+        let (checkpoint, section_end) =
+            (Deadline::after(CHECKPOINT_EVERY), Deadline::after(SECTION_TIME_MAX));
+        Self {
+            generation,
+            written_bytes: 0,
+            etag,
+            parent,
+            rows: Vec::new(),
+            row_bytes: 0,
+            checkpoint,
+            section_end,
+        }
     }
 
     /// Key of the last row; empty if there is none.
@@ -134,7 +156,7 @@ impl TableWriter {
         }
         self.row_bytes += row.bytes();
         self.rows.push(row);
-        Ok(())
+        if self.section_end.has_passed() { self.close_section(self.rows.len()).await } else { Ok(()) }
     }
 
     /// Completes the generation.
@@ -148,6 +170,7 @@ impl TableWriter {
     async fn close_section(&mut self, count: usize) -> Result<()> {
         let before = self.written_bytes;
         self.write_section(count).await?;
+        self.section_end = Deadline::after(SECTION_TIME_MAX);
         let was_much = self.written_bytes - before > self.parent.archive.pack_bytes / 4;
         if was_much || self.checkpoint.has_passed() { self.commit().await } else { Ok(()) }
     }
@@ -166,7 +189,7 @@ impl TableWriter {
         self.row_bytes -= bytes;
         let sizes: Vec<_> = rows.iter().filter_map(|row| row.metered_bytes).collect();
 
-        let (packs, old) = self.parent.section(&last_key).await?;
+        let (packs, old) = self.parent.section(section_of(&self.parent.sections, &last_key)).await?;
         let changes = changes(old, &rows);
         let stored: u64 = packs.iter().map(|pack| pack.row_bytes).chain(changes.iter().map(Row::bytes)).sum();
         let is_old = |changes: &PackRef| changes.written_ms + REPLACED_MS_MAX <= self.generation.started_ms;

@@ -6,7 +6,7 @@
 //! | `meta/probe/<id>` | object of a running consistency probe |
 //! | `meta/clock` | empty; written to measure the time of the store |
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |
-//! | `meta/restore` | key of the generation from which the whole store is being restored |
+//! | `meta/restore[-<kind>-<name>]` | key of the generation from which the store, a basin or a bucket is being restored |
 //! | `basins/<basin>` | basin record |
 //! | `basin-catalog/<basin>!<incarnation>` | empty; lists a basin |
 //! | `buckets/<bucket>` | bucket record (Durable Streams) |
@@ -271,7 +271,7 @@ pub fn page(hash: &StreamHash, incarnation: Incarnation, id: ObjectId) -> String
     format!("index/{}/{incarnation}/{id}", hash.partition())
 }
 
-/// Object that exists while a whole store is being restored.
+/// Object that exists while a whole store is being restored, and prefix of those for basins and buckets.
 pub(crate) const RESTORE: &str = "meta/restore";
 /// Incarnations that get their chunks before their first commit start with this.
 const RESTORED: [u8; 4] = *b"rest";

@@ -354,6 +354,7 @@ async fn damage_in_the_store_is_reported_and_replaces_nothing_in_the_backup() {
         ("data/", false, 1),
         ("data/", true, 1),
         ("basins/", false, 2),
+        ("basins/", true, 2),
     ] {
         let cluster = small();
         let process = keeping(&cluster).await;
@@ -366,9 +367,11 @@ async fn damage_in_the_store_is_reported_and_replaces_nothing_in_the_backup() {
                 false => damage(&cluster, &listed.key).await,
             }
         }
-        let saved = process.save().await;
-        assert!(saved.to_string().contains("an earlier state is kept"), "{prefix}: {saved}");
-        assert_eq!(process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned").generations, 0);
+        for copies in [Copies::Changes, Copies::Everything] {
+            let saved = process.backup().save(&process.service, None, copies).await.expect("saved");
+            assert!(saved.to_string().contains("an earlier state is kept"), "{prefix}: {saved}");
+        }
+        assert_eq!(process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned").kept, 2);
         let (copy, restored) = process.copy(None).await;
         assert_eq!((copy.bodies("s").await.len(), restored.problems.count), (records, 1), "{prefix}");
     }
@@ -397,4 +400,49 @@ async fn damage_in_the_backup_is_found_and_never_restored() {
         process.backup().save(&process.service, None, Copies::Everything).await.expect("saved");
         assert_eq!(process.copy(None).await.0.bodies("s").await.len(), 2);
     }
+}
+
+#[apply(simulated_test!)]
+async fn streams_stay_in_the_backup_if_the_catalog_loses_them() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.append_orders(0..101).await;
+    process.save().await;
+    process.append_orders(0..101).await;
+    for listed in process.service_list("catalog/").await.iter().step_by(2) {
+        cluster.store.delete(&listed.key).await.expect("deleted");
+    }
+    assert_eq!(process.save().await.generation.bytes, 202 * 308);
+}
+
+#[apply(simulated_test!)]
+async fn pruning_reports_a_chunk_that_the_backup_has_lost() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.append_chunks("s", 1).await;
+    process.save().await;
+    let chunk = process
+        .service_list("objects/")
+        .await
+        .into_iter()
+        .max_by_key(|listed| listed.size)
+        .expect("there")
+        .key;
+    cluster.store.delete(&chunk).await.expect("deleted");
+    process.save().await;
+    assert!(process.backup().prune(0, Mode::Apply).await.expect_err("lost").to_string().contains(&chunk));
+}
+
+#[apply(simulated_test!)]
+async fn a_slow_run_gets_further_with_each_interruption() {
+    let process = keeping(&small()).await;
+    for n in 0..10 {
+        let name = BasinName::try_from(&*format!("other-basin-{n}")).expect("valid");
+        process.service.ensure_basin(&name, for_good(None)).await.expect("created");
+    }
+    process.faults.inject(Operation::List, "catalog/", usize::MAX, Fault::Delay(Duration::from_secs(100)));
+    for _ in 0..3 {
+        drop(tokio::time::timeout(Duration::from_secs(600), process.save()).await);
+    }
+    assert_eq!(process.copy(None).await.1.containers, 11);
 }

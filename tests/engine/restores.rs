@@ -55,6 +55,8 @@ async fn a_restore_can_crash_at_any_store_call_and_the_sweeper_removes_only_rema
         if calls % 2 == 0 {
             sweep_all(&cluster).await;
         }
+        // This generation may have half of the basin.
+        process.save().await;
         let again = restore(&process, whole_basin(), Expired::Remove).await.expect("restored");
         assert_eq!(again.streams + again.existing, 2, "{calls}: {again}");
         sweep_all(&cluster).await;

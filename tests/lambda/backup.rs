@@ -39,6 +39,7 @@ async fn a_generation_continues_across_invocations_and_failures_are_errors_of_th
     let newest = invoke(&runtime, TIMEOUT).await.unwrap();
     assert_eq!(newest["streams"], 1, "{newest}");
     assert_eq!(invoke(&runtime, TIMEOUT).await.unwrap(), newest, "the next one is not due");
+    assert_eq!(proxy.seen("PUT", "/meta/pruned"), 1);
     let mut generations = proxy.log();
     generations.retain(|(method, path)| method == "PUT" && path.contains("/generations/"));
     generations.dedup();

@@ -25,6 +25,8 @@ use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 pub(crate) const GENERATIONS: &str = "generations/";
 /// Prefix of packs and chunks.
 pub(crate) const OBJECTS: &str = "objects/";
+/// Object with the key of the generation after which a schedule has last pruned.
+pub(crate) const PRUNED: &str = "meta/pruned";
 
 const MAGIC: &[u8; 7] = b"LEATBAK";
 /// Increase it for every change that an older process must not ignore.
@@ -59,6 +61,12 @@ pub(crate) struct Generation {
     /// Row keys of basins and buckets that were deleted during the run. Their rows do not count, because some are missing.
     #[prost(string, repeated, tag = "9")]
     pub(crate) deleted: Vec<String>,
+    /// Row keys of all basins and buckets.
+    #[prost(string, repeated, tag = "10")]
+    pub(crate) containers: Vec<String>,
+    /// Whether the run uses its parent only for what the store has lost.
+    #[prost(bool, tag = "11")]
+    pub(crate) is_full: bool,
 }
 
 impl Generation {
