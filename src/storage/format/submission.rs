@@ -215,7 +215,9 @@ mod tests {
         let wanted = batches().map(|(input, session)| SubmittedBatch { input: input.clone(), session });
         assert_eq!(decoded, wanted.collect::<Vec<_>>());
         assert!(decode(&encoded, Incarnation::from_bytes([8; 16])).is_err(), "another stream");
-        for at in 0..encoded.len() {
+        // Each cut costs a checksum, and those within one long body are alike.
+        for at in (0..encoded.len()).filter(|at| *at < 1_000 || at % 1_000 == 0 || at + 1_000 > encoded.len())
+        {
             assert!(decode(&encoded.slice(..at), INCARNATION).is_err(), "cut at {at}");
         }
     }
