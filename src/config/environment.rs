@@ -6,7 +6,7 @@ use std::{env, path::Path, process::Command};
 
 use clap::CommandFactory as _;
 
-use crate::config::args::CommandLine;
+use crate::config::command_line::CommandLine;
 use crate::types::spelling::correction;
 
 /// Beginnings of the names of variables that Leat or its libraries read.

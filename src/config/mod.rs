@@ -11,14 +11,14 @@ use clap::Parser as _;
 
 mod args;
 mod check;
+mod command_line;
 pub(crate) mod environment;
 pub(crate) mod tools;
 
 use crate::api::Allowed;
-use crate::config::args::{
-    CommandLine, InspectArgs, LambdaArgs, RecoverArgs, RoleArgs, ServeArgs, SetupArgs, SweepArgs,
-};
+use crate::config::args::{InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs};
 use crate::config::check::Checker;
+use crate::config::command_line::{CommandLine, RoleArgs};
 use crate::config::tools::{Tool, ToolArgs};
 use crate::root_token::AuthConfig;
 use crate::service;

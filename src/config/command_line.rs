@@ -1,0 +1,90 @@
+//! The commands of the program, with their help texts and examples.
+
+use clap::{Parser, Subcommand};
+
+use crate::config::args::{
+    HealthArgs, InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs,
+};
+use crate::config::tools::ToolArgs;
+
+const SERVE_EXAMPLES: &str = "\
+Examples:
+  Store the data in the folder ./leat-data:
+    leat
+  Store the data in memory, for tests:
+    leat --store memory:
+  Prepare a bucket, then store the data in it:
+    leat setup --store s3://my-bucket/leat
+    leat --store s3://my-bucket/leat
+  Use an S3-compatible store:
+    AWS_ENDPOINT_URL=http://127.0.0.1:9000 leat --store s3://my-bucket
+  Accept HTTPS requests from other machines:
+    LEAT_ROOT_TOKEN=... leat --listen 0.0.0.0:443 --tls-cert cert.pem --tls-key key.pem
+
+For an s3:// store, Leat finds credentials, region and endpoint like the AWS command line: in the
+variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, in the profile
+AWS_PROFILE, or in the role of the machine or container.";
+
+const SETUP_EXAMPLES: &str = "\
+Examples:
+  Show what would be done:
+    leat setup --store s3://my-bucket/leat --dry-run
+  Create or check the bucket. You can repeat this command:
+    leat setup --store s3://my-bucket/leat
+  Prepare a bucket of an S3-compatible store:
+    AWS_ENDPOINT_URL=http://127.0.0.1:9000 leat setup --store s3://my-bucket
+
+Exit codes: 0 success, 1 a step failed or the bucket needs a change first, 2 wrong usage.";
+
+const RECOVER_EXAMPLES: &str = "\
+Stop all servers and functions first. Examples:
+  Show which streams would lose records:
+    leat recover --store s3://my-bucket/leat --express-store s3://new--x-s3/leat --dry-run
+  Restore them, after a question:
+    leat recover --store s3://my-bucket/leat --express-store s3://new--x-s3/leat
+
+Exit codes: 0 success, 1 the command failed or was not confirmed, 2 wrong usage.";
+
+const INSPECT_EXAMPLES: &str = "\
+Examples:
+  leat inspect                            the store, its basins and buckets
+  leat inspect demo-basin                 a basin and its streams
+  leat inspect demo-basin my-stream       a stream
+  leat inspect --bucket chats room/42     a stream in a bucket of Durable Streams
+  leat inspect --verify                   read all data and report errors
+
+Exit codes: 0 success, 1 the command failed or found errors, 2 wrong usage.";
+
+/// A durable stream store that keeps its data in an S3 bucket or a local folder
+#[derive(Debug, Parser)]
+#[command(name = "leat", version, after_help = SERVE_EXAMPLES, args_conflicts_with_subcommands = true)]
+pub(crate) struct CommandLine {
+    #[command(subcommand)]
+    pub(crate) role: Option<RoleArgs>,
+    #[command(flatten)]
+    pub(crate) serve: ServeArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RoleArgs {
+    /// Run a server (default)
+    #[command(after_help = SERVE_EXAMPLES)]
+    Serve(ServeArgs),
+    /// Run as an AWS Lambda function (default inside AWS Lambda)
+    Lambda(LambdaArgs),
+    /// Create or check a bucket, install its lifecycle rules and test the store
+    #[command(after_help = SETUP_EXAMPLES)]
+    Setup(SetupArgs),
+    /// Check whether the server on this machine is healthy
+    Health(HealthArgs),
+    /// Delete expired and deleted data, once
+    Sweep(SweepArgs),
+    /// Restore streams whose newest records were lost with the express store
+    #[command(after_help = RECOVER_EXAMPLES)]
+    Recover(RecoverArgs),
+    /// Show what the store contains
+    #[command(after_help = INSPECT_EXAMPLES)]
+    Inspect(InspectArgs),
+    #[command(flatten)]
+    Tool(ToolArgs),
+}
