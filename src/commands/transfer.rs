@@ -1,7 +1,8 @@
 //! Connects `leat export` and `leat import` to their store, files and pipes.
 
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Write};
-use std::{fs::File, process::ExitCode, sync::Arc, time::Duration};
+use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use crate::commands::{BoxError, Stdout, USAGE_TIMEOUT, for_stores, stores::open};
 use crate::config::Stores;
@@ -34,17 +35,30 @@ async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
 pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
     let service = service(stores, OpenMode::ReadOnly).await?;
     let export = Export::open(&service, &config).await?;
-    let out: Box<dyn Write> = match &config.output {
+    // A file is replaced only by a complete export. Devices and pipes are written directly.
+    let replaced = config.output.as_ref().filter(|path| path.symlink_metadata().is_ok_and(|it| it.is_file()));
+    let partial = replaced.map(|path| path.with_added_extension("partial"));
+    let out: Box<dyn Write> = match partial.as_ref().or(config.output.as_ref()) {
         Some(path) => Box::new(
             File::create(path).map_err(|error| format!("cannot write `{}`: {error}", path.display()))?,
         ),
         None => Box::new(io::stdout()),
     };
+    if let Some((partial, path)) = partial.as_ref().zip(replaced) {
+        fs::set_permissions(partial, path.metadata()?.permissions())?;
+    }
     let shows_records = config.output.is_none() && io::stdout().is_terminal();
     let progress = if shows_records { Progress::default() } else { Progress::show("Exporting", "records") };
     match export.run(&mut BufWriter::new(out), progress).await {
         Ok(summary) => {
             drop(write!(io::stderr(), "{summary}"));
+            match partial.as_ref().zip(replaced) {
+                Some((partial, path)) if summary.is_complete() => fs::rename(partial, path)?,
+                Some((partial, _)) => {
+                    writeln!(io::stderr(), "The incomplete export is in `{}`.", partial.display())?
+                }
+                None => {}
+            }
             Ok(if summary.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Err(error) => match error.downcast_ref::<io::Error>() {

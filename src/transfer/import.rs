@@ -24,7 +24,7 @@ use crate::types::encryption::Cipher;
 use crate::types::error::{Invalid, describe};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::record::{AppendInput, StreamPosition};
+use crate::types::record::{AppendInput, Record, StreamPosition};
 use crate::walk::Container;
 
 /// Streams that are written at the same time.
@@ -76,7 +76,15 @@ async fn open_container(
         ContainerName::Basin(basin) => {
             let stream_cipher = config.scope.key.as_ref().map(|_| Cipher::Aegis256);
             service
-                .create_basin(basin, BasinConfig { stream_cipher, ..BasinConfig::default() }, None)
+                .create_basin(
+                    basin,
+                    BasinConfig {
+                        stream_cipher,
+                        default_stream_config: for_good(),
+                        ..BasinConfig::default()
+                    },
+                    None,
+                )
                 .await?;
             Container::Basin(service.open_container(basin).await?)
         }
@@ -84,6 +92,11 @@ async fn open_container(
     };
     summary.lock().new_container = Some(name.clone());
     Ok(created)
+}
+
+/// With the built-in retention, imported history would be gone after a week.
+fn for_good() -> StreamConfigLayer {
+    StreamConfigLayer { retention_policy: Some(RetentionPolicy::Infinite), ..StreamConfigLayer::default() }
 }
 
 struct Import<'a> {
@@ -121,6 +134,7 @@ impl Import<'_> {
 
     async fn stream(&self, name: &StreamName, mut entries: &[Entry]) -> Result<(), Failure> {
         let Some(first) = entries.first() else { return Ok(()) };
+        check_order(first, entries)?;
         let stream = self.service.engine().stream(&self.container.identity(name));
         let version = Box::pin(self.open(&stream, first, entries)).await?;
         let mut target = Target { stream, tail: version.doc.tail_position(), version };
@@ -128,9 +142,8 @@ impl Import<'_> {
             let tail = target.tail.seq_num;
             let (batch, rest) = entries.split_at(batch_length(entries, seq_num, tail));
             if seq_num > tail {
-                let why = format!(
-                    "`seq_num` is {seq_num}, but the next one must be {tail}; --start-at gives the records new numbers"
-                );
+                let why =
+                    format!("`seq_num` is {seq_num}, but the next one must be {tail}{}", self.advice(tail));
                 return Err(Failure(line, why));
             } else if seq_num < tail {
                 self.compare(&target, batch).await?;
@@ -173,11 +186,7 @@ impl Import<'_> {
         first: &Entry,
         entries: &[Entry],
     ) -> Result<Arc<ManifestVersion>, Failure> {
-        // With the built-in retention, imported history would be gone after a week.
-        let config = StreamConfigLayer {
-            retention_policy: Some(RetentionPolicy::Infinite),
-            ..StreamConfigLayer::default()
-        };
+        let config = for_good();
         let mut empty = EmptyStream { next_seq_num: first.seq_num, config, cipher: None, content_type: None };
         let mut future = None;
         let created = match &self.container {
@@ -256,19 +265,33 @@ impl Import<'_> {
             match stored.next_if(|stored| stored.seq_num == *seq_num) {
                 None if *is_place_given => self.summary.lock().note(Note::Gone, *line),
                 Some(same) if same.body == record.body && same.headers == record.headers => {
-                    self.summary.lock().present += 1;
+                    let mut summary = self.summary.lock();
+                    summary.present += 1;
+                    if record.timestamp.is_some_and(|given| given != same.timestamp) {
+                        summary.note(Note::OtherTime, *line);
+                    }
                 }
                 other => {
                     let has = if other.is_some() { "another record" } else { "no record any more" };
-                    let tail = target.tail.seq_num;
-                    let why = format!(
-                        "it has {has} at `seq_num` {seq_num}; to add all lines after its end, use --start-at {tail}"
-                    );
+                    let why =
+                        format!("it has {has} at `seq_num` {seq_num}{}", self.advice(target.tail.seq_num));
                     return Err(Failure(*line, why));
                 }
             }
         }
         Ok(())
+    }
+
+    /// What to do about a line without a place. New numbers for lines that are stored already would double them.
+    fn advice(&self, tail: u64) -> String {
+        let summary = self.summary.lock();
+        match self.config.scope.stream.is_some() && summary.imported + summary.present == 0 {
+            true => format!("; to add all lines after its end, use --start-at {tail}"),
+            false => {
+                "; other lines may be stored already, so import only the rest of this stream with --start-at"
+                    .to_owned()
+            }
+        }
     }
 
     /// Appends records at the tail, and yields the position after them.
@@ -317,7 +340,11 @@ impl Import<'_> {
                 Some(given) if given < last => summary.note(Note::Raised, *line),
                 Some(given) if given > last => summary.note(Note::Lowered, *line),
                 Some(_) => {}
+                None if last > now_ms + FUTURE_MS_MIN => summary.note(Note::Raised, *line),
                 None => summary.note(Note::Undated, *line),
+            }
+            if is_command(record) {
+                summary.note(Note::Command, *line);
             }
             if let Some(secs) = config.retention_policy.age_secs() {
                 summary.note(Note::Expires(secs), *line);
@@ -330,12 +357,35 @@ impl Import<'_> {
     }
 }
 
+/// Checks that lines have no gap, and that none lies before the first, at which a new stream begins. They may be repeated.
+fn check_order(first: &Entry, entries: &[Entry]) -> Result<(), Failure> {
+    let mut next = first.seq_num;
+    for &Entry { line, seq_num, .. } in entries {
+        if !(first.seq_num..=next).contains(&seq_num) {
+            let why = format!(
+                "`seq_num` is {seq_num}, but the next one must be {next}: sort the lines, or remove `seq_num` from all of them"
+            );
+            return Err(Failure(line, why));
+        }
+        next = next.max(seq_num + 1);
+    }
+    Ok(())
+}
+
+fn is_command(record: &Record) -> bool {
+    matches!(record.command(), Ok(Some(_)))
+}
+
 /// Number of entries, at least one, that follow each other from `first` on, fit into a batch and lie on one side of the tail.
+/// A command is alone, so that its refusal names its line.
 fn batch_length(entries: &[Entry], first: u64, tail: u64) -> usize {
     let mut bytes = 0;
     let fitting = (first..).zip(entries).take(BATCH_RECORDS_MAX).take_while(|(seq_num, entry)| {
         bytes += entry.record.metered_bytes();
-        entry.seq_num == *seq_num && (*seq_num < tail) == (first < tail) && bytes <= BATCH_METERED_BYTES_MAX
+        !is_command(&entry.record)
+            && entry.seq_num == *seq_num
+            && (*seq_num < tail) == (first < tail)
+            && bytes <= BATCH_METERED_BYTES_MAX
     });
     fitting.count().max(1)
 }

@@ -21,7 +21,7 @@ const SEQ_NUM_MAX: u64 = i64::MAX.unsigned_abs();
 pub(super) struct Entry {
     pub(super) line: u64,
     pub(super) seq_num: u64,
-    /// Whether the line or the command names the sequence number. Otherwise the line may be meant for a new stream.
+    /// Whether the line names its sequence number. Otherwise nothing says that the stream ever had it.
     pub(super) is_place_given: bool,
     pub(super) content_type: Option<ContentType>,
     pub(super) record: Record,
@@ -111,13 +111,18 @@ impl<'a> Input<'a> {
             );
         }
         let (bytes, bytes_max) = match scope.container {
+            ContainerName::Basin(_) if content_type.is_some() => {
+                return refuse(
+                    "only Durable Streams have a `content_type`: add --bucket, or remove the field",
+                );
+            }
             ContainerName::Basin(_) => (record.metered_bytes(), RECORD_METERED_BYTES_MAX),
             ContainerName::Bucket(_) => (record.body.len() as u64, DURABLE_APPEND_BYTES_MAX as u64),
         };
         if bytes > bytes_max {
             return refuse(&format!("a record must have at most {bytes_max} bytes, got {bytes}"));
         }
-        let is_place_given = own.or(*start_at).is_some();
+        let is_place_given = own.is_some();
         Ok((stream, Entry { line: self.line, seq_num: place, is_place_given, content_type, record }))
     }
 }

@@ -14,6 +14,8 @@ pub(super) enum Note {
     Replaced,
     Uncapped,
     Gone,
+    OtherTime,
+    Command,
     /// With the retention in seconds.
     Expires(u64),
 }
@@ -61,6 +63,8 @@ impl fmt::Display for Summary {
                     write!(f, "Created {streams} as `uncapped`, to keep timestamps in the future")
                 }
                 Note::Gone => write!(f, "Skipped {records} at sequence numbers that are trimmed or expired"),
+                Note::OtherTime => write!(f, "Took {records} for stored ones that have another timestamp"),
+                Note::Command => write!(f, "Executed {} to trim or fence", count(*lines, "command")),
                 Note::Expires(secs) => write!(f, "Retention will delete {records} in {}", duration(*secs)),
             }?;
             writeln!(f, " (first in line {first}).")?;

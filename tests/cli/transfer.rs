@@ -157,6 +157,10 @@ fn encrypted_streams_need_their_key_and_a_key_is_never_ignored() {
     }
     assert_eq!(folder.column("export demo-basin --key-file key", "body"), json!(["secret"]));
     assert_eq!(folder.fails("export demo-basin", "", "--key-file"), "");
+    fs::write(folder.0.path().join("out"), "earlier").unwrap();
+    folder.ok("export demo-basin --key-file key --output out", "");
+    folder.fails("export demo-basin --output out", "", "out.partial");
+    assert!(fs::read_to_string(folder.0.path().join("out")).unwrap().contains("secret"));
     folder.fails("import demo-basin t", line, "--key-file");
     folder.ok("import plain-basin", line);
     folder.fails("import plain-basin t --key-file key", line, "would not be encrypted");
@@ -184,4 +188,23 @@ async fn durable_streams_keep_their_offsets_times_and_content_types() {
         assert_eq!(read.is(200).json(), json!([[1], "two", 3]));
     }
     folder.ok("inspect --verify", "");
+}
+
+#[test]
+fn no_line_is_dropped_or_doubled_silently() {
+    let folder = Folder::new();
+    let lines = |numbers: &[u64]| {
+        numbers.iter().map(|n| format!("{}\n", json!({"seq_num": n, "body": "x"}))).collect::<String>()
+    };
+    for numbers in [[2, 1], [10, 30]] {
+        let summary =
+            folder.fails("import demo-basin s", &lines(&numbers), "line 2: stream `s`: `seq_num` is");
+        assert!(summary.contains("Imported 0 records"), "{summary}");
+    }
+    folder.ok("import demo-basin s", &lines(&[10]));
+    folder.fails("import demo-basin s --start-at 0", &lines(&[30]), "use --start-at 11");
+    folder.fails("import demo-basin", r#"{"stream":"s","body":"y"}"#, "only the rest of this stream");
+    let other_day = folder.ok("import demo-basin s", r#"{"seq_num":10,"body":"x","timestamp":1}"#);
+    assert!(other_day.contains("another timestamp"), "{other_day}");
+    folder.fails("import demo-basin t", r#"{"body":"x","content_type":"text/plain"}"#, "add --bucket");
 }
