@@ -64,10 +64,11 @@ pub(crate) async fn ensure(
     let operations = [Operation::CreateStream, Operation::ReconfigureStream];
     let (service, stored) = access.stream(&operations, &basin, &name)?;
     let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &stored);
-    let call = service.ensure_stream(&basin, &stored, body.clone().try_into()?);
-    let ensured = audit
-        .run_change(call, |(_, result)| (*result == stream::Provision::Updated).then(|| json_text(&body)));
-    let (info, result) = ensured.await?;
+    let call = service.ensure_config(&basin, &stored, body.try_into()?);
+    let ensured = audit.run_change(call, |(_, result, config)| {
+        (*result == stream::Provision::Updated).then(|| json_text(&StreamConfig::from(*config)))
+    });
+    let (info, result, _) = ensured.await?;
     Ok(respond::ensured(result, &StreamInfo::from(stream::StreamInfo { name, ..info })))
 }
 

@@ -59,17 +59,27 @@ impl Service {
         name: &StreamName,
         config: StreamConfigLayer,
     ) -> Result<(StreamInfo, Provision)> {
+        self.ensure_config(basin, name, config).await.map(|(info, provision, _)| (info, provision))
+    }
+
+    /// The same, and returns the resolved configuration.
+    pub(crate) async fn ensure_config(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+        config: StreamConfigLayer,
+    ) -> Result<(StreamInfo, Provision, StreamConfig)> {
         let deadline = self.deadline();
         loop {
             let (found, provision) = self.provision(basin, name, config, None).await?;
             if provision == Provision::Created {
-                return Ok((info(name, &found), provision));
+                return Ok((info(name, &found), provision, found.config));
             }
             let record = self.open_container::<BasinRecord>(basin).await?;
             let default = record.config.default_stream_config;
             let resolved = config.merge(default).resolve(self.default_storage_class);
             match self.set_config(&record, name, |_| resolved).await {
-                Ok((manifest, provision)) => return Ok((info(name, &manifest), provision)),
+                Ok((manifest, provision)) => return Ok((info(name, &manifest), provision, resolved)),
                 Err(Error::StreamNotFound(_)) if deadline.has_passed() => {
                     return Err(Error::TransactionConflict(name.to_string()));
                 }
