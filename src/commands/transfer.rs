@@ -55,7 +55,7 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
             match partial.as_ref().zip(replaced) {
                 Some((partial, path)) if summary.is_complete() => fs::rename(partial, path)?,
                 Some((partial, _)) => {
-                    writeln!(io::stderr(), "The incomplete export is in `{}`.", partial.display())?
+                    writeln!(io::stderr(), "The incomplete export is in `{}`.", partial.display())?;
                 }
                 None => {}
             }
