@@ -5,6 +5,7 @@
 //! Exit codes: 0 success, 1 the command failed, found a problem or was interrupted, 2 wrong usage.
 
 mod backup;
+mod repair;
 mod stores;
 mod transfer;
 
@@ -107,6 +108,7 @@ async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
         Tool::Backup(config) => Box::pin(backup::run(config, stores)).await,
         Tool::Export(config) => Box::pin(transfer::export(config, stores)).await,
         Tool::Import(config) => Box::pin(transfer::import(config, stores)).await,
+        Tool::Repair(config) => Box::pin(repair::run(config, stores)).await.map(|()| ExitCode::SUCCESS),
     }
 }
 
@@ -304,7 +306,7 @@ async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode
     let (store, opened) = open(stores, OpenMode::ReadOnly, &Clock::system()).await?;
     let inspector = Inspector::new(Arc::new(Placement::new(store)), opened.record);
     if config.verify {
-        let verification = inspector.verify(container, stream).await?;
+        let verification = inspector.verify_with_progress(container, stream).await?;
         report(config.format, &verification)?;
         return Ok(if verification.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }

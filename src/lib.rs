@@ -16,6 +16,7 @@ pub mod memory;
 mod progress;
 mod question;
 pub mod recover;
+pub mod repair;
 pub mod root_token;
 pub mod serve;
 pub mod service;

@@ -2,19 +2,21 @@
 //!
 //! The main store has an earlier version of each manifest. It becomes the newest one.
 
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{self, Write};
 use std::sync::Arc;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::config::RecoverConfig;
 use crate::storage::frame::Damaged;
 use crate::storage::key::MANIFESTS;
 use crate::storage::placement::{Lost, Placement};
-use crate::store::{Error, Result, Store, list_all};
+use crate::store::{Error, Store};
+use crate::walk::{self, STREAMS_AT_ONCE};
+use crate::{progress::Progress, question::confirm, storage};
 
-/// Manifests that are checked at the same time.
-const CHECKS_AT_ONCE: usize = 32;
+const QUESTION: &str =
+    "Newer records are lost for good after this, even if the express store comes back. Continue?";
 /// Streams that are printed.
 const PRINTED_MAX: usize = 20;
 
@@ -50,44 +52,30 @@ pub async fn run(store: Arc<dyn Store>, config: RecoverConfig, out: &mut impl Wr
     if config.dry_run {
         return Ok(Outcome::Restored);
     }
-    if !config.yes && !is_confirmed(out)? {
+    if !config.yes && !confirm(out, QUESTION)? {
         writeln!(out, "Nothing was changed.")?;
         return Ok(Outcome::Cancelled);
     }
-    let restored = stream::iter(&lost).map(|lost| placement.restore(lost)).buffer_unordered(CHECKS_AT_ONCE);
+    let restored = stream::iter(&lost).map(|lost| placement.restore(lost)).buffer_unordered(STREAMS_AT_ONCE);
     let restored: Vec<bool> = restored.try_collect().await.map_err(io::Error::other)?;
     let restored = restored.into_iter().filter(|restored| *restored).count();
     writeln!(out, "Restored streams: {restored}.")?;
     Ok(Outcome::Restored)
 }
 
-async fn find(store: &dyn Store, placement: &Placement) -> Result<Vec<Lost>> {
-    let listed = list_all(store, MANIFESTS.to_owned()).await?;
-    let found = stream::iter(listed).map(|listed| async move {
+async fn find(store: &dyn Store, placement: &Placement) -> Result<Vec<Lost>, storage::Error> {
+    let progress = &Progress::show("Checking", "streams");
+    // Manifests instead of catalogs, which lack the streams of Leat itself.
+    let found = walk::objects(store, MANIFESTS, None).map_ok(|listed| async move {
+        progress.add(1);
         match placement.find_lost(&listed.key).await {
             // It must not keep the others from being restored.
             Err(Error::Refused { key, source, .. }) if source.is::<Damaged>() => {
                 tracing::error!(key, %source, "a stream is damaged, and stays as it is");
                 Ok(None)
             }
-            found => found,
+            found => found.map_err(storage::Error::Store),
         }
     });
-    let found: Vec<_> = found.buffered(CHECKS_AT_ONCE).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
-}
-
-fn is_confirmed(out: &mut impl Write) -> io::Result<bool> {
-    if !io::stdin().is_terminal() {
-        writeln!(out, "Run the command in a terminal, or with --yes.")?;
-        return Ok(false);
-    }
-    write!(
-        out,
-        "Newer records are lost for good after this, even if the express store comes back. Continue? [y/N] "
-    )?;
-    out.flush()?;
-    let mut answer = String::new();
-    io::stdin().lock().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    found.try_buffered(STREAMS_AT_ONCE).try_filter_map(|lost| ready(Ok(lost))).try_collect().await
 }

@@ -40,7 +40,6 @@ use crate::engine::stream::registry::{InUse, Registry};
 use crate::engine::usage::counted_store::CountedStore;
 use crate::engine::usage::meter::ContainerMeter;
 use crate::engine::versions::{Journals, Places, Versions};
-use crate::storage;
 use crate::storage::cas::commit::PutLatency;
 use crate::storage::format::identity::{INTERNAL, Identity};
 use crate::store::{self, Store};
@@ -184,11 +183,6 @@ impl Engine {
     /// The journals of all processes: a few requests for each.
     pub async fn list_journals(&self) -> Result<Vec<JournalSummary>> {
         versions::list_journals(self).await
-    }
-
-    /// An error for each journal that is damaged.
-    pub(crate) async fn verify_journals(&self) -> Result<Vec<storage::Error>> {
-        versions::verify_journals(self).await
     }
 
     /// Ends a journal that is not in use, commits what it has to the manifests of its streams, and removes it later.

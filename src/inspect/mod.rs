@@ -15,6 +15,7 @@ pub use durable::{
     DurableReport, ForkSourceReport, ProducerPageReport, ProducerReport, SnapshotReport, StreamIdReport,
 };
 pub use show::{ContainerReport, ContainerSummary, JournalReport, ObjectReport, StoreReport, StreamReport};
+pub(crate) use verify::{Damage, Finding, verify};
 pub use verify::{Problem, Verification};
 
 use crate::engine::{self, Engine, JournalSummary};

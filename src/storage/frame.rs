@@ -37,9 +37,9 @@ pub const WRITER: u8 = 5;
 pub(crate) const PROTECTED_WRITER: u8 = 6;
 
 const MAGIC: &[u8; 4] = b"LEAT";
-const HEADER_BYTES: usize = 12;
+pub(super) const HEADER_BYTES: usize = 12;
 const PLACE_AT: usize = 7;
-const CRC_AT: usize = 8;
+pub(super) const CRC_AT: usize = 8;
 
 /// Kind of a stored document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 //! | `meta/clock` | empty; written to measure the time of the store |
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |
 //! | `meta/restore[-<kind>-<name>]` | key of the generation from which the store, a basin or a bucket is being restored |
+//! | `meta/damaged/<key>.<checksum>` | copy of a damaged object that was replaced |
 //! | `basins/<basin>` | basin record |
 //! | `basin-catalog/<basin>!<incarnation>` | empty; lists a basin |
 //! | `buckets/<bucket>` | bucket record (Durable Streams) |

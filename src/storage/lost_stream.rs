@@ -18,8 +18,7 @@ const REMOVALS_AT_ONCE: usize = 16;
 /// An incarnation of a stream that has chunks, but no manifest.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "manifest `{manifest}` was lost, and the records below `{}` cannot be read without it: restore it from a backup, or \
-     delete these objects",
+    "manifest `{manifest}` was lost, and the records below `{}` cannot be read without it: run `leat repair`",
     prefixes.join("` and `")
 )]
 pub(crate) struct LostStream {

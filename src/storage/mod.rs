@@ -10,15 +10,19 @@
 //! | [`startup`] | opening a store |
 //! | `basin_catalog` | adds missing entries to the list of basins |
 //! | `lost_stream` | recognises streams whose manifest was lost |
+//! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 
 pub(crate) mod basin_catalog;
 pub mod cas;
+pub(crate) mod damaged;
 pub mod format;
 pub mod frame;
+pub(crate) mod journal_survey;
 pub mod key;
 pub(crate) mod lost_stream;
 pub mod placement;
 pub mod startup;
+pub(crate) mod unusable_manifest;
 
 use crate::store;
 

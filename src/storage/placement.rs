@@ -103,9 +103,10 @@ impl Placement {
         let mut missing = None;
         for _ in 0..MOVES_MAX {
             let Some(object) = found else { return Ok(None) };
-            let Some(pointer) = decode(key, &object.bytes)? else { return Ok(Some(object)) };
+            // The caller finds out that an object is damaged, and can replace it.
+            let Ok(Some(pointer)) = Pointer::decode(&object.bytes) else { return Ok(Some(object)) };
             match self.inner.get(&in_express(key, pointer.id)).await? {
-                Some(current) if Place::of(&current.bytes) == Place::Express => {
+                Some(current) if !is_last_version(&current.bytes) => {
                     let etag = join(pointer.id, &current.etag);
                     return Ok(Some(Object { etag, ..current }));
                 }
@@ -194,9 +195,14 @@ impl Placement {
 
     /// Finds out whether the express store has lost a manifest. An express store that does not answer is an error.
     pub async fn find_lost(&self, key: &str) -> Result<Option<Lost>> {
+        self.find_unless(key, |_| true).await
+    }
+
+    /// The same, but a version in the express store counts only if it `is_usable`.
+    pub(crate) async fn find_unless(&self, key: &str, is_usable: fn(&Bytes) -> bool) -> Result<Option<Lost>> {
         let Some(object) = self.inner.get(key).await? else { return Ok(None) };
         let Some(pointer) = decode(key, &object.bytes)? else { return Ok(None) };
-        if self.inner.get(&in_express(key, pointer.id)).await?.is_some() {
+        if self.inner.get(&in_express(key, pointer.id)).await?.is_some_and(|found| is_usable(&found.bytes)) {
             return Ok(None);
         }
         let copy = Manifest::decode_any(&pointer.copy).map_err(|e| refused(Operation::Get, key, e))?;
@@ -246,6 +252,11 @@ fn refused(operation: Operation, key: &str, source: impl Into<crate::store::Sour
 
 fn decode(key: &str, bytes: &Bytes) -> Result<Option<Pointer>> {
     Pointer::decode(bytes).map_err(|damaged| refused(Operation::Get, key, damaged))
+}
+
+/// Whether a version in the express store is to replace its pointer. A damaged one must not: the pointer has the only copy.
+fn is_last_version(bytes: &Bytes) -> bool {
+    Place::of(bytes) != Place::Express && frame::open(Kind::Manifest, "manifest", bytes).is_ok()
 }
 
 /// ETag of a version in the express store.

@@ -11,6 +11,7 @@
 mod support;
 
 mod backup;
+mod repair;
 mod serve;
 mod settings;
 mod setup;

@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use crate::support::client::{Client, WITHIN, records};
 use crate::support::server::{Server, ServerOptions};
 
-fn leat(folder: &Path, args: &[&str]) -> Output {
+pub(crate) fn leat(folder: &Path, args: &[&str]) -> Output {
     let store = format!("file://{}", folder.display());
     crate::leat(&[args, &["--store", &store, "--log", "warn"]].concat(), &[])
 }
 
-fn text(output: &Output) -> String {
+pub(crate) fn text(output: &Output) -> String {
     crate::stdout(output) + &crate::stderr(output)
 }
 
@@ -24,7 +24,7 @@ fn report(folder: &Path, args: &[&str]) -> Value {
 }
 
 /// The files below a folder of the store.
-fn files(folder: &Path, part: &str) -> Vec<PathBuf> {
+pub(crate) fn files(folder: &Path, part: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![folder.join(part)];
     while let Some(next) = open.pop() {
@@ -37,7 +37,7 @@ fn files(folder: &Path, part: &str) -> Vec<PathBuf> {
     found
 }
 
-async fn filled(server: &Server) -> Client {
+pub(crate) async fn filled(server: &Server) -> Client {
     let client = Client::with_basin_on(server, "demo-basin").await;
     for stream in ["orders/42", "other"] {
         client.stream(stream).await;

@@ -118,8 +118,8 @@ async fn damage_that_is_found_after_a_conflict_is_not_reported_as_a_timeout() {
     let other = function(&cluster);
     other.append("s0", &["first"]).await.expect("appended");
     let owner = with_journal(&cluster, &streams(1)).await;
-    let index = owner.service_list("journal/").await.pop().unwrap();
-    cluster.store.put(&index.key, "damaged".into()).await.unwrap();
+    let entry = owner.service_list("journal/").await.remove(0);
+    cluster.store.put(&entry.key, "damaged".into()).await.unwrap();
     let outcome = other.append("s0", &["a"]).await;
     assert!(matches!(outcome, Err(Error::Storage { .. })), "{outcome:?}");
 }

@@ -39,6 +39,7 @@ mod lost_manifests;
 mod memory;
 mod producers;
 mod reads;
+mod repair;
 mod request_counts;
 mod restores;
 mod scale;

@@ -23,7 +23,7 @@ async fn produce(process: &Process, n: u64, seq: u64) -> Result<Appended, Error>
 }
 
 /// Lets this many producers make their first append, one after the other.
-async fn begin(process: &Process, producers: std::ops::Range<u64>) {
+pub(crate) async fn begin(process: &Process, producers: std::ops::Range<u64>) {
     for n in producers {
         produce(process, n, 0).await.expect("appended");
     }

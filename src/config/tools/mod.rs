@@ -3,6 +3,7 @@
 //! They are no variants of [`Role`](crate::config::Role), because programs that match on it must keep compiling.
 
 pub(crate) mod backup;
+pub(crate) mod repair;
 pub(crate) mod transfer;
 
 use clap::Subcommand;
@@ -28,6 +29,9 @@ pub(crate) enum ToolArgs {
     /// Append records from JSON Lines, without duplicates
     #[command(after_help = transfer::IMPORT_EXAMPLES)]
     Import(transfer::ImportArgs),
+    /// Make a damaged store usable again
+    #[command(after_help = repair::EXAMPLES)]
+    Repair(repair::RepairArgs),
 }
 
 /// A command with its settings. All values are valid.
@@ -36,6 +40,7 @@ pub(crate) enum Tool {
     Backup(backup::BackupConfig),
     Export(transfer::ExportConfig),
     Import(transfer::ImportConfig),
+    Repair(repair::RepairConfig),
 }
 
 impl ToolArgs {
@@ -48,6 +53,7 @@ impl ToolArgs {
             Self::BackupFunction(args) => args.check(checker),
             Self::Export(args) => args.check(checker),
             Self::Import(args) => args.check(checker),
+            Self::Repair(args) => args.check(checker),
         }
     }
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 pub(crate) use freshness::Ticket;
-pub(crate) use journal::{EntryHold, Journals, find_servers, list_journals, settle_journal, verify_journals};
+pub(crate) use journal::{EntryHold, Journals, find_servers, list_journals, settle_journal};
 pub use journal::{JournalOptions, JournalSummary, Settled};
 pub(crate) use newest::OnResize;
 pub(crate) use places::Places;

@@ -40,6 +40,13 @@ impl Service {
                     self.unlist_ended(target).await?;
                     return Err(error);
                 }
+                Err(error @ Error::Other(service::Error::Storage { .. }))
+                    if *condition == Precondition::default() =>
+                {
+                    let bucket = self.open_container::<BucketRecord>(&target.bucket).await?;
+                    let stream = self.stream_in::<BucketRecord>(bucket.header.incarnation, name);
+                    return if self.end_if_damaged(&stream).await? { Ok(()) } else { Err(error) };
+                }
                 found => found?,
             };
             let durable = durable_state(&found.doc)?;

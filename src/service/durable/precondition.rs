@@ -4,7 +4,7 @@ use crate::service::durable::error::{Error, Result};
 use crate::types::{durable::StateTag, id::Incarnation};
 
 /// Condition of a request. The default holds for every stream.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Precondition {
     /// The incarnation from which the client has its offsets.
     pub(crate) incarnation: Option<Incarnation>,

@@ -10,6 +10,7 @@ use crate::service::error::{Error, Result, stream_error};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::{self, CatalogEntry};
 use crate::storage::lost_stream::LostStream;
+use crate::storage::{journal_survey, unusable_manifest::UnusableManifest};
 use crate::store;
 use crate::types::id::Incarnation;
 
@@ -54,6 +55,22 @@ impl Service {
             Err(engine::Error::NoStream) => Ok(false),
             Err(error) => Err(stream_error(&stream.identity.name, error)),
         }
+    }
+
+    /// Ends a stream that cannot be loaded, because its manifest or its journal is damaged. Returns whether it was such a stream.
+    pub(crate) async fn end_if_damaged(&self, stream: &Stream) -> Result<bool> {
+        let (store, now_ms) = (self.engine.store_of(stream.identity.container), self.now_ms());
+        let Ok(found) = UnusableManifest::load(&*store, &stream.identity).await else { return Ok(false) };
+        if !stream.reload().await.is_err_and(|error| error.is_damage()) {
+            return Ok(false);
+        }
+        match found.intact.as_ref().map(|intact| intact.journal) {
+            Some(Some(attached)) => journal_survey::end(&*store, attached.journal, now_ms).await?,
+            Some(None) => return Ok(false),
+            None => journal_survey::end_all(&*store, now_ms).await?,
+        }
+        found.end(&found.entries, now_ms).await?;
+        Ok(true)
     }
 
     /// Removes the catalog entry of a stream that has ended.

@@ -148,7 +148,11 @@ impl Service {
         let stream = self.stream_in::<BasinRecord>(basin, &entry.name);
         let deadline = self.deadline();
         loop {
-            match self.resolve_entry(&stream, &entry, 0).await? {
+            let state = self.resolve_entry(&stream, &entry, 0).await;
+            if matches!(state, Err(Error::Storage { .. })) && self.end_if_damaged(&stream).await? {
+                break;
+            }
+            match state? {
                 EntryState::Ended | EntryState::BeingCreated => break,
                 _ if deadline.has_passed() => return Err(Error::TransactionConflict(entry.name.to_string())),
                 EntryState::Live(found) => {

@@ -117,8 +117,10 @@ impl Service {
         Removal::Stream.check(&record, basin)?;
         let basin = record.header.incarnation;
         let stream = self.stream_in::<BasinRecord>(basin, name);
-        let found = stream.refresh().await.map_err(|error| stream_error(name, error))?;
-        let found = found.ok_or_else(not_found)?;
+        let found = match stream.refresh().await {
+            Err(error) if error.is_damage() && self.end_if_damaged(&stream).await? => return Ok(()),
+            found => found.map_err(|error| stream_error(name, error))?.ok_or_else(not_found)?,
+        };
         if !found.doc.header.is_live() {
             // An earlier deletion may have been interrupted before it removed the catalog entry.
             self.unlist(&stream, &found.doc).await?;

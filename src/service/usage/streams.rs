@@ -134,7 +134,7 @@ impl UsageReader {
             if batch.records.is_empty() {
                 break;
             }
-            for record in &batch.records {
+            for record in batch.records.iter().filter(|record| !record.body.is_empty()) {
                 let (at, record) = decode(record)?;
                 each(at, record);
             }
@@ -154,5 +154,13 @@ fn decode(record: &SequencedRecord) -> engine::Result<(RecordAt, UsageRecord)> {
     let decoded = UsageRecord::decode(&record.body);
     let decoded =
         decoded.map_err(|error| storage::Error::damaged(format!("usage record {}", at.seq_num), error));
-    Ok((at, decoded?))
+    match decoded {
+        // `leat repair` has put it in the place of a lost one.
+        Err(error) if record.body.is_empty() => Err(engine::Error::Unreadable {
+            seq_num: at.seq_num,
+            resume_at: at.seq_num + 1,
+            source: error.into(),
+        }),
+        decoded => Ok((at, decoded?)),
+    }
 }

@@ -25,10 +25,10 @@ use crate::storage::format::tail::InlineCommit;
 use crate::storage::{frame::Damaged, key::DataClass};
 use crate::types::{id::Incarnation, limits::BLOCK_BYTES_TARGET, record::Header};
 
-const HEAD: &[u8; 8] = b"LEATCHK1";
+pub(super) const HEAD: &[u8; 8] = b"LEATCHK1";
 const END: &[u8; 8] = b"LEATEND1";
-const CRC_BYTES: usize = 4;
-const TRAILER_BYTES: usize = 16;
+pub(super) const CRC_BYTES: usize = 4;
+pub(super) const TRAILER_BYTES: usize = 16;
 
 /// A block, as the footer describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

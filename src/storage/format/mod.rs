@@ -22,6 +22,7 @@ pub mod manifest_limits;
 mod manifest_stored;
 pub mod producers;
 pub mod record;
+pub(crate) mod salvage;
 pub mod store_record;
 pub mod submission;
 pub mod tail;

@@ -136,7 +136,7 @@ pub(crate) fn get_varint(rest: &mut Bytes) -> Result<u64, Damaged> {
     decode_varint(rest).map_err(|e| Damaged::new("number", e.to_string()))
 }
 
-fn get_bytes(rest: &mut Bytes) -> Result<Bytes, Damaged> {
+pub(super) fn get_bytes(rest: &mut Bytes) -> Result<Bytes, Damaged> {
     let length = usize::try_from(get_varint(rest)?).unwrap_or(usize::MAX);
     if length > rest.remaining() {
         return Err(Damaged::new("run", "a length reaches beyond its end"));

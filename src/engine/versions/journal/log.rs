@@ -17,8 +17,8 @@ use crate::storage::cas::document::{Versioned, load};
 use crate::storage::cas::header::Document;
 use crate::storage::format::journal::{Content, Entry, EntryId, Index, Portion};
 use crate::storage::frame::{Damaged, Place};
-use crate::storage::key;
-use crate::store::{ListQuery, Store};
+use crate::storage::{format::salvage::original_frame, journal_survey, key};
+use crate::store::Store;
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 use crate::types::time::{Clock, Deadline};
 
@@ -162,9 +162,8 @@ impl Log {
     }
 
     async fn load_index(&self) -> Result<()> {
-        if let Some(index) = load::<Index>(&*self.shared.store, &self.id).await? {
-            self.known().add_index(&index.doc);
-        }
+        let (index, _) = journal_survey::read_index(&*self.shared.store, self.id, self.next()).await?;
+        self.known().add_index(&index);
         Ok(())
     }
 
@@ -294,10 +293,7 @@ impl Log {
             let entries = (first..).take(LOOK_AHEAD.into()).map(|number| self.entry(number));
             return Ok(try_join_all(entries).await?.iter().flatten().map(|entry| entry.number).collect());
         }
-        let start_after = first.checked_sub(1).map(|number| key::journal_entry(self.id, number));
-        let query = ListQuery { prefix: key::journal(self.id), start_after, limit: LOOK_AHEAD.into() };
-        let listed = self.shared.store.list(query).await.map_err(Error::Store)?;
-        Ok(listed.iter().filter_map(|listed| key::journal_entry_number(&listed.key)).collect())
+        journal_survey::numbers(&*self.shared.store, self.id, first, LOOK_AHEAD.into()).await
     }
 
     fn entry_id(&self, number: u64) -> EntryId {
@@ -314,8 +310,10 @@ impl Log {
         let load = async {
             let found = self.shared.store.get(&key).await.map_err(Error::Store)?;
             let bytes = found.ok_or(None)?.bytes;
-            decode(&bytes)?;
-            Ok(bytes)
+            let Err(error) = decode(&bytes) else { return Ok(bytes) };
+            let original = original_frame(&bytes).filter(|bytes| decode(bytes).is_ok()).ok_or(error)?;
+            tracing::warn!(key, "corrected a flipped bit while reading a journal entry");
+            Ok(original)
         };
         match self.shared.objects.load_block::<Option<Error>>(self.object_id, block, load).await {
             Ok(bytes) => decode(&bytes).map(Some),
@@ -450,16 +448,23 @@ impl Log {
             let known = self.known();
             (known.indexable(), known.newest.clone())
         };
+        let first =
+            || Index { next, newest: newest.clone(), ..Index::first(self.id, self.now_ms(), self.address()) };
         // A commit fails after the deadline.
         while index.as_ref().is_none_or(|stored| stored.doc.next < next) {
             let base = match index.take() {
                 Some(base) => Some(base),
-                None => load(&*self.shared.store, &self.id).await?,
+                None => match load(&*self.shared.store, &self.id).await {
+                    Err(error) if error.is_damaged() => {
+                        return journal_survey::replace_index(&*self.shared.store, first()).await;
+                    }
+                    loaded => loaded?,
+                },
             };
             let doc = match &base {
                 Some(base) if base.doc.next >= next => break,
                 Some(base) => base.doc.next(next, self.now_ms(), newest.clone()),
-                None => Index { next, newest: newest.clone(), ..Index::first(self.id, self.now_ms(), None) },
+                None => first(),
             };
             *index = self.replace_index(base.as_ref(), doc, deadline).await?;
         }

@@ -15,7 +15,7 @@
 //! | `ownership` | whether this process may append a stream to its journal |
 //! | `demand` | when a journal pays |
 //! | `servers` | finds the other servers that write journals |
-//! | `show` | lists and verifies journals |
+//! | `show` | lists journals |
 //! | `settle` | moves what a journal has into the manifests after it has ended |
 
 mod demand;
@@ -44,7 +44,7 @@ pub(crate) use servers::find_servers;
 pub use settle::Settled;
 pub(crate) use settle::settle_journal;
 pub use show::JournalSummary;
-pub(crate) use show::{list_journals, verify_journals};
+pub(crate) use show::list_journals;
 pub(crate) use writer::EntryHold;
 pub(super) use writer::{Appended, JournalWriter};
 

@@ -6,11 +6,11 @@ use crate::engine::error::Result;
 use crate::engine::versions::journal::log::Log;
 use crate::engine::{Engine, Updated};
 use crate::storage::Error;
-use crate::storage::cas::document::load;
 use crate::storage::cas::header::Document;
 use crate::storage::format::journal::{Content, Entry, EntryId};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Damaged;
+use crate::storage::journal_survey;
 use crate::storage::key;
 use crate::store::{Listed, Store, list_all};
 use crate::types::id::{Incarnation, StreamHash};
@@ -118,8 +118,8 @@ async fn remove_records(store: &dyn Store, log: &Log) -> Result<u64> {
     removed.try_fold(0, |sum, removed| async move { Ok(sum + removed) }).await
 }
 
-/// An entry, if it has records.
+/// An entry, if it has records. A destroyed one may be a release.
 async fn load_with_records(store: &dyn Store, id: EntryId) -> Result<Option<Entry>> {
-    let entry = load::<Entry>(store, &id).await?.map(|found| found.doc);
+    let entry = journal_survey::entry(store, id.journal, id.number).await?;
     Ok(entry.filter(|entry| matches!(&entry.content, Content::Append(portions) if !portions.is_empty())))
 }

@@ -1,9 +1,8 @@
-//! Lists and verifies the journals of a store.
+//! Lists the journals of a store.
 
 use crate::engine::Engine;
 use crate::engine::error::Result;
-use crate::storage::{self, key};
-use crate::store::{ListQuery, Store};
+use crate::storage::journal_survey;
 use crate::types::id::Incarnation;
 
 /// State of a journal.
@@ -24,9 +23,12 @@ pub struct JournalSummary {
 /// The journals of all processes: a few requests for each.
 pub(crate) async fn list_journals(engine: &Engine) -> Result<Vec<JournalSummary>> {
     let mut summaries = Vec::new();
-    for id in list_ids(&*engine.store).await? {
+    for id in journal_survey::ids(&*engine.store).await? {
         let log = engine.shared.journals.new_log(id);
-        log.catch_up().await?;
+        match log.catch_up().await {
+            Err(error) if error.is_damaged() => tracing::warn!(%error, "a journal is shown in part only"),
+            read => read?,
+        }
         summaries.push(JournalSummary {
             id,
             entries: log.next(),
@@ -36,28 +38,4 @@ pub(crate) async fn list_journals(engine: &Engine) -> Result<Vec<JournalSummary>
         });
     }
     Ok(summaries)
-}
-
-/// Reads all journals up to their ends, and beyond. Returns an error for each one that cannot be read.
-pub(crate) async fn verify_journals(engine: &Engine) -> Result<Vec<storage::Error>> {
-    let mut errors = Vec::new();
-    for id in list_ids(&*engine.store).await? {
-        errors.extend(engine.shared.journals.new_log(id).catch_up_checked().await.err());
-    }
-    Ok(errors)
-}
-
-/// Ids of all journals: one LIST for each.
-async fn list_ids(store: &dyn Store) -> Result<Vec<Incarnation>> {
-    let mut ids = Vec::new();
-    for prefix in [key::JOURNALS, key::EXPRESS_JOURNALS] {
-        let mut query = ListQuery { prefix: prefix.to_owned(), start_after: None, limit: 1 };
-        while let Some(id) =
-            store.list(query.clone()).await?.first().and_then(|found| key::journal_id(&found.key))
-        {
-            query.start_after = Some(key::journal_index(id));
-            ids.push(id);
-        }
-    }
-    Ok(ids)
 }

@@ -1,0 +1,48 @@
+//! `leat repair`: shows a plan, asks, carries it out, and verifies again.
+
+use std::{io::Write, sync::Arc};
+
+use crate::commands::{BoxError, Stdout, stores::open};
+use crate::config::{Stores, tools::repair::RepairConfig};
+use crate::storage::{damaged::SET_ASIDE, startup::OpenMode};
+use crate::{engine, inspect, question::confirm, repair::Repairer, store::Retrying, types::time::Clock};
+
+/// Plans after which a repair gives up. Each can uncover damage behind what it repairs.
+const PLANS_MAX: usize = 12;
+
+/// Fails unless the last verification has found no problem.
+pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
+    let (clock, out) = (Clock::system(), &mut Stdout);
+    let mode = if config.dry_run { OpenMode::ReadOnly } else { OpenMode::Existing };
+    let (store, _) = open(stores, mode, &clock).await?;
+    let repairer =
+        Repairer::new(Arc::new(Retrying::new(store)), clock, engine::Options::default()).with_progress();
+    let mut previous = None;
+    for _ in 0..PLANS_MAX {
+        let plan = match repairer.plan(config.container.as_ref(), config.stream.as_ref()).await {
+            Err(inspect::Error::StreamNotFound(..)) if previous.is_some() => {
+                return Ok(writeln!(out, "The stream was removed.")?);
+            }
+            plan => plan?,
+        };
+        out.write_all(plan.to_string().as_bytes())?;
+        if plan.is_empty() {
+            return Ok(());
+        }
+        if !plan.is_progress_after(previous.as_ref()) {
+            break;
+        }
+        if config.dry_run {
+            return Err("the store has problems: run the command without --dry-run to repair them".into());
+        }
+        if plan.has_losses() && !config.yes && !confirm(out, "Give up what is marked as LOST, and repair?")? {
+            return Err("these repairs were not carried out".into());
+        }
+        writeln!(out, "Repairing. Damaged objects are kept below `{SET_ASIDE}`.")?;
+        for failure in repairer.apply(&plan).await {
+            writeln!(out, "Not completed: {failure}")?;
+        }
+        previous = Some(plan);
+    }
+    Err("problems remain".into())
+}

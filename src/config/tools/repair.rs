@@ -1,0 +1,56 @@
+//! Flags and settings of `leat repair`.
+
+use clap::Args;
+
+use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
+use crate::types::name::{ContainerName, StreamName};
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  Show what is damaged, what can be saved and what is lost:
+    leat repair --store s3://my-bucket/leat --dry-run
+
+  Repair one stream:
+    leat repair --store s3://my-bucket/leat my-basin orders/42";
+
+#[derive(Debug, Args)]
+pub(crate) struct RepairArgs {
+    /// Repair only this basin, or with --bucket this bucket
+    #[arg(value_name = "BASIN")]
+    container: Option<String>,
+
+    /// Repair only this stream
+    stream: Option<String>,
+
+    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    #[arg(long, requires = "container")]
+    bucket: bool,
+
+    /// Print what would be done and change nothing
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// Settings of `leat repair`.
+#[derive(Debug)]
+pub(crate) struct RepairConfig {
+    pub(crate) container: Option<ContainerName>,
+    pub(crate) stream: Option<StreamName>,
+    pub(crate) dry_run: bool,
+    pub(crate) yes: bool,
+}
+
+impl RepairArgs {
+    pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
+        let container = checker.container(self.container.as_deref(), self.bucket);
+        let stream = checker.stream(self.stream.as_deref());
+        (Tool::Repair(RepairConfig { container, stream, dry_run: self.dry_run, yes: self.yes }), self.common)
+    }
+}

@@ -1,0 +1,121 @@
+//! One step of a repair. The same code plans it, without writes, and carries it out.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::engine::{self, Engine};
+use crate::storage::{self, damaged, placement::Placement};
+use crate::store::{self, Object, Store};
+
+/// Why a step cannot be planned or carried out.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    Storage(#[from] storage::Error),
+    #[error(transparent)]
+    Store(#[from] store::Error),
+    #[error(transparent)]
+    Engine(#[from] engine::Error),
+    #[error("it has changed since it was checked")]
+    Changed,
+    #[error("{0}")]
+    Impossible(String),
+}
+
+pub(super) type Result<T> = std::result::Result<T, Error>;
+
+/// What a step does, in words for the operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Effect {
+    pub(super) actions: Vec<String>,
+    /// What is lost or uncertain afterwards.
+    pub(super) losses: Vec<String>,
+}
+
+pub(super) struct Work<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) placement: &'a Placement,
+    /// What the operator has accepted; `None` while the step is planned.
+    pub(super) accepted: Option<&'a Effect>,
+    pub(super) effect: Effect,
+}
+
+impl<'a> Work<'a> {
+    pub(super) fn store(&self) -> &'a dyn Store {
+        self.placement
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.engine.clock().now_ms()
+    }
+
+    pub(super) fn does(&mut self, action: impl Into<String>) {
+        self.effect.actions.push(action.into());
+    }
+
+    pub(super) fn loses(&mut self, loss: impl Into<String>) {
+        self.effect.losses.push(loss.into());
+    }
+
+    /// Says that the end of a stream is unknown.
+    pub(super) fn loses_from(&mut self, seq_num: u64) {
+        self.loses(format!(
+            "records from {seq_num} on, if there were any: new records get these sequence numbers"
+        ));
+    }
+
+    /// Whether the step may take effect: not while it is planned. It is an error if it would lose more than was accepted.
+    pub(super) fn may_commit(&self) -> Result<bool> {
+        match self.accepted {
+            None => Ok(false),
+            Some(accepted) if self.effect.losses.iter().all(|loss| accepted.losses.contains(loss)) => {
+                Ok(true)
+            }
+            Some(_) => Err(Error::Changed),
+        }
+    }
+
+    /// Writes an object that replaces nothing.
+    pub(super) async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
+        if self.accepted.is_some() {
+            self.store().put(key, bytes).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps a copy of an object, if it exists.
+    pub(super) async fn set_aside(&self, key: &str) -> Result<()> {
+        if self.accepted.is_some()
+            && let Some(object) = self.store().get(key).await?
+        {
+            damaged::set_aside(self.store(), key, object.bytes).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a document over nothing, or over one that is set aside first.
+    pub(super) async fn overwrite(&self, key: &str, bytes: Bytes, base: Option<&Object>) -> Result<()> {
+        if !self.may_commit()? {
+            return Ok(());
+        }
+        if let Some(base) = base {
+            damaged::set_aside(self.store(), key, base.bytes.clone()).await?;
+        }
+        Ok(damaged::overwrite(self.store(), key, bytes, base.map(|base| &base.etag)).await?)
+    }
+
+    /// Puts the original bytes in the place of a document with a flipped bit.
+    pub(super) async fn correct(&mut self, key: &str, original: Bytes, damaged: &Object) -> Result<()> {
+        self.does("correct one flipped bit");
+        self.overwrite(key, original, Some(damaged)).await
+    }
+}
+
+/// Names some sequence numbers, for example `records 4 to 7`.
+pub(super) fn records(range: &Range<u64>) -> String {
+    match range.end - range.start {
+        1 => format!("record {}", range.start),
+        _ => format!("records {} to {}", range.start, range.end.saturating_sub(1)),
+    }
+}

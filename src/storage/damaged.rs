@@ -1,0 +1,52 @@
+//! Loads, sets aside and replaces objects that may be damaged.
+
+use bytes::Bytes;
+
+use crate::storage::Error;
+use crate::storage::cas::header::Document;
+use crate::storage::format::salvage::Salvaged;
+use crate::store::{self, ETag, Object, Store};
+
+/// Prefix of the copies of damaged objects. Nothing reads or removes them.
+pub(crate) const SET_ASIDE: &str = "meta/damaged/";
+
+/// Loads what is left of a document. One of a newer format is an error.
+pub(crate) async fn salvage<D: Document>(
+    store: &dyn Store,
+    id: &D::Id,
+) -> Result<Option<(Salvaged<D>, Object)>, Error> {
+    let key = D::key(id);
+    let Some(object) = store.get(&key).await.map_err(Error::Store)? else { return Ok(None) };
+    let read = Salvaged::read(&object.bytes, |bytes| D::decode(bytes, id));
+    Ok(Some((read.map_err(|why| Error::damaged(key, why))?, object)))
+}
+
+/// Keeps a copy of an object. Its key depends on the content, so that a repetition adds nothing and replaces nothing.
+pub(crate) async fn set_aside(store: &dyn Store, key: &str, bytes: Bytes) -> Result<(), Error> {
+    let copy = format!("{SET_ASIDE}{key}.{:08x}", crc32c::crc32c(&bytes));
+    store.put(&copy, bytes).await.map(drop).map_err(Error::Store)
+}
+
+/// Writes a document over a version that no commit can follow, or over nothing.
+pub(crate) async fn overwrite(
+    store: &dyn Store,
+    key: &str,
+    bytes: Bytes,
+    base: Option<&ETag>,
+) -> Result<(), Error> {
+    let written = match base {
+        Some(base) => store.replace(key, bytes.clone(), base).await,
+        None => store.create(key, bytes.clone()).await,
+    };
+    match written {
+        Ok(_) => Ok(()),
+        Err(error @ store::Error::Refused { .. }) => Err(Error::Store(error)),
+        Err(error) => match store.get(key).await {
+            Ok(Some(found)) if found.bytes == bytes => Ok(()),
+            _ => {
+                let why = "the store has not confirmed it";
+                Err(Error::Indefinite { key: key.to_owned(), why, source: Some(Box::new(error)) })
+            }
+        },
+    }
+}

@@ -1,0 +1,179 @@
+//! Reads what is left of damaged documents and chunks (*pure*).
+//!
+//! Only bytes with a matching checksum are used. A CRC32C also tells the position of one flipped bit. Other damage of `n` bits of
+//! data passes for that in `n` of 2³² cases.
+
+use std::ops::Range;
+
+use bytes::{Buf, Bytes};
+
+use crate::storage::format::chunk::{CRC_BYTES, Footer, HEAD, TRAILER_BYTES, open_block};
+use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::record::{StampedRecord, decode_run, get_bytes, get_varint};
+use crate::storage::frame::{CRC_AT, Damaged, FORMAT, HEADER_BYTES, WRITER};
+use crate::storage::key::DataClass;
+use crate::types::id::{Incarnation, ObjectId};
+
+/// Polynomial of CRC32C, lowest bit first.
+const POLYNOMIAL: u32 = 0x82F6_3B78;
+/// Largest size in which a bit is corrected. Other damage then passes for it in 1 of 4,096 cases at most.
+const CORRECTED_BYTES_MAX: usize = 128 * 1024;
+
+/// A record and its arrival time; `None` if it is lost.
+pub(crate) type Slot = Option<(u64, StampedRecord)>;
+
+/// State of a stored document.
+#[derive(Debug)]
+pub(crate) enum Salvaged<D> {
+    Intact(D),
+    /// One bit was flipped. Has the original bytes, too.
+    Corrected(D, Bytes),
+    Destroyed,
+}
+
+impl<D> Salvaged<D> {
+    /// Reads a document. It is an error if the document may be intact, but this process cannot read it.
+    pub(crate) fn read(
+        bytes: &Bytes,
+        decode: impl Fn(&Bytes) -> Result<D, Damaged>,
+    ) -> Result<Self, Damaged> {
+        if let Ok(doc) = decode(bytes) {
+            return Ok(Self::Intact(doc));
+        }
+        let Some(original) = original_frame(bytes) else { return Ok(Self::Destroyed) };
+        let is_newer =
+            matches!(*original, [_, _, _, _, _, format, writer, ..] if format > FORMAT || writer > WRITER);
+        match decode(&original) {
+            Ok(doc) => Ok(Self::Corrected(doc, original)),
+            Err(error) if is_newer || error.is_in_express() => Err(error),
+            Err(_) => Ok(Self::Destroyed),
+        }
+    }
+
+    /// The document, unless it is destroyed.
+    pub(crate) fn into_doc(self) -> Option<D> {
+        match self {
+            Self::Intact(doc) | Self::Corrected(doc, _) => Some(doc),
+            Self::Destroyed => None,
+        }
+    }
+}
+
+/// A framed document as it was written, if at most one bit has changed.
+pub(crate) fn original_frame(bytes: &[u8]) -> Option<Bytes> {
+    let crc = bytes.get(CRC_AT..HEADER_BYTES)?.get_u32_le();
+    let data = original([bytes.get(..CRC_AT)?, bytes.get(HEADER_BYTES..)?].concat(), crc)?;
+    let (header, payload) = data.split_at_checked(CRC_AT)?;
+    Some([header, &crc32c::crc32c(&data).to_le_bytes(), payload].concat().into())
+}
+
+/// Data as it was written, if at most one bit of it or of its checksum has changed.
+fn original(mut data: Vec<u8>, crc: u32) -> Option<Vec<u8>> {
+    let difference = crc32c::crc32c(&data) ^ crc;
+    if difference.count_ones() <= 1 {
+        return Some(data);
+    }
+    if data.len() > CORRECTED_BYTES_MAX {
+        return None;
+    }
+    // The difference that a bit causes depends only on its distance from the end.
+    let mut caused = 1u32;
+    let bit = (0..data.len() * 8).rev().find(|_| {
+        caused = (caused >> 1) ^ ((caused & 1) * POLYNOMIAL);
+        caused == difference
+    })?;
+    *data.get_mut(bit / 8)? ^= 1 << (bit % 8);
+    Some(data)
+}
+
+fn part(object: &Bytes, range: Range<u64>) -> Option<Bytes> {
+    let range = usize::try_from(range.start).ok()?..usize::try_from(range.end).ok()?;
+    object.get(range).map(|part| object.slice_ref(part))
+}
+
+/// The footer of a chunk, its position and its checksum, found without a ref.
+fn find_footer(object: &Bytes) -> Option<(Footer, u64, u32)> {
+    let trailer_at = object.len().checked_sub(TRAILER_BYTES)?;
+    let mut trailer = object.get(trailer_at..)?;
+    let at = trailer_at.checked_sub(trailer.get_u32_le() as usize)?;
+    let writer = Incarnation::from_slice(object.get(at..at + Incarnation::BYTES)?)?;
+    let footer = Footer::decode(&object.slice(at..), writer, None).ok()?;
+    Some((footer, at as u64, trailer.get_u32_le()))
+}
+
+/// A ref to a whole chunk whose ref is lost, without sequence number and metered bytes.
+pub(crate) fn ref_to(
+    object: &Bytes,
+    id: ObjectId,
+    class: DataClass,
+    incarnation: Incarnation,
+) -> Option<Ref> {
+    let (footer, footer_at, crc) = find_footer(object)?;
+    let (bytes, writer) = (object.len() as u64, Some(footer.incarnation).filter(|by| *by != incarnation));
+    Some(Ref {
+        id,
+        target: Target::Chunk { class, first: 0, footer_at, footer_crc: Some(crc), bytes, writer },
+        base_seq: 0,
+        count: footer.count(),
+        timestamp_floor: footer.blocks.first()?.first_timestamp,
+        last_timestamp: footer.blocks.last()?.last_timestamp,
+        first_arrival_ms: footer.commits.first()?.1,
+        last_arrival_ms: footer.commits.last()?.1,
+        metered_bytes: 0,
+    })
+}
+
+/// One slot for each record that a ref names in a chunk. The bounds of the ref are not applied to their times.
+pub(crate) fn records(object: &Bytes, r: &Ref, incarnation: Incarnation) -> Vec<Slot> {
+    let Target::Chunk { first, footer_at, footer_crc, .. } = r.target else { return Vec::new() };
+    let all = match find_footer(object) {
+        Some((footer, at, crc)) => {
+            let named = (r.target.written_by(incarnation), footer_at, footer_crc.unwrap_or(crc));
+            if named == (footer.incarnation, at, crc) { by_footer(object, &footer) } else { Vec::new() }
+        }
+        // The latest arrival time lets no record expire early.
+        None => without_footer(object).into_iter().map(|record| Some((r.last_arrival_ms, record))).collect(),
+    };
+    let numbered = (0..first + r.count).zip(all.into_iter().chain(std::iter::repeat(None)));
+    numbered.filter(|(index, _)| *index >= first).map(|(_, slot)| slot).collect()
+}
+
+fn by_footer(object: &Bytes, footer: &Footer) -> Vec<Slot> {
+    let open = |bytes: Bytes| {
+        let (run, crc) = bytes.split_last_chunk::<CRC_BYTES>()?;
+        open_block(&bytes).ok().or_else(|| original(run.to_vec(), u32::from_le_bytes(*crc)).map(Bytes::from))
+    };
+    let mut slots = Vec::new();
+    for block in &footer.blocks {
+        let run = part(object, block.range()).and_then(open);
+        let mut records = run.and_then(|run| decode_run(&run, block.count).ok()).into_iter().flatten();
+        let indexes = block.first..block.first + block.count;
+        slots.extend(indexes.map(|index| Some((footer.arrival_ms(index), records.next()?))));
+    }
+    slots
+}
+
+/// Records of the blocks before the first damaged one.
+fn without_footer(object: &Bytes) -> Vec<StampedRecord> {
+    let mut rest = object.slice(HEAD.len().min(object.len())..);
+    std::iter::from_fn(|| next_block(&mut rest).ok()).flatten().collect()
+}
+
+/// Reads records until their checksum follows.
+fn next_block(rest: &mut Bytes) -> Result<Vec<StampedRecord>, Damaged> {
+    let (block, mut crc, mut count) = (rest.clone(), 0, 0);
+    loop {
+        let start = block.len() - rest.len();
+        get_varint(rest)?;
+        // Names and values of the headers, then the body.
+        for _ in 0..=get_varint(rest)?.saturating_mul(2) {
+            get_bytes(rest)?;
+        }
+        let end = block.len() - rest.len();
+        (crc, count) = (crc32c::crc32c_append(crc, &block.slice(start..end)), count + 1);
+        if rest.starts_with(&crc.to_le_bytes()) {
+            rest.advance(CRC_BYTES);
+            return decode_run(&block.slice(..end), count);
+        }
+    }
+}

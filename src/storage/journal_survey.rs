@@ -1,0 +1,235 @@
+//! Reads and ends journals whose objects may be damaged or missing.
+//!
+//! The engine stops at the first number that it cannot read. A survey lists the journal, and reads on.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::storage::cas::header::Document;
+use crate::storage::damaged::{overwrite, salvage, set_aside};
+use crate::storage::format::journal::{Content, Entry, EntryId, Index};
+use crate::storage::format::salvage::Salvaged;
+use crate::storage::{Error, key};
+use crate::store::{self, ListQuery, Store};
+use crate::types::id::{Incarnation, StreamHash};
+use crate::types::limits::LIST_PAGE_NAMES_MAX;
+
+/// Entries, or journals, that are read at the same time.
+pub(crate) const READS_AT_ONCE: usize = 16;
+/// Keys in one listing. A directory bucket lists the whole journal for each.
+const LISTED_MAX: usize = 100_000;
+/// Distance at which an end is written before a busy owner gets there.
+const END_AHEAD: u64 = 64;
+/// Entries that may be added while a journal is being ended.
+const END_ATTEMPTS_MAX: usize = 4_096;
+
+type Result<T> = std::result::Result<T, Error>;
+
+/// What a journal has, and what it lacks, from its index on.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    /// Whether the stored index is intact.
+    pub(crate) has_index: bool,
+    /// Number of the first entry that the index does not cover.
+    indexed: u64,
+    /// Number after the last entry that may have records.
+    pub(crate) reach: u64,
+    /// Number of the entry that ends the journal.
+    pub(crate) end: Option<u64>,
+    /// Entries before `reach` that are missing or destroyed.
+    pub(crate) lost: Vec<Range<u64>>,
+    /// Entries that exist, but are not intact.
+    pub(crate) damaged: Vec<u64>,
+    /// Entry with the newest records of each stream, as far as known.
+    pub(crate) newest: HashMap<StreamHash, u64>,
+    /// Number after the last entry that was read, and the numbers that are missing since `reach`.
+    next: u64,
+    gaps: Vec<Range<u64>>,
+}
+
+impl Survey {
+    /// Reads a journal from its index on.
+    pub(crate) async fn of(store: &dyn Store, id: Incarnation) -> Result<Self> {
+        Self::with_entries(store, id, u64::MAX, |_| ()).await
+    }
+
+    /// The same, but from entry `from` on if that is earlier. Passes the readable entries to `each`, in order.
+    pub(crate) async fn with_entries(
+        store: &dyn Store,
+        id: Incarnation,
+        from: u64,
+        mut each: impl FnMut(&Entry) + Send,
+    ) -> Result<Self> {
+        let (Index { next, newest, .. }, has_index) = read_index(store, id, 0).await?;
+        let (lost, damaged, gaps) = Default::default();
+        let mut survey =
+            Self { has_index, indexed: next, reach: next, end: None, lost, damaged, newest, next, gaps };
+        let read = move |number| async move {
+            Ok::<_, Error>((number, salvage::<Entry>(store, &EntryId { journal: id, number }).await?))
+        };
+        let numbers = stream::iter(all_numbers(store, id, from.min(next)).await?);
+        let mut entries = numbers.map(read).buffered(READS_AT_ONCE).boxed();
+        while let Some((number, found)) = entries.try_next().await? {
+            let Some((entry, _)) = found else { continue };
+            if !matches!(entry, Salvaged::Intact(_)) {
+                survey.damaged.push(number);
+            }
+            let entry = entry.into_doc();
+            entry.iter().for_each(&mut each);
+            if number >= survey.indexed {
+                survey.add(number, entry.map(|entry| entry.content));
+            }
+        }
+        Ok(survey)
+    }
+
+    fn add(&mut self, number: u64, content: Option<Content>) {
+        self.gaps.extend(Some(self.next..number).filter(|gap| !gap.is_empty()));
+        self.next = number.saturating_add(1);
+        match content {
+            Some(Content::End) if self.gaps.is_empty() => return self.end = self.end.or(Some(number)),
+            // These may lie ahead of the journal.
+            Some(Content::End | Content::Release(_)) => return,
+            Some(Content::Append(portions)) => {
+                self.newest.extend(portions.iter().map(|portion| (portion.hash, number)));
+            }
+            None => self.gaps.push(number..self.next),
+        }
+        // An end before records was written in the place of a missing entry.
+        self.lost.extend(self.end.take().map(|end| end..end + 1));
+        self.lost.append(&mut self.gaps);
+        self.reach = self.next;
+    }
+
+    /// Whether nothing is left of the journal.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.has_index && self.next == 0
+    }
+}
+
+/// Ends a journal after its last records, so that its owner adds none. Takes no number of a lost entry before them.
+pub(crate) async fn end(store: &dyn Store, id: Incarnation, now_ms: u64) -> Result<()> {
+    let survey = Survey::of(store, id).await?;
+    if survey.end.is_some() || survey.is_empty() {
+        return Ok(());
+    }
+    let write = move |number| async move {
+        let at = EntryId { journal: id, number };
+        match store.create(&Entry::key(&at), Entry::new(at, now_ms, Content::End).encode()).await {
+            Ok(_) => Ok(Some(Content::End)),
+            Err(error @ store::Error::Conflict { .. }) => match salvage::<Entry>(store, &at).await? {
+                Some((found, _)) => Ok(found.into_doc().map(|entry| entry.content)),
+                None => Err(Error::Store(error)),
+            },
+            Err(error) => Err(Error::Store(error)),
+        }
+    };
+    let mut distance = Some(END_AHEAD);
+    for number in (survey.reach..u64::MAX).take(END_ATTEMPTS_MAX) {
+        match (write(number).await?, distance) {
+            (Some(Content::End), _) => return Ok(()),
+            (Some(Content::Append(_)), Some(ahead)) => {
+                distance = (write(number + ahead).await? != Some(Content::End)).then_some(ahead * 2);
+            }
+            _ => {}
+        }
+    }
+    Err(Error::Expired { key: key::journal(id) })
+}
+
+/// Ends all journals. Without its manifest, nobody knows in which of them a server still appends to a stream.
+pub(crate) async fn end_all(store: &dyn Store, now_ms: u64) -> Result<()> {
+    let ids = stream::iter(ids(store).await?).map(Ok);
+    ids.try_for_each_concurrent(READS_AT_ONCE, move |id| end(store, id, now_ms)).await
+}
+
+/// The index of a journal for a reader that is at entry `next`, and whether the stored one is intact.
+///
+/// An index only saves requests, until the sweeper removes entries. Then the last entry of the owner has no records (I-22), and
+/// the manifests have everything before it.
+pub(crate) async fn read_index(store: &dyn Store, id: Incarnation, next: u64) -> Result<(Index, bool)> {
+    if let Some((Salvaged::Intact(index), _)) = salvage(store, &id).await? {
+        return Ok((index, true));
+    }
+    let mut index = Index::first(id, 0, None);
+    let first = numbers(store, id, next, LIST_PAGE_NAMES_MAX).await?;
+    if first.into_iter().zip(next..).all(|(number, expected)| number == expected) {
+        return Ok((index, false));
+    }
+    for number in all_numbers(store, id, next).await?.into_iter().rev() {
+        if let Some(Entry { content: Content::Append(portions), written_ms, .. }) =
+            entry(store, id, number).await?
+        {
+            if portions.is_empty() {
+                (index.next, index.written_ms) = (number + 1, written_ms);
+            }
+            break;
+        }
+    }
+    Ok((index, false))
+}
+
+/// Writes an index over a damaged, missing or earlier one.
+pub(crate) async fn replace_index(store: &dyn Store, index: Index) -> Result<()> {
+    let key = Index::key(&index.header.incarnation);
+    let found = salvage::<Index>(store, &index.header.incarnation).await?;
+    let next = match &found {
+        Some((Salvaged::Intact(stored), _)) if stored.next >= index.next => return Ok(()),
+        Some((Salvaged::Intact(stored), _)) => stored.next(index.next, index.written_ms, index.newest),
+        Some((_, object)) => set_aside(store, &key, object.bytes.clone()).await.map(|()| index)?,
+        None => index,
+    };
+    overwrite(store, &key, next.encode(), found.as_ref().map(|(_, object)| &object.etag)).await
+}
+
+/// An entry, unless it is missing or destroyed.
+pub(crate) async fn entry(store: &dyn Store, journal: Incarnation, number: u64) -> Result<Option<Entry>> {
+    Ok(salvage(store, &EntryId { journal, number }).await?.and_then(|(entry, _)| entry.into_doc()))
+}
+
+/// Numbers of the first entries that exist from `first` on.
+pub(crate) async fn numbers(
+    store: &dyn Store,
+    id: Incarnation,
+    first: u64,
+    limit: usize,
+) -> Result<Vec<u64>> {
+    let start_after = first.checked_sub(1).map(|number| key::journal_entry(id, number));
+    let listed = store.list(ListQuery { prefix: key::journal(id), start_after, limit }).await;
+    Ok(listed
+        .map_err(Error::Store)?
+        .iter()
+        .filter_map(|found| key::journal_entry_number(&found.key))
+        .collect())
+}
+
+async fn all_numbers(store: &dyn Store, id: Incarnation, first: u64) -> Result<Vec<u64>> {
+    let mut all: Vec<u64> = Vec::new();
+    loop {
+        let page = numbers(store, id, all.last().map_or(first, |last| last + 1), LISTED_MAX).await?;
+        all.extend(&page);
+        if page.len() < LISTED_MAX {
+            return Ok(all);
+        }
+    }
+}
+
+/// Ids of all journals: at most one LIST for each.
+pub(crate) async fn ids(store: &dyn Store) -> Result<Vec<Incarnation>> {
+    let mut ids = Vec::new();
+    for prefix in [key::JOURNALS, key::EXPRESS_JOURNALS] {
+        let mut query =
+            ListQuery { prefix: prefix.to_owned(), start_after: None, limit: LIST_PAGE_NAMES_MAX };
+        loop {
+            let page = store.list(query.clone()).await.map_err(Error::Store)?;
+            ids.extend(page.iter().filter_map(|listed| key::journal_id(&listed.key)));
+            ids.dedup();
+            let Some(last) = page.last().filter(|_| page.len() == query.limit) else { break };
+            query.start_after =
+                key::journal_id(&last.key).map(key::journal_index).max(Some(last.key.clone()));
+        }
+    }
+    Ok(ids)
+}

@@ -1,0 +1,101 @@
+//! Replaces manifests that are damaged or missing, or whose journal is.
+
+use crate::storage::Error;
+use crate::storage::cas::commit::check_writer;
+use crate::storage::damaged::{overwrite, salvage};
+use crate::storage::format::manifest::{EXPRESS_USED, INDEX_USED, Manifest};
+use crate::storage::format::{due_marker::DueMarker, identity::Identity, salvage::Salvaged};
+use crate::storage::key::{self, CatalogEntry, DataClass};
+use crate::store::{Object, Store, list_all};
+use crate::types::id::Incarnation;
+
+type Result<T> = std::result::Result<T, Error>;
+
+/// What lies under the key of a manifest. The journals in which a server may append to the stream must end before it is replaced.
+#[derive(Debug)]
+pub(crate) struct UnusableManifest<'a> {
+    store: &'a dyn Store,
+    identity: &'a Identity,
+    pub(crate) object: Option<Object>,
+    /// Its content, if that is intact.
+    pub(crate) intact: Option<Manifest>,
+    /// Catalog entries of the name, oldest first.
+    pub(crate) entries: Vec<CatalogEntry>,
+    /// Keys of the versions in the express store.
+    pub(crate) in_express: Vec<String>,
+}
+
+impl<'a> UnusableManifest<'a> {
+    /// Fails if a newer version of Leat has written the manifest.
+    pub(crate) async fn load(store: &'a dyn Store, identity: &'a Identity) -> Result<Self> {
+        let in_express = list_all(store, key::all_in_express(&key::manifest(&identity.hash()))).await;
+        let mut in_express: Vec<_> = in_express.map_err(Error::Store)?.into_iter().map(|of| of.key).collect();
+        let (read, object) = salvage::<Manifest>(store, identity).await?.unzip();
+        let intact = if let Some(Salvaged::Intact(manifest)) = read { Some(manifest) } else { None };
+        if let Some(intact) = &intact {
+            check_writer(intact, identity)?;
+            in_express.clear();
+        }
+        let Identity { container, name, .. } = identity;
+        let listed = list_all(store, key::catalog_name(*container, name)).await.map_err(Error::Store)?;
+        let entries = listed.iter().filter_map(|of| key::parse_catalog_entry(*container, &of.key)).collect();
+        Ok(Self { store, identity, object, intact, entries, in_express })
+    }
+
+    /// Writes a version that follows whatever was lost, and asks the sweeper for a visit.
+    pub(crate) async fn replace(&self, mut next: Manifest, now_ms: u64) -> Result<()> {
+        if let Some(tombstone) = self.intact.as_ref().filter(|intact| !intact.header.is_live()) {
+            // I-20
+            self.unlist(&tombstone.catalog_entry(&self.identity.name)).await?;
+        }
+        next.due = self.schedule_visit(next.header.incarnation, now_ms).await?;
+        next.header = next.header.restored();
+        // Above every lost epoch, so that uploads which are under way are repeated (I-8).
+        next.collection_epoch = now_ms.max(next.collection_epoch + 1);
+        next.classes_used |= DataClass::ALL.iter().fold(INDEX_USED | EXPRESS_USED, |all, of| all | of.bit());
+        let base = self.object.as_ref().map(|object| &object.etag);
+        overwrite(self.store, &key::manifest(&next.hash), next.to_stored(), base).await?;
+        // A process that appends there does not look at the pointer.
+        for key in &self.in_express {
+            self.store.delete(key).await.map_err(|error| self.unfinished(error))?;
+        }
+        Ok(())
+    }
+
+    /// Ends the incarnations of these entries. The sweeper removes their objects.
+    pub(crate) async fn end(&self, entries: &[CatalogEntry], now_ms: u64) -> Result<()> {
+        let unknown = CatalogEntry::unknown(self.identity.name.clone(), Incarnation::fresh());
+        let tombstone = match self.intact.as_ref() {
+            Some(live) if live.header.is_live() => live.tombstone(String::new()),
+            earlier => {
+                let newest = entries.last().unwrap_or(&unknown);
+                Manifest::tombstone_of_creation(self.identity, earlier, newest, String::new())
+            }
+        };
+        self.replace(tombstone, now_ms).await?;
+        for entry in entries {
+            let key = key::catalog_entry(self.identity.container, entry);
+            self.store.delete(&key).await.map_err(|error| self.unfinished(error))?;
+        }
+        Ok(())
+    }
+
+    /// Removes a catalog entry.
+    pub(crate) async fn unlist(&self, entry: &CatalogEntry) -> Result<()> {
+        self.store.delete(&key::catalog_entry(self.identity.container, entry)).await.map_err(Error::Store)
+    }
+
+    /// Asks the sweeper to visit an incarnation. Returns the key of the due marker.
+    pub(crate) async fn schedule_visit(&self, incarnation: Incarnation, now_ms: u64) -> Result<String> {
+        let marker = DueMarker::stream(self.identity, incarnation, false);
+        let key = marker.key(now_ms);
+        self.store.put(&key, marker.encode()).await.map_err(Error::Store)?;
+        Ok(key)
+    }
+
+    /// An error after the manifest was replaced, which must not promise that nothing was written.
+    fn unfinished(&self, error: crate::store::Error) -> Error {
+        let (key, why) = (key::manifest(&self.identity.hash()), "its last step has failed");
+        Error::Indefinite { key, why, source: Some(Box::new(error)) }
+    }
+}
