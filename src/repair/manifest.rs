@@ -139,6 +139,11 @@ pub(super) async fn replace_lost(
         return Err(Error::Changed);
     }
     match found.intact.as_ref().map(|of| (of.header.incarnation == entry.incarnation, of.header.is_live())) {
+        None | Some((false, false)) if is_being_restored(work, identity, entry).await? => {
+            return Err(Error::Impossible(
+                "its restore is not complete; let `leat restore` finish it".to_owned(),
+            ));
+        }
         None | Some((false, false)) => return rebuild(work, journals, identity, &found, entry).await,
         Some((true, true)) => return Err(Error::Changed),
         Some((true, false)) => work.does("complete the deletion of the stream"),
@@ -149,6 +154,12 @@ pub(super) async fn replace_lost(
         found.unlist(entry).await?;
     }
     Ok(())
+}
+
+/// Whether the chunks of an incarnation are only a part of what a backup has.
+async fn is_being_restored(work: &Work<'_>, identity: &Identity, entry: &CatalogEntry) -> Result<bool> {
+    let Some(note) = key::restore_note(&identity.hash(), entry.incarnation) else { return Ok(false) };
+    Ok(work.store().get(&note).await?.is_some())
 }
 
 /// Copies the objects and the catalog entry of an incarnation whose name is in use. The next plan rebuilds it.
@@ -276,6 +287,14 @@ async fn from_chunks(work: &mut Work<'_>, mut next: Manifest, pending: Option<&P
     loose.set_aside(work).await?;
     if !chunks.is_empty() || pending.is_some() {
         work.loses(loss);
+    }
+    if let (Some(first), Some(_)) = (chunks.first(), next.cipher) {
+        // The key of a restored stream depends on the incarnation that wrote its oldest chunk, unless that was merged since.
+        let origin = first.target.written_by(next.header.incarnation);
+        if origin != next.header.incarnation {
+            next.header.set_origin(origin);
+        }
+        work.loses("perhaps the means to decrypt its records, if their numbers differ or it was restored from a backup");
     }
     let log = &mut next.log;
     log.trim_point = chunks.first().map_or(known.trim_point, |first| first.base_seq);
