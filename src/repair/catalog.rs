@@ -11,7 +11,7 @@ use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::damaged::salvage;
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, due_marker::DueMarker};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::Salvaged};
-use crate::storage::key::{self, CatalogEntry, StreamKind};
+use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
 use crate::store::{ListQuery, Object, Store, list_all};
 use crate::types::config::{BasinConfig, RetentionPolicy};
 use crate::types::id::{Incarnation, StreamHash};
@@ -185,4 +185,48 @@ pub(super) async fn add_marker(work: &mut Work<'_>, identity: &Identity) -> Resu
 async fn load_live(work: &Work<'_>, identity: &Identity) -> Result<Option<Manifest>> {
     let found = load::<Manifest>(work.store(), identity).await?;
     Ok(found.map(|found| found.doc).filter(|manifest| manifest.header.is_live()))
+}
+
+/// An incarnation with this hash that has a due marker and chunks.
+pub(super) async fn find_by_marker(
+    work: &Work<'_>,
+    hash: &StreamHash,
+) -> Result<Option<(Identity, Incarnation)>> {
+    let (store, text) = (work.store(), hash.to_string());
+    let mut markers = walk::objects(store, key::DUE, None);
+    while let Some(listed) = markers.try_next().await? {
+        let object = if listed.key.contains(&text) { store.get(&listed.key).await? } else { None };
+        let marker = object.and_then(|object| DueMarker::decode(&object.bytes).ok());
+        let Some(DueMarker::Stream { kind, container, name, incarnation, is_final: false }) = marker else {
+            continue;
+        };
+        for class in DataClass::ALL {
+            if walk::objects(store, &key::chunks(class, hash, incarnation), None).try_next().await?.is_some()
+            {
+                return Ok(Some((Identity { kind, container, name }, incarnation)));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Lists a stream that has neither a catalog entry nor a readable manifest. The next plan rebuilds it.
+pub(super) async fn list_again(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    incarnation: Incarnation,
+) -> Result<()> {
+    let mut cipher = None;
+    for name in Container::names(work.store()).await? {
+        if let Some(Container::Basin(basin)) = Container::load(work.store(), &name).await?
+            && basin.header.incarnation == identity.container
+        {
+            cipher = basin.config.stream_cipher;
+        }
+    }
+    work.does(format!("list the stream {:?} again, because it has chunks", identity.name.as_str()));
+    work.loses("its time of creation, and whether it was just deleted; it gets the cipher of its basin");
+    let entry =
+        CatalogEntry { name: identity.name.clone(), created_at_ms: work.now_ms(), incarnation, cipher };
+    work.overwrite(&key::catalog_entry(identity.container, &entry), Bytes::new(), None).await
 }

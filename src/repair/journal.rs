@@ -69,6 +69,11 @@ impl Pending {
         (self.log, self.newest) = (portion.log.clone(), Some(number));
     }
 
+    /// Sequence number and arrival time of the first record.
+    pub(super) fn first(&self) -> Option<(u64, u64)> {
+        self.commits.first_key_value().map(|(seq_num, commit)| (*seq_num, commit.arrival_ms))
+    }
+
     /// Adds the records to a manifest, with placeholders for those between them.
     pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) {
         let (mut end, mut timestamp) = (next.log.next_seq_num, next.log.last_timestamp);

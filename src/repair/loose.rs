@@ -144,6 +144,11 @@ impl Loose {
         }
     }
 
+    /// Number of the records in chunks that were complete at this time.
+    pub(super) fn records_until(&self, arrival_ms: u64) -> u64 {
+        self.select(|r| r.last_arrival_ms <= arrival_ms).iter().map(|r| r.count).sum()
+    }
+
     /// Chunks without a place, in order and without duplicates.
     fn select(&self, is_wanted: impl Fn(&Ref) -> bool) -> Vec<Ref> {
         let mut chunks: Vec<_> =
@@ -202,6 +207,14 @@ impl Loose {
         let (estimated, chunks) = (rest.base_seq, self.within(&rest));
         refs.extend(self.take(chunks, &mut rest));
         note_estimate(writer.work, &(estimated..rest.base_seq));
+        let readable: HashSet<_> = self.chunks.iter().map(|chunk| chunk.r.id).collect();
+        let others = self.keys.keys().filter(|id| !readable.contains(id)).count() as u64;
+        if others > 0 {
+            writer.work.loses(format!(
+                "the content of {}: later records may get its numbers",
+                count(others, "unusable chunk")
+            ));
+        }
         self.has_doubts = true;
         Ok(refs)
     }

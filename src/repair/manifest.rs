@@ -7,7 +7,11 @@ use futures::TryStreamExt;
 
 use crate::repair::journal::{Journals, Pending};
 use crate::repair::work::{Error, Result, Work, records};
-use crate::repair::{loose::Loose, writer::Writer};
+use crate::repair::{
+    catalog::{find_by_marker, list_again},
+    loose::Loose,
+    writer::Writer,
+};
 use crate::storage::cas::{commit::check_writer, header::Document};
 use crate::storage::format::{durable_state::DurableState, identity::Identity, maintenance::PendingCopy};
 use crate::storage::format::{manifest::Manifest, salvage::Salvaged, usage::UsageStream};
@@ -47,10 +51,19 @@ pub(super) async fn replace_damaged(
 }
 
 /// Replaces a damaged or missing manifest that has no catalog entry, such as that of a deleted stream.
-pub(super) async fn replace_stray(work: &mut Work<'_>, hash: &StreamHash) -> Result<()> {
+pub(super) async fn replace_stray(work: &mut Work<'_>, journals: &Journals, hash: &StreamHash) -> Result<()> {
     let mut object = work.store().get(&key::manifest(hash)).await?;
     if object.is_some() {
         let Some(destroyed) = restore(work, None, hash).await? else { return Ok(()) };
+        if let Some((identity, id)) = find_by_marker(work, hash).await? {
+            return match list_all(work.store(), key::catalog_name(identity.container, &identity.name))
+                .await?
+                .is_empty()
+            {
+                true => list_again(work, &identity, id).await,
+                false => Box::pin(replace_damaged(work, journals, &identity)).await,
+            };
+        }
         object = Some(destroyed);
     }
     work.does("mark the stream as deleted");
@@ -210,7 +223,10 @@ async fn rebuild(
     let is_latest = found.entries.last() == Some(entry)
         && found.intact.iter().all(|of| of.created_at_ms < entry.created_at_ms);
     let pending = journals.search(work, &identity.hash()).await?;
-    let pending = pending.filter(|pending| is_latest && pending.log.last_arrival_ms >= entry.created_at_ms);
+    // A restored stream has the time of creation of its predecessor.
+    let listed = work.store().get(&key::catalog_entry(identity.container, entry)).await?;
+    let since_ms = listed.ok_or(Error::Changed)?.last_modified_ms.max(entry.created_at_ms);
+    let pending = pending.filter(|pending| is_latest && pending.log.last_arrival_ms >= since_ms);
     let mut next = match newest_in_express(work, identity, found, entry).await? {
         Some(version) => version,
         None => {
@@ -282,17 +298,26 @@ async fn from_chunks(work: &mut Work<'_>, mut next: Manifest, pending: Option<&P
         next.log.durable = Some(durable);
     }
     let mut writer = Writer::new(work, &next);
-    let chunks = loose.cover_all(&mut writer, known.trim_point).await?;
+    // Trimmed records may still be there, but older chunks end before the records of the journal.
+    let latest = pending
+        .and_then(Pending::first)
+        .map_or(0, |(seq_num, at_ms)| seq_num.saturating_sub(loose.records_until(at_ms)));
+    let chunks = loose.cover_all(&mut writer, known.trim_point.min(latest)).await?;
     writer.finish();
     loose.set_aside(work).await?;
     if !chunks.is_empty() || pending.is_some() {
         work.loses(loss);
     }
-    if let (Some(first), Some(_)) = (chunks.first(), next.cipher) {
-        // The key of a restored stream depends on the incarnation that wrote its oldest chunk, unless that was merged since.
-        let origin = first.target.written_by(next.header.incarnation);
-        if origin != next.header.incarnation {
-            next.header.set_origin(origin);
+    if next.cipher.is_some() && !chunks.is_empty() {
+        // The key of a restored stream depends on the incarnation that wrote its oldest chunks.
+        let own = next.header.incarnation;
+        match chunks.iter().map(|chunk| chunk.target.written_by(own)).find(|writer| *writer != own) {
+            Some(origin) => next.header.set_origin(origin),
+            None if key::is_restored(own) => {
+                let why = "its records could not be decrypted; delete the stream, and restore it again";
+                return Err(Error::Impossible(why.to_owned()));
+            }
+            None => {}
         }
         work.loses("perhaps the means to decrypt its records, if their numbers differ or it was restored from a backup");
     }
@@ -302,6 +327,7 @@ async fn from_chunks(work: &mut Work<'_>, mut next: Manifest, pending: Option<&P
     if let Some(last) = chunks.last() {
         (log.next_seq_num, log.last_timestamp, log.last_arrival_ms) =
             (last.end_seq(), last.last_timestamp, last.last_arrival_ms);
+        log.trim_point = known.trim_point.clamp(log.trim_point, log.next_seq_num);
         // Lifecycle rules would remove the chunks after the former retention.
         next.maintenance.copy =
             Some(PendingCopy { from: log.trim_point, to: log.next_seq_num, since_ms: work.now_ms() });

@@ -114,6 +114,8 @@ impl Repairer {
         if !others.iter().zip(&effects).any(may_be_attached) && !plan.steps.iter().any(is_unknown) {
             effects.extend(self.run(&journals, self.progress("Repairing", "journals")).await);
         }
+        let waits = "a journal is repaired after the other problems, which may hide streams that need it";
+        effects.resize(others.len() + journals.len(), Err(waits.to_owned()));
         let done = others.iter().chain(&journals).zip(effects);
         done.filter_map(|((of, _), done)| {
             Some(Problem { message: done.err()?, ..of.problems.first()?.clone() })
@@ -159,7 +161,7 @@ fn step<'a>(
         Damage::UnlistedStream(identity) => catalog::list_stream(work, identity).boxed_local(),
         Damage::Marker(identity) => catalog::add_marker(work, identity).boxed_local(),
         Damage::Manifest(identity) => manifest::replace_damaged(work, journals, identity).boxed_local(),
-        Damage::StrayManifest(hash) => manifest::replace_stray(work, hash).boxed_local(),
+        Damage::StrayManifest(hash) => manifest::replace_stray(work, journals, hash).boxed_local(),
         Damage::LostManifest(identity, entry) => {
             manifest::replace_lost(work, journals, identity, entry).boxed_local()
         }

@@ -61,7 +61,7 @@ impl<'a> Work<'a> {
     /// Says that the end of a stream is unknown.
     pub(super) fn loses_from(&mut self, seq_num: u64) {
         self.loses(format!(
-            "records from {seq_num} on, if there were any: new records get these sequence numbers"
+            "records from {seq_num} on, if there were any: new records get these sequence numbers, so stop the servers first"
         ));
     }
 

@@ -86,8 +86,7 @@ impl StreamCheck<'_> {
             if let (Some(entry), true) = (entries.last(), self.done.problems.is_empty())
                 && self.stays_without_stream(entry).await?
             {
-                let message =
-                    "the stream is listed but does not exist; a later sweep removes it from the list";
+                let message = "the stream is listed but does not exist; unless a restore completes it, a later sweep removes it from the list";
                 self.report(Damage::LostManifest(identity.clone(), entry.clone()), [message.to_owned()]);
             }
             return Ok(());

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use leat::service::durable::{DurableRef, ReadFrom};
+use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 use leat::types::name::BucketName;
 
 use super::*;
@@ -63,4 +64,14 @@ async fn an_interrupted_deletion_is_completed() {
     process.faults.inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
     process.service.delete_stream(&basin(), &name("s")).await.expect_err("it is still listed");
     assert_loss(&drill(&cluster, async |process| assert_stream(process, "s", 0, 0..0).await).await, None);
+}
+
+#[apply(simulated_test!)]
+async fn a_stream_that_needs_no_due_marker_lacks_none() {
+    let cluster = with_chunks(0).await;
+    let config =
+        StreamConfigLayer { retention_policy: Some(RetentionPolicy::Infinite), ..Default::default() };
+    cluster.process().service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+    assert!(!crate::index::manifest(&cluster).await.has_marker());
+    assert_eq!(repair(&cluster).await, "");
 }

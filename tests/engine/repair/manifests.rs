@@ -203,3 +203,22 @@ async fn a_stream_that_was_written_with_contradictions_can_be_deleted() {
     cluster.process().service.delete_stream(&basin(), &name("s")).await.expect("deleted");
     assert_eq!(repair(&cluster).await, "");
 }
+
+#[apply(simulated_test!)]
+async fn the_due_marker_leads_to_the_chunks_of_a_damaged_manifest_that_nothing_lists() {
+    for prefix in ["catalog/", "basins/"] {
+        let cluster = with_chunks(2).await;
+        harm_manifest(&cluster, Harm::Overwritten).await;
+        harm(&cluster, &keys(&cluster, prefix).await[0], Harm::Removed).await;
+        repair(&cluster).await;
+        assert_stream(&cluster.process(), "s", 2, 0..0).await;
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_chunk_that_a_rebuilt_manifest_lacks_is_named() {
+    let cluster = with_chunks(2).await;
+    harm_manifest(&cluster, Harm::Removed).await;
+    harm(&cluster, &keys(&cluster, "data/").await[0], Harm::Overwritten).await;
+    assert_loss(&repair(&cluster).await, Some("the content of 1 unusable chunk"));
+}
