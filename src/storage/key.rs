@@ -19,7 +19,7 @@
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `due/<slot>/basin-<incarnation>-<nonce>` | due marker of a basin that is being deleted |
 //! | `due/<slot>/journal-<id>-<nonce>` | due marker of a journal |
-//! | `due/catalog/<slot>/<container>-<step>` | catalog marker: when the sweeper checks the streams that a basin got on one day |
+//! | `due/catalog/<slot>/<container>-<step>` | catalog marker: when the sweeper checks the streams that a basin got in one week |
 //! | `journal/<hh>/<id>/<number>` | entry of a journal: appends to many streams |
 //! | `journal/<hh>/<id>/index` | which entry has the newest records of each stream |
 //! | `inbox/<hh>/<incarnation>/<epoch>/<id>` | submission: batches that another process may commit |

@@ -1,6 +1,6 @@
 //! Finds interrupted creations of streams that have no due marker.
 //!
-//! This only asks for visits. They decide what is removed.
+//! This asks for visits, which decide what is removed. Restored streams have markers of their own.
 
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -29,7 +29,7 @@ pub(super) async fn check(engine: &Engine, marker: CatalogMarker, content: &[u8]
         start_after = page.get(LIST_KEYS - 1).map(|last| last.key.clone());
         for listed in page {
             let entry = key::parse_catalog_entry(basin, &listed.key)
-                .filter(|entry| marker.covers(entry.created_at_ms));
+                .filter(|entry| marker.covers(entry.created_at_ms) && !key::is_restored(entry.incarnation));
             entries.extend(entry.map(|entry| (entry, listed.last_modified_ms)));
         }
         if start_after.is_none() || entries.len() >= LIST_KEYS {
@@ -53,14 +53,20 @@ async fn check_entry(
 ) -> Result<()> {
     let identity = Identity { kind: StreamKind::S2, container: basin, name: entry.name };
     let store = engine.store_of(basin);
-    // A manifest that cannot be read is left to its visit, so that it does not stop the others.
-    let found = load::<Manifest>(&*store, &identity).await.ok().flatten().map(|found| found.doc.header);
-    let is_live = found.is_some_and(|found| found.is_live() && found.incarnation == entry.incarnation);
-    // A stream with chunks has a marker, whose visit reports the loss.
-    if is_live || matches!(LostStream::find(&*store, &identity, entry.incarnation).await, Ok(Some(_))) {
-        return Ok(());
+    let is_live = |found: &Manifest| found.header.is_live() && found.header.incarnation == entry.incarnation;
+    match load::<Manifest>(&*store, &identity).await {
+        Ok(Some(found)) if is_live(&found.doc) => {
+            if found.doc.journal.is_none() || engine.stream(&identity).leave_ended_journal().await.is_ok() {
+                return Ok(());
+            }
+        }
+        // A stream with chunks has a marker, whose visit reports the loss.
+        Ok(_) if LostStream::find(&*store, &identity, entry.incarnation).await?.is_some() => return Ok(()),
+        Err(error) if !error.is_damaged() => return Err(error.into()),
+        // Damage is left to a visit, so that it does not stop the check of the others.
+        Ok(_) | Err(_) => {}
     }
-    // An entry can be much newer than the time in its key.
+    // The entry may have arrived late.
     let at_ms = written_ms.saturating_add(CREATION_MS_MAX).max(engine.clock().now_ms());
     engine.stream(&identity).schedule_visit(entry.incarnation, at_ms).await?;
     Ok(())

@@ -248,6 +248,9 @@ impl Sweeper {
         report.orphans_removed += orphans.len() as u64;
         garbage::remove(&*due.store, &orphans, report).await?;
         due.stream.remove_outdated_versions(base).await?;
+        if committed.journal.is_some() {
+            due.stream.leave_ended_journal().await.map_err(|e| due.failed(e))?;
+        }
         due.store.delete(&due.key).await?;
         Ok(Attempt::Finished)
     }

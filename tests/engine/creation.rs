@@ -12,10 +12,10 @@ use leat::types::record::{AppendInput, Header, Record};
 
 use crate::cluster::{Cluster, Process, basin, batch, name, record};
 use crate::faulty::Fault;
+use crate::journals;
 use crate::sweeps::{assert_tidy, manifests};
 
-const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
+const DAY_MS: u64 = 86_400_000;
 
 /// A process, after it has created a basin whose streams keep their records.
 async fn process(cluster: &Cluster) -> Process {
@@ -95,7 +95,7 @@ async fn nothing_stays_behind_if_a_process_dies_during_its_first_appends() {
             let outcome = tokio::time::timeout(Duration::from_secs(60), appends).await;
             assert!(requests < 13 || matches!(outcome, Ok(Ok(_))), "some requests are never the last");
             tokio::time::sleep(Duration::from_secs(60)).await;
-            sweep_after(&cluster, &[3]).await;
+            sweep_after(&cluster, &[9]).await;
             assert!(manifests(&cluster).await.iter().all(|listed| listed.header.is_live()));
             sweep_after(&cluster, &[40, 400, 2]).await;
             assert_tidy(&cluster).await;
@@ -117,7 +117,7 @@ async fn a_stream_gets_a_marker_when_the_sweeper_gets_work() {
     let headers = vec![Header { name: "".into(), value: "trim".into() }];
     let trim = Record { headers, ..record(&1u64.to_be_bytes()) };
     process.append_input("trimmed", batch(vec![trim])).await.expect("trimmed");
-    sweep_after(&cluster, &[3]).await;
+    sweep_after(&cluster, &[9]).await;
     let found: Vec<_> = manifests(&cluster).await.iter().map(|m| (m.has_marker(), m.first_held())).collect();
     assert_eq!(found, [(true, 1), (true, 0), (false, 0), (true, 1)]);
     assert_tidy(&cluster).await;
@@ -139,8 +139,8 @@ async fn a_large_catalog_is_checked_in_steps_behind_many_markers_that_are_not_du
     let interrupted = key::catalog_entry(basin, &interrupted);
     cluster.store.put(&interrupted, Bytes::new()).await.expect("stored");
 
-    cluster.clock.advance_ms(49 * HOUR_MS);
-    let second_step = format!("due/catalog/0005967084/{basin}-1");
+    cluster.clock.advance_ms(9 * DAY_MS);
+    let second_step = format!("due/catalog/0005967660/{basin}-1");
     process.faults.inject(Operation::Get, &second_step, 1, Fault::Unavailable);
     assert_eq!(process.sweep().await.expect("swept").failures, 1);
     let checked = cluster.store.get(&second_step).await.expect("readable").expect("stored").bytes;
@@ -152,4 +152,20 @@ async fn a_large_catalog_is_checked_in_steps_behind_many_markers_that_are_not_du
     assert!(cluster.store.get(&interrupted).await.expect("readable").is_none());
     assert_eq!(next.service_list("catalog/").await.len(), 1_001);
     assert!(next.service_list("due/catalog/").await.is_empty());
+}
+
+#[apply(simulated_test!)]
+async fn a_stream_with_only_its_first_append_leaves_the_journal() {
+    for has_retention in [false, true] {
+        let cluster = journals::cluster();
+        let server = if has_retention { cluster.process_with_basin().await } else { process(&cluster).await };
+        server.append("opens the journal", &["a"]).await.expect("created");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        server.append("s", &["a"]).await.expect("created");
+        assert!(manifests(&cluster).await[1].journal.is_some());
+        sweep_after(&cluster, &[1, 9]).await;
+        let reader = cluster.process();
+        assert_eq!(reader.tail("s").await.expect("there"), 1);
+        assert_eq!(reader.meter.counts(), Counts { get: 2, ..Counts::default() });
+    }
 }

@@ -176,10 +176,9 @@ fn cold_reads(readers: u64) -> (Vec<u64>, Vec<u64>) {
 
 #[test]
 fn an_order_on_a_server_costs_less_than_23_dollars_per_million_in_its_first_year() {
-    // The first second, without a journal, weighs more than in a long run.
-    let orders = orders(Host::Server, 600, RetentionPolicy::Infinite);
+    let orders = orders(Host::Server, 1_500, RetentionPolicy::Infinite);
     assert!(orders.creation_ms <= 160 && orders.read_ms <= 25, "{orders:?}");
-    assert!(orders.dollars <= 15.5 && orders.first_year_dollars <= 22.8, "{orders:?}");
+    assert!(orders.dollars <= 14.0 && orders.first_year_dollars <= 22.8, "{orders:?}");
 }
 
 #[test]

@@ -77,6 +77,10 @@ pub(crate) async fn assert_tidy(cluster: &Cluster) {
     for prefix in ["data/", "index/", "due/"] {
         there.append(&mut keys(cluster, prefix).await);
     }
+    // These belong to no stream, and stay until their week is over.
+    there.retain(|key| {
+        !key.starts_with("due/catalog/") || key::due_at_ms(key) <= Some(cluster.clock.now_ms())
+    });
     let left: Vec<_> = there.difference(&named).collect();
     let missing: Vec<_> = named.difference(&there).collect();
     assert!(left.is_empty() && missing.is_empty(), "left {left:#?}, missing {missing:#?}");

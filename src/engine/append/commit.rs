@@ -121,7 +121,7 @@ impl Writer<'_> {
             Ok(Attempt::Committed) => {
                 let records = next.log.next_seq_num - base.doc.log.next_seq_num;
                 count_commit(&shared, &next, admission.accepted().count(), records);
-                self.memory.turns.committed(&base.doc, &next);
+                self.memory.turns.committed(&shared.clock, &base.doc, &next);
                 self.memory.roller.committed();
                 if !versions.is_owned() {
                     self.memory.hints.committed(&shared, &next);

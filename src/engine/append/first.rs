@@ -34,14 +34,14 @@ pub(crate) async fn commit_first(
     first: &Manifest,
     deadline: Deadline,
 ) -> Result<Attempt, storage::Error> {
-    let has_batch = first.log.durable.is_none() && first.log.next_seq_num > 0;
+    let has_batch = first.log.durable.is_none() && !first.tail.0.is_empty();
     let purpose = if has_batch { Purpose::Append } else { Purpose::Other };
     let lock = versions.lock(deadline).await?;
     let attempt = versions
         .commit(&lock, Change { purpose, base: tombstone, next: &mut first.clone(), deadline })
         .await?;
     if has_batch && attempt == Attempt::Committed {
-        count_commit(&versions.shared, first, 1, first.log.next_seq_num);
+        count_commit(&versions.shared, first, 1, first.tail.count());
     }
     Ok(attempt)
 }

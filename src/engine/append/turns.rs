@@ -6,8 +6,9 @@
 use std::time::{Duration, Instant};
 
 use crate::engine::versions::Versions;
+use crate::freeze::Stopwatch;
 use crate::storage::format::manifest::Manifest;
-use crate::types::time::monotonic;
+use crate::types::time::{Clock, monotonic};
 
 /// Longest wait for the other process, in durations of a PUT.
 const WAIT_PUTS: u32 = 3;
@@ -19,8 +20,8 @@ const RACES_WITHIN_PUTS: u32 = 16;
 /// What the writer of a stream knows about a busy writer in another process.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
-    /// Time and revision of the last commit of this process.
-    committed: Option<(Instant, (u64, u64))>,
+    /// Time since the last commit of this process, which may have been frozen since, and its revision.
+    committed: Option<(Stopwatch, (u64, u64))>,
     /// Times of the last two races since the last wait, oldest first.
     races: [Option<Instant>; 2],
     /// Turns that the other process may still miss.
@@ -35,8 +36,8 @@ impl Turns {
     }
 
     /// Remembers a commit of this process.
-    pub(super) fn committed(&mut self, base: &Manifest, next: &Manifest) {
-        self.committed = Some((monotonic(), next.revision()));
+    pub(super) fn committed(&mut self, clock: &Clock, base: &Manifest, next: &Manifest) {
+        self.committed = Some((Stopwatch::start(clock), next.revision()));
         if next.inbox.epoch == base.inbox.epoch + 1 {
             // It has the submission of a process that has lost its races.
             self.lost_race();
@@ -48,7 +49,7 @@ impl Turns {
         let Some((committed, revision)) = self.committed.take() else { return };
         let put = versions.latency().estimate();
         let is_within = |at, time| monotonic().saturating_duration_since(at) < time;
-        if !is_within(committed, put / 2) || versions.is_owned() {
+        if committed.elapsed() >= put / 2 || versions.is_owned() {
             *self = Self::default();
         }
         if self.races.iter().all(|race| race.is_some_and(|at| is_within(at, put * RACES_WITHIN_PUTS))) {

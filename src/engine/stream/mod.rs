@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::engine::Shared;
 use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writer, WriterTask};
-use crate::engine::error::Result;
+use crate::engine::error::{Error, Result};
 use crate::engine::read::records::{Batch, Records};
 use crate::engine::stream::follow::{Follow, SharedPoller};
 use crate::engine::versions::due::put_marker;
@@ -134,6 +134,15 @@ impl Stream {
         self.versions.update(Purpose::Maintenance, Start::Known, change).await
     }
 
+    /// Detaches the stream from a journal that has ended, so that readers need its manifest only. Settling a journal misses the
+    /// streams that have no records in it.
+    pub(crate) async fn leave_ended_journal(&self) -> Result<()> {
+        match self.update(|now| self.versions.names_ended_journal(now).then(|| now.next())).await {
+            Ok(_) | Err(Error::NoStream) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Commits a batch whole or not at all. If it was made for an incarnation of the stream, it is committed to no other one.
     pub async fn append(
         self: &Arc<Self>,
@@ -200,7 +209,7 @@ impl Stream {
         Records::of(&self.versions).load_side_object(manifest, object).await
     }
 
-    /// Sequence number at which a read begins, or [`Error::BeyondTail`](crate::engine::Error::BeyondTail).
+    /// Sequence number at which a read begins, or [`Error::BeyondTail`].
     pub async fn resolve_start(&self, version: &Arc<ManifestVersion>, request: &ReadRequest) -> Result<u64> {
         Records::of(&self.versions).resolve_start(version, request).await
     }

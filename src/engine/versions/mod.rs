@@ -170,6 +170,11 @@ impl Versions {
         self.known().is_some_and(|known| self.journal.is_own(&known.doc))
     }
 
+    /// Whether a version names a journal that is known to have ended.
+    pub(crate) fn names_ended_journal(&self, version: &Manifest) -> bool {
+        version.journal.is_some_and(|at| self.shared.journals.log(at.journal).has_ended())
+    }
+
     /// The journal of this process, if an append of this size is likely to go there.
     pub(crate) fn journal_for(&self, bytes: usize) -> Option<Arc<JournalWriter>> {
         self.journal.writer_for(&self.known()?.doc, bytes)

@@ -1,4 +1,4 @@
-//! Catalog markers: one marker for the streams that a basin gets in a day (*pure*).
+//! Catalog markers: one marker for the streams that a basin gets in a week (*pure*).
 //!
 //! ```text
 //! due/catalog/<slot>/<basin incarnation>-<step>            content: key of the last entry that was checked, or nothing
@@ -9,7 +9,8 @@
 use crate::storage::key::{self, DUE_CATALOGS, DUE_SLOT_MS};
 use crate::types::id::Incarnation;
 
-const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Time that one marker stands for. Each check lists the whole catalog of its basin.
+const WEEK_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// Time after which no request of a creation is expected any more.
 pub(crate) const CREATION_MS_MAX: u64 = 25 * 60 * 60 * 1_000;
 
@@ -24,7 +25,7 @@ pub(crate) struct CatalogMarker {
 impl CatalogMarker {
     /// The marker for a stream that is created at this time.
     pub(crate) fn of(basin: Incarnation, created_at_ms: u64) -> Self {
-        let due_ms = (created_at_ms - created_at_ms % DAY_MS).saturating_add(DAY_MS + CREATION_MS_MAX);
+        let due_ms = (created_at_ms - created_at_ms % WEEK_MS).saturating_add(WEEK_MS + CREATION_MS_MAX);
         Self { basin, due_ms, step: 0 }
     }
 

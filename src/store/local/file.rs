@@ -14,7 +14,7 @@ use crate::types::{id::random, time::Clock};
 pub(crate) const VERSION_BYTES: usize = 16;
 
 /// Version of an object. Its hexadecimal form is the ETag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Version([u8; VERSION_BYTES]);
 
 impl Version {

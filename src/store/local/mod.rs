@@ -21,14 +21,16 @@
 //!   restarted. If `.leat` is removed, the next write creates it again.
 //! - If a process is killed during a write, the old object remains. The operating system releases the lock, and a later
 //!   writer removes the temporary file.
-//! - A reader can see an object shortly before its folder is synced. A power failure at that moment can undo the write,
-//!   which was not acknowledged yet.
+//! - Another process can see an object shortly before its folder is synced. A power failure at that moment can undo the
+//!   write, which was not acknowledged yet. The writing process syncs the folder before it returns such an object, because
+//!   it takes that as proof of a commit.
 
 mod error;
 mod file;
 mod lock;
 mod walk;
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,6 +39,7 @@ use std::{io, ops::Range, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
 use crate::types::time::Clock;
@@ -67,6 +70,8 @@ struct Root {
     lister: Lister,
     /// Whether this process has removed old temporary files.
     is_clean: AtomicBool,
+    /// Versions that this process is writing, or whose folder it has failed to sync.
+    unsynced: Mutex<HashSet<Version>>,
 }
 
 // Part of the public API. The locks of `parking_lot` do not have this trait.
@@ -92,6 +97,7 @@ impl LocalStore {
             opened: OnceLock::new(),
             lister: Lister::default(),
             is_clean: AtomicBool::new(false),
+            unsynced: Mutex::default(),
         };
         Self { root: Arc::new(root) }
     }
@@ -127,6 +133,14 @@ impl LocalStore {
             read(&path).map_err(Failure::before("read", &path))
         };
         self.run(operation, key, read).await
+    }
+
+    /// Makes an object durable that was read, if this process has written it and has not synced its folder yet.
+    async fn sync_own(&self, key: &str, object: &Object) -> Result<()> {
+        if Version::parse(&object.etag).is_some_and(|version| self.root.unsynced.lock().contains(&version)) {
+            self.run(Operation::Get, key, |root, key| sync_parent(&root.path(key))).await?;
+        }
+        Ok(())
     }
 
     async fn write(
@@ -182,6 +196,7 @@ impl Root {
         condition.check(&path)?;
         let version = Version::fresh();
         let temporary = self.temporary.join(version.hex());
+        self.unsynced.lock().insert(version);
         let mut attempt = 0;
         let written = loop {
             attempt += 1;
@@ -194,9 +209,11 @@ impl Root {
         if let Err(failure) = written {
             // If this fails, a later process removes the file.
             let _ = std::fs::remove_file(&temporary);
+            self.unsynced.lock().remove(&version);
             return Err(failure);
         }
         sync_parent(&path)?;
+        self.unsynced.lock().remove(&version);
         Ok(version.etag())
     }
 
@@ -320,12 +337,20 @@ fn remove_old_files(folder: &Path) -> io::Result<()> {
 #[async_trait]
 impl Store for LocalStore {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.read(Operation::Get, key, file::read).await
+        let found = self.read(Operation::Get, key, file::read).await?;
+        if let Some(object) = &found {
+            self.sync_own(key, object).await?;
+        }
+        Ok(found)
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let known = Version::parse(etag);
-        self.read(Operation::Get, key, move |path| file::read_if_changed(path, known)).await
+        let fetched = self.read(Operation::Get, key, move |path| file::read_if_changed(path, known)).await?;
+        if let Fetched::Changed(object) = &fetched {
+            self.sync_own(key, object).await?;
+        }
+        Ok(fetched)
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {

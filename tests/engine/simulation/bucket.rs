@@ -42,6 +42,7 @@ pub(super) fn expire_submissions(store: &Arc<dyn Store>, now_ms: u64) {
 pub(super) fn check(store: &Arc<dyn Store>) {
     let cluster = Cluster { store: store.clone(), ..Cluster::new() };
     now(assert_tidy(&cluster));
+    assert!(list(store, "due/catalog/").is_empty(), "a catalog was not checked");
     check_journals(store);
     let streams = now(manifests(&cluster));
     let exists = |incarnation| streams.iter().any(|stream| stream.header.incarnation == incarnation);

@@ -108,7 +108,7 @@ impl JournalOptions {
     /// Settings for a local folder. Requests are free there, but each waits for the disk, and streams that are written at the
     /// same time can share that.
     pub(crate) fn for_folder() -> Self {
-        Self { interval: Duration::ZERO, appends_min: 100, streams_min: 12, ..Self::default() }
+        Self { interval: Duration::ZERO, appends_min: 20, streams_min: 12, ..Self::default() }
     }
 }
 
