@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use leat::inspect::Inspector;
 use leat::service::Error;
+use leat::storage::format::store_record::StoreRecord;
 use leat::storage::key::{self, CatalogEntry};
 use leat::store::{Counts, Operation};
 use leat::types::config::{BasinConfig, Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch};
@@ -120,6 +122,9 @@ async fn a_stream_gets_a_marker_when_the_sweeper_gets_work() {
     sweep_after(&cluster, &[9]).await;
     let found: Vec<_> = manifests(&cluster).await.iter().map(|m| (m.has_marker(), m.first_held())).collect();
     assert_eq!(found, [(true, 1), (true, 0), (false, 0), (true, 1)]);
+    let inspector = Inspector::new(cluster.store.clone(), StoreRecord::new(Incarnation::fresh(), 0, None));
+    let verification = inspector.verify(None, None).await.expect("verified");
+    assert!(verification.problems.is_empty(), "{verification:?}");
     assert_tidy(&cluster).await;
 }
 
