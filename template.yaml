@@ -113,7 +113,8 @@ Conditions:
     - !Equals [!Ref ExistingExpressBucket, '']
   HasExpressBucket: !Or [!Condition CreateExpressBucket, !Not [!Equals [!Ref ExistingExpressBucket, '']]]
   HasBackup: !Not [!Equals [!Ref BackupIntervalHours, 0]]
-  CreateBackupBucket: !And [!Condition HasBackup, !Equals [!Ref ExistingBackupBucket, '']]
+  LacksBackupBucket: !Equals [!Ref ExistingBackupBucket, '']
+  CreateBackupBucket: !And [!Condition HasBackup, !Condition LacksBackupBucket]
   HasReservedConcurrency: !Not [!Equals [!Ref ReservedConcurrency, -1]]
   HasAlarmEmail: !Not [!Equals [!Ref AlarmEmail, '']]
 
@@ -499,7 +500,7 @@ Resources:
           LEAT_ROLE: backup
           LEAT_BACKUP: !Sub
             - s3://${Name}/leat-backup
-            - Name: !If [CreateBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
+            - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
           LEAT_BACKUP_INTERVAL_HOURS: !Ref BackupIntervalHours
           LEAT_BACKUP_KEEP_DAYS: !Ref BackupKeepDays
       EventInvokeConfig:
@@ -539,12 +540,12 @@ Resources:
                 Action: [s3:GetObject, s3:PutObject, s3:DeleteObject]
                 Resource: !Sub
                   - arn:${AWS::Partition}:s3:::${Name}/leat-backup/*
-                  - Name: !If [CreateBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
+                  - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
               - Effect: Allow
                 Action: [s3:ListBucket, s3:GetLifecycleConfiguration]
                 Resource: !Sub
                   - arn:${AWS::Partition}:s3:::${Name}
-                  - Name: !If [CreateBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
+                  - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
 
   BackupAlarm:
     Type: AWS::CloudWatch::Alarm
@@ -586,7 +587,7 @@ Outputs:
   BackupBucketName:
     Condition: HasBackup
     Description: Bucket with the backup; deleting the stack does not delete it
-    Value: !If [CreateBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
+    Value: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
   FunctionName:
     Description: Parameter of infra/dashboard.yaml
     Value: !Ref Api

@@ -9,6 +9,7 @@ import random
 import subprocess
 import time
 from pathlib import Path
+from typing import Any
 
 from servers import Deployment, LoadError, Product, Server
 
@@ -29,20 +30,26 @@ async def append_events(server: Server, numbers: range, events: int) -> None:
     server.process.wait()
 
 
-async def measure(deployment: Deployment, streams: int, name: str, *arguments: str) -> None:
-    """Runs a command, and prints a row of the table."""
-    await deployment.dollars()
-    command, start = [str(deployment.product.binary), *arguments, "--format=json"], time.monotonic()
+def run_command(deployment: Deployment, arguments: tuple[str, ...]) -> tuple[dict[str, Any], float]:
+    """Returns the report of a command, and its peak memory in MiB."""
+    command = [str(deployment.product.binary), *arguments, "--format=json"]
     with subprocess.Popen(command, env=deployment.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         output = process.stdout.read() if process.stdout else b""
         _, status, usage = os.wait4(process.pid, 0)
-    rate = streams / (time.monotonic() - start)
     if status != 0:
-        raise LoadError(f"{name}: {output.decode()}")
-    report = json.loads(output.splitlines()[-1])
+        raise LoadError(f"{arguments[0]}: {output.decode()}")
+    return json.loads(output.splitlines()[-1]), usage.ru_maxrss / 1024
+
+
+async def measure(deployment: Deployment, streams: int, name: str, *arguments: str) -> None:
+    """Runs a command, and prints a row of the table."""
+    await deployment.dollars()
+    start = time.monotonic()
+    report, peak_mib = await asyncio.to_thread(run_command, deployment, arguments)
+    rate = streams / (time.monotonic() - start)
     written = f"{report['written_bytes'] / 2**20:.2f}" if "written_bytes" in report else ""
     dollars = await deployment.dollars() / streams * 1e6
-    print(f"| {name} | {streams:,} | {rate:,.0f} | {usage.ru_maxrss / 1024:.0f} | {written} | {dollars:.2f} |", flush=True)
+    print(f"| {name} | {streams:,} | {rate:,.0f} | {peak_mib:.0f} | {written} | {dollars:.2f} |", flush=True)
 
 
 async def run(binary: Path, streams: int, restores: bool) -> None:
