@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use leat::types::machine::{Machine, simulate};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A time in 2026.
 const START_MS: u64 = 1_790_000_000_000;
 
-/// A machine whose wall clock follows the clock of tokio.
-struct Paused(Instant);
+/// A machine whose wall clock follows the clock of tokio, and whose random numbers are the same in each run.
+struct Paused(Instant, Mutex<fastrand::Rng>);
 
 impl Machine for Paused {
     fn wall_ms(&self) -> u64 {
@@ -20,7 +21,7 @@ impl Machine for Paused {
     }
 
     fn fill(&self, bytes: &mut [u8]) {
-        getrandom::fill(bytes).expect("the system has random bytes");
+        self.1.lock().fill(bytes);
     }
 }
 
@@ -29,7 +30,7 @@ pub(crate) fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     let runtime = runtime.expect("a runtime");
     let start = runtime.block_on(async { Instant::now() });
-    simulate(Arc::new(Paused(start)), || runtime.block_on(test))
+    simulate(Arc::new(Paused(start, Mutex::new(fastrand::Rng::with_seed(1)))), || runtime.block_on(test))
 }
 
 /// Write `#[apply(simulated_test!)]` instead of `#[tokio::test]`.
