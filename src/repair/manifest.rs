@@ -223,9 +223,12 @@ async fn rebuild(
     let is_latest = found.entries.last() == Some(entry)
         && found.intact.iter().all(|of| of.created_at_ms < entry.created_at_ms);
     let pending = journals.search(work, &identity.hash()).await?;
-    // A restored stream has the time of creation of its predecessor.
-    let listed = work.store().get(&key::catalog_entry(identity.container, entry)).await?;
-    let since_ms = listed.ok_or(Error::Changed)?.last_modified_ms.max(entry.created_at_ms);
+    let mut since_ms = entry.created_at_ms;
+    // It has the time of creation of its predecessor. For other streams, the time of the object may be that of a copy.
+    if key::is_restored(entry.incarnation) {
+        let listed = work.store().get(&key::catalog_entry(identity.container, entry)).await?;
+        since_ms = listed.ok_or(Error::Changed)?.last_modified_ms;
+    }
     let pending = pending.filter(|pending| is_latest && pending.log.last_arrival_ms >= since_ms);
     let mut next = match newest_in_express(work, identity, found, entry).await? {
         Some(version) => version,

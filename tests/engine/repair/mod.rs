@@ -4,6 +4,7 @@ mod catalogs;
 mod journals;
 mod manifests;
 mod objects;
+mod restored;
 mod under_load;
 
 use std::{ops::Range, sync::Arc, time::Duration};
