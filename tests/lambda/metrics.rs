@@ -31,7 +31,7 @@ async fn a_function_writes_its_metrics_once_a_minute_and_at_its_end() {
     function.environment.signal("TERM");
     function.environment.wait(TIMEOUT);
     let last = entry(&mut function);
-    // The first append creates its stream with a commit of its own.
-    assert_eq!(last["Commits"], 3, "{last}");
+    // The first append creates its stream in the same commit.
+    assert_eq!(last["Commits"], 2, "{last}");
     assert!(last["_aws"]["Timestamp"].as_u64() > first["_aws"]["Timestamp"].as_u64(), "{last}");
 }
