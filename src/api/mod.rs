@@ -12,12 +12,13 @@ mod s2;
 mod state;
 mod usage;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::Router;
-use axum::extract::{Request, State};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::{self, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use tower_http::cors::{AllowHeaders, AllowOrigin, Any, CorsLayer};
@@ -30,10 +31,10 @@ pub(crate) use crate::api::http::compression::{Coding, accepted_coding, compress
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};
 pub use crate::api::http::forward::Forwarder;
 pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until};
+use crate::api::http::next::Next;
 use crate::api::http::respond::REQUEST_ID;
 pub use crate::api::http::root_token::RootToken;
 pub(crate) use crate::api::http::root_token::{TokenSource, TokenText, Tokens};
-use crate::api::http::shared_route::shared;
 pub use crate::api::http::streamed::Streamed;
 use crate::api::http::uri::echo;
 use crate::api::http::{
@@ -66,9 +67,8 @@ pub fn router(service: Service, options: ApiOptions) -> Router {
     with_middleware(routes, api)
 }
 
-/// Adds the middleware. A request passes the layers from the last to the first.
+/// Adds the middleware.
 fn with_middleware(routes: Router<Api>, api: Api) -> Router {
-    let is_public: auth::IsPublic = is_public;
     let authentication = Authentication {
         service: api.service.clone(),
         auth: api.options.auth.clone(),
@@ -76,21 +76,41 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
         token_age_max: api.options.token_age_max,
         is_public,
     };
-    routes
-        .layer(shared(from_fn(usage::count_request)))
-        .layer(shared(from_fn(response_compression::compress_response)))
-        .layer(shared(from_fn_with_state(api.service.memory().clone(), memory::hold_body)))
-        .layer(shared(from_fn(gateway::enforce)))
-        .layer(shared(from_fn_with_state(api.clone(), reject_while_draining)))
-        .layer(shared(from_fn_with_state(authentication, auth::authenticate)))
-        .layer(shared(from_fn(request_log::catch_panic)))
-        .layer(shared(from_fn_with_state(api.options.browsers.clone(), browser::protect)))
-        .layer(shared(cors(api.options.browsers.clone())))
-        .layer(shared(from_fn(durable::add_headers)))
-        .layer(shared(from_fn(caching::restrict)))
-        .layer(shared(from_fn(drain_body::drain_body)))
-        .layer(shared(from_fn_with_state(is_public, request_log::log_request)))
-        .with_state(api)
+    let state = (api.clone(), Arc::new(authentication), Arc::new(api.options.browsers.clone()));
+    let layers =
+        (from_fn(before_cors), cors(api.options.browsers.clone()), from_fn_with_state(state, after_cors));
+    routes.layer(layers).with_state(api)
+}
+
+/// Middleware for all requests. They pass it from the last line to the first.
+fn before_cors(
+    matched: Option<MatchedPath>,
+    request: Request,
+    next: middleware::Next,
+) -> impl Future<Output = Response> {
+    let next = move |request| next.run(request);
+    let next = move |request| durable::add_headers(request, next);
+    let next = move |request| caching::restrict(request, next);
+    let next = move |request| drain_body::drain_body(request, next);
+    request_log::log_request(is_public, matched, request, next)
+}
+
+/// The same for requests other than CORS preflights.
+fn after_cors(
+    State((api, authentication, browsers)): State<(Api, Arc<Authentication>, Arc<BrowserAccess>)>,
+    request: Request,
+    next: middleware::Next,
+) -> impl Future<Output = Response> {
+    let budget = api.service.memory().clone();
+    let next = move |request| next.run(request);
+    let next = move |request| usage::count_request(request, next);
+    let next = move |request| response_compression::compress_response(request, next);
+    let next = move |request| memory::hold_body(budget, request, next);
+    let next = move |request| gateway::enforce(request, next);
+    let next = move |request| reject_while_draining(api, request, next);
+    let next = move |request| auth::authenticate(authentication, request, next);
+    let next = move |request| request_log::catch_panic(request, next);
+    browser::protect(browsers, request, next)
 }
 
 /// Lets pages of allowed origins read responses. With a token these are all, because browsers do not send it by
@@ -119,7 +139,7 @@ fn is_public(request: &Request) -> bool {
 }
 
 /// Rejects requests for data while the server shuts down.
-async fn reject_while_draining(State(api): State<Api>, request: Request, next: Next) -> Response {
+async fn reject_while_draining(api: Api, request: Request, next: impl Next) -> Response {
     let path = request.uri().path();
     if *api.options.draining.borrow() && (path.starts_with("/v1/") || path.starts_with("/ds/")) {
         return HttpError::draining().into_response();

@@ -1,25 +1,21 @@
 //! Middleware that counts requests for metrics.
 
-use axum::Extension;
 use axum::extract::Request;
-use axum::middleware::Next;
 use axum::response::Response;
 use http::header;
 
 use crate::api::http::access::Access;
+use crate::api::http::next::Next;
 
 /// Content types of responses that are streamed: server-sent events, and sessions of the S2 API.
 const STREAMED: [&[u8]; 2] = [b"text/event-stream", b"s2s/proto"];
 
 /// Counts the operation of a successful request. The engine counts appends.
-pub(crate) async fn count_request(
-    access: Option<Extension<Access>>,
-    request: Request,
-    next: Next,
-) -> Response {
+pub(crate) async fn count_request(request: Request, next: impl Next) -> Response {
+    let access = request.extensions().get::<Access>().cloned();
     let response = next.run(request).await;
     let has_failed = response.status().is_client_error() || response.status().is_server_error();
-    if let Some(Extension(access)) = access.filter(|_| !has_failed) {
+    if let Some(access) = access.filter(|_| !has_failed) {
         let content_type = response.headers().get(header::CONTENT_TYPE).map_or(&b""[..], |of| of.as_bytes());
         access.count(STREAMED.iter().any(|streamed| content_type.starts_with(streamed)));
     }

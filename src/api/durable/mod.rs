@@ -18,11 +18,12 @@ mod sse;
 mod stream_path;
 mod streams;
 
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, get, post, put};
 use axum::{Router, extract::Request, response::Response};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 
+use crate::api::http::next::Next;
 use crate::api::state::Api;
 
 /// Response headers that scripts in a browser may read.
@@ -75,7 +76,7 @@ fn stream(api: &Api) -> MethodRouter<Api> {
 
 /// Middleware that adds the common headers to every response of this API, including errors of other middleware.
 /// Pages of other origins may use the response.
-pub(crate) async fn add_headers(request: Request, next: Next) -> Response {
+pub(crate) async fn add_headers(request: Request, next: impl Next) -> Response {
     let path = request.uri().path();
     let is_below =
         |prefix| path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));

@@ -4,8 +4,7 @@ use std::task::{Context, Poll};
 use std::{io, pin::Pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::middleware::Next;
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header, request::Parts};
@@ -13,6 +12,7 @@ use http_body::{Body as _, Frame};
 
 use crate::api::http::access::{Access, Client, Protected};
 use crate::api::http::error::{Code, HttpError, see_log};
+use crate::api::http::next::Next;
 use crate::api::http::root_token::{RootToken, TokenText};
 use crate::api::http::{
     link::{Claims, Link},
@@ -91,11 +91,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Middleware that rejects requests without a valid token or link, except for public ones. A response that is still
 /// running when its token expires or is revoked is cut off.
-pub(crate) async fn authenticate(
-    State(own): State<Authentication>,
-    request: Request,
-    next: Next,
-) -> Response {
+pub(crate) async fn authenticate(own: Arc<Authentication>, request: Request, next: impl Next) -> Response {
     if (own.is_public)(&request) {
         return next.run(request).await;
     }

@@ -5,13 +5,14 @@
 //! same origin. Then `host` contains that name.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::middleware::Next;
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header, uri::Authority};
 
 use crate::api::http::error::{Code, HttpError};
+use crate::api::http::next::Next;
 use crate::api::http::uri::echo;
 
 /// Hosts or origins that requests may name.
@@ -51,7 +52,7 @@ impl BrowserAccess {
 
 /// Middleware that rejects requests for other hosts and those of pages of other origins, and keeps browsers from running
 /// scripts in stored content.
-pub(crate) async fn protect(State(access): State<BrowserAccess>, request: Request, next: Next) -> Response {
+pub(crate) async fn protect(access: Arc<BrowserAccess>, request: Request, next: impl Next) -> Response {
     let mut response = match check_names(&access, &request) {
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),

@@ -1,7 +1,9 @@
 //! Middleware that keeps caches from giving a response to the wrong request.
 
-use axum::{extract::Request, middleware::Next, response::Response};
+use axum::{extract::Request, response::Response};
 use http::{HeaderValue, Method, header};
+
+use crate::api::http::next::Next;
 
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
@@ -10,7 +12,7 @@ const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 ///
 /// A response that may be stored belongs to its token: for tokens with different prefixes, one address names different
 /// streams. `private` does not say that, because the users of one browser share its cache.
-pub(crate) async fn restrict(request: Request, next: Next) -> Response {
+pub(crate) async fn restrict(request: Request, next: impl Next) -> Response {
     let is_cacheable = matches!(*request.method(), Method::GET | Method::HEAD);
     let mut response = next.run(request).await;
     let headers = response.headers_mut();

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, HttpBody};
-use axum::{extract::Request, middleware::Next, response::Response};
+use axum::{extract::Request, response::Response};
 use futures::{StreamExt, stream};
 use http::{StatusCode, Version, header};
 use parking_lot::Mutex;
+
+use crate::api::http::next::Next;
 
 /// Largest number of bytes that are discarded. The conformance suite of Durable Streams sends 10 MiB, and expects its 413.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -29,7 +31,7 @@ struct SharedBody {
 }
 
 /// Runs a request, then drains its body.
-pub(crate) async fn drain_body(request: Request, next: Next) -> Response {
+pub(crate) async fn drain_body(request: Request, next: impl Next) -> Response {
     if request.version() >= Version::HTTP_2 || request.body().is_end_stream() {
         return next.run(request).await;
     }

@@ -6,11 +6,12 @@
 
 use std::time::Duration;
 
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use axum::{extract::Request, middleware::Next};
 use http::Extensions;
 
 use crate::api::http::error::{Code, HttpError};
+use crate::api::http::next::Next;
 use crate::types::{limits::LIST_PAGE_NAMES_MAX, time::Deadline};
 
 /// Longest sleep before the deadline is checked again: its wall clock can run ahead of the timer.
@@ -91,7 +92,7 @@ impl From<MalformedRequest> for HttpError {
 }
 
 /// Middleware that rejects malformed requests and answers for handlers that reach the response deadline.
-pub(crate) async fn enforce(request: Request, next: Next) -> Response {
+pub(crate) async fn enforce(request: Request, next: impl Next) -> Response {
     if let Some(malformed) = request.extensions().get::<MalformedRequest>() {
         return HttpError::from(malformed.clone()).into_response();
     }
@@ -203,9 +204,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_without_an_outcome_is_answered_at_the_response_deadline() {
-        let app = axum::Router::new()
-            .fallback(std::future::pending::<()>)
-            .layer(axum::middleware::from_fn(enforce));
+        let app = axum::Router::new().fallback(std::future::pending::<()>).layer(axum::middleware::from_fn(
+            |request: Request, next: axum::middleware::Next| enforce(request, |request| next.run(request)),
+        ));
         let request = Request::builder().extension(limits(None)).body(axum::body::Body::empty()).unwrap();
         let began = monotonic();
         assert_eq!(app.oneshot(request).await.unwrap().status(), 500);

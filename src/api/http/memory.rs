@@ -6,8 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::middleware::Next;
+use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -15,6 +14,7 @@ use http::header;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 
+use crate::api::http::next::Next;
 use crate::memory::{Budget, Held, OutOfMemory, Share};
 use crate::types::limits::DURABLE_APPEND_BYTES_MAX;
 
@@ -22,7 +22,7 @@ use crate::types::limits::DURABLE_APPEND_BYTES_MAX;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Counts the body of a request. The server passes the share of the connection as an extension of the request.
-pub(crate) async fn hold_body(State(budget): State<Budget>, request: Request, next: Next) -> Response {
+pub(crate) async fn hold_body(budget: Budget, request: Request, next: impl Next) -> Response {
     if http_body::Body::is_end_stream(request.body()) {
         return next.run(request).await;
     }

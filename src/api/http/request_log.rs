@@ -2,13 +2,13 @@
 
 use std::{panic::AssertUnwindSafe, time::Duration};
 
-use axum::extract::{MatchedPath, Request, State};
-use axum::middleware::Next;
+use axum::extract::{MatchedPath, Request};
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use tracing::{Instrument, Span};
 
+use crate::api::http::next::Next;
 use crate::api::http::{auth::IsPublic, error::HttpError, respond::REQUEST_ID};
 use crate::telemetry::traces::{self, Parent};
 use crate::telemetry::{HTTP_REQUEST_DURATION, HTTP_REQUESTS};
@@ -31,7 +31,7 @@ fn request_id(headers: &HeaderMap) -> HeaderValue {
 }
 
 /// Answers with an error if the handler panics.
-pub(crate) async fn catch_panic(request: Request, next: Next) -> Response {
+pub(crate) async fn catch_panic(request: Request, next: impl Next) -> Response {
     let outcome = AssertUnwindSafe(next.run(request)).catch_unwind().await;
     outcome.unwrap_or_else(|payload| HttpError::panicked(&*payload).into_response())
 }
@@ -40,10 +40,10 @@ pub(crate) async fn catch_panic(request: Request, next: Next) -> Response {
 ///
 /// Requests that anybody can send are only logged at level `debug`, because they could fill the disk.
 pub(crate) async fn log_request(
-    State(is_public): State<IsPublic>,
+    is_public: IsPublic,
     matched: Option<MatchedPath>,
     mut request: Request,
-    next: Next,
+    next: impl Next,
 ) -> Response {
     let started = monotonic();
     let id = request_id(request.headers());

@@ -3,12 +3,13 @@
 //! Traffic out of a region costs more than the time this takes. Streamed responses are never compressed.
 
 use axum::body::{Body, to_bytes};
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use axum::{extract::Request, middleware::Next};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use http_body::Body as _;
 
 use crate::api::http::compression::{Coding, accepted_coding, compress};
+use crate::api::http::next::Next;
 use crate::api::http::{accept::without_parameters, error::HttpError};
 use crate::cpu;
 
@@ -19,7 +20,7 @@ const COMPRESSED_TYPES: [&str; 6] =
     ["image/", "audio/", "video/", "application/zip", "application/gzip", "application/zstd"];
 
 /// Compresses a suitable response with the coding that the client prefers.
-pub(crate) async fn compress_response(request: Request, next: Next) -> Response {
+pub(crate) async fn compress_response(request: Request, next: impl Next) -> Response {
     let coding = accepted_coding(request.headers());
     let is_get = request.method() == Method::GET;
     let mut response = next.run(request).await;
