@@ -40,7 +40,8 @@ OPERATIONS = {
     "the same, as the first request of a process": (0, 2),
     "read of ten data objects": (0, 11),
     "create a stream": (3, 3),
-    "append that creates its stream": (4, 5),
+    "small append that creates its stream": (3, 3),
+    "the same, or a creation, with infinite retention": (2, 3),
     "delete a stream": (2, 2),
     "list one page of streams": (1, 1),
     "a sweep that finds nothing to do": (2, 1),
@@ -62,9 +63,16 @@ EXPRESS_OPERATIONS = {
 EXPRESS_GB = 17 * 1024 / 1e9
 
 # A server with a journal: streams, appends a second, dollars per million: `measure_journals` in tests/engine.
-JOURNAL = [(500, 200, 0.40), (500, 2000, 0.17), (10_000, 170, 0.47)]
+JOURNAL = [(500, 200, 0.47), (500, 2000, 0.17), (10_000, 170, 0.55)]
+# Dollars per million orders of five events, until the last event and in the first year: `just measure-loads`.
+ORDERS = {
+    "server, infinite retention": (13.16, 19.85),
+    "server, retention of a week": (18.12, 35.21),
+    "function, infinite retention": (34.05, 34.56),
+    "function, retention of a week": (39.00, 49.85),
+}
 # The same while clients follow all streams: PUT and GET a second, from 20 appends a second on.
-JOURNAL_FOLLOWED = (16, 19)
+JOURNAL_FOLLOWED = (17.5, 19)
 
 # Assumptions about AWS Lambda with 512 MB, in milliseconds: a conditional PUT, a GET, and everything else.
 PUT_MS, GET_MS, OTHER_MS = 60, 25, 5
@@ -138,15 +146,24 @@ def cheaper_from():
 
 
 def bills():
-    """Three examples: name, dollars a month with functions, and with a server."""
+    """Examples: name, dollars a month with functions, and with a server."""
     appends = 200 * SECONDS / MILLION
     reads = 50 * SECONDS / MILLION
     gigabytes = 200 * 300 * SECONDS / 1e9
     stored = gigabytes * STANDARD["gb_month"]
     yield (
-        "SaaS: 200 appends and 50 reads a second, all day, records of 300 bytes kept for a month",
+        "SaaS: 200 appends and 50 reads a second on 500 long-lived streams, all day, records of 300 bytes kept for a month",
         appends * function(FOREIGN) + reads * function(READ) + stored,
         SERVER_MONTH + appends * JOURNAL[0][2] + reads * store(READ) + stored,
+    )
+
+    # Without a journal, which needs ten appends a second, a server sends the requests of a function.
+    requests = ORDERS["function, infinite retention"][1]
+    calls = [OPERATIONS["the same, or a creation, with infinite retention"], *4 * [LONE, READ]]
+    yield (
+        "Shop: a million orders a month, each a new stream with five events and four reads",
+        requests + sum(function(call) - store(call) for call in calls),
+        SERVER_MONTH + requests,
     )
 
     hours = 8 * HOURS / 24
@@ -219,6 +236,11 @@ def tables():
     }
     life["together"] = sum(life.values())
     yield "life", table(["", "$ per million streams"], [[name, money(value)] for name, value in life.items()])
+
+    yield "orders", table(
+        ["$ per million orders", "Until the last event", "First year"],
+        [[name, *map(money, dollars)] for name, dollars in ORDERS.items()],
+    )
 
     yield "journal", table(
         ["Streams", "Appends a second", "$ per million appends"],
