@@ -176,7 +176,7 @@ impl JournalWriter {
             }
             let expected = std::mem::take(&mut self.state().expected);
             EntryHold::hand_out(|hold| {
-                expected.into_iter().for_each(|writer| drop(writer.send(hold.clone())))
+                expected.into_iter().for_each(|writer| drop(writer.send(hold.clone())));
             })
             .await;
             let Some(waiting) = self.take() else { return };
