@@ -251,7 +251,11 @@ impl Sweeper {
         if committed.journal.is_some() {
             due.stream.leave_ended_journal().await.map_err(|e| due.failed(e))?;
         }
-        due.store.delete(&due.key).await?;
+        match base.due == due.key {
+            true => due.store.delete(&due.key).await?,
+            // The process that wrote this marker may still commit a version that names it.
+            false => self.remove_replaced_marker(due, started_ms).await?,
+        }
         Ok(Attempt::Finished)
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leat::inspect::Inspector;
 use leat::service::Error;
-use leat::storage::format::store_record::StoreRecord;
+use leat::storage::format::{due_marker::DueMarker, store_record::StoreRecord};
 use leat::storage::key::{self, CatalogEntry};
 use leat::store::{Counts, Operation};
 use leat::types::config::{BasinConfig, Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch};
@@ -125,6 +125,25 @@ async fn a_stream_gets_a_marker_when_the_sweeper_gets_work() {
     let inspector = Inspector::new(cluster.store.clone(), StoreRecord::new(Incarnation::fresh(), 0, None));
     let verification = inspector.verify(None, None).await.expect("verified");
     assert!(verification.problems.is_empty(), "{verification:?}");
+    assert_tidy(&cluster).await;
+}
+
+/// A change of retention and a deletion write a marker that is due at once, and name it afterwards.
+#[apply(simulated_test!)]
+async fn a_sweep_keeps_a_first_marker_that_a_running_commit_may_name() {
+    let cluster = Cluster::timed();
+    let process = process(&cluster).await;
+    process.append("s", &["a"]).await.expect("created");
+    let manifest = manifests(&cluster).await.remove(0);
+    let due =
+        DueMarker::stream(manifest.identity.as_ref().expect("live"), manifest.header.incarnation, false);
+    let marker = due.key(manifest.created_at_ms);
+    cluster.store.put(&marker, due.encode()).await.expect("stored");
+    sweep_after(&cluster, &[0]).await;
+    assert!(manifests(&cluster).await[0].has_marker(), "the stream was visited");
+    assert!(cluster.store.get(&marker).await.expect("read").is_some());
+    sweep_after(&cluster, &[9, 9]).await;
+    assert!(cluster.store.get(&marker).await.expect("read").is_none());
     assert_tidy(&cluster).await;
 }
 
