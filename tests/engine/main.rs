@@ -35,6 +35,7 @@ mod idle_processes;
 mod inbox;
 mod index;
 mod journal_gaps;
+mod journal_lanes;
 mod journal_reloads;
 mod journal_takeovers;
 mod journals;

@@ -195,19 +195,23 @@ impl StreamJournal {
         if purpose == Purpose::Append
             && is_small
             && !next.is_feed()
-            && journals.pays_for(&self.hash, next.place)
+            && let Some(lane) = journals.lane_for(&self.hash, next.place)
         {
-            if let Some(own) = base.and_then(|base| self.own(base).filter(|_| base.adds_commit_only(next))) {
+            let mut own = base.and_then(|base| self.own(base).filter(|_| base.adds_commit_only(next)));
+            if let Some(own) = own.take_if(|own| own.writer.lane == lane) {
                 return Route::Entry(own);
             }
             if let Some(writer) =
-                journals.writer(next.place).filter(|_| self.may_attach(base.unwrap_or(next), next.place))
+                journals.writer(lane).filter(|_| self.may_attach(base.unwrap_or(next), next.place))
             {
                 // The next entry may be under way. It has nothing of this stream.
                 let from = writer.log.next();
                 let attached = Attachment { journal: writer.log.id, from, included: from };
                 next.journal = Some(attached);
                 route = Route::Attach(Own { writer, attached });
+            } else if let Some(own) = own {
+                // The stream stays in the other lane until it can move.
+                return Route::Entry(own);
             }
         }
         // Until the commit is confirmed, this process may not append to its journal.

@@ -1,4 +1,4 @@
-//! Decides when a journal pays (*pure*).
+//! Decides when a journal pays, and when a second one does (*pure*).
 
 use std::collections::HashSet;
 
@@ -8,6 +8,12 @@ use crate::types::id::StreamHash;
 const PERIOD_MS: u64 = 1_000;
 /// Time without appends after which a server counts as quiet.
 const QUIET_AFTER_MS: u64 = 10 * PERIOD_MS;
+/// So many times the appends that a journal needs are a burst, which gets one before its period has ended.
+const BURST_FACTOR: u64 = 10;
+/// So many times these appends get a second journal.
+const CROWDED_FACTOR: u64 = 300;
+/// Time for which it is kept after that, because each stream that changes its journal costs a PUT.
+const CROWDED_FOR_MS: u64 = 5 * 60 * PERIOD_MS;
 
 /// Appends of this process in the last seconds.
 #[derive(Debug, Default)]
@@ -16,6 +22,7 @@ pub(crate) struct Demand {
     appends: u64,
     streams: HashSet<StreamHash>,
     is_high: bool,
+    crowded_until_ms: u64,
 }
 
 impl Demand {
@@ -29,8 +36,11 @@ impl Demand {
     ) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.since_ms);
         if elapsed_ms >= PERIOD_MS {
-            // A server that is busy already must become much quieter to count as quiet.
             let appends = self.appends * PERIOD_MS / elapsed_ms;
+            if appends > appends_min * CROWDED_FACTOR {
+                self.crowded_until_ms = now_ms + CROWDED_FOR_MS;
+            }
+            // A server that is busy already must become much quieter to count as quiet.
             let appends_min = if self.is_high { appends_min / 2 } else { appends_min };
             self.is_high = appends >= appends_min && self.streams.len() >= streams_min;
             (self.since_ms, self.appends) = (now_ms, 0);
@@ -40,12 +50,18 @@ impl Demand {
         if self.streams.len() < streams_min {
             self.streams.insert(*hash);
         }
+        self.is_high |= self.appends > appends_min * BURST_FACTOR && self.streams.len() >= streams_min;
         self.is_high || appends_min == 0
     }
 
     /// Whether that was so in the last seconds.
     pub(crate) fn is_high(&self, now_ms: u64) -> bool {
         self.is_high && now_ms.saturating_sub(self.since_ms) < QUIET_AFTER_MS
+    }
+
+    /// Whether there were enough appends for two journals in the last minutes.
+    pub(crate) fn is_crowded(&self, now_ms: u64) -> bool {
+        now_ms < self.crowded_until_ms
     }
 }
 

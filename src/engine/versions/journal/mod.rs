@@ -2,18 +2,18 @@
 //!
 //! `../attached.rs` reads and changes the streams whose newest records are in a journal.
 //!
-//! A server has one journal, an ordered log of objects under consecutive numbers. Its streams are *attached* to it: their
-//! manifests name it. Any other process can take a stream at any time. It writes into the journal that it *releases* the
-//! stream, and commits what the journal has of it, together with its own change.
+//! A journal is an ordered log of objects under consecutive numbers. A server has one, or two at full load. Its streams are
+//! *attached* to it: their manifests name it. Any other process can take a stream at any time. It writes into the journal that it
+//! *releases* the stream, and commits what the journal has of it, together with its own change.
 //!
 //! | file | content |
 //! |---|---|
 //! | `log`, `known` | reads a journal, and releases streams from it |
 //! | `recent` | the journals that stay in memory |
-//! | `writer` | writes the journal of this process |
+//! | `lanes`, `writer` | the journals of this process, and how one is written |
 //! | `probes` | confirms for reads that no other process has written into it |
 //! | `ownership` | whether this process may append a stream to its journal |
-//! | `demand` | when a journal pays |
+//! | `demand` | when a journal pays, and when a second one does |
 //! | `servers` | finds the other servers that write journals |
 //! | `changes` | finds the streams that a journal has changed, for feeds |
 //! | `show` | lists journals |
@@ -22,6 +22,7 @@
 mod changes;
 mod demand;
 mod known;
+mod lanes;
 mod log;
 mod ownership;
 mod probes;
@@ -32,12 +33,11 @@ mod show;
 mod writer;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, join_all};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 pub(crate) use changes::JournalChanges;
@@ -53,7 +53,7 @@ pub(super) use writer::{Appended, JournalWriter};
 
 use crate::engine::Options;
 use crate::engine::objects::cache::ObjectCache;
-use crate::engine::versions::journal::demand::Demand;
+use crate::engine::versions::journal::lanes::{Lane, Own};
 use crate::engine::versions::journal::log::Resources;
 use crate::engine::versions::journal::recent::RecentLogs;
 use crate::engine::versions::places::Places;
@@ -124,7 +124,7 @@ pub(crate) struct Journals {
     write_timeout: Duration,
     options: Option<JournalOptions>,
     logs: RecentLogs,
-    /// Journal of this process in the main store.
+    /// Journals of this process in the main store.
     own: Mutex<Own>,
     /// The same in the express store.
     own_express: Mutex<Own>,
@@ -132,17 +132,6 @@ pub(crate) struct Journals {
     has_opened: Notify,
     /// Counts the streams that are being appended to.
     writers: TaskTracker,
-}
-
-/// The journal of this process.
-#[derive(Debug, Default)]
-struct Own {
-    demand: Demand,
-    writer: Option<Arc<JournalWriter>>,
-    /// Task that opens the next journal.
-    opening: Option<JoinHandle<()>>,
-    opened: Option<Instant>,
-    is_closed: bool,
 }
 
 impl Journals {
@@ -173,9 +162,7 @@ impl Journals {
 
     /// A journal of any process.
     pub(super) fn log(&self, id: Incarnation) -> Arc<Log> {
-        if let Some(writer) =
-            self.own(key::journal_place(id)).writer.as_ref().filter(|writer| writer.log.id == id)
-        {
+        if let Some(writer) = self.own(key::journal_place(id)).writer_of(id) {
             return writer.log.clone();
         }
         self.logs.get(id, || self.new_log(id))
@@ -187,10 +174,10 @@ impl Journals {
         Arc::new(Log::new(id, Resources { latency, ..self.shared.clone() }))
     }
 
-    /// The writer of a journal, if it is that of this process, and open.
+    /// The writer of a journal, if it belongs to this process, and is open.
     pub(super) fn writer_of(&self, id: Incarnation) -> Option<Arc<JournalWriter>> {
-        let writer = self.own(key::journal_place(id)).writer.clone();
-        writer.filter(|writer| writer.log.id == id && writer.is_open())
+        let writer = self.own(key::journal_place(id)).writer_of(id);
+        writer.filter(|writer| writer.is_open())
     }
 
     /// Counts a stream as being appended to, until the result is dropped.
@@ -198,21 +185,27 @@ impl Journals {
         self.writers.token()
     }
 
-    /// Counts an append to a stream in this store. Returns whether a journal pays there.
-    pub(super) fn pays_for(&self, hash: &StreamHash, place: Place) -> bool {
-        let Some(JournalOptions { mut appends_min, streams_min, interval, .. }) = self.options else {
-            return false;
-        };
+    /// Counts an append to a stream in this store. Returns where the stream belongs, if a journal pays there.
+    pub(super) fn lane_for(&self, hash: &StreamHash, place: Place) -> Option<Lane> {
+        let JournalOptions { mut appends_min, streams_min, interval, .. } = *self.options.as_ref()?;
         if place == Place::Express {
             appends_min *= EXPRESS_APPENDS_FACTOR;
         }
-        let (demand, now_ms) = (&mut self.own(place).demand, self.shared.clock.now_ms());
+        let now_ms = self.shared.clock.now_ms();
+        let Own { demand, second, .. } = &mut *self.own(place);
         // Without an interval, only simultaneous appends share an entry. They are fewer once the journal makes them faster.
         let writers_min = if demand.is_high(now_ms) { streams_min / 4 } else { streams_min };
-        if interval.is_zero() && self.writers.len() < writers_min {
-            return demand.is_high(now_ms);
+        let pays = match interval.is_zero() && self.writers.len() < writers_min {
+            true => demand.is_high(now_ms),
+            false => demand.count(hash, now_ms, appends_min, streams_min),
+        };
+        // Two journals in a folder would wait for the same disk.
+        let has_two = demand.is_crowded(now_ms) && !interval.is_zero();
+        if !has_two {
+            self.retire(second.writer.take());
         }
-        demand.count(hash, now_ms, appends_min, streams_min)
+        let is_odd = hash.as_bytes().last().is_some_and(|byte| byte % 2 == 1);
+        pays.then_some(Lane { place, is_second: has_two && is_odd })
     }
 
     /// Whether a journal has paid in the last seconds.
@@ -226,29 +219,30 @@ impl Journals {
         self.options.as_ref()
     }
 
-    /// The journal of this process in this store, for streams that are to be attached. Opens one in the background if there is
-    /// none.
-    pub(super) fn writer(self: &Arc<Self>, place: Place) -> Option<Arc<JournalWriter>> {
-        let mut own = self.own(place);
-        if let Some(writer) = &own.writer {
+    /// The journal of a lane, for streams that are to be attached. Opens one in the background if there is none.
+    pub(super) fn writer(self: &Arc<Self>, lane: Lane) -> Option<Arc<JournalWriter>> {
+        let mut own = self.own(lane.place);
+        let (is_closed, slot) = (own.is_closed, own.slot(lane));
+        if let Some(writer) = &slot.writer {
             let (age, bytes) = writer.age_and_bytes();
-            let is_long = place == Place::Main && writer.log.next() >= ENTRIES_MAX;
+            let is_long = lane.place == Place::Main && writer.log.next() >= ENTRIES_MAX;
             if writer.is_open() && age < AGE_MAX && bytes < BYTES_MAX && !is_long {
                 return Some(writer.clone());
             }
-            self.retire(own.writer.take());
+            self.retire(slot.writer.take());
         }
         let pause = self.options.as_ref().map_or(Duration::MAX, |options| options.pause);
-        let is_early = own.opened.is_some_and(|at| monotonic().saturating_duration_since(at) < pause);
-        if own.opening.is_none() && !own.is_closed && !is_early {
+        let is_early = slot.opened.is_some_and(|at| monotonic().saturating_duration_since(at) < pause);
+        if slot.opening.is_none() && !is_closed && !is_early {
             let journals = self.clone();
-            own.opening = Some(self.tasks.spawn(async move {
-                let opened = journals.open(place).await;
-                let mut own = journals.own(place);
-                (own.opening, own.opened) = (None, Some(monotonic()));
+            slot.opening = Some(self.tasks.spawn(async move {
+                let opened = journals.open(lane).await;
+                let mut own = journals.own(lane.place);
+                let slot = own.slot(lane);
+                (slot.opening, slot.opened) = (None, Some(monotonic()));
                 match opened {
                     Ok(writer) => {
-                        own.writer = Some(Arc::new(writer));
+                        slot.writer = Some(Arc::new(writer));
                         journals.has_opened.notify_one();
                     }
                     Err(error) => tracing::warn!(%error, "opening a journal failed"),
@@ -266,9 +260,9 @@ impl Journals {
         self.tasks.spawn(async move { writer.close(deadline).await });
     }
 
-    async fn open(&self, place: Place) -> Result<JournalWriter, Error> {
+    async fn open(&self, lane: Lane) -> Result<JournalWriter, Error> {
         let options = self.options.clone().unwrap_or_default();
-        let (id, interval) = match place {
+        let (id, interval) = match lane.place {
             Place::Express => (key::new_express_journal(), options.interval.min(EXPRESS_INTERVAL)),
             Place::Main | Place::Pointer => (Incarnation::fresh(), options.interval),
         };
@@ -277,24 +271,26 @@ impl Journals {
         self.shared.store.put(&key, marker.encode()).await.map_err(Error::Store)?;
         let log = self.new_log(id);
         log.create_index(options.address, Deadline::after(self.write_timeout)).await?;
-        Ok(JournalWriter::new(log, interval, self.tasks.clone()))
+        Ok(JournalWriter::new(log, lane, interval, self.tasks.clone()))
     }
 
     /// Ends the journals of this process, and opens no others. Their streams can be used by others without a release.
     pub(crate) async fn close(&self) {
-        let close = |place| async move {
+        let close = |lane: Lane| async move {
             let opening = {
-                let mut own = self.own(place);
+                let mut own = self.own(lane.place);
                 own.is_closed = true;
-                own.opening.take()
+                own.slot(lane).opening.take()
             };
             OptionFuture::from(opening).await;
-            let writer = self.own(place).writer.take();
+            let writer = self.own(lane.place).slot(lane).writer.take();
             if let Some(writer) = writer {
                 self.logs.get(writer.log.id, || writer.log.clone());
                 writer.close(Deadline::after(self.write_timeout)).await;
             }
         };
-        tokio::join!(close(Place::Main), close(Place::Express));
+        let lanes = [Place::Main, Place::Express]
+            .map(|place| [false, true].map(|is_second| Lane { place, is_second }));
+        join_all(lanes.into_iter().flatten().map(close)).await;
     }
 }

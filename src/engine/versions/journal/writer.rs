@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::engine::versions::feed_markers::MarkedFeeds;
 use crate::engine::versions::journal::known::SMALL_INDEX_STREAMS;
+use crate::engine::versions::journal::lanes::Lane;
 use crate::engine::versions::journal::log::Log;
 use crate::engine::versions::journal::probes::Probes;
 use crate::storage::cas::commit::Outcome;
@@ -66,6 +67,7 @@ impl EntryHold {
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
     pub(crate) log: Arc<Log>,
+    pub(crate) lane: Lane,
     pub(crate) probes: Arc<Probes>,
     pub(crate) feeds: MarkedFeeds,
     /// Shortest time between two entries, unless the first has [`FULL_ENTRY_STREAMS`].
@@ -124,10 +126,10 @@ struct Waiting {
 }
 
 impl JournalWriter {
-    pub(crate) fn new(log: Arc<Log>, interval: Duration, tasks: TaskTracker) -> Self {
+    pub(crate) fn new(log: Arc<Log>, lane: Lane, interval: Duration, tasks: TaskTracker) -> Self {
         let (state, writing, feeds) = Default::default();
         let probes = Arc::new(Probes::new(log.clone(), tasks.clone()));
-        Self { log, probes, feeds, interval, tasks, opened: monotonic(), state, writing }
+        Self { log, lane, probes, feeds, interval, tasks, opened: monotonic(), state, writing }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -340,6 +342,7 @@ mod tests {
     use crate::storage::cas::commit::PutLatency;
     use crate::storage::cas::document::load;
     use crate::storage::format::manifest::LogState;
+    use crate::storage::frame::Place;
     use crate::storage::key::StreamKind;
     use crate::store::memory;
     use crate::types::id::Incarnation;
@@ -360,7 +363,8 @@ mod tests {
             let id = Incarnation::fresh();
             let log = Arc::new(Log::new(id, resources.clone()));
             log.create_index(None, deadline).await.unwrap();
-            let writer = Arc::new(JournalWriter::new(log.clone(), Duration::ZERO, TaskTracker::new()));
+            let lane = Lane { place: Place::Main, is_second: false };
+            let writer = Arc::new(JournalWriter::new(log.clone(), lane, Duration::ZERO, TaskTracker::new()));
             // The check of many streams takes time, in which the release of the first one can arrive.
             let basin = Incarnation::fresh();
             let hashes: Vec<_> =

@@ -1,0 +1,48 @@
+//! The journals that this process writes at the same time.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::task::JoinHandle;
+
+use crate::engine::versions::journal::demand::Demand;
+use crate::engine::versions::journal::writer::JournalWriter;
+use crate::storage::frame::Place;
+use crate::types::id::Incarnation;
+
+/// One of the journals that a process can write at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lane {
+    pub(super) place: Place,
+    /// The second journal takes half of the streams of a crowded server. Each entry is then prepared in half the time, and a client
+    /// that appends without a pause less often arrives just after the entry for its stream has left.
+    pub(super) is_second: bool,
+}
+
+/// The journals of this process in one store.
+#[derive(Debug, Default)]
+pub(super) struct Own {
+    pub(super) demand: Demand,
+    first: Slot,
+    pub(super) second: Slot,
+    pub(super) is_closed: bool,
+}
+
+impl Own {
+    pub(super) fn slot(&mut self, lane: Lane) -> &mut Slot {
+        if lane.is_second { &mut self.second } else { &mut self.first }
+    }
+
+    pub(super) fn writer_of(&self, id: Incarnation) -> Option<Arc<JournalWriter>> {
+        self.first.writer.iter().chain(&self.second.writer).find(|writer| writer.log.id == id).cloned()
+    }
+}
+
+/// The current journal of a lane.
+#[derive(Debug, Default)]
+pub(super) struct Slot {
+    pub(super) writer: Option<Arc<JournalWriter>>,
+    /// Task that opens the next journal.
+    pub(super) opening: Option<JoinHandle<()>>,
+    pub(super) opened: Option<Instant>,
+}
