@@ -11,6 +11,7 @@ use leat::store::{Counts, Operation};
 use leat::types::config::{BasinConfig, Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch};
 use leat::types::id::Incarnation;
 use leat::types::record::{AppendInput, Header, Record};
+use leat::types::time::monotonic;
 
 use crate::cluster::{Cluster, Process, basin, batch, name, record};
 use crate::faulty::Fault;
@@ -54,6 +55,41 @@ async fn a_creating_append_writes_an_entry_a_manifest_and_only_with_a_retention_
         assert_eq!(process.meter.counts() - before, Counts { get: 3, create: 2, put, ..Counts::default() });
         assert_eq!((ack.start.seq_num, ack.end.seq_num, ack.tail.seq_num), (0, 2, 2));
     }
+}
+
+#[apply(simulated_test!)]
+async fn an_append_at_position_0_requests_the_basin_beside_the_manifest_and_nothing_more() {
+    let process = process(&Cluster::timed()).await;
+    process.append("first", &["a"]).await.expect("created");
+    let (before, delay) = (process.meter.counts(), Duration::from_millis(10));
+    process.faults.inject(Operation::Get, "", 3, Fault::Delay(delay));
+    let sent = monotonic();
+    process.append_input("s", at(0, "a")).await.expect("created");
+    assert_eq!(monotonic() - sent, 2 * delay);
+    assert_eq!(process.meter.counts() - before, Counts { get: 3, create: 2, ..Counts::default() });
+}
+
+#[apply(simulated_test!)]
+async fn an_append_at_position_0_finds_what_became_of_its_basin() {
+    let cluster = Cluster::timed();
+    let (stale, other) = (process(&cluster).await, cluster.process());
+    stale.append("first", &["a"]).await.expect("created");
+    other.append("exists", &["a"]).await.expect("created");
+    let refused = stale.append_input("exists", at(0, "b")).await;
+    assert!(matches!(refused, Err(Error::SeqNumMismatch { next: 1 })), "{refused:?}");
+
+    let replace_basin = async || {
+        other.service.delete_basin(&basin()).await.expect("deleted");
+        sweep_after(&cluster, &[1]).await;
+        process(&cluster).await
+    };
+    replace_basin().await.append("again", &["a"]).await.expect("created");
+    let refused = stale.append_input("again", at(0, "b")).await;
+    assert!(matches!(refused, Err(Error::SeqNumMismatch { next: 1 })), "{refused:?}");
+
+    other.service.ensure_basin(&basin(), BasinConfig::default()).await.expect("changed");
+    let refused = stale.append_input("s", at(0, "b")).await;
+    assert!(matches!(refused, Err(Error::StreamNotFound(_))), "{refused:?}");
 }
 
 #[apply(simulated_test!)]

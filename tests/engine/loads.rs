@@ -177,7 +177,7 @@ fn cold_reads(readers: u64) -> (Vec<u64>, Vec<u64>) {
 #[test]
 fn an_order_on_a_server_costs_less_than_23_dollars_per_million_in_its_first_year() {
     let orders = orders(Host::Server, 1_500, RetentionPolicy::Infinite);
-    assert!(orders.creation_ms <= 160 && orders.read_ms <= 25, "{orders:?}");
+    assert!(orders.creation_ms <= 142 && orders.read_ms <= 25, "{orders:?}");
     assert!(orders.dollars <= 14.0 && orders.first_year_dollars <= 22.8, "{orders:?}");
 }
 

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use futures::future::join;
 use quick_cache::sync::Cache;
 
 use crate::engine::{self, Stream};
@@ -118,6 +119,25 @@ impl Service {
     /// The handle of a stream in this incarnation of a container. Sends no request.
     pub(crate) fn stream_in<C: Container>(&self, container: Incarnation, name: &StreamName) -> Arc<Stream> {
         self.engine.stream(&Identity { kind: C::KIND, container, name: name.clone() })
+    }
+
+    /// The record of a container, if a stream was never created in it (I-9). Requests the record beside the manifest, which saves a
+    /// round trip if that is so. `None` proves nothing.
+    pub(crate) async fn find_missing<C: Container>(
+        &self,
+        container: &C::Id,
+        name: &StreamName,
+    ) -> Result<Option<C>, C::Error> {
+        let Some(incarnation) = C::cache(self).get(container) else { return Ok(None) };
+        let stream = self.stream_in::<C>(incarnation, name);
+        if stream.known().is_some() {
+            return Ok(None);
+        }
+        let (found, record) = join(stream.refresh(), self.open_container::<C>(container)).await;
+        if found.map_err(|error| C::stream_error(name, error))?.is_some() {
+            return Ok(None);
+        }
+        Ok(Some(record?).filter(|record| record.header().incarnation == incarnation))
     }
 
     /// Runs a call on a stream, in the cached incarnation of its container first (I-9).

@@ -121,7 +121,16 @@ impl Service {
         check_batch(self.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
         let append = |stream: Arc<Stream>| append(stream, target.key.clone(), input.clone());
-        let basin = match self.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, &append).await? {
+        // A batch for the first position is likely to create its stream.
+        let called = if input.match_seq_num == Some(0)
+            && let Some(basin) =
+                Box::pin(self.find_missing::<BasinRecord>(&target.basin, &target.name)).await?
+        {
+            Called::NoStream(basin)
+        } else {
+            self.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, &append).await?
+        };
+        let basin = match called {
             Called::Done(outcome) => return outcome,
             Called::NoStream(basin) if Use::Append.creates_stream(&basin.config) => basin,
             Called::NoStream(_) => return Err(Error::StreamNotFound(target.name.to_string())),
