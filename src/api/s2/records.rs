@@ -109,6 +109,9 @@ pub(crate) async fn append(
             cpu::run(body.len(), move || append_input(&body, format)).await?
         }
     };
+    let response_kind = headers::response_kind(&headers);
+    // Freed before the wait, their memory serves the next request while the processor still has it in its cache.
+    drop((headers, extensions));
     access.check_commands(&input)?;
     let audit = input.trim_point().map(|seq_num| trims().detail(seq_num.to_string()).begin());
     let appended = service.append(&stream, input).await;
@@ -116,7 +119,7 @@ pub(crate) async fn append(
         audit.end(&appended);
     }
     let ack = appended?;
-    Ok(match headers::response_kind(&headers) {
+    Ok(match response_kind {
         ResponseKind::Proto => respond::proto(proto::encode_ack(ack)),
         ResponseKind::Json | ResponseKind::Events => json(StatusCode::OK, &ack),
     })

@@ -104,11 +104,11 @@ impl Writer<'_> {
                     group.answer(outcomes(admission, None));
                     return Ok(Attempt::Committed);
                 }
-                Ok((_, None)) => drop(in_time(deadline, versions.refresh()).await?),
+                Ok((_, None)) => drop(Box::pin(in_time(deadline, versions.refresh())).await?),
                 // The sweeper may have removed the object since this version was replaced.
                 Err(Error::Missing(id)) if missing != Some(id) => {
                     missing = Some(id);
-                    in_time(deadline, versions.reload()).await?;
+                    Box::pin(in_time(deadline, versions.reload())).await?;
                 }
                 Err(error) => return Err(error),
             }
@@ -167,7 +167,7 @@ impl Writer<'_> {
         {
             return Ok((known.clone(), is_current));
         }
-        let current = self.versions.refresh_live().await?;
+        let current = Box::pin(self.versions.refresh_live()).await?;
         if let Some(known) = known {
             self.note_stale(known.etag != current.etag);
         }
@@ -221,7 +221,7 @@ impl Writer<'_> {
         &mut self,
         base: &Manifest,
         group: &mut BatchGroup,
-    ) -> Result<(Admission, Option<Manifest>)> {
+    ) -> Result<(Admission, Option<Box<Manifest>>)> {
         let log = log_with_producers(self.versions, base, group.conditions()).await?;
         let admission = group.admit(base, log);
         let decided = group.decided(&admission);
@@ -244,12 +244,14 @@ impl Writer<'_> {
         base: &Manifest,
         admission: &Admission,
         group: &mut BatchGroup,
-    ) -> Result<Manifest> {
+    ) -> Result<Box<Manifest>> {
         let shared = self.versions.shared.clone();
-        let mut next = base.next();
+        let mut next = Box::new(base.next());
         // An earlier attempt may have failed before its commit.
         self.memory.roller.keep_applied(&shared, base);
-        self.memory.roller.apply_finished(&shared, &mut next).await?;
+        if self.memory.roller.has_finished() {
+            Box::pin(self.memory.roller.apply_finished(&shared, &mut next)).await?;
+        }
         let inline_max = shared.options.manifest_limits.inline_bytes_max;
         let inline = group.inline(admission, inline_max);
         let tail_bytes = inline.as_ref().map(|commit| next.tail.bytes() + commit.bytes_max());
@@ -272,7 +274,9 @@ impl Writer<'_> {
             }
         }
         next.log = admission.log.clone();
-        spill_producers(self.versions, base, &mut next).await?;
+        if next.log.durable.is_some() {
+            Box::pin(spill_producers(self.versions, base, &mut next)).await?;
+        }
         Ok(next)
     }
 
@@ -349,7 +353,7 @@ impl Writer<'_> {
         }
         let assigned: Vec<_> = assigned.iter().map(Option::as_deref).collect();
         group.start_chunk(shared, base.hash, UploadContext::new(base, now_ms), &assigned);
-        self.prepared = Some(group);
+        self.prepared = Some(Box::new(group));
     }
 }
 

@@ -174,7 +174,7 @@ pub(crate) struct QueueState {
     /// Whether a writer is at work.
     pub(crate) has_writer: bool,
     /// What the last writer left for the next one.
-    pub(crate) memory: WriterMemory,
+    pub(crate) memory: Option<Box<WriterMemory>>,
 }
 
 /// What the writer of a stream remembers from commit to commit.
@@ -232,9 +232,9 @@ impl Queue {
     }
 
     /// Makes the caller the writer of the queue, unless it has one. Returns what the last writer has left.
-    pub(crate) fn claim(&self) -> Option<WriterMemory> {
+    pub(crate) fn claim(&self) -> Option<Box<WriterMemory>> {
         let mut state = self.lock();
-        (!std::mem::replace(&mut state.has_writer, true)).then(|| std::mem::take(&mut state.memory))
+        (!std::mem::replace(&mut state.has_writer, true)).then(|| state.memory.take().unwrap_or_default())
     }
 
     /// Takes the oldest batches: as many as fit into one chunk, but at least one if there is any. Batches whose deadline

@@ -103,6 +103,12 @@ impl Roller {
         }
     }
 
+    /// Whether an upload has finished.
+    pub(crate) fn has_finished(&self) -> bool {
+        self.page.as_ref().is_some_and(|(_, page)| page.is_finished())
+            || self.tail.as_ref().is_some_and(Prepared::is_finished)
+    }
+
     /// Swaps in the uploads that have finished. One that failed or does not fit any more is dropped.
     pub(crate) async fn apply_finished(&mut self, shared: &Arc<Shared>, next: &mut Manifest) -> Result<()> {
         if let Some((_, page)) = self.page.take_if(|(_, page)| page.is_finished()) {

@@ -60,15 +60,14 @@ struct QueueLease<'a> {
 }
 
 impl QueueLease<'_> {
-    /// Returns the queue with the memory of its writer, if it is empty.
-    fn return_if_empty(&mut self, memory: &mut WriterMemory) -> bool {
+    /// Returns the queue with the memory of its writer, if it is empty. Otherwise the writer keeps its memory.
+    fn return_if_empty(&mut self, memory: Box<WriterMemory>) -> Option<Box<WriterMemory>> {
         let mut queue = self.queue.lock();
-        if queue.batches.is_empty() {
-            queue.has_writer = false;
-            queue.memory = std::mem::take(memory);
-            self.is_returned = true;
+        if !queue.batches.is_empty() {
+            return Some(memory);
         }
-        self.is_returned
+        (queue.has_writer, queue.memory, self.is_returned) = (false, Some(memory), true);
+        None
     }
 }
 
@@ -87,14 +86,14 @@ impl Drop for QueueLease<'_> {
 pub(crate) struct Writer<'a> {
     pub(crate) versions: &'a Versions,
     pub(crate) queue: &'a Queue,
-    pub(crate) memory: WriterMemory,
+    pub(crate) memory: Box<WriterMemory>,
     /// The next group, if its upload began during the last commit.
-    pub(crate) prepared: Option<BatchGroup>,
+    pub(crate) prepared: Option<Box<BatchGroup>>,
 }
 
 impl<'a> Writer<'a> {
     /// The writer of a queue that the caller has claimed.
-    pub(crate) fn new(versions: &'a Versions, queue: &'a Queue, memory: WriterMemory) -> Self {
+    pub(crate) fn new(versions: &'a Versions, queue: &'a Queue, memory: Box<WriterMemory>) -> Self {
         Self { versions, queue, memory, prepared: None }
     }
 
@@ -106,14 +105,13 @@ impl<'a> Writer<'a> {
         loop {
             let mut hold = None;
             let group = match self.prepared.take() {
-                Some(group) => group,
+                Some(group) => *group,
                 None => {
                     hold = last.wait(self.versions, self.queue).await;
                     let batches = self.queue.take();
                     if batches.is_empty() {
-                        if lease.return_if_empty(&mut self.memory) {
-                            return;
-                        }
+                        let Some(memory) = lease.return_if_empty(self.memory) else { return };
+                        self.memory = memory;
                         continue;
                     }
                     self.check_clock().await;
@@ -144,7 +142,7 @@ impl<'a> Writer<'a> {
         let Shared { clock, options, .. } = &*self.versions.shared;
         if clock.has_jumped() {
             // The response sets the clock, if the store reports its time.
-            self.try_refresh(Deadline::after(options.write_timeout)).await;
+            Box::pin(self.try_refresh(Deadline::after(options.write_timeout))).await;
             clock.accept_jump();
         }
     }

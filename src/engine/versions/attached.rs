@@ -265,7 +265,7 @@ impl StreamJournal {
         base: &ManifestVersion,
         next: &mut Manifest,
         deadline: Deadline,
-    ) -> StorageResult<Option<ManifestVersion>> {
+    ) -> StorageResult<Option<Arc<ManifestVersion>>> {
         match writer.append(attached.from, next, deadline).await {
             Appended::Committed(number) => {
                 let journal = Some(Attachment { included: number + 1, ..*attached });
@@ -277,7 +277,7 @@ impl StreamJournal {
                     place: base.doc.place,
                     ..next.clone()
                 };
-                Ok(Some(Versioned { doc, etag: base.etag.clone() }))
+                Ok(Some(Arc::new(Versioned { doc, etag: base.etag.clone() })))
             }
             Appended::Refused => {
                 self.leave();

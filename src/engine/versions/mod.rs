@@ -124,7 +124,7 @@ pub(crate) struct CommitLock<'a> {
 struct Written {
     attempt: Attempt,
     /// The version after it, with all records that this process did not know; `None` if it must be loaded.
-    current: Option<ManifestVersion>,
+    current: Option<Arc<ManifestVersion>>,
 }
 
 /// Loads and commits the versions of one stream, which need not exist.
@@ -400,7 +400,7 @@ impl Versions {
         }
 
         let sent = Ticket::take();
-        let written = Box::pin(self.write(&route, base, next, deadline)).await;
+        let written = self.write(&route, base, next, deadline).await;
         counter(&route, &written).increment(1);
         let Written { attempt, current } = written.inspect_err(|_| self.newest.doubt())?;
 
@@ -421,7 +421,7 @@ impl Versions {
                 self.copies.committed(&self.shared, base, next);
             }
         }
-        if current.is_some_and(|current| self.newest.offer(Arc::new(current))) {
+        if current.is_some_and(|current| self.newest.offer(current)) {
             // Only calls that came before the PUT was sent: another process may have committed after it.
             self.newest.freshness.answer(sent);
             if attempt == Attempt::Committed {
@@ -430,7 +430,7 @@ impl Versions {
             return Ok(attempt);
         }
         self.newest.doubt();
-        match self.in_time(deadline, self.load()).await {
+        match Box::pin(self.in_time(deadline, self.load())).await {
             Err(error) if attempt == Attempt::Conflict => return Err(error),
             Err(error) => tracing::debug!(%error, "loading the version after a commit failed"),
             Ok(()) => {}
@@ -446,11 +446,11 @@ impl Versions {
         next: &mut Manifest,
         deadline: Deadline,
     ) -> StorageResult<Written> {
-        let Shared { store, places, options, .. } = &*self.shared;
         let stays = matches!(route, Route::Stay);
         if let Some(base) = base.filter(|base| !stays && base.doc.journal.is_some()) {
             // No other process may append to the journal, and the next version must have all records from there (I-19).
-            let released = places.unless_moved(Some(base), self.journal.release(&base.doc, deadline));
+            let released =
+                self.shared.places.unless_moved(Some(base), self.journal.release(&base.doc, deadline));
             if self.in_time(deadline, released).await? != Some(Base::Complete) {
                 return Ok(Written { attempt: Attempt::Conflict, current: None });
             }
@@ -460,23 +460,34 @@ impl Versions {
                 return Ok(Written { attempt, current });
             }
         }
+        Box::pin(self.write_manifest(stays, base, next, deadline)).await
+    }
+
+    /// Replaces the manifest. If the stream `stays` in a journal, that has its newest records.
+    async fn write_manifest(
+        &self,
+        stays: bool,
+        base: Option<&ManifestVersion>,
+        next: &Manifest,
+        deadline: Deadline,
+    ) -> StorageResult<Written> {
+        let Shared { store, places, options, .. } = &*self.shared;
         let (latency, sent) = (places.latency(next.place), Ticket::take());
-        let commit =
-            Commit { id: &self.identity, base, next: &*next, limits: &options.manifest_limits, deadline };
-        Ok(match Box::pin(commit.send(&**store, latency)).await? {
+        let commit = Commit { id: &self.identity, base, next, limits: &options.manifest_limits, deadline };
+        Ok(match commit.send(&**store, latency).await? {
             Outcome::Committed(etag) => {
                 latency.observe(sent.taken);
                 // The owner knows the records that stay in its journal.
                 let is_owner = || self.journal.is_own(next) && self.is_owned() && !self.newest.is_in_doubt();
                 let etag = etag.filter(|_| !stays || is_owner());
-                let current = etag.map(|etag| Versioned { doc: next.clone(), etag });
+                let current = etag.map(|etag| Arc::new(Versioned { doc: next.clone(), etag }));
                 Written { attempt: Attempt::Committed, current }
             }
             Outcome::Conflict(found) => {
                 if let Some(base) = base {
                     self.newest.forget_if_lost(&base.doc, Some(&found.doc));
                 }
-                let current = Some(self.accept(found)).filter(|found| found.doc.journal.is_none());
+                let current = Some(Arc::new(self.accept(found))).filter(|found| found.doc.journal.is_none());
                 Written { attempt: Attempt::Conflict, current }
             }
         })

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -32,6 +33,8 @@ pub(super) struct Newest {
     pub(super) freshness: Freshness,
     /// Since when the stored manifest is likely to be another one.
     doubted: Mutex<Option<Ticket>>,
+    /// Its memory.
+    bytes: AtomicU64,
     on_resize: OnResize,
 }
 
@@ -43,8 +46,8 @@ impl fmt::Debug for Newest {
 
 impl Newest {
     pub(super) fn new(on_resize: OnResize) -> Self {
-        let (version, freshness, doubted) = Default::default();
-        Self { version, freshness, doubted, on_resize }
+        let (version, freshness, doubted, bytes) = Default::default();
+        Self { version, freshness, doubted, bytes, on_resize }
     }
 
     pub(super) fn get(&self) -> Option<Arc<ManifestVersion>> {
@@ -68,7 +71,8 @@ impl Newest {
             fits = newest.is_some();
             let is_new = fits && newest.as_ref().map(Arc::as_ptr) != known.as_ref().map(Arc::as_ptr);
             if is_new {
-                is_resized = newest.as_deref().map(memory_bytes) != known.as_deref().map(memory_bytes);
+                let bytes = newest.as_deref().map_or(0, memory_bytes);
+                is_resized = self.bytes.swap(bytes, Ordering::Relaxed) != bytes;
                 *known = newest;
             }
             is_new
@@ -106,7 +110,7 @@ impl Newest {
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
-        self.get().as_deref().map_or(0, memory_bytes)
+        self.bytes.load(Ordering::Relaxed)
     }
 }
 

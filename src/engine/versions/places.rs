@@ -96,9 +96,13 @@ impl Places {
         let done = tokio::select! {
             biased;
             done = &mut step => done,
-            true = has_moved_after(self.express_latency.hedge_after()) => return Ok(None),
+            true = Box::pin(has_moved_after(self.express_latency.hedge_after())) => return Ok(None),
         };
-        if done.is_err() && has_moved_after(Duration::ZERO).await { Ok(None) } else { done.map(Some) }
+        if done.is_err() && Box::pin(has_moved_after(Duration::ZERO)).await {
+            Ok(None)
+        } else {
+            done.map(Some)
+        }
     }
 
     /// Removes what earlier versions of a manifest have left in the express store.

@@ -51,8 +51,17 @@ impl InlineCommit {
 }
 
 /// The inline tail.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Tail(pub Vec<InlineCommit>);
+
+impl Clone for Tail {
+    /// Leaves room for a commit, because most copies get one.
+    fn clone(&self) -> Self {
+        let mut commits = Vec::with_capacity(if self.0.is_empty() { 0 } else { self.0.len() + 1 });
+        commits.extend_from_slice(&self.0);
+        Self(commits)
+    }
+}
 
 impl Tail {
     /// Number of records.
