@@ -95,10 +95,11 @@ class Server:
 class Deployment(ExitStack):
     """An empty store, and the servers of one product on it."""
 
-    def __init__(self, product: Product, store: Store, simulator: Path = SIMULATOR) -> None:
+    def __init__(self, product: Product, store: Store, simulator: Path = SIMULATOR, parent: Path | None = None) -> None:
+        """With a `parent`, the files are written into it, and stay there."""
         super().__init__()
         self.product, self.store, self.simulator = product, store, simulator
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="leat-peer-")))
+        self.folder = Path(tempfile.mkdtemp(dir=parent or self.enter_context(tempfile.TemporaryDirectory(prefix="leat-peer-"))))
         # Without the settings and credentials of the user.
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "RUST_LOG": "warn", "LEAT_LOG": "warn"}
 

@@ -4,7 +4,9 @@ import argparse
 import asyncio
 import resource
 import shutil
+import statistics
 import sys
+import tempfile
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,24 +33,45 @@ def program(name: str) -> Path:
     return Path(found).absolute()
 
 
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)
+
+
 def options(description: str | None, loads: dict[str, Load]) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--leat", type=program, required=True, help="an optimised build of Leat")
     parser.add_argument("--baseline", type=program, help="another build of Leat to compare with")
     parser.add_argument("--loads", nargs="+", choices=loads, default=list(loads), metavar="LOAD", help=", ".join(loads))
     parser.add_argument("--s3", type=Path, default=SIMULATOR, metavar="SCRIPT", help="another simulator, used like s3.py")
+    parser.add_argument("--rounds", type=positive, default=1, help="runs of each load; the table has their medians")
     return parser
 
 
-async def measure(name: str, load: Load, product: Product, simulator: Path) -> Figures:
+async def measure(name: str, load: Load, product: Product, simulator: Path, folder: Path) -> Figures:
     """The figures of a load, or none if it fails."""
     figures: Figures = {}
     try:
-        with Deployment(product, load.store, simulator) as deployment:
+        with Deployment(product, load.store, simulator, folder) as deployment:
             figures = await asyncio.wait_for(load.run(deployment), load.seconds_max)
     except* (LoadError, OSError, EOFError) as errors:
         print(f"{name} has failed on {product.name}: {errors.exceptions[0]!r:.1000}", file=sys.stderr)
     return figures
+
+
+def medians(name: str, load: Load, products: list[Product], arguments: argparse.Namespace) -> dict[str, Figures]:
+    """The figures of each product, or none if a run fails. The products take turns, because the speed of a machine drifts."""
+    runs: dict[str, list[Figures]] = {product.name: [] for product in products}
+    # Removing a store would slow the next run down.
+    with tempfile.TemporaryDirectory(prefix="leat-peer-") as folder:
+        for _ in range(arguments.rounds):
+            for product in products:
+                runs[product.name].append(asyncio.run(measure(name, load, product, arguments.s3, Path(folder))))
+    return {
+        product: {figure: statistics.median(run[figure] for run in own) for figure in own[0]} if all(own) else {}
+        for product, own in runs.items()
+    }
 
 
 def print_table(loads: dict[str, Load], arguments: argparse.Namespace, s2_lite: Path | None = None) -> Results:
@@ -62,11 +85,10 @@ def print_table(loads: dict[str, Load], arguments: argparse.Namespace, s2_lite: 
     has_failed = False
     for name in arguments.loads:
         able = [product for product in products if product.is_leat or not loads[name].needs_leat]
-        for product in able:
-            figures = asyncio.run(measure(name, loads[name], product, arguments.s3))
+        for product, figures in medians(name, loads[name], able, arguments).items():
             has_failed |= not figures
             for figure, value in figures.items():
-                results.setdefault((name, figure), {})[product.name] = value
+                results.setdefault((name, figure), {})[product] = value
         for (load, figure), values in results.items():
             if load == name:
                 cells = [number(values[p.name]) if p.name in values else "failed" if p in able else "" for p in products]
