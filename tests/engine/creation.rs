@@ -70,25 +70,36 @@ async fn an_append_at_position_0_requests_the_basin_beside_the_manifest_and_noth
 }
 
 #[apply(simulated_test!)]
+async fn an_append_at_position_0_of_an_existing_stream_does_not_wait_for_the_basin() {
+    let cluster = Cluster::timed();
+    let process = process(&cluster).await;
+    process.append("first", &["a"]).await.expect("created");
+    cluster.process().append("s", &["a"]).await.expect("created");
+    process.faults.inject(Operation::Get, &key::basin(&basin()), 1, Fault::Delay(Duration::from_secs(3)));
+    let sent = monotonic();
+    let refused = process.append_input("s", at(0, "b")).await;
+    assert!(matches!(refused, Err(Error::SeqNumMismatch { next: 1 })), "{refused:?}");
+    assert_eq!(monotonic(), sent);
+}
+
+#[apply(simulated_test!)]
 async fn an_append_at_position_0_finds_what_became_of_its_basin() {
     let cluster = Cluster::timed();
-    let (stale, other) = (process(&cluster).await, cluster.process());
-    stale.append("first", &["a"]).await.expect("created");
-    other.append("exists", &["a"]).await.expect("created");
-    let refused = stale.append_input("exists", at(0, "b")).await;
-    assert!(matches!(refused, Err(Error::SeqNumMismatch { next: 1 })), "{refused:?}");
+    let (early, late, other) = (process(&cluster).await, cluster.process(), cluster.process());
+    for stale in [&early, &late] {
+        stale.append("first", &["a"]).await.expect("appended");
+    }
+    other.service.delete_basin(&basin()).await.expect("deleted");
+    sweep_after(&cluster, &[1]).await;
+    let refused = early.append_input("s", at(0, "b")).await;
+    assert!(matches!(refused, Err(Error::BasinNotFound(_))), "{refused:?}");
 
-    let replace_basin = async || {
-        other.service.delete_basin(&basin()).await.expect("deleted");
-        sweep_after(&cluster, &[1]).await;
-        process(&cluster).await
-    };
-    replace_basin().await.append("again", &["a"]).await.expect("created");
-    let refused = stale.append_input("again", at(0, "b")).await;
-    assert!(matches!(refused, Err(Error::SeqNumMismatch { next: 1 })), "{refused:?}");
-
+    // The new basin has the stream, and creates no others.
+    process(&cluster).await.append("s", &["a"]).await.expect("created");
     other.service.ensure_basin(&basin(), BasinConfig::default()).await.expect("changed");
-    let refused = stale.append_input("s", at(0, "b")).await;
+    let refused = late.append_input("s", at(0, "b")).await;
+    assert!(matches!(refused, Err(Error::SeqNumMismatch { next: 1 })), "{refused:?}");
+    let refused = late.append_input("missing", at(0, "b")).await;
     assert!(matches!(refused, Err(Error::StreamNotFound(_))), "{refused:?}");
 }
 

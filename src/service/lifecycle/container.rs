@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use futures::future::join;
+use futures::future::{FutureExt, try_join};
 use quick_cache::sync::Cache;
 
 use crate::engine::{self, Stream};
@@ -121,7 +121,7 @@ impl Service {
         self.engine.stream(&Identity { kind: C::KIND, container, name: name.clone() })
     }
 
-    /// The record of a container, if a stream was never created in it (I-9). Requests the record beside the manifest, which saves a
+    /// The record of a container, if a stream does not exist in it (I-9). Requests the record beside the manifest, which saves a
     /// round trip if that is so. `None` proves nothing.
     pub(crate) async fn find_missing<C: Container>(
         &self,
@@ -133,11 +133,18 @@ impl Service {
         if stream.known().is_some() {
             return Ok(None);
         }
-        let (found, record) = join(stream.refresh(), self.open_container::<C>(container)).await;
-        if found.map_err(|error| C::stream_error(name, error))?.is_some() {
-            return Ok(None);
+        count_cache("container", true);
+        let record = self.open_container::<C>(container).map(Ok);
+        // A stream that exists does not wait for the record.
+        let is_missing = stream.refresh_live().map(|found| match found {
+            Err(engine::Error::NoStream) => Ok(()),
+            Err(error) => Err(Err(C::stream_error(name, error))),
+            Ok(_) => Err(Ok(None)),
+        });
+        match try_join(is_missing, record).await {
+            Ok(((), record)) => Ok(Some(record?).filter(|record| record.header().incarnation == incarnation)),
+            Err(outcome) => outcome,
         }
-        Ok(Some(record?).filter(|record| record.header().incarnation == incarnation))
     }
 
     /// Runs a call on a stream, in the cached incarnation of its container first (I-9).
