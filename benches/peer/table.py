@@ -60,6 +60,11 @@ async def measure(name: str, load: Load, product: Product, simulator: Path, fold
     return figures
 
 
+def typical(figure: str, values: list[float]) -> float:
+    """The median, unless that would hide what the figure is about."""
+    return max(values) if "failed" in figure or "most " in figure else statistics.median(values)
+
+
 def medians(name: str, load: Load, products: list[Product], arguments: argparse.Namespace) -> dict[str, Figures]:
     """The figures of each product, or none if a run fails. The products take turns, because the speed of a machine drifts."""
     runs: dict[str, list[Figures]] = {product.name: [] for product in products}
@@ -69,7 +74,7 @@ def medians(name: str, load: Load, products: list[Product], arguments: argparse.
             for product in products:
                 runs[product.name].append(asyncio.run(measure(name, load, product, arguments.s3, Path(folder))))
     return {
-        product: {figure: statistics.median(run[figure] for run in own) for figure in own[0]} if all(own) else {}
+        product: {figure: typical(figure, [run[figure] for run in own]) for figure in own[0]} if all(own) else {}
         for product, own in runs.items()
     }
 
