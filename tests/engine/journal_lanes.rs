@@ -48,9 +48,13 @@ impl Server {
         (journals.len(), keys(Operation::Replace, "manifest/").count())
     }
 
-    /// Two seconds at this rate, after which the server has adapted to it.
+    /// Some seconds at this rate, after which the server has adapted to it. Yields the number of replaced manifests.
     async fn adapt(&mut self, appends: usize) -> usize {
-        self.second(appends).await.1 + self.second(appends).await.1
+        let mut manifests = 0;
+        for _ in 0..4 {
+            manifests += self.second(appends).await.1;
+        }
+        manifests
     }
 
     async fn assert_whole(&self) {
@@ -62,10 +66,12 @@ impl Server {
 }
 
 #[apply(simulated_test!)]
-async fn a_crowded_server_moves_some_streams_to_a_second_journal_and_back_after_five_minutes() {
+async fn a_crowded_server_moves_some_streams_to_a_second_journal_and_back_after_a_minute() {
     let mut server = Server::new(Duration::from_millis(10)).await;
     server.adapt(200).await;
-    assert_eq!(server.second(200).await, (1, 0));
+    for appends in [200, 400, 400, 200, 400, 400, 200] {
+        assert_eq!(server.second(appends).await, (1, 0), "short peaks change nothing");
+    }
 
     let moved = server.adapt(400).await;
     assert!((1..STREAMS).contains(&moved), "{moved}");
@@ -73,11 +79,11 @@ async fn a_crowded_server_moves_some_streams_to_a_second_journal_and_back_after_
     server.assert_whole().await;
 
     server.adapt(200).await;
-    server.cluster.clock.advance_ms(4 * MINUTE_MS);
+    server.cluster.clock.advance_ms(MINUTE_MS / 2);
     server.adapt(200).await;
     assert_eq!(server.second(200).await, (2, 0));
 
-    server.cluster.clock.advance_ms(MINUTE_MS);
+    server.cluster.clock.advance_ms(MINUTE_MS / 2);
     server.adapt(200).await;
     assert_eq!(server.second(200).await, (1, 0));
     server.assert_whole().await;

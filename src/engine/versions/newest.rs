@@ -90,7 +90,10 @@ impl Newest {
         if !now.is_some_and(|now| {
             now.header.version > before.version || now.header.commit_id() == before.commit_id()
         }) {
-            self.version.send_if_modified(|newest| newest.take().is_some());
+            self.version.send_if_modified(|newest| {
+                self.bytes.store(0, Ordering::Relaxed);
+                newest.take().is_some()
+            });
         }
     }
 

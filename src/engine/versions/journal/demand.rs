@@ -10,10 +10,11 @@ const PERIOD_MS: u64 = 1_000;
 const QUIET_AFTER_MS: u64 = 10 * PERIOD_MS;
 /// So many times the appends that a journal needs are a burst, which gets one before its period has ended.
 const BURST_FACTOR: u64 = 10;
-/// So many times these appends get a second journal.
+/// So many times these appends get a second journal, if they last for so many periods.
 const CROWDED_FACTOR: u64 = 300;
+const CROWDED_PERIODS: u8 = 3;
 /// Time for which it is kept after that, because each stream that changes its journal costs a PUT.
-const CROWDED_FOR_MS: u64 = 5 * 60 * PERIOD_MS;
+const CROWDED_FOR_MS: u64 = 60 * PERIOD_MS;
 
 /// Appends of this process in the last seconds.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub(crate) struct Demand {
     appends: u64,
     streams: HashSet<StreamHash>,
     is_high: bool,
+    /// Periods in a row that were crowded.
+    crowded: u8,
     crowded_until_ms: u64,
 }
 
@@ -37,7 +40,9 @@ impl Demand {
         let elapsed_ms = now_ms.saturating_sub(self.since_ms);
         if elapsed_ms >= PERIOD_MS {
             let appends = self.appends * PERIOD_MS / elapsed_ms;
-            if appends > appends_min * CROWDED_FACTOR {
+            let is_crowded = appends > appends_min.saturating_mul(CROWDED_FACTOR);
+            self.crowded = if is_crowded { self.crowded.saturating_add(1) } else { 0 };
+            if self.crowded >= CROWDED_PERIODS {
                 self.crowded_until_ms = now_ms + CROWDED_FOR_MS;
             }
             // A server that is busy already must become much quieter to count as quiet.
@@ -50,7 +55,8 @@ impl Demand {
         if self.streams.len() < streams_min {
             self.streams.insert(*hash);
         }
-        self.is_high |= self.appends > appends_min * BURST_FACTOR && self.streams.len() >= streams_min;
+        self.is_high |=
+            self.appends > appends_min.saturating_mul(BURST_FACTOR) && self.streams.len() >= streams_min;
         self.is_high || appends_min == 0
     }
 
@@ -59,7 +65,7 @@ impl Demand {
         self.is_high && now_ms.saturating_sub(self.since_ms) < QUIET_AFTER_MS
     }
 
-    /// Whether there were enough appends for two journals in the last minutes.
+    /// Whether there were enough appends for two journals in the last minute.
     pub(crate) fn is_crowded(&self, now_ms: u64) -> bool {
         now_ms < self.crowded_until_ms
     }

@@ -81,7 +81,7 @@ const EXPRESS_APPENDS_FACTOR: u64 = 15;
 pub struct JournalOptions {
     /// Shortest time between two entries, unless the first has very many streams. An append waits half of it on average.
     pub interval: Duration,
-    /// Appends per second from which on the server uses a journal.
+    /// Appends per second from which on the server uses a journal. With an interval and 300 times as many, it uses two.
     pub appends_min: u64,
     /// Streams among them from which on it does. Without an interval, they must be written at the same time.
     pub streams_min: usize,
@@ -189,7 +189,7 @@ impl Journals {
     pub(super) fn lane_for(&self, hash: &StreamHash, place: Place) -> Option<Lane> {
         let JournalOptions { mut appends_min, streams_min, interval, .. } = *self.options.as_ref()?;
         if place == Place::Express {
-            appends_min *= EXPRESS_APPENDS_FACTOR;
+            appends_min = appends_min.saturating_mul(EXPRESS_APPENDS_FACTOR);
         }
         let now_ms = self.shared.clock.now_ms();
         let Own { demand, second, .. } = &mut *self.own(place);
