@@ -122,12 +122,13 @@ pub(crate) async fn busy_server(cluster: &Cluster, streams: &[String]) -> Arc<Pr
     process
 }
 
-/// Appends a second of clients that append without a pause, to half as many streams.
-fn full_load(clients: usize) -> u64 {
+/// Appends a second of clients that append without a pause, to half as many streams. The first seconds do not count.
+fn full_load(clients: usize, first_secs: u64) -> u64 {
     simulate(STANDARD, async |cluster| {
         let streams = Arc::new(streams(clients / 2));
         let process = busy_server(&cluster, &streams).await;
-        let end = monotonic() + Duration::from_secs(3);
+        let start = monotonic() + Duration::from_secs(first_secs);
+        let end = start + Duration::from_secs(3);
         let client = |seed| {
             let (process, streams) = (process.clone(), streams.clone());
             tokio::spawn(async move {
@@ -135,7 +136,7 @@ fn full_load(clients: usize) -> u64 {
                 while monotonic() < end {
                     let stream = &streams[random.usize(..streams.len())];
                     process.append(stream, &[&"x".repeat(200)]).await.expect("appended");
-                    appends += 1;
+                    appends += u64::from(monotonic() >= start);
                     // The way to the client and back.
                     sleep(Duration::from_millis(1)).await;
                 }
@@ -190,7 +191,7 @@ fn an_order_on_a_function_costs_less_than_35_dollars_per_million() {
 /// There are about 16 entries a second.
 #[test]
 fn at_full_load_an_append_is_in_the_next_entry() {
-    let appends_per_second = full_load(100);
+    let appends_per_second = full_load(100, 0);
     assert!(appends_per_second >= 1_200, "{appends_per_second}");
 }
 
@@ -209,7 +210,7 @@ fn measure_loads() {
             println!("{host:?}, {retention:?}: {:.2?}", orders(host, count, retention));
         }
     }
-    println!("1,000 clients: {} appends a second", full_load(1_000));
+    println!("1,000 clients: {} appends a second", full_load(1_000, 5));
     let (first, later) = cold_reads(100);
     for (which, gets) in [("first read", first), ("a second later", later)] {
         let most = gets.iter().copied().max().unwrap_or(0);

@@ -3,6 +3,7 @@
 //! Each seed leaves out about half of them. With all at once, some would hide others: a server that crashes often is never
 //! idle for a month.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use leat::engine::{self, JournalOptions};
@@ -124,6 +125,8 @@ pub(super) struct Plan {
     pub(super) record_sizes: &'static [u32],
     /// One of so many appends goes to any process, the others to the first.
     pub(super) appends_per_stray: u32,
+    /// Number of calls in a burst.
+    pub(super) calls: Range<u32>,
     /// Longest time between two calls of a burst.
     pub(super) gap_ms_max: u64,
     /// Whether clients sometimes stop waiting.
@@ -148,6 +151,7 @@ impl Plan {
         match fastrand::u32(..8) {
             0 => plan.with_short_lives(),
             1 | 2 => plan.with_many_streams(),
+            3 => plan.with_two_journals(),
             _ => plan,
         }
     }
@@ -174,6 +178,22 @@ impl Plan {
     fn with_many_streams(self) -> Self {
         let streams = vec![Kind::S2(RetentionPolicy::Infinite); pick(&[6, 20])];
         Self { streams, creates_on_use: true, has_express_store: self.has_express_store && one_in(3), ..self }
+    }
+
+    /// A server gets appends for so many seconds in a row that it moves streams to a second journal.
+    fn with_two_journals(mut self) -> Self {
+        self.roles[0] = Role::Server;
+        self.actions.extend([Action::Append; 20]);
+        Self {
+            journal: Some(JournalOptions { interval: JournalOptions::default().interval, ..eager() }),
+            creates_on_use: true,
+            record_sizes: &[0, 20, 20, 100],
+            appends_per_stray: pick(&[5, 30]),
+            calls: 50..90,
+            gap_ms_max: 200,
+            calls_per_incident: 30,
+            ..self
+        }
     }
 
     /// Streams and servers are replaced so often that one slow call can outlive both.
@@ -225,6 +245,7 @@ impl Plan {
             actions: [vec![Append; 10], vec![CheckTail, Read], frequent.repeat(2), rare].concat(),
             record_sizes: pick(&[&[0, 20][..], &[0, 20, 20, 100, 100, 400, 5_000], &[300, 1_200]]),
             appends_per_stray: pick(&[1, 5, 30]),
+            calls: 8..40,
             gap_ms_max: pick(&[30, 150, 150, 600]),
             cancels: one_in(4),
             has_cold_readers: false,

@@ -130,7 +130,7 @@ impl Scenario {
         if self.plan.incidents.contains(&Incident::Sweep) {
             self.inject(self.any_process(), Incident::Sweep, pause_ms);
         }
-        for _ in 0..fastrand::u32(8..40) {
+        for _ in 0..fastrand::u32(self.plan.calls.clone()) {
             let busy = self.start_job();
             if !self.plan.incidents.is_empty() && one_in(self.plan.calls_per_incident) {
                 // Often in the middle of that job.
