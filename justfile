@@ -76,11 +76,11 @@ measure-sweeps:
 measure-loads:
     cargo test --release --test engine measure_loads -- --ignored --nocapture
 
-# Compare Leat with s2-lite, which the first run builds; needs Linux, Python and wrk
+# Compare Leat with s2-lite, which the first run builds with the settings of the profile `dist`; needs Linux, Python and wrk
 bench-peer *args:
-    cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite" --version 0.43.4 --bin server s2-lite
-    cargo build --release
-    target="${CARGO_TARGET_DIR:-target}" && benches/peer/compare.py --leat "$target/release/leat" --s2-lite "$target/s2-lite/bin/server" {{args}}
+    CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite-dist" --version 0.43.4 --bin server s2-lite
+    cargo build --profile dist
+    target="${CARGO_TARGET_DIR:-target}" && benches/peer/compare.py --leat "$target/dist/leat" --s2-lite "$target/s2-lite-dist/bin/server" {{args}}
 
 # Measure the delay and cost of a feed on a simulated S3; needs Linux and Python
 bench-feed *args:

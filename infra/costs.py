@@ -66,8 +66,8 @@ EXPRESS_GB = 17 * 1024 / 1e9
 JOURNAL = [(500, 200, 0.47), (500, 2000, 0.13), (10_000, 170, 0.55)]
 # Dollars per million orders of five events, until the last event and in the first year: `just measure-loads`.
 ORDERS = {
-    "server, infinite retention": (13.30, 19.99),
-    "server, retention of a week": (18.27, 35.37),
+    "server, infinite retention": (13.18, 19.87),
+    "server, retention of a week": (18.22, 35.32),
     "function, infinite retention": (34.05, 34.56),
     "function, retention of a week": (39.00, 49.85),
 }
