@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use crate::storage::frame::Place;
 use crate::types::id::StreamHash;
 
 /// Period in which appends are counted.
@@ -15,6 +16,15 @@ const CROWDED_FACTOR: u64 = 300;
 const CROWDED_PERIODS: u8 = 3;
 /// Time for which it is kept after that, because each stream that changes its journal costs a PUT.
 const CROWDED_FOR_MS: u64 = 60 * PERIOD_MS;
+
+/// One of the journals that a process can write at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lane {
+    pub(super) place: Place,
+    /// The second journal takes half of the streams of a crowded server. Each entry is then prepared in half the time, and a client
+    /// that appends without a pause less often arrives just after the entry for its stream has left.
+    pub(super) is_second: bool,
+}
 
 /// Appends of this process in the last seconds.
 #[derive(Debug, Default)]

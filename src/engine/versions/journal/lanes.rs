@@ -5,19 +5,9 @@ use std::time::Instant;
 
 use tokio::task::JoinHandle;
 
-use crate::engine::versions::journal::demand::Demand;
+use crate::engine::versions::journal::demand::{Demand, Lane};
 use crate::engine::versions::journal::writer::JournalWriter;
-use crate::storage::frame::Place;
 use crate::types::id::Incarnation;
-
-/// One of the journals that a process can write at the same time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Lane {
-    pub(super) place: Place,
-    /// The second journal takes half of the streams of a crowded server. Each entry is then prepared in half the time, and a client
-    /// that appends without a pause less often arrives just after the entry for its stream has left.
-    pub(super) is_second: bool,
-}
 
 /// The journals of this process in one store.
 #[derive(Debug, Default)]

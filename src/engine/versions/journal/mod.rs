@@ -53,7 +53,8 @@ pub(super) use writer::{Appended, JournalWriter};
 
 use crate::engine::Options;
 use crate::engine::objects::cache::ObjectCache;
-use crate::engine::versions::journal::lanes::{Lane, Own};
+use crate::engine::versions::journal::demand::Lane;
+use crate::engine::versions::journal::lanes::Own;
 use crate::engine::versions::journal::log::Resources;
 use crate::engine::versions::journal::recent::RecentLogs;
 use crate::engine::versions::places::Places;

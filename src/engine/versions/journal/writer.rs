@@ -10,8 +10,8 @@ use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 use crate::engine::versions::feed_markers::MarkedFeeds;
+use crate::engine::versions::journal::demand::Lane;
 use crate::engine::versions::journal::known::SMALL_INDEX_STREAMS;
-use crate::engine::versions::journal::lanes::Lane;
 use crate::engine::versions::journal::log::Log;
 use crate::engine::versions::journal::probes::Probes;
 use crate::storage::cas::commit::Outcome;
