@@ -110,7 +110,7 @@ pub(crate) async fn append(
         }
     };
     let response_kind = headers::response_kind(&headers);
-    // Freed before the wait, their memory serves the next request while the processor still has it in its cache.
+    // Free them before the wait, so that the next request reuses memory that is still in the processor's cache.
     drop((headers, extensions));
     access.check_commands(&input)?;
     let audit = input.trim_point().map(|seq_num| trims().detail(seq_num.to_string()).begin());

@@ -249,6 +249,7 @@ impl Writer<'_> {
         let mut next = Box::new(base.next());
         // An earlier attempt may have failed before its commit.
         self.memory.roller.keep_applied(&shared, base);
+        // Rare steps are boxed, and only entered if they have work: every append would pay for the size of their futures.
         if self.memory.roller.has_finished() {
             Box::pin(self.memory.roller.apply_finished(&shared, &mut next)).await?;
         }

@@ -463,7 +463,7 @@ impl Versions {
         Box::pin(self.write_manifest(stays, base, next, deadline)).await
     }
 
-    /// Replaces the manifest. If the stream `stays` in a journal, that has its newest records.
+    /// Replaces the manifest. `stays` says that the newest records of the stream stay in its journal.
     async fn write_manifest(
         &self,
         stays: bool,

@@ -33,7 +33,7 @@ pub(super) struct Newest {
     pub(super) freshness: Freshness,
     /// Since when the stored manifest is likely to be another one.
     doubted: Mutex<Option<Ticket>>,
-    /// Its memory.
+    /// Memory of the version.
     bytes: AtomicU64,
     on_resize: OnResize,
 }

@@ -122,7 +122,7 @@ impl Service {
     }
 
     /// The record of a container, if a stream does not exist in it (I-9). Requests the record beside the manifest, which saves a
-    /// round trip if that is so. `None` proves nothing.
+    /// round trip if that is so. `None` if the stream exists, or may exist.
     pub(crate) async fn find_missing<C: Container>(
         &self,
         container: &C::Id,
