@@ -1,7 +1,7 @@
 //! Reads and writes object files: 16 bytes of version, then the content.
 
 use std::fs::{DirBuilder, File, Metadata, OpenOptions};
-use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, IoSlice, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::{ops::Range, path::Path, time::UNIX_EPOCH};
 
@@ -83,8 +83,12 @@ pub(crate) fn read_range(path: &Path, range: Range<u64>) -> io::Result<Option<By
 /// Writes a new file and syncs it to disk.
 pub(crate) fn write(path: &Path, version: Version, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
-    file.write_all(&version.0)?;
-    file.write_all(content)?;
+    let written = match file.write_vectored(&[IoSlice::new(&version.0), IoSlice::new(content)]) {
+        Err(signal) if signal.kind() == io::ErrorKind::Interrupted => 0,
+        written => written?,
+    };
+    file.write_all(version.0.get(written..).unwrap_or_default())?;
+    file.write_all(content.get(written.saturating_sub(VERSION_BYTES)..).unwrap_or_default())?;
     file.sync_all()
 }
 

@@ -200,7 +200,7 @@ impl Root {
         let mut attempt = 0;
         let written = loop {
             attempt += 1;
-            let written = self.write_temporary(&temporary, version, bytes);
+            let written = self.write_temporary(&temporary, version, bytes, attempt > 1);
             match written.and_then(|()| self.rename(&temporary, &path, condition)) {
                 Err(Failure::Missing(_)) if attempt < WRITE_ATTEMPTS_MAX => {}
                 written => break written,
@@ -217,17 +217,20 @@ impl Root {
         Ok(version.etag())
     }
 
-    /// Writes a temporary file, unless an earlier attempt has written it.
+    /// Writes a temporary file, unless an earlier attempt has written it. Only a repeated attempt expects its folder to be missing.
     fn write_temporary(
         &self,
         temporary: &Path,
         version: Version,
         bytes: &[u8],
+        is_repeated: bool,
     ) -> std::result::Result<(), Failure> {
-        if temporary.exists() {
+        if is_repeated && temporary.exists() {
             return Ok(());
         }
-        self.prepare()?;
+        if is_repeated || !self.is_clean.load(Ordering::Relaxed) {
+            self.prepare()?;
+        }
         file::write(temporary, version, bytes).map_err(Failure::before("write", temporary))
     }
 
@@ -239,10 +242,13 @@ impl Root {
         condition: Condition,
     ) -> std::result::Result<(), Failure> {
         let parent = path.parent().unwrap_or(&self.folder);
-        if !parent.is_dir() {
-            file::create_folders(&self.folder, parent).map_err(Failure::before("create", parent))?;
-        }
-        let _lock = lock::lock(parent)?;
+        let _lock = match lock::lock(parent) {
+            Err(Failure::Missing(_)) => {
+                file::create_folders(&self.folder, parent).map_err(Failure::before("create", parent))?;
+                lock::lock(parent)?
+            }
+            locked => locked?,
+        };
         condition.check(path)?;
         std::fs::rename(temporary, path).map_err(Failure::before("write", path))
     }
