@@ -83,6 +83,22 @@ async fn an_append_at_position_0_of_an_existing_stream_does_not_wait_for_the_bas
 }
 
 #[apply(simulated_test!)]
+async fn the_loads_before_an_append_count_against_its_deadline() {
+    let cluster = Cluster::timed();
+    let knows_basin = process(&cluster).await;
+    knows_basin.append("first", &["a"]).await.expect("created");
+    cluster.process().append("s", &["a"]).await.expect("created");
+    // The first loads the manifest before it queues the batch, the second the basin.
+    for (process, slow, seq_num) in [(knows_basin, "manifest/", 0), (cluster.process(), "basins/", 1)] {
+        process.faults.inject(Operation::Get, slow, 9, Fault::Delay(Duration::from_secs(3)));
+        process.faults.inject(Operation::Replace, "manifest/", 9, Fault::Delay(Duration::from_secs(60)));
+        let sent = monotonic();
+        process.append_input("s", at(seq_num, "b")).await.expect_err("too slow");
+        assert!(monotonic() - sent < Duration::from_secs(5), "{slow}: {:?}", monotonic() - sent);
+    }
+}
+
+#[apply(simulated_test!)]
 async fn an_append_at_position_0_finds_what_became_of_its_basin() {
     let cluster = Cluster::timed();
     let (early, late, other) = (process(&cluster).await, cluster.process(), cluster.process());

@@ -241,12 +241,14 @@ impl Queue {
     /// has passed are answered instead, because nothing of them was sent.
     pub(crate) fn take(&self) -> Vec<QueuedBatch> {
         let mut state = self.lock();
-        let mut taken = Vec::new();
+        let mut taken = Vec::with_capacity(state.batches.len());
         let mut bytes = 0;
         while let Some(batch) = state.batches.pop_front() {
             if batch.deadline.has_passed() {
                 state.bytes -= batch.encoded_bytes;
-                batch.answer(Err(Error::Overloaded("the append waited too long behind earlier ones")));
+                batch.answer(Err(Error::Overloaded(
+                    "the append waited too long behind earlier ones, or for the store",
+                )));
                 continue;
             }
             if !taken.is_empty() && bytes + batch.encoded_bytes > CHUNK_BYTES_MAX {

@@ -165,8 +165,17 @@ impl Stream {
         input: Arc<AppendInput>,
         incarnation: Option<Incarnation>,
     ) -> Result<AppendAck> {
-        let submitted =
-            self.queue.push(input, incarnation.map(Session::begin), None, self.shared().deadline())?;
+        self.append_until(self.shared().deadline(), input, incarnation).await
+    }
+
+    /// The same for a call that has begun earlier.
+    pub(crate) async fn append_until(
+        self: &Arc<Self>,
+        deadline: Deadline,
+        input: Arc<AppendInput>,
+        incarnation: Option<Incarnation>,
+    ) -> Result<AppendAck> {
+        let submitted = self.queue.push(input, incarnation.map(Session::begin), None, deadline)?;
         let mut outcome = std::pin::pin!(submitted.outcome());
         let outcome = match self.start_writer() {
             Some(writer) => tokio::select! {

@@ -133,7 +133,6 @@ impl Service {
         if stream.known().is_some() {
             return Ok(None);
         }
-        count_cache("container", true);
         let record = self.open_container::<C>(container).map(Ok);
         // A stream that exists does not wait for the record.
         let is_missing = stream.refresh_live().map(|found| match found {
@@ -141,10 +140,12 @@ impl Service {
             Err(error) => Err(Err(C::stream_error(name, error))),
             Ok(_) => Err(Ok(None)),
         });
-        match try_join(is_missing, record).await {
-            Ok(((), record)) => Ok(Some(record?).filter(|record| record.header().incarnation == incarnation)),
-            Err(outcome) => outcome,
-        }
+        let record = match try_join(is_missing, record).await {
+            Ok(((), record)) => Some(record?).filter(|record| record.header().incarnation == incarnation),
+            Err(outcome) => outcome?,
+        };
+        // Otherwise the call on the stream counts it.
+        Ok(record.inspect(|_| count_cache("container", true)))
     }
 
     /// Runs a call on a stream, in the cached incarnation of its container first (I-9).

@@ -20,6 +20,7 @@ use crate::types::error::Invalid;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::record::{AppendAck, AppendInput, ReadBatch, ReadRequest, Rejection, StreamPosition};
+use crate::types::time::Deadline;
 
 /// Attempts of a call whose stream is deleted after it was created for the call.
 const ATTEMPTS_MAX: usize = 16;
@@ -118,9 +119,11 @@ impl AppendSession {
 impl Service {
     /// Appends a batch whole or not at all.
     pub async fn append(&self, target: &StreamRef, input: AppendInput) -> Result<AppendAck> {
+        // Loads before the commit count, too: the SDKs give up after 5 s. A creation has a deadline of its own.
+        let deadline = self.deadline();
         check_batch(self.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
-        let append = |stream: Arc<Stream>| append(stream, target.key.clone(), input.clone());
+        let append = |stream, deadline| append(stream, target.key.clone(), input.clone(), deadline);
         // A batch for the first position is likely to create its stream.
         let called = if input.match_seq_num == Some(0)
             && let Some(basin) =
@@ -128,7 +131,8 @@ impl Service {
         {
             Called::NoStream(basin)
         } else {
-            self.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, &append).await?
+            let append = |stream| append(stream, deadline);
+            self.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append).await?
         };
         let basin = match called {
             Called::Done(outcome) => return outcome,
@@ -137,7 +141,10 @@ impl Service {
         };
         match Box::pin(self.create_with_batch(&basin, target, &input)).await? {
             Some(ack) => Ok(ack),
-            None => Box::pin(self.call_or_create(target, Use::Append, append)).await?,
+            None => {
+                let append = |stream| append(stream, self.deadline());
+                Box::pin(self.call_or_create(target, Use::Append, append)).await?
+            }
         }
     }
 
@@ -253,15 +260,16 @@ async fn append(
     stream: Arc<Stream>,
     key: Option<EncryptionKey>,
     input: Arc<AppendInput>,
+    deadline: Deadline,
 ) -> engine::Result<Result<AppendAck>> {
     for _ in 0..ATTEMPTS_MAX {
         let known = stream.known_live().ok().filter(|version| version.doc.cipher.is_some());
         let appended = match known {
-            None => stream.append(input.clone(), None).await,
+            None => stream.append_until(deadline, input.clone(), None).await,
             Some(version) => match record_cipher(&version, key.as_ref()) {
                 Ok(cipher) => {
                     let batch = encrypt(cipher.as_ref(), &input).await;
-                    stream.append(batch, Some(version.doc.header.incarnation)).await
+                    stream.append_until(deadline, batch, Some(version.doc.header.incarnation)).await
                 }
                 // Perhaps the stream was replaced by one without a cipher.
                 Err(error) => match stream.refresh_live().await?.doc.header.incarnation {
