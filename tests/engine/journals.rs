@@ -95,6 +95,34 @@ async fn an_entry_that_is_due_is_sent_before_the_responses_for_the_last_one() {
 }
 
 #[apply(simulated_test!)]
+async fn only_many_writers_without_an_interval_take_their_queues_before_the_entry_is_collected() {
+    for (interval_ms, count, entries) in [(0, 23, 2), (0, 24, 3), (5, 24, 2)] {
+        let journal = Some(JournalOptions { interval: Duration::from_millis(interval_ms), ..eager() });
+        let cluster =
+            Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
+        let streams = streams(count + 1);
+        let process = with_journal(&cluster, &streams).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        process.faults.inject(Operation::Create, "journal/", 1, Fault::Delay(Duration::from_millis(40)));
+        let before = process.meter.counts();
+        let append_after = async |millis, streams, body| {
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            append_to_all(&process, streams, body).await;
+        };
+        let (first, others) = streams.split_at(1);
+        tokio::join!(
+            append_after(0, first, "3"),
+            append_after(10, others, "3"),
+            append_after(20, others, "4")
+        );
+        assert_eq!((process.meter.counts() - before).create, entries, "{interval_ms} ms, {count}");
+        for stream in others {
+            assert_eq!(cluster.process().bodies(stream).await.join(""), "01234");
+        }
+    }
+}
+
+#[apply(simulated_test!)]
 async fn only_an_entry_with_few_streams_is_followed_by_the_interval() {
     const INTERVAL: Duration = Duration::from_millis(15);
     let journal = Some(JournalOptions { interval: INTERVAL, ..eager() });

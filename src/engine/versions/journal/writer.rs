@@ -25,6 +25,8 @@ use crate::types::time::{Deadline, monotonic};
 const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Streams in an entry from which on the next one follows without the interval. So many share its price that a pause saves little.
 const FULL_ENTRY_STREAMS: usize = 128;
+/// Without an interval, waiting writers go on in groups of this size. One by one, each would need more CPU time.
+const EARLY_WRITERS: usize = 24;
 /// Entries and time after which a small index is written again. A process that reads the journal for the first time loads the
 /// index and the entries after it.
 const SMALL_INDEX_AFTER: &[(u64, Duration)] = &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
@@ -152,10 +154,19 @@ impl JournalWriter {
     }
 
     /// Waits until the next entry is collected. A stream has one commit in it, which should have all that is queued by then.
+    /// Without an interval, many writers go on earlier, so that the processor does not idle during a PUT.
     pub(crate) async fn next_entry(&self) -> Option<EntryHold> {
         let (expected, hold) = oneshot::channel();
-        // An idle journal writes at once.
-        Some(self.state()).filter(|state| state.is_running)?.expected.push(expected);
+        let early = {
+            // An idle journal writes at once, and an entry that is being collected takes the commit now.
+            let mut state =
+                Some(self.state()).filter(|state| state.is_running && state.collecting.is_none())?;
+            state.expected.push(expected);
+            let are_many = self.interval.is_zero() && state.expected.len() >= EARLY_WRITERS;
+            are_many.then(|| std::mem::take(&mut state.expected))
+        };
+        // Wakes them, this one included.
+        drop(early);
         tokio::time::timeout(self.interval + self.log.latency().hedge_after(), hold).await.ok()?.ok()
     }
 
@@ -197,14 +208,16 @@ impl JournalWriter {
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            let expected = std::mem::take(&mut self.state().expected);
-            EntryHold::hand_out(|hold| {
-                expected.into_iter().for_each(|writer| drop(writer.send(hold.clone())));
-            })
-            .await;
+            EntryHold::hand_out(|hold| self.call_expected(hold)).await;
             let Some(waiting) = self.take() else { return };
             self.write(waiting).await;
         }
+    }
+
+    /// Lets the writers go on that wait for the next entry.
+    fn call_expected(&self, hold: &EntryHold) {
+        let expected = std::mem::take(&mut self.state().expected);
+        expected.into_iter().for_each(|writer| drop(writer.send(hold.clone())));
     }
 
     /// Takes what fits into one entry; `None` if nothing waits or is expected.
@@ -246,9 +259,14 @@ impl JournalWriter {
             match self.log.commit(&entry, deadline).await {
                 Ok(Outcome::Committed(_)) => {
                     self.committed(id.number, &waiting);
-                    // These streams may have queued more for the next entry.
-                    EntryHold::hand_out(|hold| answer(waiting, Appended::Committed(number), Some(hold)))
-                        .await;
+                    EntryHold::hand_out(|hold| {
+                        if self.state().collecting.is_some() {
+                            self.call_expected(hold);
+                        }
+                        // These streams may have queued more for the next entry.
+                        answer(waiting, Appended::Committed(number), Some(hold));
+                    })
+                    .await;
                     return;
                 }
                 // Another process was faster. What it wrote is known now.
