@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::telemetry::MEMORY_HELD;
+use crate::telemetry::frequent::HELD_MEMORY;
 
 /// Budget of the process. Clones share it.
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ impl Share {
             *held += bytes;
             *own += bytes;
             if bytes > 0 {
-                metrics::gauge!(MEMORY_HELD).set(*held as f64);
+                HELD_MEMORY.with(|gauge| gauge.set(*held as f64));
             }
             Held { share: self.clone(), bytes }
         })
@@ -160,7 +160,7 @@ impl Held {
         let mut held = pool.held.lock();
         *held -= bytes;
         *self.share.0.held.lock() -= bytes;
-        metrics::gauge!(MEMORY_HELD).set(*held as f64);
+        HELD_MEMORY.with(|gauge| gauge.set(*held as f64));
         drop(held);
         pool.released.notify_waiters();
     }

@@ -20,6 +20,7 @@
 //! | `leat_memory_held_bytes` | gauge | | memory held for clients: request bodies, queued appends, responses |
 //! | `leat_cache_requests_total` | counter | `cache`, `result` | `manifest`, `container`, `page`, `chunk`; `hit` or `miss` |
 
+pub(crate) mod frequent;
 pub mod traces;
 
 use std::io;
@@ -55,14 +56,11 @@ pub(crate) const AUDIT: &str = "leat::audit";
 
 /// Counts a cache lookup.
 pub fn count_cache(cache: &'static str, hit: bool) {
-    match (cache, hit) {
-        // Each request counts this one. Literal labels need no allocation.
-        ("container", true) => metrics::counter!(CACHE_REQUESTS, "cache" => "container", "result" => "hit"),
-        _ => {
-            metrics::counter!(CACHE_REQUESTS, "cache" => cache, "result" => if hit { "hit" } else { "miss" })
-        }
+    if (cache, hit) == ("container", true) {
+        return frequent::CONTAINER_HITS.with(|counter| counter.increment(1));
     }
-    .increment(1);
+    let result = if hit { "hit" } else { "miss" };
+    metrics::counter!(CACHE_REQUESTS, "cache" => cache, "result" => result).increment(1);
 }
 
 /// Upper bounds of histogram buckets for durations, in seconds.
@@ -162,6 +160,7 @@ pub fn start_log(
 pub fn start_metrics() -> Result<PrometheusHandle, Error> {
     builder()
         .and_then(|builder| builder.install_recorder())
+        .inspect(|_| frequent::keep_handles())
         .map_err(|source| Error { part: "the metrics", source: source.into() })
 }
 

@@ -20,6 +20,7 @@ use leat::types::usage::{Counter, Interval};
 
 use crate::cluster::{Cluster, Process, SMALL, basin, name};
 use crate::faulty::Fault;
+use crate::journals;
 use crate::sweeps::manifests;
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
@@ -60,6 +61,18 @@ fn small() -> Cluster {
         options: engine::Options { manifest_limits: SMALL, ..engine::Options::default() },
         ..Cluster::timed()
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn appends_to_a_journal_count_like_others() {
+    let mut counted = Vec::new();
+    for cluster in [Cluster::timed(), journals::cluster()] {
+        let process = journals::with_journal(&cluster, &["s".to_owned()]).await;
+        append(&process, 20).await;
+        let history = history(&process, Interval::Minute).await;
+        counted.push([Counter::StoredBytes, Counter::StandardBytes].map(|counter| sum(&history, counter)));
+    }
+    assert_eq!(counted, [[23 * 9; 2]; 2]);
 }
 
 #[tokio::test]

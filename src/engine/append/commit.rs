@@ -26,7 +26,7 @@ use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Ticket}
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Place;
-use crate::telemetry::{COMMIT_BATCHES, COMMIT_RECORDS};
+use crate::telemetry::frequent::{BATCHES_OF_COMMITS, RECORDS_OF_COMMITS};
 use crate::timeout::until;
 use crate::types::limits::UPLOAD_AGE_MS_MAX;
 use crate::types::record::AppendAck;
@@ -138,6 +138,7 @@ impl Writer<'_> {
                 group.discard_chunk(&shared, Some(&next));
                 // The commit proves that its base was current, so rejections by that base are valid, too.
                 group.answer(outcomes(admission, Some(&next)));
+                versions.recycle(base);
             }
             Ok(Attempt::Conflict) => {
                 self.memory.roller.keep_applied(&shared, &base.doc);
@@ -177,11 +178,8 @@ impl Writer<'_> {
     /// Whether other processes write the stream so often that the known version is likely to be outdated. Not if this
     /// process owns it: the next commit shows whether another process has taken the stream.
     fn refreshes_first(&self) -> bool {
-        !self.versions.is_owned()
-            && self
-                .memory
-                .contention
-                .refreshes_first(self.versions.shared.stale_share.load(Ordering::Relaxed))
+        let usual = self.versions.shared.stale_share.load(Ordering::Relaxed);
+        self.memory.contention.refreshes_first(usual) && !self.versions.is_owned()
     }
 
     /// Whether the last append is so old that the stream may have been deleted and swept since. Nothing would ever remove an
@@ -246,7 +244,7 @@ impl Writer<'_> {
         group: &mut BatchGroup,
     ) -> Result<Box<Manifest>> {
         let shared = self.versions.shared.clone();
-        let mut next = Box::new(base.next());
+        let mut next = Box::new(self.versions.next_of(base));
         // An earlier attempt may have failed before its commit.
         self.memory.roller.keep_applied(&shared, base);
         // Rare steps are boxed, and only entered if they have work: every append would pay for the size of their futures.
@@ -360,8 +358,8 @@ impl Writer<'_> {
 
 /// Counts the batches and records that a commit has added.
 pub(super) fn count_commit(shared: &Shared, committed: &Manifest, batches: usize, records: u64) {
-    metrics::histogram!(COMMIT_BATCHES).record(batches as f64);
-    metrics::histogram!(COMMIT_RECORDS).record(records as f64);
+    BATCHES_OF_COMMITS.with(|histogram| histogram.record(batches as f64));
+    RECORDS_OF_COMMITS.with(|histogram| histogram.record(records as f64));
     shared.meter.count(&[(Counter::appends(committed.config.storage_class), batches as i64)]);
 }
 

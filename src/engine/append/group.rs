@@ -92,8 +92,8 @@ impl BatchGroup {
 
     /// Latest deadline of its batches.
     pub(crate) fn deadline(&self) -> Deadline {
-        let none = Deadline::after(Duration::ZERO);
-        self.batches.iter().fold(none, |latest, batch| latest.max(batch.deadline))
+        let latest = self.batches.iter().map(|batch| batch.deadline).reduce(Deadline::max);
+        latest.unwrap_or_else(|| Deadline::after(Duration::ZERO))
     }
 
     /// Decides which batches this version of the stream accepts; `log` is its state.

@@ -90,6 +90,13 @@ impl ContainerMeter {
         self.meter.count(self.container, amounts);
     }
 
+    /// Counts a commit that has only added to the inline tail.
+    pub(crate) fn count_newest_commit(&self, committed: &Manifest) {
+        let added = committed.tail.0.last().map_or(0, |commit| commit.metered_bytes) as i64;
+        let appended = Counter::appended_bytes(committed.config.storage_class);
+        self.count(&[(Counter::StoredBytes, added), (appended, added)]);
+    }
+
     /// Counts what a commit has added or removed. `base` is the version before it, if that was live.
     pub(crate) fn count_change(&self, base: Option<&Manifest>, next: &Manifest) {
         let next = Some(next).filter(|next| next.header.is_live());

@@ -270,13 +270,8 @@ impl StreamJournal {
             Appended::Committed(number) => {
                 let journal = Some(Attachment { included: number + 1, ..*attached });
                 let tail = std::mem::take(&mut next.tail);
-                let doc = Manifest {
-                    header: base.doc.header.clone(),
-                    tail,
-                    journal,
-                    place: base.doc.place,
-                    ..next.clone()
-                };
+                let doc =
+                    Manifest { journal, place: base.doc.place, ..next.with(base.doc.header.clone(), tail) };
                 Ok(Some(Arc::new(Versioned { doc, etag: base.etag.clone() })))
             }
             Appended::Refused => {

@@ -5,14 +5,17 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `change` | what callers commit, and the outcomes |
 //! | `newest`, `freshness` | the newest known version, and which request may answer which call |
 //! | `journal/`, `attached` | the journals of all processes, and the part of one stream in them |
+//! | `spare` | what a commit to a journal leaves for the next version |
 //! | `places` | the two stores in which a manifest can be |
 //! | `due` | markers that ask the sweeper to visit a stream |
 //! | `feed_markers` | markers that lead the collectors of a feed to changes |
 //! | `hint` | asks busy writers in other processes to let this one commit |
 
 mod attached;
+mod change;
 pub(crate) mod due;
 pub(crate) mod feed_markers;
 mod freshness;
@@ -20,6 +23,7 @@ pub(crate) mod hint;
 mod journal;
 mod newest;
 mod places;
+mod spare;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +32,8 @@ use futures::FutureExt;
 use metrics::counter;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
+pub use change::{Attempt, ManifestVersion, Updated};
+pub(crate) use change::{Change, Purpose, Start};
 pub(crate) use freshness::Ticket;
 pub(crate) use journal::{EntryHold, JournalChanges, Journals, find_servers, list_journals, settle_journal};
 pub use journal::{JournalOptions, JournalSummary, Settled};
@@ -43,6 +49,7 @@ use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
 use crate::engine::versions::journal::JournalWriter;
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::places::CopySaver;
+use crate::engine::versions::spare::Spare;
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::{Reloaded, Versioned, load, reload};
@@ -51,7 +58,7 @@ use crate::storage::format::identity::Identity;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::store::{self, OUTAGE_WAIT, Operation};
-use crate::telemetry::{COMMITS, count_cache};
+use crate::telemetry::{COMMITS, count_cache, frequent};
 use crate::timeout::until;
 use crate::types::id::StreamHash;
 use crate::types::time::Deadline;
@@ -62,58 +69,6 @@ const VERSIONS_MAX: usize = 16;
 const OWNER_AGE_MAX: Duration = Duration::from_secs(30);
 
 type StorageResult<T> = std::result::Result<T, storage::Error>;
-
-/// One version of a manifest, live or a tombstone.
-pub type ManifestVersion = Versioned<Manifest>;
-
-/// Outcome of one attempt to commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Attempt {
-    /// The new version is committed.
-    Committed,
-    /// Another writer came first, and nothing was written. The known version is at least as new as its version.
-    Conflict,
-}
-
-/// Outcome of an update.
-#[derive(Debug)]
-pub enum Updated {
-    /// There was nothing to change.
-    Unchanged(Arc<ManifestVersion>),
-    /// The change is committed. The manifest as it was written.
-    Changed(Box<Manifest>),
-}
-
-/// What a commit does to a stream. This decides where it may be written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// Adds records, and may create the stream with them.
-    Append,
-    /// Leaves the records and the state as they are, as the sweeper does. Another process may append meanwhile.
-    Maintenance,
-    /// Saves the position in a feed. The stream stays in its journal and in its store.
-    Position,
-    /// Anything else: creation, configuration, deletion.
-    Other,
-}
-
-/// Version that an update tries first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Start {
-    Known,
-    Current,
-}
-
-/// A version to commit.
-#[derive(Debug)]
-pub(crate) struct Change<'a> {
-    pub(crate) purpose: Purpose,
-    /// Version that it was made from; `None` if the stream was never created.
-    pub(crate) base: Option<&'a ManifestVersion>,
-    /// The commit completes it with its place, journal and due marker. A commit to a journal takes its inline tail.
-    pub(crate) next: &'a mut Manifest,
-    pub(crate) deadline: Deadline,
-}
 
 /// The right to commit a stream, which one task of a process has at a time.
 pub(crate) struct CommitLock<'a> {
@@ -136,6 +91,7 @@ pub(crate) struct Versions {
     newest: Newest,
     journal: StreamJournal,
     copies: CopySaver,
+    spare: Spare,
     loading: Mutex<()>,
     committing: Mutex<()>,
 }
@@ -144,8 +100,8 @@ impl Versions {
     pub(crate) fn new(shared: Arc<Shared>, identity: Identity, on_resize: OnResize) -> Self {
         let hash = identity.hash();
         let (newest, journal) = (Newest::new(on_resize), StreamJournal::new(shared.clone(), hash));
-        let (copies, loading, committing) = Default::default();
-        Self { shared, identity, hash, newest, journal, copies, loading, committing }
+        let (copies, spare, loading, committing) = Default::default();
+        Self { shared, identity, hash, newest, journal, copies, spare, loading, committing }
     }
 
     /// The newest version that this process has seen. It may be old.
@@ -265,7 +221,7 @@ impl Versions {
                 Ok(None) | Err(_) => self.load_from(None).await,
             }
         };
-        // Shorter than the deadline of an append that waits for it, so that the append fails with the reason.
+        // Shorter than the deadline of an append that waits for it, so that the append usually fails with the reason.
         let longest = (self.shared.options.write_timeout * 7 / 8).min(OUTAGE_WAIT);
         let unanswered = || storage::Error::Store(store::Error::unanswered(Operation::Get, &self.key()));
         tokio::time::timeout(longest, Box::pin(load)).await.unwrap_or_else(|_elapsed| Err(unanswered()))
@@ -311,6 +267,7 @@ impl Versions {
         let loaded: Reloaded<Manifest> = hedged(self.shared.latency.hedge_after(), read).await?;
         count_cache("manifest", matches!(loaded, Reloaded::Unchanged));
         let Reloaded::Current(found) = loaded else { return Ok(last) };
+        self.spare.drop_tail();
         if let Some(before) = before {
             self.newest.forget_if_lost(&before.doc, found.as_ref().map(|found| &found.doc));
         }
@@ -327,6 +284,16 @@ impl Versions {
         }
         found.doc.tail.detach();
         found
+    }
+
+    /// Like [`Manifest::next`], but faster after a commit to a journal.
+    pub(crate) fn next_of(&self, base: &Manifest) -> Manifest {
+        self.spare.next(base)
+    }
+
+    /// Takes a version that an append has replaced, to make the next one of it.
+    pub(crate) fn recycle(&self, replaced: Arc<ManifestVersion>) {
+        self.spare.keep_tail(replaced);
     }
 
     /// Waits until no other task of this process commits the stream. Tasks get the lock in order of arrival, so that appends do
@@ -401,12 +368,16 @@ impl Versions {
 
         let sent = Ticket::take();
         let written = self.write(&route, base, next, deadline).await;
-        counter(&route, &written).increment(1);
+        count(&route, &written);
         let Written { attempt, current } = written.inspect_err(|_| self.newest.doubt())?;
 
         // After: usage, objects that nothing names any more, and the known version.
         if attempt == Attempt::Committed {
-            self.shared.meter.count_change(live, current.as_ref().map_or(next, |current| &current.doc));
+            let committed = current.as_ref().map_or(&*next, |current| &current.doc);
+            match route {
+                Route::Entry(_) => self.shared.meter.count_newest_commit(committed),
+                _ => self.shared.meter.count_change(live, committed),
+            }
             if let Some(at_ms) = changed_ms {
                 feed_markers::announce(&self.shared, self.identity.container, at_ms).await;
             }
@@ -456,8 +427,11 @@ impl Versions {
             }
             if let Route::Entry(own) = route {
                 let current = self.journal.append(own, base, next, deadline).await?;
-                let attempt = if current.is_some() { Attempt::Committed } else { Attempt::Conflict };
-                return Ok(Written { attempt, current });
+                if current.is_none() {
+                    return Ok(Written { attempt: Attempt::Conflict, current });
+                }
+                self.spare.keep_id(next);
+                return Ok(Written { attempt: Attempt::Committed, current });
             }
         }
         Box::pin(self.write_manifest(stays, base, next, deadline)).await
@@ -471,6 +445,7 @@ impl Versions {
         next: &Manifest,
         deadline: Deadline,
     ) -> StorageResult<Written> {
+        self.spare.drop_tail();
         let Shared { store, places, options, .. } = &*self.shared;
         let (latency, sent) = (places.latency(next.place), Ticket::take());
         let commit = Commit { id: &self.identity, base, next, limits: &options.manifest_limits, deadline };
@@ -508,15 +483,16 @@ impl Versions {
     }
 }
 
-/// Metric of a commit. Literal labels need no allocation.
-fn counter(route: &Route, written: &StorageResult<Written>) -> metrics::Counter {
-    match written.as_ref().map(|written| written.attempt) {
+/// Counts the outcome of a commit.
+fn count(route: &Route, written: &StorageResult<Written>) {
+    let outcome = match written.as_ref().map(|written| written.attempt) {
         Ok(Attempt::Committed) if matches!(route, Route::Entry(_)) => {
-            counter!(COMMITS, "outcome" => "journaled")
+            return frequent::JOURNALED_COMMITS.with(|counter| counter.increment(1));
         }
-        Ok(Attempt::Committed) => counter!(COMMITS, "outcome" => "committed"),
-        Ok(Attempt::Conflict) => counter!(COMMITS, "outcome" => "conflict"),
-        Err(error) if error.is_indefinite() => counter!(COMMITS, "outcome" => "indefinite"),
-        Err(_) => counter!(COMMITS, "outcome" => "failed"),
-    }
+        Ok(Attempt::Committed) => "committed",
+        Ok(Attempt::Conflict) => "conflict",
+        Err(error) if error.is_indefinite() => "indefinite",
+        Err(_) => "failed",
+    };
+    counter!(COMMITS, "outcome" => outcome).increment(1);
 }

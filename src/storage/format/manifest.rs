@@ -190,8 +190,23 @@ impl Manifest {
     /// belongs in the main store.
     #[must_use]
     pub fn next(&self) -> Self {
-        let header = self.header.next(self.header.incarnation, State::Live);
-        Self { header, journal: None, place: Place::Main, ..self.clone() }
+        self.with(self.header.next(self.header.incarnation, State::Live), self.tail.clone())
+    }
+
+    /// A copy with this header and tail, in the main store and without a journal.
+    pub(crate) fn with(&self, header: DocumentHeader, tail: Tail) -> Self {
+        Self {
+            header,
+            tail,
+            identity: self.identity.clone(),
+            log: self.log.clone(),
+            levels: self.levels.clone(),
+            inbox: self.inbox.clone(),
+            due: self.due.clone(),
+            journal: None,
+            place: Place::Main,
+            ..*self
+        }
     }
 
     /// The stream as a backup keeps it: with all its chunks in level 0, and without anything about its place in this store.

@@ -81,6 +81,20 @@ impl Tail {
         bytes
     }
 
+    /// A copy in the memory of `earlier`, a tail of the same stream. Commits that both begin with are not copied again.
+    pub(crate) fn clone_into_earlier(&self, Self(mut earlier): Self) -> Self {
+        // Runs are never empty, and commits leave at the front only. So the same buffer at the same position is the same
+        // commit, and so are all before it.
+        let is_shared = |(old, new): (&InlineCommit, &InlineCommit)| std::ptr::eq(&*old.run, &*new.run);
+        let kept = earlier.iter().zip(&self.0).rposition(is_shared).map_or(0, |last| last + 1);
+        earlier.truncate(kept);
+        if earlier.capacity() <= self.0.len() {
+            earlier.reserve_exact(self.0.len() - kept + 1 + self.0.len() / 4);
+        }
+        earlier.extend(self.0.iter().skip(kept).cloned());
+        Self(earlier)
+    }
+
     /// Adds a commit. Each version of a stream has a copy of the tail, which touches every buffer. So small commits share one.
     pub(crate) fn push(&mut self, commit: InlineCommit) {
         self.0.reserve_exact(1);
@@ -160,6 +174,26 @@ mod tests {
                 prop_assert!(commit.bytes_max() >= Tail(vec![commit.clone()]).bytes());
             }
             prop_assert_eq!(Tail::decode(encoded.freeze()).expect("whole"), tail);
+        }
+
+        #[test]
+        fn a_copy_into_any_earlier_tail_is_equal(steps in prop::collection::vec(0u8..20, 1..60)) {
+            let mut tails = vec![Tail::default()];
+            for (step, arrival_ms) in steps.into_iter().zip(0..) {
+                let mut tail = tails.last().expect("not empty").clone();
+                match step {
+                    0 => drop(tail.0.drain(..tail.0.len() / 2)),
+                    1 => tail.detach(),
+                    _ => {
+                        let run = vec![7; 3].into();
+                        tail.push(InlineCommit { arrival_ms, last_timestamp: 0, count: 1, metered_bytes: 3, run });
+                    }
+                }
+                for earlier in &tails {
+                    prop_assert_eq!(&tail.clone_into_earlier(earlier.clone()), &tail);
+                }
+                tails.push(tail);
+            }
         }
 
         #[test]
