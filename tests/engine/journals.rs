@@ -96,7 +96,7 @@ async fn an_entry_that_is_due_is_sent_before_the_responses_for_the_last_one() {
 
 #[apply(simulated_test!)]
 async fn only_many_writers_without_an_interval_take_their_queues_before_the_entry_is_collected() {
-    for (interval_ms, count, entries) in [(0, 23, 2), (0, 24, 3), (5, 24, 2)] {
+    for (interval_ms, count, entries) in [(0, 15, 2), (0, 16, 3), (5, 16, 2)] {
         let journal = Some(JournalOptions { interval: Duration::from_millis(interval_ms), ..eager() });
         let cluster =
             Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
@@ -119,6 +119,28 @@ async fn only_many_writers_without_an_interval_take_their_queues_before_the_entr
         for stream in others {
             assert_eq!(cluster.process().bodies(stream).await.join(""), "01234");
         }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn only_many_streams_without_an_interval_are_divided_between_two_entries() {
+    for (interval_ms, count, entries) in [(0, 64, 1), (0, 65, 2), (0, 300, 2), (5, 300, 1)] {
+        let journal = Some(JournalOptions { interval: Duration::from_millis(interval_ms), ..eager() });
+        let cluster =
+            Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
+        let streams = streams(count + 1);
+        let process = with_journal(&cluster, &streams).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        process.faults.inject(Operation::Create, "journal/", 1, Fault::Delay(Duration::from_millis(40)));
+        let before = process.meter.counts();
+        let (first, others) = streams.split_at(1);
+        let later = async {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            append_to_all(&process, others, "3").await;
+        };
+        tokio::join!(append_to_all(&process, first, "3"), later);
+        assert_eq!((process.meter.counts() - before).create, 1 + entries, "{interval_ms} ms, {count}");
+        assert_eq!(cluster.process().bodies(&streams[count]).await.join(""), "0123");
     }
 }
 

@@ -16,6 +16,7 @@ mod cluster;
 mod contention;
 mod creation;
 mod damage;
+mod deadlines;
 mod deletion;
 mod durable;
 mod encryption;

@@ -72,6 +72,23 @@ async fn metrics_count_requests_commits_and_store_requests() {
 }
 
 #[tokio::test]
+async fn an_append_at_position_0_counts_one_use_of_the_cached_basin() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = format!("file://{}", folder.path().display());
+    let (first, second) = (ServerOptions::on(&store).start(), ServerOptions::on(&store).start());
+    let creator = Client::with_basin_on(&first, "metrics-basin").await;
+    let client = Client::on(&second, "metrics-basin");
+    // The first append fills the cache. The second finds a stream that its server does not know.
+    for stream in ["a", "b"] {
+        creator.stream(stream).await;
+        client.append(stream, json!({"records": [{}], "match_seq_num": 0})).await.is(200);
+    }
+    let text = client.root("GET", "/metrics").send().await.is(200).text();
+    let hits = r#"leat_cache_requests_total{cache="container",result="hit"} 1"#;
+    assert!(text.lines().any(|line| line == hits), "{text}");
+}
+
+#[tokio::test]
 async fn metrics_count_the_events_of_feeds_and_their_delay() {
     let server = ServerOptions::on("memory:").start();
     let client = Client::with_basin_on(&server, "metrics-basin").await;

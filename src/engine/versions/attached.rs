@@ -266,12 +266,16 @@ impl StreamJournal {
         next: &mut Manifest,
         deadline: Deadline,
     ) -> StorageResult<Option<Arc<ManifestVersion>>> {
+        // The journal would be abandoned, for all its streams, if the deadline passed while the entry is written.
+        if deadline.remaining() < writer.time_needed().min(self.shared.options.write_timeout / 8) {
+            return Err(Error::Expired { key: key::manifest(&self.hash) });
+        }
         match writer.append(attached.from, next, deadline).await {
             Appended::Committed(number) => {
                 let journal = Some(Attachment { included: number + 1, ..*attached });
-                let tail = std::mem::take(&mut next.tail);
+                let (header, tail) = (base.doc.header.clone(), std::mem::take(&mut next.tail));
                 let doc =
-                    Manifest { journal, place: base.doc.place, ..next.with(base.doc.header.clone(), tail) };
+                    Manifest { journal, place: base.doc.place, ..next.with_header_and_tail(header, tail) };
                 Ok(Some(Arc::new(Versioned { doc, etag: base.etag.clone() })))
             }
             Appended::Refused => {

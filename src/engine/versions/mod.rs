@@ -8,7 +8,7 @@
 //! | `change` | what callers commit, and the outcomes |
 //! | `newest`, `freshness` | the newest known version, and which request may answer which call |
 //! | `journal/`, `attached` | the journals of all processes, and the part of one stream in them |
-//! | `spare` | what a commit to a journal leaves for the next version |
+//! | `spare` | the tail that a commit to a journal leaves for the next version |
 //! | `places` | the two stores in which a manifest can be |
 //! | `due` | markers that ask the sweeper to visit a stream |
 //! | `feed_markers` | markers that lead the collectors of a feed to changes |
@@ -49,7 +49,7 @@ use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
 use crate::engine::versions::journal::JournalWriter;
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::places::CopySaver;
-use crate::engine::versions::spare::Spare;
+use crate::engine::versions::spare::SpareTail;
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::{Reloaded, Versioned, load, reload};
@@ -91,7 +91,7 @@ pub(crate) struct Versions {
     newest: Newest,
     journal: StreamJournal,
     copies: CopySaver,
-    spare: Spare,
+    spare: SpareTail,
     loading: Mutex<()>,
     committing: Mutex<()>,
 }
@@ -267,7 +267,7 @@ impl Versions {
         let loaded: Reloaded<Manifest> = hedged(self.shared.latency.hedge_after(), read).await?;
         count_cache("manifest", matches!(loaded, Reloaded::Unchanged));
         let Reloaded::Current(found) = loaded else { return Ok(last) };
-        self.spare.drop_tail();
+        self.spare.clear();
         if let Some(before) = before {
             self.newest.forget_if_lost(&before.doc, found.as_ref().map(|found| &found.doc));
         }
@@ -288,12 +288,15 @@ impl Versions {
 
     /// Like [`Manifest::next`], but faster after a commit to a journal.
     pub(crate) fn next_of(&self, base: &Manifest) -> Manifest {
-        self.spare.next(base)
+        base.next_with_tail(self.spare.copy_of(&base.tail))
     }
 
     /// Takes a version that an append has replaced, to make the next one of it.
     pub(crate) fn recycle(&self, replaced: Arc<ManifestVersion>) {
-        self.spare.keep_tail(replaced);
+        // Only a commit to a journal leaves the version number as it is.
+        if self.known().is_some_and(|known| known.doc.header.version == replaced.doc.header.version) {
+            self.spare.keep(replaced);
+        }
     }
 
     /// Waits until no other task of this process commits the stream. Tasks get the lock in order of arrival, so that appends do
@@ -427,11 +430,8 @@ impl Versions {
             }
             if let Route::Entry(own) = route {
                 let current = self.journal.append(own, base, next, deadline).await?;
-                if current.is_none() {
-                    return Ok(Written { attempt: Attempt::Conflict, current });
-                }
-                self.spare.keep_id(next);
-                return Ok(Written { attempt: Attempt::Committed, current });
+                let attempt = if current.is_some() { Attempt::Committed } else { Attempt::Conflict };
+                return Ok(Written { attempt, current });
             }
         }
         Box::pin(self.write_manifest(stays, base, next, deadline)).await
@@ -445,7 +445,7 @@ impl Versions {
         next: &Manifest,
         deadline: Deadline,
     ) -> StorageResult<Written> {
-        self.spare.drop_tail();
+        self.spare.clear();
         let Shared { store, places, options, .. } = &*self.shared;
         let (latency, sent) = (places.latency(next.place), Ticket::take());
         let commit = Commit { id: &self.identity, base, next, limits: &options.manifest_limits, deadline };

@@ -60,6 +60,7 @@ pub struct Appended {
 impl Service {
     /// Appends messages and closes the stream, whole or not at all.
     pub async fn append_durable(&self, target: &DurableRef, append: Append) -> Result<Appended> {
+        let deadline = self.deadline();
         let Append { content_type, body, producer, writer_seq, closing, expected } = append;
         let parsed = match (content_type.clone(), body.clone()) {
             (Some(of), body) => cpu::run(body.len(), move || messages(&of, &body)).await,
@@ -88,7 +89,7 @@ impl Service {
             let input = input.clone();
             // A refusal may be an answer, so it is not an error yet.
             async move {
-                match stream.append(input, None).await {
+                match stream.append_until(deadline, input, None).await {
                     Err(engine::Error::Rejected(Rejection::Refused(refused))) => Ok(Err(refused)),
                     outcome => outcome.map(Ok),
                 }

@@ -121,13 +121,8 @@ impl DocumentHeader {
     /// Header of the next version, with a fresh commit id. An incarnation keeps its protection.
     #[must_use]
     pub fn next(&self, incarnation: Incarnation, state: State) -> Self {
-        self.next_with(CommitId::fresh(), incarnation, state)
-    }
-
-    /// The same with a commit id that was never sent to the store.
-    pub(crate) fn next_with(&self, id: CommitId, incarnation: Incarnation, state: State) -> Self {
         let skip = (self.ring.len() + 1).saturating_sub(RING_COMMITS_MAX);
-        let ring = self.ring.iter().skip(skip).copied().chain([id]).collect();
+        let ring = self.ring.iter().skip(skip).copied().chain([CommitId::fresh()]).collect();
         let origin = self.origin.filter(|_| state != State::Tombstone);
         let feed_role = self.feed_role.clone().filter(|_| state != State::Tombstone);
         let next = Self { version: self.version + 1, incarnation, state, ring, origin, feed_role, ..*self };

@@ -190,11 +190,16 @@ impl Manifest {
     /// belongs in the main store.
     #[must_use]
     pub fn next(&self) -> Self {
-        self.with(self.header.next(self.header.incarnation, State::Live), self.tail.clone())
+        self.next_with_tail(self.tail.clone())
+    }
+
+    /// The same, for a caller that has a copy of the tail.
+    pub(crate) fn next_with_tail(&self, tail: Tail) -> Self {
+        self.with_header_and_tail(self.header.next(self.header.incarnation, State::Live), tail)
     }
 
     /// A copy with this header and tail, in the main store and without a journal.
-    pub(crate) fn with(&self, header: DocumentHeader, tail: Tail) -> Self {
+    pub(crate) fn with_header_and_tail(&self, header: DocumentHeader, tail: Tail) -> Self {
         Self {
             header,
             tail,

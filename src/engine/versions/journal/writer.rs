@@ -26,7 +26,9 @@ const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Streams in an entry from which on the next one follows without the interval. So many share its price that a pause saves little.
 const FULL_ENTRY_STREAMS: usize = 128;
 /// Without an interval, waiting writers go on in groups of this size. One by one, each would need more CPU time.
-const EARLY_WRITERS: usize = 24;
+const EARLY_WRITERS: usize = 16;
+/// Streams that an entry without an interval may always have. Beyond them, see [`State::half_of_streams`].
+const UNDIVIDED_STREAMS: usize = 64;
 /// Entries and time after which a small index is written again. A process that reads the journal for the first time loads the
 /// index and the entries after it.
 const SMALL_INDEX_AFTER: &[(u64, Duration)] = &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
@@ -87,6 +89,8 @@ struct State {
     /// Writers of streams that will append when the next entry is collected.
     expected: Vec<oneshot::Sender<EntryHold>>,
     is_running: bool,
+    /// Streams in the last entry.
+    last_streams: usize,
     /// Earliest time of the next entry.
     due: Option<Instant>,
     /// Set while an entry is collected directly after the last one. Dropping it ends [`JournalWriter::yield_to_entry`].
@@ -101,6 +105,12 @@ struct State {
 }
 
 impl State {
+    /// Half of the streams that wait or were just answered. With all of them in one entry, their clients would send nothing during
+    /// its PUT, and would all meet again in the next.
+    fn half_of_streams(&self) -> usize {
+        (self.waiting.len() + self.last_streams).div_ceil(2).max(UNDIVIDED_STREAMS)
+    }
+
     /// Time until the next entry may be sent.
     fn pause(&self) -> Duration {
         self.due.map_or(Duration::ZERO, |due| due.saturating_duration_since(monotonic()))
@@ -148,6 +158,11 @@ impl JournalWriter {
         (monotonic().saturating_duration_since(self.opened), self.state().bytes_written)
     }
 
+    /// Time after which the next entry is late.
+    pub(crate) fn time_needed(&self) -> Duration {
+        self.interval + self.log.latency().hedge_after()
+    }
+
     /// Forgets what the journal has of a stream, because its manifest has it now.
     pub(crate) fn forget(&self, hash: &StreamHash) {
         self.state().pieces.remove(hash);
@@ -167,7 +182,7 @@ impl JournalWriter {
         };
         // Wakes them, this one included.
         drop(early);
-        tokio::time::timeout(self.interval + self.log.latency().hedge_after(), hold).await.ok()?.ok()
+        tokio::time::timeout(self.time_needed(), hold).await.ok()?.ok()
     }
 
     /// Waits while an entry is collected directly after the last one. Callers that were answered do so before they respond, so that
@@ -208,14 +223,14 @@ impl JournalWriter {
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            EntryHold::hand_out(|hold| self.call_expected(hold)).await;
+            EntryHold::hand_out(|hold| self.wake_expected(hold)).await;
             let Some(waiting) = self.take() else { return };
             self.write(waiting).await;
         }
     }
 
     /// Lets the writers go on that wait for the next entry.
-    fn call_expected(&self, hold: &EntryHold) {
+    fn wake_expected(&self, hold: &EntryHold) {
         let expected = std::mem::take(&mut self.state().expected);
         expected.into_iter().for_each(|writer| drop(writer.send(hold.clone())));
     }
@@ -233,7 +248,9 @@ impl JournalWriter {
             bytes += waiting.piece.bytes;
             bytes <= ENTRY_BYTES_MAX
         };
-        let count = state.waiting.iter().take_while(fits).count().max(1);
+        let most = if self.interval.is_zero() { state.half_of_streams() } else { usize::MAX };
+        let count = state.waiting.iter().take(most).take_while(fits).count().max(1);
+        state.last_streams = count;
         state.due = (count < FULL_ENTRY_STREAMS).then(|| monotonic() + self.interval);
         Some(state.waiting.drain(..count).collect())
     }
@@ -261,7 +278,7 @@ impl JournalWriter {
                     self.committed(id.number, &waiting);
                     EntryHold::hand_out(|hold| {
                         if self.state().collecting.is_some() {
-                            self.call_expected(hold);
+                            self.wake_expected(hold);
                         }
                         // These streams may have queued more for the next entry.
                         answer(waiting, Appended::Committed(number), Some(hold));
