@@ -168,7 +168,7 @@ pub(crate) struct ServiceArgs {
     pub(crate) flush_express_ms: String,
 
     /// Time in milliseconds after which the outcome of an append is reported as unknown: 100 to 600000. The SDKs of
-    /// S2 stop waiting after 5000. Creating the stream has a time of its own
+    /// S2 stop waiting after 5000. An append that creates its stream can take longer
     #[arg(long, env = "LEAT_APPEND_TIMEOUT_MS", value_name = "MS", help_heading = "Timing")]
     #[arg(default_value = "4500")]
     pub(crate) append_timeout_ms: String,

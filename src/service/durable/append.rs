@@ -60,7 +60,6 @@ pub struct Appended {
 impl Service {
     /// Appends messages and closes the stream, whole or not at all.
     pub async fn append_durable(&self, target: &DurableRef, append: Append) -> Result<Appended> {
-        let deadline = self.deadline();
         let Append { content_type, body, producer, writer_seq, closing, expected } = append;
         let parsed = match (content_type.clone(), body.clone()) {
             (Some(of), body) => cpu::run(body.len(), move || messages(&of, &body)).await,
@@ -85,6 +84,8 @@ impl Service {
         };
         let input = AppendInput::with_conditions(records, conditions);
         let input = Arc::new(input.map_err(|Invalid(why)| Error::TooLarge(why))?);
+        // The load of the bucket counts, too.
+        let deadline = self.deadline();
         let append = |stream: Arc<Stream>| {
             let input = input.clone();
             // A refusal may be an answer, so it is not an error yet.

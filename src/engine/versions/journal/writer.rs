@@ -105,8 +105,8 @@ struct State {
 }
 
 impl State {
-    /// Half of the streams that wait or were just answered. With all of them in one entry, their clients would send nothing during
-    /// its PUT, and would all meet again in the next.
+    /// Half the sum of the waiting streams and those of the last entry. With all of them in one entry, their clients would send
+    /// nothing during its PUT, and would all meet again in the next.
     fn half_of_streams(&self) -> usize {
         (self.waiting.len() + self.last_streams).div_ceil(2).max(UNDIVIDED_STREAMS)
     }
@@ -158,8 +158,8 @@ impl JournalWriter {
         (monotonic().saturating_duration_since(self.opened), self.state().bytes_written)
     }
 
-    /// Time after which the next entry is late.
-    pub(crate) fn time_needed(&self) -> Duration {
+    /// Time within which an append usually has its entry.
+    pub(crate) fn usual_wait_max(&self) -> Duration {
         self.interval + self.log.latency().hedge_after()
     }
 
@@ -182,7 +182,7 @@ impl JournalWriter {
         };
         // Wakes them, this one included.
         drop(early);
-        tokio::time::timeout(self.time_needed(), hold).await.ok()?.ok()
+        tokio::time::timeout(self.usual_wait_max(), hold).await.ok()?.ok()
     }
 
     /// Waits while an entry is collected directly after the last one. Callers that were answered do so before they respond, so that
@@ -235,7 +235,7 @@ impl JournalWriter {
         expected.into_iter().for_each(|writer| drop(writer.send(hold.clone())));
     }
 
-    /// Takes what fits into one entry; `None` if nothing waits or is expected.
+    /// Takes the oldest appends, as many as one entry may have; `None` if nothing waits or is expected.
     fn take(&self) -> Option<Vec<Waiting>> {
         let mut state = self.state();
         state.collecting = None;
