@@ -76,6 +76,10 @@ measure-sweeps:
 measure-loads:
     cargo test --release --test engine measure_loads -- --ignored --nocapture
 
+# Build a faster binary for this machine, with profile-guided optimisation; needs Linux, Python and llvm-profdata
+build-trained:
+    benches/peer/build-trained
+
 # Compare Leat with s2-lite, which the first run builds with the settings of the profile `dist`; needs Linux, Python and wrk
 bench-peer *args:
     CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite-dist" --version 0.43.4 --bin server s2-lite
