@@ -4,27 +4,33 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
 use crate::types::time::Deadline;
 
 /// Runs a step until a deadline. Yields `None` if it is still waiting then.
-pub(crate) fn until<F: Future>(deadline: Deadline, step: F) -> Until<F> {
-    Until { step, deadline, timer: None }
+pub(crate) fn until<F: Future>(deadline: Deadline, step: F) -> Until<F, impl Fn() -> Duration> {
+    Until { step, time_left: move || deadline.remaining(), timer: None }
+}
+
+/// The same for a time that begins when the step first waits.
+pub(crate) fn within<F: Future>(time: Duration, step: F) -> Until<F, impl Fn() -> Duration> {
+    Until { step, time_left: move || time, timer: None }
 }
 
 pin_project_lite::pin_project! {
-    /// Future of [`until`].
-    pub(crate) struct Until<F> {
+    /// Future of [`until`] and [`within`].
+    pub(crate) struct Until<F, T> {
         #[pin]
         step: F,
-        deadline: Deadline,
+        time_left: T,
         timer: Option<Pin<Box<Sleep>>>,
     }
 }
 
-impl<F: Future> Future for Until<F> {
+impl<F: Future, T: Fn() -> Duration> Future for Until<F, T> {
     type Output = Option<F::Output>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -32,7 +38,7 @@ impl<F: Future> Future for Until<F> {
         if let Poll::Ready(done) = this.step.poll(context) {
             return Poll::Ready(Some(done));
         }
-        let timer = this.timer.get_or_insert_with(|| Box::pin(sleep(this.deadline.remaining())));
+        let timer = this.timer.get_or_insert_with(|| Box::pin(sleep((this.time_left)())));
         // The step may have used up the budget of the task.
         Pin::new(&mut tokio::task::unconstrained(timer)).poll(context).map(|()| None)
     }
@@ -40,8 +46,6 @@ impl<F: Future> Future for Until<F> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -50,5 +54,7 @@ mod tests {
         assert_eq!(until(Deadline::after(minutes(0)), async { 7 }).await, Some(7));
         assert_eq!(until(Deadline::after(minutes(2)), sleep(minutes(1))).await, Some(()));
         assert_eq!(until(Deadline::after(minutes(2)), sleep(minutes(3))).await, None);
+        assert_eq!(within(minutes(2), sleep(minutes(1))).await, Some(()));
+        assert_eq!(within(minutes(2), sleep(minutes(3))).await, None);
     }
 }

@@ -129,6 +129,7 @@ impl Counter {
         match operation {
             Operation::Read if is_streamed => Some(Self::StreamingReads),
             Operation::Read => Some(Self::UnaryReads),
+            Operation::Append => None,
             _ => Self::ALL.iter().copied().find(|counter| counter.as_str() == operation.as_str()),
         }
     }

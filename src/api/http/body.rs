@@ -13,6 +13,7 @@ use crate::api::http::compression::{self, Coding, DecompressError};
 use crate::api::http::uri::echo;
 use crate::cpu;
 use crate::memory::OutOfMemory;
+use crate::timeout::within;
 
 /// A body that could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,9 +52,7 @@ pub(crate) struct BodyLimits {
 /// Reads and decompresses a body.
 pub(crate) async fn read(headers: &HeaderMap, body: Body, limits: BodyLimits) -> Result<Bytes, BodyError> {
     let coding = content_encoding(headers)?;
-    let sent = tokio::time::timeout(limits.total_timeout, collect(body, limits))
-        .await
-        .map_err(|_elapsed| BodyError::TimedOut)??;
+    let sent = within(limits.total_timeout, collect(body, limits)).await.ok_or(BodyError::TimedOut)??;
     let Some(coding) = coding.filter(|_| !sent.is_empty()) else { return Ok(sent) };
     let size = sent.len();
     let plain = cpu::run(size, move || compression::decompress(coding, &sent, limits.bytes_max)).await;
@@ -87,8 +86,7 @@ async fn collect(mut body: Body, limits: BodyLimits) -> Result<Bytes, BodyError>
     let mut joined = BytesMut::new();
     let mut received_bytes = 0_usize;
     loop {
-        let next =
-            tokio::time::timeout(idle_timeout, body.frame()).await.map_err(|_elapsed| BodyError::TimedOut)?;
+        let next = within(idle_timeout, body.frame()).await.ok_or(BodyError::TimedOut)?;
         let Some(frame) = next else { break };
         let frame = frame.map_err(|error| body_error(&error))?;
         let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) else { continue };

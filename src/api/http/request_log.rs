@@ -8,7 +8,7 @@ use axum::extract::{MatchedPath, Request};
 use axum::response::{IntoResponse, Response};
 use data_encoding::HEXLOWER;
 use futures::FutureExt;
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use metrics::{Counter, Histogram};
 use parking_lot::RwLock;
 use tracing::{Instrument, Span};
@@ -21,6 +21,9 @@ use crate::types::time::monotonic;
 
 /// Longest request id that is accepted from a client.
 const REQUEST_ID_BYTES_MAX: usize = 64;
+
+const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
+const TRACE_STATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// Route label of requests without a route.
 const NO_ROUTE: &str = "none";
@@ -127,8 +130,8 @@ fn route_label(matched: Option<&MatchedPath>) -> &str {
 
 /// The span of the client, if it has one.
 fn parent(headers: &HeaderMap) -> Parent<'_> {
-    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    Parent { parent: text("traceparent"), state: text("tracestate") }
+    let text = |name: HeaderName| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    Parent { parent: text(TRACE_PARENT), state: text(TRACE_STATE) }
 }
 
 /// Rounded to microseconds.

@@ -53,14 +53,14 @@ async fn compressed(coding: Coding, response: Response) -> Response {
 
 fn is_suitable(response: &Response) -> bool {
     let headers = response.headers();
-    let content_type = headers
-        .get(header::CONTENT_TYPE)
-        .map(|value| without_parameters(value.as_bytes()))
-        .unwrap_or_default();
+    let is_compressed = |content_type: &HeaderValue| {
+        let content_type = without_parameters(content_type.as_bytes());
+        COMPRESSED_TYPES.iter().any(|compressed| content_type.starts_with(compressed))
+    };
     response.status() == StatusCode::OK
         && response.body().size_hint().exact().is_some_and(|bytes| bytes >= BYTES_MIN)
         && !headers.contains_key(header::CONTENT_ENCODING)
-        && !COMPRESSED_TYPES.iter().any(|compressed| content_type.starts_with(compressed))
+        && !headers.get(header::CONTENT_TYPE).is_some_and(is_compressed)
 }
 
 async fn compress_body(coding: Coding, body: Body) -> Result<Body, axum::BoxError> {

@@ -2,6 +2,8 @@
 //!
 //! A repeated header is rejected, because choosing one of two basins would be a guess.
 
+use std::borrow::Cow;
+
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::api::http::accept::{accepted_values, without_parameters};
@@ -117,7 +119,7 @@ pub(crate) fn last_event_id(headers: &HeaderMap) -> Result<Option<EventId>> {
     })
 }
 
-fn content_type(headers: &HeaderMap) -> Option<String> {
+fn content_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     headers.get(header::CONTENT_TYPE).map(|value| without_parameters(value.as_bytes()))
 }
 
@@ -151,7 +153,7 @@ pub(crate) fn check_json_content_type(headers: &HeaderMap) -> Result<()> {
 /// Format of the response: the first supported type in `accept`, otherwise JSON.
 pub(crate) fn response_kind(headers: &HeaderMap) -> ResponseKind {
     for accepted in accepted_values(headers, &header::ACCEPT) {
-        match accepted.as_str() {
+        match &*accepted {
             "text/event-stream" => return ResponseKind::Events,
             "application/json" => return ResponseKind::Json,
             mime if is_proto(mime) => return ResponseKind::Proto,
