@@ -20,6 +20,7 @@ mod read;
 mod stream;
 mod usage;
 mod versions;
+mod writer_task;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

@@ -30,6 +30,8 @@ pub(crate) enum Fault {
     Hang,
     /// The request waits for [`Faulty::release`].
     Held,
+    /// The task that sends the request panics after this time.
+    Panic(Duration),
 }
 
 /// The requests for which a fault is injected.
@@ -220,6 +222,10 @@ impl Faulty {
                 answer
             }
             Some(Fault::Hang) => std::future::pending().await,
+            Some(Fault::Panic(after)) => {
+                tokio::time::sleep(after).await;
+                panic!("injected")
+            }
             Some(Fault::Held) => {
                 let _ = self.released.subscribe().wait_for(|released| *released).await;
                 request.await

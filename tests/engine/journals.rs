@@ -94,26 +94,34 @@ async fn an_entry_that_is_due_is_sent_before_the_responses_for_the_last_one() {
     assert_eq!(tokio::join!(first, second).0, 2);
 }
 
+/// A process with these streams in its journal, whose next entry meets a fault.
+async fn before_entry(interval_ms: u64, streams: &[String], fault: Fault) -> (Cluster, Process) {
+    let journal = Some(JournalOptions { interval: Duration::from_millis(interval_ms), ..eager() });
+    let cluster = Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
+    let process = with_journal(&cluster, streams).await;
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    process.faults.inject(Operation::Create, "journal/", 1, fault);
+    (cluster, process)
+}
+
+const SLOW: Fault = Fault::Delay(Duration::from_millis(40));
+
+async fn append_after(millis: u64, process: &Process, streams: &[String], body: &str) {
+    tokio::time::sleep(Duration::from_millis(millis)).await;
+    append_to_all(process, streams, body).await;
+}
+
 #[apply(simulated_test!)]
 async fn only_many_writers_without_an_interval_take_their_queues_before_the_entry_is_collected() {
     for (interval_ms, count, entries) in [(0, 15, 2), (0, 16, 3), (5, 16, 2)] {
-        let journal = Some(JournalOptions { interval: Duration::from_millis(interval_ms), ..eager() });
-        let cluster =
-            Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
         let streams = streams(count + 1);
-        let process = with_journal(&cluster, &streams).await;
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        process.faults.inject(Operation::Create, "journal/", 1, Fault::Delay(Duration::from_millis(40)));
+        let (cluster, process) = before_entry(interval_ms, &streams, SLOW).await;
         let before = process.meter.counts();
-        let append_after = async |millis, streams, body| {
-            tokio::time::sleep(Duration::from_millis(millis)).await;
-            append_to_all(&process, streams, body).await;
-        };
         let (first, others) = streams.split_at(1);
         tokio::join!(
-            append_after(0, first, "3"),
-            append_after(10, others, "3"),
-            append_after(20, others, "4")
+            append_after(0, &process, first, "3"),
+            append_after(10, &process, others, "3"),
+            append_after(20, &process, others, "4")
         );
         assert_eq!((process.meter.counts() - before).create, entries, "{interval_ms} ms, {count}");
         for stream in others {
@@ -125,22 +133,68 @@ async fn only_many_writers_without_an_interval_take_their_queues_before_the_entr
 #[apply(simulated_test!)]
 async fn only_many_streams_without_an_interval_are_divided_between_two_entries() {
     for (interval_ms, count, entries) in [(0, 64, 1), (0, 65, 2), (0, 300, 2), (5, 300, 1)] {
-        let journal = Some(JournalOptions { interval: Duration::from_millis(interval_ms), ..eager() });
-        let cluster =
-            Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
         let streams = streams(count + 1);
-        let process = with_journal(&cluster, &streams).await;
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        process.faults.inject(Operation::Create, "journal/", 1, Fault::Delay(Duration::from_millis(40)));
+        let (cluster, process) = before_entry(interval_ms, &streams, SLOW).await;
         let before = process.meter.counts();
         let (first, others) = streams.split_at(1);
-        let later = async {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            append_to_all(&process, others, "3").await;
-        };
-        tokio::join!(append_to_all(&process, first, "3"), later);
+        tokio::join!(append_to_all(&process, first, "3"), append_after(10, &process, others, "3"));
         assert_eq!((process.meter.counts() - before).create, 1 + entries, "{interval_ms} ms, {count}");
         assert_eq!(cluster.process().bodies(&streams[count]).await.join(""), "0123");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_writer_that_needs_the_store_goes_on_without_delaying_the_entry() {
+    let streams = streams(3);
+    let (cluster, process) = before_entry(0, &streams, SLOW).await;
+    process.faults.inject(Operation::Replace, "manifest/", 1, Fault::Delay(Duration::from_millis(100)));
+    let (began, large) = (monotonic(), "x".repeat(8_000));
+    let ends_ms = async |millis, stream: usize, body| {
+        append_after(millis, &process, &streams[stream..=stream], body).await;
+        (monotonic() - began).as_millis()
+    };
+    let ends =
+        tokio::join!(ends_ms(0, 0, "3"), ends_ms(10, 1, "3"), ends_ms(20, 1, &large), ends_ms(30, 2, "3"));
+    assert_eq!(ends, (40, 140, 140, 40));
+    assert_eq!(cluster.process().bodies("s1").await, ["0", "1", "2", "3", &large]);
+}
+
+#[apply(simulated_test!)]
+async fn a_large_append_behind_a_small_one_does_not_wait_for_an_entry_that_hangs() {
+    let streams = streams(2);
+    let (_cluster, process) = before_entry(0, &streams, Fault::Held).await;
+    process.faults.hold(Operation::Create, "journal/");
+    let (began, large) = (monotonic(), "x".repeat(8_000));
+    let others = async {
+        tokio::join!(
+            append_after(10, &process, &streams[1..], "3"),
+            append_after(20, &process, &streams[1..], &large)
+        );
+        assert!(monotonic() - began < Duration::from_secs(1), "{:?}", monotonic() - began);
+        process.faults.release();
+    };
+    tokio::join!(append_to_all(&process, &streams[..1], "3"), others);
+}
+
+#[apply(simulated_test!)]
+async fn streams_stay_writable_if_the_task_of_their_journal_panics() {
+    // Few writers have not begun by then, and many have.
+    for count in [2, 20] {
+        let streams = streams(count);
+        let (cluster, process) = before_entry(0, &streams, Fault::Panic(Duration::from_millis(40))).await;
+        let append = async |millis, stream: &str| {
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            process.append(stream, &["3"]).await
+        };
+        let (first, others) =
+            tokio::join!(append(0, "s0"), join_all(streams[1..].iter().map(|s| append(10, s))));
+        assert!(first.expect_err("its entry was under way").is_indefinite());
+        append_to_all(&process, &streams, "4").await;
+        for (stream, outcome) in streams[1..].iter().zip(others) {
+            let expected = if outcome.is_ok() { "01234" } else { "0124" };
+            assert!(outcome.is_ok() || count == 20, "{outcome:?}");
+            assert_eq!(cluster.process().bodies(stream).await.join(""), expected);
+        }
     }
 }
 

@@ -117,7 +117,7 @@ impl Writer<'_> {
         if !self.refreshes_first() && (is_current || !self.was_idle(&base.doc)) {
             // Records in the express store should reach the main store soon.
             let may_fill = base.doc.place == Place::Main && versions.is_owned();
-            self.memory.roller.start_ahead(&shared, &next, may_fill);
+            self.memory.roller.start_ahead(versions, &next, may_fill);
         }
         let change = Change { purpose: Purpose::Append, base: Some(&base), next: &mut next, deadline };
         let attempt = self.prepare_next_during(pin!(versions.commit(&lock, change)), &base.doc).await;
@@ -253,7 +253,8 @@ impl Writer<'_> {
         }
         let inline_max = shared.options.manifest_limits.inline_bytes_max;
         let inline = group.inline(admission, inline_max);
-        let tail_bytes = inline.as_ref().map(|commit| next.tail.bytes() + commit.bytes_max());
+        let tail_bytes =
+            inline.as_ref().map(|commit| self.versions.tail_bytes(&next.tail) + commit.bytes_max());
         if tail_bytes.is_none_or(|bytes| is_worth_a_chunk(&shared, bytes)) {
             mark_for_upload(&shared, &self.versions.identity, &mut next).await?;
         }

@@ -27,7 +27,7 @@ mod writer;
 
 pub(crate) use copy_chunks::ChunkCopier;
 pub(crate) use first::{add_first_batch, commit_first};
-pub(crate) use queue::Queue;
+pub(crate) use queue::{Queue, WriterMemory};
 pub use queue::{Session, Submitted};
 pub(crate) use side_object::commit_side_object;
-pub(crate) use writer::{Writer, WriterTask};
+pub(crate) use writer::Writer;

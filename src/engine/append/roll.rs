@@ -11,6 +11,7 @@ use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::{
     UploadContext, Uploading, discard, finish, load_page, put_chunk, put_page, start,
 };
+use crate::engine::versions::Versions;
 use crate::storage;
 use crate::storage::format::chunk::ChunkWriter;
 use crate::storage::format::index::{Page, Ref, Target};
@@ -87,10 +88,11 @@ impl Roller {
     /// level that is nearly full. The version is being committed.
     ///
     /// A commit to a journal does not write the inline tail. There it `may_fill` further, which saves rolls.
-    pub(crate) fn start_ahead(&mut self, shared: &Arc<Shared>, manifest: &Manifest, may_fill: bool) {
+    pub(crate) fn start_ahead(&mut self, versions: &Versions, manifest: &Manifest, may_fill: bool) {
+        let shared = &versions.shared;
         (self.is_tail_ahead, self.is_page_ahead) = (self.tail.is_none(), self.page.is_none());
         let limits = shared.options.manifest_limits;
-        let (bytes, commits) = (manifest.tail.bytes(), manifest.tail.0.len().max(1));
+        let (bytes, commits) = (versions.tail_bytes(&manifest.tail), manifest.tail.0.len().max(1));
         let room = (bytes / commits * COMMITS_DURING_UPLOAD).max(limits.inline_bytes_max / 8);
         let may_grow = may_fill && bytes + room < limits.inline_bytes_max;
         if is_worth_a_chunk(shared, bytes) && manifest.has_marker() && !may_grow {

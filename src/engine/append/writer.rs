@@ -3,60 +3,20 @@
 //! A stream has at most one writer per process. It ends when the queue is empty, and outlives its callers, because a
 //! queued batch may be committed although its client is gone.
 
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
-
-use futures::future::BoxFuture;
-use tokio::runtime::Handle;
-use tokio_util::task::TaskTracker;
+use std::sync::Arc;
+use std::time::Instant;
 
 use crate::engine::Shared;
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::queue::{Queue, WriterMemory};
-use crate::engine::versions::{EntryHold, Ticket, Versions};
+use crate::engine::versions::{JournalWriter, Ticket, Versions};
 use crate::types::time::{Deadline, monotonic};
-
-/// A writer, at first polled by the caller that found the queue without one: a lone append wakes no other task. When
-/// that caller has its outcome or goes away, the writer continues as a task.
-pub(crate) struct WriterTask {
-    writer: Option<BoxFuture<'static, ()>>,
-    tasks: TaskTracker,
-}
-
-impl WriterTask {
-    pub(crate) fn new(writer: BoxFuture<'static, ()>, tasks: TaskTracker) -> Self {
-        Self { writer: Some(writer), tasks }
-    }
-}
-
-impl Future for WriterTask {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Some(writer) = &mut self.writer else { return Poll::Ready(()) };
-        ready!(writer.as_mut().poll(context));
-        self.writer = None;
-        Poll::Ready(())
-    }
-}
-
-impl Drop for WriterTask {
-    fn drop(&mut self) {
-        // A writer that panicked has returned its queue already.
-        if let (Some(writer), Ok(runtime)) = (self.writer.take(), Handle::try_current())
-            && !std::thread::panicking()
-        {
-            self.tasks.spawn_on(writer, &runtime);
-        }
-    }
-}
 
 /// The right to write from a queue. If the writer panics, its callers learn that nobody will answer.
 struct QueueLease<'a> {
     queue: &'a Queue,
-    is_returned: bool,
+    /// Whether the queue was returned, or handed on to another writer.
+    is_over: bool,
 }
 
 impl QueueLease<'_> {
@@ -66,14 +26,14 @@ impl QueueLease<'_> {
         if !queue.batches.is_empty() {
             return Some(memory);
         }
-        (queue.has_writer, queue.memory, self.is_returned) = (false, Some(memory), true);
+        (queue.has_writer, queue.memory, self.is_over) = (false, Some(memory), true);
         None
     }
 }
 
 impl Drop for QueueLease<'_> {
     fn drop(&mut self) {
-        if !self.is_returned {
+        if !self.is_over {
             let mut queue = self.queue.lock();
             queue.has_writer = false;
             queue.bytes = 0;
@@ -97,43 +57,63 @@ impl<'a> Writer<'a> {
         Self { versions, queue, memory, prepared: None }
     }
 
-    /// Commits until the queue is empty.
-    pub(crate) async fn run(mut self) {
-        let mut lease = QueueLease { queue: self.queue, is_returned: false };
-        let _active = self.versions.shared.journals.count_writer();
-        let mut last = LastCommit::default();
+    /// Commits until the queue is empty, or until its batches should wait for the next entry of a journal. Then the queue stays
+    /// claimed, and the caller must give that journal a new writer with this memory.
+    pub(crate) async fn run(mut self) -> Option<(Arc<JournalWriter>, Box<WriterMemory>)> {
+        let mut lease = QueueLease { queue: self.queue, is_over: false };
         loop {
-            let mut hold = None;
             let group = match self.prepared.take() {
                 Some(group) => *group,
                 None => {
-                    hold = last.wait(self.versions, self.queue).await;
                     let batches = self.queue.take();
                     if batches.is_empty() {
-                        let Some(memory) = lease.return_if_empty(self.memory) else { return };
-                        self.memory = memory;
+                        self.memory = lease.return_if_empty(self.memory)?;
                         continue;
                     }
                     self.check_clock().await;
                     BatchGroup::new(batches, self.versions.shared.clock.now_ms(), Ticket::take())
                 }
             };
-            let bytes = group.own().iter().map(|batch| batch.encoded_bytes).sum();
+            let bytes: usize = group.own().iter().map(|batch| batch.encoded_bytes).sum();
+            if bytes > self.versions.shared.options.manifest_limits.inline_bytes_max
+                && self.versions.is_owned()
+            {
+                // Leaves the task of the journal, whose other streams should not wait while a chunk is encoded.
+                tokio::task::yield_now().await;
+            }
             let (batches, began) = (group.len(), monotonic());
-            let mut commit = std::pin::pin!(self.commit(group));
-            // When the commit first waits, it has joined the entry, or it needs the store and the entry goes without it.
-            poll_fn(|context| {
-                let _hold = hold.take();
-                commit.as_mut().poll(context)
-            })
-            .await;
-            let ended = monotonic();
-            last = LastCommit {
-                batches,
-                bytes,
-                took: ended.saturating_duration_since(began),
-                ended: Some(ended),
-            };
+            self.commit(group).await;
+            if self.prepared.is_some() {
+                continue;
+            }
+            if batches < 2 {
+                // A lone batch waits for no others.
+                self.memory = lease.return_if_empty(self.memory)?;
+            }
+            match self.versions.journal_for(bytes.max(self.queue.bytes())) {
+                Some(journal) => {
+                    let memory = lease.return_if_empty(self.memory)?;
+                    lease.is_over = true;
+                    return Some((journal, memory));
+                }
+                None if batches < 2 => {}
+                None => Box::pin(self.wait_for_more(batches, began)).await,
+            }
+        }
+    }
+
+    /// Waits until as many batches are queued as the commit had that has just ended, at most the flush interval or the duration of
+    /// that commit.
+    async fn wait_for_more(&self, batches: usize, began: Instant) {
+        let (Self { versions, queue, .. }, ended) = (self, monotonic());
+        let class = versions.known().map(|known| known.doc.config.storage_class).unwrap_or_default();
+        let took = ended.saturating_duration_since(began);
+        let deadline = ended + versions.shared.options.flush_interval(class).min(took);
+        while queue.len() < batches {
+            let left = deadline.saturating_duration_since(monotonic());
+            if left.is_zero() || tokio::time::timeout(left, queue.arrival()).await.is_err() {
+                return;
+            }
         }
     }
 
@@ -144,44 +124,6 @@ impl<'a> Writer<'a> {
             // The response sets the clock, if the store reports its time.
             Box::pin(self.try_refresh(Deadline::after(options.write_timeout))).await;
             clock.accept_jump();
-        }
-    }
-}
-
-/// Size and duration of the last commit.
-#[derive(Debug, Default)]
-struct LastCommit {
-    batches: usize,
-    bytes: usize,
-    took: Duration,
-    ended: Option<Instant>,
-}
-
-impl LastCommit {
-    /// Waits for more batches: until the next entry if they go into a journal.
-    async fn wait(&self, versions: &Versions, queue: &Queue) -> Option<EntryHold> {
-        match versions.journal_for(self.bytes.max(queue.bytes())) {
-            Some(journal) if queue.len() > 0 => return journal.next_entry().await,
-            Some(_) => {}
-            None => self.wait_for_more(versions, queue).await,
-        }
-        None
-    }
-
-    /// Waits until as many batches are queued as the last commit had, at most the flush interval or the duration of that
-    /// commit. A lone batch never waits.
-    async fn wait_for_more(&self, versions: &Versions, queue: &Queue) {
-        let Some(ended) = self.ended else { return };
-        if self.batches < 2 {
-            return;
-        }
-        let class = versions.known().map(|known| known.doc.config.storage_class).unwrap_or_default();
-        let deadline = ended + versions.shared.options.flush_interval(class).min(self.took);
-        while queue.len() < self.batches {
-            let left = deadline.saturating_duration_since(monotonic());
-            if left.is_zero() || tokio::time::timeout(left, queue.arrival()).await.is_err() {
-                return;
-            }
         }
     }
 }

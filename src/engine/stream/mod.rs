@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::engine::Shared;
-use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writer, WriterTask};
+use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writer, WriterMemory};
 use crate::engine::error::{Error, Result};
 use crate::engine::read::held::{Arrived, Wanted, read_held};
 use crate::engine::read::records::{Batch, Records};
@@ -20,6 +20,7 @@ use crate::engine::versions::due::put_marker;
 use crate::engine::versions::{
     Attempt, Change, ManifestVersion, OnResize, Purpose, Start, Updated, Versions,
 };
+use crate::engine::writer_task::WriterTask;
 use crate::memory::{Held, Share};
 use crate::storage::feed_role::{FeedRole, Membership};
 use crate::storage::format::due_marker::DueMarker;
@@ -177,7 +178,7 @@ impl Stream {
     ) -> Result<AppendAck> {
         let submitted = self.queue.push(input, incarnation.map(Session::begin), None, deadline)?;
         let mut outcome = std::pin::pin!(submitted.outcome());
-        let outcome = match self.start_writer() {
+        match self.start_writer() {
             Some(writer) => tokio::select! {
                 biased;
                 () = writer => outcome.await,
@@ -185,11 +186,7 @@ impl Stream {
                 outcome = &mut outcome => outcome,
             },
             None => outcome.await,
-        };
-        if let Some(journal) = self.versions.journal_for(0) {
-            journal.yield_to_entry().await;
         }
-        outcome
     }
 
     /// Queues a batch behind those submitted before it. The memory is released once the batch is answered.
@@ -205,11 +202,25 @@ impl Stream {
         Ok(submitted)
     }
 
-    /// A writer, unless the queue has one. It keeps this handle in memory.
+    /// A writer for the caller to poll, unless the queue has one, or a journal runs it.
     fn start_writer(self: &Arc<Self>) -> Option<WriterTask> {
-        let (memory, stream) = (self.queue.claim()?, self.clone());
-        let writer = async move { Writer::new(&stream.versions, &stream.queue, memory).run().await };
-        Some(WriterTask::new(Box::pin(writer), self.shared().tasks.clone()))
+        let writer = self.clone().writer(self.queue.claim()?);
+        let Some(journal) = self.versions.journal_for(self.queue.bytes()) else { return Some(writer) };
+        journal.run_for_next_entry(self.versions.hash, writer);
+        None
+    }
+
+    /// The writer of the claimed queue. It keeps this handle in memory.
+    fn writer(self: Arc<Self>, memory: Box<WriterMemory>) -> WriterTask {
+        let (counted, tasks) = (self.shared().journals.count_writer(), self.shared().tasks.clone());
+        let writer = async move {
+            let rest = Writer::new(&self.versions, &self.queue, memory).run().await;
+            drop(counted);
+            if let Some((journal, memory)) = rest {
+                journal.run_for_next_entry(self.versions.hash, self.writer(memory));
+            }
+        };
+        WriterTask::new(Box::pin(writer), tasks)
     }
 
     /// Copies whole chunks of `source` into an incarnation of this stream that is empty and being created: those before

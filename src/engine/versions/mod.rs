@@ -35,7 +35,9 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 pub use change::{Attempt, ManifestVersion, Updated};
 pub(crate) use change::{Change, Purpose, Start};
 pub(crate) use freshness::Ticket;
-pub(crate) use journal::{EntryHold, JournalChanges, Journals, find_servers, list_journals, settle_journal};
+pub(crate) use journal::{
+    JournalChanges, JournalWriter, Journals, find_servers, list_journals, settle_journal,
+};
 pub use journal::{JournalOptions, JournalSummary, Settled};
 pub(crate) use newest::OnResize;
 pub(crate) use places::Places;
@@ -46,7 +48,6 @@ use crate::engine::objects::hedge::hedged;
 use crate::engine::objects::upload::discard;
 use crate::engine::versions::attached::{Base, Route, StreamJournal};
 use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
-use crate::engine::versions::journal::JournalWriter;
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::places::CopySaver;
 use crate::engine::versions::spare::SpareTail;
@@ -55,7 +56,7 @@ use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::{Reloaded, Versioned, load, reload};
 use crate::storage::format::feed_position::time_changes;
 use crate::storage::format::identity::Identity;
-use crate::storage::format::manifest::Manifest;
+use crate::storage::format::{manifest::Manifest, tail::Tail};
 use crate::storage::key;
 use crate::store::{self, OUTAGE_WAIT, Operation};
 use crate::telemetry::{COMMITS, count_cache, frequent};
@@ -289,6 +290,11 @@ impl Versions {
     /// Like [`Manifest::next`], but faster after a commit to a journal.
     pub(crate) fn next_of(&self, base: &Manifest) -> Manifest {
         base.next_with_tail(self.spare.copy_of(&base.tail))
+    }
+
+    /// Like [`Tail::bytes`], but faster for a tail that was made from the known version.
+    pub(crate) fn tail_bytes(&self, tail: &Tail) -> usize {
+        self.newest.tail_bytes(tail)
     }
 
     /// Takes a version that an append has replaced, to make the next one of it.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -13,7 +13,7 @@ use crate::storage::format::inbox::BatchOutcome;
 use crate::storage::format::index::Ref;
 use crate::storage::format::journal::Portion;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::tail::InlineCommit;
+use crate::storage::format::tail::{InlineCommit, Tail};
 use crate::types::id::CommitId;
 
 /// Memory that a small value on the heap needs beyond its content.
@@ -35,6 +35,8 @@ pub(super) struct Newest {
     doubted: Mutex<Option<Ticket>>,
     /// Memory of the version.
     bytes: AtomicU64,
+    /// Encoded size of its inline tail. It changes under the lock of `version`.
+    tail_bytes: AtomicUsize,
     on_resize: OnResize,
 }
 
@@ -46,8 +48,8 @@ impl fmt::Debug for Newest {
 
 impl Newest {
     pub(super) fn new(on_resize: OnResize) -> Self {
-        let (version, freshness, doubted, bytes) = Default::default();
-        Self { version, freshness, doubted, bytes, on_resize }
+        let (version, freshness, doubted, bytes, tail_bytes) = Default::default();
+        Self { version, freshness, doubted, bytes, tail_bytes, on_resize }
     }
 
     pub(super) fn get(&self) -> Option<Arc<ManifestVersion>> {
@@ -70,10 +72,12 @@ impl Newest {
             };
             fits = newest.is_some();
             let is_new = fits && newest.as_ref().map(Arc::as_ptr) != known.as_ref().map(Arc::as_ptr);
-            if is_new {
-                let bytes = newest.as_deref().map_or(0, memory_bytes);
+            if let Some(newest) = newest.filter(|_| is_new) {
+                let tail_bytes = self.tail_bytes_given(known.as_deref(), &newest.doc.tail);
+                self.tail_bytes.store(tail_bytes, Ordering::Relaxed);
+                let bytes = memory_bytes(&newest, tail_bytes);
                 is_resized = self.bytes.swap(bytes, Ordering::Relaxed) != bytes;
-                *known = newest;
+                *known = Some(newest);
             }
             is_new
         });
@@ -81,6 +85,19 @@ impl Newest {
             (self.on_resize)();
         }
         fits
+    }
+
+    /// Encoded size of a tail of this stream. It takes little time if that was made from the known version.
+    pub(super) fn tail_bytes(&self, tail: &Tail) -> usize {
+        self.tail_bytes_given(self.version.borrow().as_deref(), tail)
+    }
+
+    /// The same for a caller that has locked the known version.
+    fn tail_bytes_given(&self, known: Option<&ManifestVersion>, tail: &Tail) -> usize {
+        match known {
+            Some(known) => tail.bytes_given(&known.doc.tail, self.tail_bytes.load(Ordering::Relaxed)),
+            None => tail.bytes(),
+        }
     }
 
     /// Forgets the known version if what the store has now cannot follow what it had before. Then somebody has removed the
@@ -135,10 +152,10 @@ fn newest_of(known: &Arc<ManifestVersion>, offered: &Arc<ManifestVersion>) -> Op
 }
 
 /// Memory of the parts of a version that can grow, about.
-fn memory_bytes(version: &ManifestVersion) -> u64 {
+fn memory_bytes(version: &ManifestVersion, tail_bytes: usize) -> u64 {
     let Manifest { header, tail, levels, inbox, log, .. } = &version.doc;
     let ids = usize::try_from(header.version).unwrap_or(usize::MAX).min(COMMIT_IDS_MAX) * CommitId::BYTES;
-    let commits = tail.0.iter().map(|commit| commit.run.len() + size_of::<InlineCommit>());
+    let commits = tail_bytes + tail.0.len() * (size_of::<InlineCommit>() + OVERHEAD_BYTES);
     let refs = levels.iter().map(|refs| refs.len() * size_of::<Ref>());
     let submissions = inbox.closed.iter().flat_map(|epoch| &epoch.submissions);
     let outcomes = submissions.map(|(_, batches)| batches.len() * size_of::<BatchOutcome>());
@@ -146,7 +163,6 @@ fn memory_bytes(version: &ManifestVersion) -> u64 {
         let producers = durable.producers.newest.iter().map(|producer| producer.last.id().len());
         producers.chain(durable.forks.iter().map(|fork| fork.name.as_str().len()))
     });
-    let parts: usize =
-        commits.chain(refs).chain(outcomes).chain(names).map(|bytes| bytes + OVERHEAD_BYTES).sum();
-    (ids + parts).next_multiple_of(STEP_BYTES) as u64
+    let parts: usize = refs.chain(outcomes).chain(names).map(|bytes| bytes + OVERHEAD_BYTES).sum();
+    (ids + commits + parts).next_multiple_of(STEP_BYTES) as u64
 }

@@ -117,12 +117,13 @@ pub fn next_visit_ms(manifest: &Manifest, now_ms: u64) -> u64 {
     if done.copy.is_some() {
         return now_ms;
     }
+    let trim = manifest.log.last_trim();
     let reasons = [
         expiry_ms(manifest, now_ms),
         emptiness_ms(manifest),
         end_ms(manifest, now_ms),
         end_of_usage_ms(manifest, now_ms),
-        (manifest.log.last_trim() > done.trimmed_to.max(manifest.first_held())).then_some(now_ms + DAY_MS),
+        (trim > done.trimmed_to && trim > manifest.first_held()).then_some(now_ms + DAY_MS),
         has_chunks_to_merge(manifest).then_some(now_ms + DAY_MS),
         (manifest.place == Place::Express).then_some(last_write_ms(manifest).saturating_add(EXPRESS_MS)),
         has_new_chunks(manifest).then_some(last_write_ms(manifest).saturating_add(ORPHANS_MS)),

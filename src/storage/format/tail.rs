@@ -73,20 +73,40 @@ impl Tail {
     /// Encoded size.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let (mut arrival, mut timestamp, mut bytes) = (0, 0, 0);
-        for commit in &self.0 {
+        self.bytes_from(0)
+    }
+
+    /// Encoded size of the commits from this index on.
+    fn bytes_from(&self, first: usize) -> usize {
+        let before = first.checked_sub(1).and_then(|index| self.0.get(index));
+        let (mut arrival, mut timestamp) = before.map_or((0, 0), |of| (of.arrival_ms, of.last_timestamp));
+        let mut bytes = 0;
+        for commit in self.0.iter().skip(first) {
             bytes += commit.bytes_after(arrival, timestamp);
             (arrival, timestamp) = (commit.arrival_ms, commit.last_timestamp);
         }
         bytes
     }
 
-    /// A copy in the memory of `earlier`, a tail of the same stream. Commits that both begin with are not copied again.
-    pub(crate) fn clone_into_earlier(&self, Self(mut earlier): Self) -> Self {
+    /// Encoded size, given that of another tail of the same stream. Commits that both begin with are not visited.
+    pub(crate) fn bytes_given(&self, other: &Self, other_bytes: usize) -> usize {
+        match self.shared_commits(&other.0) {
+            0 => self.bytes(),
+            shared => other_bytes - other.bytes_from(shared) + self.bytes_from(shared),
+        }
+    }
+
+    /// Number of commits at the beginning that are copies of those in another tail of the same stream.
+    fn shared_commits(&self, other: &[InlineCommit]) -> usize {
         // Runs are never empty, and commits leave at the front only. So the same buffer at the same position is the same
         // commit, and so are all before it.
         let is_shared = |(old, new): (&InlineCommit, &InlineCommit)| std::ptr::eq(&*old.run, &*new.run);
-        let kept = earlier.iter().zip(&self.0).rposition(is_shared).map_or(0, |last| last + 1);
+        other.iter().zip(&self.0).rposition(is_shared).map_or(0, |last| last + 1)
+    }
+
+    /// A copy in the memory of `earlier`, a tail of the same stream. Commits that both begin with are not copied again.
+    pub(crate) fn clone_into_earlier(&self, Self(mut earlier): Self) -> Self {
+        let kept = self.shared_commits(&earlier);
         earlier.truncate(kept);
         if earlier.capacity() <= self.0.len() {
             earlier.reserve_exact(self.0.len() - kept + 1 + self.0.len() / 4);
@@ -177,9 +197,9 @@ mod tests {
         }
 
         #[test]
-        fn a_copy_into_any_earlier_tail_is_equal(steps in prop::collection::vec(0u8..20, 1..60)) {
+        fn any_earlier_tail_gives_the_same_copy_and_size(steps in prop::collection::vec(0u8..20, 1..60)) {
             let mut tails = vec![Tail::default()];
-            for (step, arrival_ms) in steps.into_iter().zip(0..) {
+            for (step, arrival_ms) in steps.into_iter().zip((0..).map(|n| n * 50)) {
                 let mut tail = tails.last().expect("not empty").clone();
                 match step {
                     0 => drop(tail.0.drain(..tail.0.len() / 2)),
@@ -191,6 +211,7 @@ mod tests {
                 }
                 for earlier in &tails {
                     prop_assert_eq!(&tail.clone_into_earlier(earlier.clone()), &tail);
+                    prop_assert_eq!(tail.bytes_given(earlier, earlier.bytes()), tail.bytes());
                 }
                 tails.push(tail);
             }

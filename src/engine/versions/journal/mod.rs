@@ -48,8 +48,8 @@ pub use settle::Settled;
 pub(crate) use settle::settle_journal;
 pub use show::JournalSummary;
 pub(crate) use show::list_journals;
-pub(crate) use writer::EntryHold;
-pub(super) use writer::{Appended, JournalWriter};
+pub(super) use writer::Appended;
+pub(crate) use writer::JournalWriter;
 
 use crate::engine::Options;
 use crate::engine::objects::cache::ObjectCache;

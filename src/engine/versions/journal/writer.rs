@@ -1,11 +1,15 @@
 //! Writes the journal of this process: one entry after the other, each with what all attached streams have got meanwhile.
+//!
+//! The task that writes the entries also runs the writers of their streams, one after the other. That needs much less CPU time than
+//! waking the task of each, and an entry need not wait until they get the processor.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
@@ -14,6 +18,7 @@ use crate::engine::versions::journal::demand::Lane;
 use crate::engine::versions::journal::known::SMALL_INDEX_STREAMS;
 use crate::engine::versions::journal::log::Log;
 use crate::engine::versions::journal::probes::Probes;
+use crate::engine::writer_task::WriterTask;
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::journal::{Content, Entry, EntryId, Portion};
 use crate::storage::format::manifest::Manifest;
@@ -25,7 +30,7 @@ use crate::types::time::{Deadline, monotonic};
 const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Streams in an entry from which on the next one follows without the interval. So many share its price that a pause saves little.
 const FULL_ENTRY_STREAMS: usize = 128;
-/// Without an interval, waiting writers go on in groups of this size. One by one, each would need more CPU time.
+/// Without an interval, so many waiting writers begin while an entry is written, so that the next one can follow sooner.
 const EARLY_WRITERS: usize = 16;
 /// Streams that an entry without an interval may always have. Beyond them, see [`State::half_of_streams`].
 const UNDIVIDED_STREAMS: usize = 64;
@@ -34,37 +39,19 @@ const UNDIVIDED_STREAMS: usize = 64;
 const SMALL_INDEX_AFTER: &[(u64, Duration)] = &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
 /// The same for a large one.
 const LARGE_INDEX_AFTER: &[(u64, Duration)] = &[(32, Duration::from_secs(1))];
-/// Longest time that an entry waits for the writers of streams, which only have to get the processor.
-const HOLD_MAX: Duration = Duration::from_millis(20);
 /// Time for which the index may be written.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time that a caller waits beyond its deadline for the writer, which knows more about the outcome.
-const OUTCOME_GRACE: Duration = Duration::from_millis(100);
 
 /// What became of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Appended {
     /// The entry with this number has it.
     Committed(u64),
-    /// The journal does not have it, and never will: another process has taken the stream, or the journal has ended.
+    /// The journal does not have it, and never will: another process has taken the stream, the journal has ended, or the
+    /// deadline has passed.
     Refused,
     /// Nobody can know.
     Indefinite,
-}
-
-/// Delays the next entry while the writer of a stream gets ready for it.
-#[derive(Clone, Debug)]
-pub(crate) struct EntryHold {
-    _held: mpsc::Sender<()>,
-}
-
-impl EntryHold {
-    /// Waits until all copies are dropped that `hand_out` makes.
-    async fn hand_out(hand_out: impl FnOnce(&Self)) {
-        let (held, mut dropped) = mpsc::channel(1);
-        hand_out(&Self { _held: held });
-        let _ = tokio::time::timeout(HOLD_MAX, dropped.recv()).await;
-    }
 }
 
 /// Writer of a journal.
@@ -79,6 +66,8 @@ pub(crate) struct JournalWriter {
     tasks: TaskTracker,
     opened: Instant,
     state: Mutex<State>,
+    /// Notified when [`EARLY_WRITERS`] wait.
+    has_many_writers: Notify,
     /// Held while an entry is written.
     writing: tokio::sync::Mutex<()>,
 }
@@ -86,15 +75,13 @@ pub(crate) struct JournalWriter {
 #[derive(Debug, Default)]
 struct State {
     waiting: Vec<Waiting>,
-    /// Writers of streams that will append when the next entry is collected.
-    expected: Vec<oneshot::Sender<EntryHold>>,
+    /// Writers of streams that have not begun yet.
+    writers: Vec<(StreamHash, WriterTask)>,
     is_running: bool,
     /// Streams in the last entry.
     last_streams: usize,
     /// Earliest time of the next entry.
     due: Option<Instant>,
-    /// Set while an entry is collected directly after the last one. Dropping it ends [`JournalWriter::yield_to_entry`].
-    collecting: Option<watch::Sender<()>>,
     /// Where the records are that each stream got since its last commit of the manifest, oldest first.
     pieces: HashMap<StreamHash, Vec<Piece>>,
     bytes_written: u64,
@@ -134,14 +121,42 @@ struct Waiting {
     /// Its number is not known yet.
     piece: Piece,
     deadline: Deadline,
-    reply: oneshot::Sender<(Appended, Option<EntryHold>)>,
+    reply: oneshot::Sender<Appended>,
+    /// The writer that waits for the reply, if the journal runs it.
+    writer: Option<WriterTask>,
+}
+
+/// Held by the task that writes the entries. If that panics or is cancelled, the journal ends, and its writers go on by themselves.
+struct Running(Option<Arc<JournalWriter>>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let Some(journal) = self.0.take() else { return };
+        journal.log.abandon();
+        let mut state = journal.state();
+        state.is_running = false;
+        let left = (std::mem::take(&mut state.waiting), std::mem::take(&mut state.writers));
+        // Unlocks first, because dropping a writer may need the state.
+        drop((state, left));
+    }
 }
 
 impl JournalWriter {
     pub(crate) fn new(log: Arc<Log>, lane: Lane, interval: Duration, tasks: TaskTracker) -> Self {
-        let (state, writing, feeds) = Default::default();
+        let (state, has_many_writers, writing, feeds) = Default::default();
         let probes = Arc::new(Probes::new(log.clone(), tasks.clone()));
-        Self { log, lane, probes, feeds, interval, tasks, opened: monotonic(), state, writing }
+        Self {
+            log,
+            lane,
+            probes,
+            feeds,
+            interval,
+            tasks,
+            opened: monotonic(),
+            state,
+            has_many_writers,
+            writing,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -168,47 +183,28 @@ impl JournalWriter {
         self.state().pieces.remove(hash);
     }
 
-    /// Waits until the next entry is collected. A stream has one commit in it, which should have all that is queued by then.
-    /// Without an interval, many writers go on earlier, so that the processor does not idle during a PUT.
-    pub(crate) async fn next_entry(&self) -> Option<EntryHold> {
-        let (expected, hold) = oneshot::channel();
-        let early = {
-            // An idle journal writes at once, and an entry that is being collected takes the commit now.
-            let mut state =
-                Some(self.state()).filter(|state| state.is_running && state.collecting.is_none())?;
-            state.expected.push(expected);
-            let are_many = self.interval.is_zero() && state.expected.len() >= EARLY_WRITERS;
-            are_many.then(|| std::mem::take(&mut state.expected))
-        };
-        // Wakes them, this one included.
-        drop(early);
-        tokio::time::timeout(self.usual_wait_max(), hold).await.ok()?.ok()
-    }
-
-    /// Waits while an entry is collected directly after the last one. Callers that were answered do so before they respond, so that
-    /// the processor sends their responses during the next PUT, and not before it.
-    pub(crate) async fn yield_to_entry(&self) {
-        let collecting = self.state().collecting.as_ref().map(watch::Sender::subscribe);
-        if let Some(mut collecting) = collecting {
-            let _dropped = collecting.changed().await;
+    /// Runs the writer of a stream when the next entry is collected. A stream has one commit in it, which should have all that is
+    /// queued by then.
+    pub(crate) fn run_for_next_entry(self: &Arc<Self>, hash: StreamHash, writer: WriterTask) {
+        let mut state = self.state();
+        state.writers.push((hash, writer));
+        if self.interval.is_zero() && state.writers.len() == EARLY_WRITERS {
+            self.has_many_writers.notify_one();
         }
+        self.keep_running(state);
     }
 
     /// Appends the newest commit of `next` to a stream that is attached since entry `from`. A stream must have one commit
-    /// under way at most.
+    /// under way at most. It waits until its entry is decided, also beyond the deadline.
     pub(crate) async fn append(self: &Arc<Self>, from: u64, next: &Manifest, deadline: Deadline) -> Appended {
         let (reply, outcome) = oneshot::channel();
         {
             let mut state = self.state();
             let (portion, piece) = portion(next, state.pieces.entry(next.hash).or_default());
-            state.waiting.push(Waiting { from, portion, piece, deadline, reply });
-            if !std::mem::replace(&mut state.is_running, true) {
-                self.tasks.spawn(self.clone().run());
-            }
+            state.waiting.push(Waiting { from, portion, piece, deadline, reply, writer: None });
+            self.keep_running(state);
         }
-        let outcome = tokio::time::timeout(deadline.remaining() + OUTCOME_GRACE, outcome).await;
-        let outcome =
-            outcome.ok().and_then(Result::ok).map_or(Appended::Indefinite, |(outcome, _hold)| outcome);
+        let outcome = outcome.await.unwrap_or(Appended::Indefinite);
         if outcome == Appended::Indefinite {
             // Its entry may still arrive. Only a release or the end of the journal decides.
             self.log.abandon();
@@ -216,31 +212,65 @@ impl JournalWriter {
         outcome
     }
 
+    /// Starts the task that writes the entries, unless it runs.
+    fn keep_running(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if !std::mem::replace(&mut state.is_running, true) {
+            drop(state);
+            let (journal, mut running) = (self.clone(), Running(Some(self.clone())));
+            self.tasks.spawn(async move {
+                journal.run().await;
+                running.0 = None;
+                drop(running);
+            });
+        }
+    }
+
     /// Writes entries until nothing waits.
-    async fn run(self: Arc<Self>) {
+    async fn run(&self) {
         loop {
             let pause = self.state().pause();
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            EntryHold::hand_out(|hold| self.wake_expected(hold)).await;
+            self.start_writers();
             let Some(waiting) = self.take() else { return };
             self.write(waiting).await;
         }
     }
 
-    /// Lets the writers go on that wait for the next entry.
-    fn wake_expected(&self, hold: &EntryHold) {
-        let expected = std::mem::take(&mut self.state().expected);
-        expected.into_iter().for_each(|writer| drop(writer.send(hold.clone())));
+    /// Runs each writer until it waits for the entry. One that waits for something else, such as the store, becomes a task.
+    fn start_writers(&self) {
+        let writers = std::mem::take(&mut self.state().writers);
+        for (hash, mut writer) in writers {
+            let earlier = self.state().waiting.len();
+            writer.advance();
+            let mut state = self.state();
+            if let Some(own) = state.waiting.iter_mut().skip(earlier).find(|new| new.portion.hash == hash) {
+                own.writer = Some(writer);
+            }
+        }
     }
 
-    /// Takes the oldest appends, as many as one entry may have; `None` if nothing waits or is expected.
+    /// Waits for the commit of an entry, and meanwhile starts writers if there are many. Also if the store is slow, because
+    /// some of them may not need the journal.
+    async fn start_writers_during<T>(&self, commit: impl Future<Output = T>) -> T {
+        let mut commit = pin!(commit);
+        loop {
+            tokio::select! {
+                biased;
+                outcome = &mut commit => return outcome,
+                () = self.has_many_writers.notified() => {}
+                () = tokio::time::sleep(self.usual_wait_max()) => {}
+            }
+            self.start_writers();
+        }
+    }
+
+    /// Takes the oldest appends, as many as one entry may have; `None` if neither an append nor a writer waits.
     fn take(&self) -> Option<Vec<Waiting>> {
         let mut state = self.state();
-        state.collecting = None;
         if state.waiting.is_empty() {
-            state.is_running = !state.expected.is_empty();
+            state.is_running = !state.writers.is_empty();
             return state.is_running.then(Vec::new);
         }
         let mut bytes = 0;
@@ -255,17 +285,20 @@ impl JournalWriter {
         Some(state.waiting.drain(..count).collect())
     }
 
-    /// Writes one entry with these appends. If another process has released streams meanwhile, their appends are left out.
+    /// Writes one entry with these appends. Those of streams that another process has released meanwhile are left out, and
+    /// so are late ones.
     async fn write(&self, mut waiting: Vec<Waiting>) {
         let _writing = self.writing.lock().await;
         loop {
             // Before the checks. Otherwise a release that another task reads between them would not stop the entry.
             let number = self.log.next();
-            let (kept, released): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|waiting| {
-                self.is_open() && !self.log.has_released(&waiting.portion.hash, waiting.from)
-            });
-            answer(released, Appended::Refused, None);
-            waiting = kept;
+            let is_refused = |waiting: &mut Waiting| {
+                !self.is_open()
+                    || self.log.has_released(&waiting.portion.hash, waiting.from)
+                    || waiting.deadline.has_passed()
+            };
+            let refused = waiting.extract_if(.., is_refused).collect();
+            answer(refused, Appended::Refused);
             let Some(deadline) = waiting.iter().map(|waiting| waiting.deadline).reduce(Deadline::max) else {
                 return;
             };
@@ -273,17 +306,10 @@ impl JournalWriter {
             let portions = waiting.iter().map(|waiting| waiting.portion.clone()).collect();
             let entry = Entry::new(id, self.log.now_ms(), Content::Append(portions));
             self.probes.note_entry(number);
-            match self.log.commit(&entry, deadline).await {
+            match self.start_writers_during(self.log.commit(&entry, deadline)).await {
                 Ok(Outcome::Committed(_)) => {
                     self.committed(id.number, &waiting);
-                    EntryHold::hand_out(|hold| {
-                        if self.state().collecting.is_some() {
-                            self.wake_expected(hold);
-                        }
-                        // These streams may have queued more for the next entry.
-                        answer(waiting, Appended::Committed(number), Some(hold));
-                    })
-                    .await;
+                    answer(waiting, Appended::Committed(number));
                     return;
                 }
                 // Another process was faster. What it wrote is known now.
@@ -292,7 +318,7 @@ impl JournalWriter {
                     tracing::warn!(%error, "writing to the journal failed; its streams are written directly");
                     self.log.abandon();
                     let is_known = !error.is_indefinite();
-                    answer(waiting, if is_known { Appended::Refused } else { Appended::Indefinite }, None);
+                    answer(waiting, if is_known { Appended::Refused } else { Appended::Indefinite });
                     return;
                 }
             }
@@ -307,7 +333,6 @@ impl JournalWriter {
             pieces.truncate(portion.earlier.len());
             pieces.push(Piece { number, ..*piece });
         }
-        state.collecting = state.pause().is_zero().then(watch::Sender::default);
         let after =
             if self.log.streams() <= SMALL_INDEX_STREAMS { SMALL_INDEX_AFTER } else { LARGE_INDEX_AFTER };
         let age = monotonic().saturating_duration_since(state.indexed_at.unwrap_or(self.opened));
@@ -327,8 +352,10 @@ impl JournalWriter {
 
     /// Ends the journal after the entry that is being written.
     pub(crate) async fn close(&self, deadline: Deadline) {
-        let _writing = self.writing.lock().await;
+        let writing = self.writing.lock().await;
         self.log.abandon();
+        // Appends that still wait are refused now, and need not wait for the end.
+        drop(writing);
         let ended = match self.log.write_index(deadline).await {
             Ok(()) => self.log.end(deadline).await,
             Err(error) => Err(error),
@@ -339,10 +366,14 @@ impl JournalWriter {
     }
 }
 
-fn answer(waiting: Vec<Waiting>, outcome: Appended, hold: Option<&EntryHold>) {
-    for waiting in waiting {
+fn answer(waiting: Vec<Waiting>, outcome: Appended) {
+    for Waiting { reply, writer, .. } in waiting {
         // The caller may have gone.
-        let _ = waiting.reply.send((outcome, hold.cloned()));
+        let _ = reply.send(outcome);
+        // Before the next entry is collected, because its stream may have queued more.
+        if let Some(mut writer) = writer {
+            writer.advance();
+        }
     }
 }
 
@@ -383,23 +414,56 @@ mod tests {
     use crate::types::id::Incarnation;
     use crate::types::time::Clock;
 
+    /// The writer of a new journal, and its resources.
+    async fn open(deadline: Deadline) -> (Arc<JournalWriter>, Resources) {
+        let latency = Arc::new(PutLatency::new(PutLatency::EXPRESS));
+        let objects = Arc::new(ObjectCache::new(1024 * 1024));
+        let resources = Resources { store: memory(), clock: Clock::system(), latency, objects };
+        let log = Arc::new(Log::new(Incarnation::fresh(), resources.clone()));
+        log.create_index(None, deadline).await.unwrap();
+        let lane = Lane { place: Place::Main, is_second: false };
+        (Arc::new(JournalWriter::new(log, lane, Duration::ZERO, TaskTracker::new())), resources)
+    }
+
+    /// An append without records, and its outcome.
+    fn waiting(hash: StreamHash, deadline: Deadline) -> (Waiting, oneshot::Receiver<Appended>) {
+        let (reply, outcome) = oneshot::channel();
+        let portion =
+            Portion { hash, log: LogState::default(), commits: Tail::default(), earlier: Vec::new() };
+        let piece = Piece { number: 0, commits: 0, bytes: 0 };
+        (Waiting { from: 0, portion, piece, deadline, reply, writer: None }, outcome)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_append_is_left_out_of_its_entry() {
+        let deadline = Deadline::after(Duration::from_secs(60));
+        let (writer, _) = open(deadline).await;
+        let hashes = [1, 2].map(|byte| StreamHash::from_bytes([byte; 20]));
+        let (late, refused) = waiting(hashes[0], Deadline::after(Duration::ZERO));
+        let (in_time, committed) = waiting(hashes[1], deadline);
+        writer.write(vec![late, in_time]).await;
+        assert_eq!((refused.await, committed.await), (Ok(Appended::Refused), Ok(Appended::Committed(0))));
+        assert_eq!(hashes.map(|hash| writer.log.newest_of(&hash)), [None, Some(0)]);
+        assert!(writer.is_open());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_panic_of_one_writer_leaves_the_journal_open() {
+        let (journal, _) = open(Deadline::after(Duration::from_secs(60))).await;
+        let writer = WriterTask::new(Box::pin(async { panic!("failed") }), journal.tasks.clone());
+        journal.run_for_next_entry(StreamHash::from_bytes([1; 20]), writer);
+        journal.tasks.close();
+        journal.tasks.wait().await;
+        assert!(journal.is_open());
+    }
+
     /// Another task of the owner reads the release while the next entry is prepared.
     #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
     async fn no_records_follow_the_release_of_their_stream() {
         let deadline = Deadline::after(Duration::from_secs(60));
         for _ in 0..200 {
-            let latency = Arc::new(PutLatency::new(PutLatency::EXPRESS));
-            let resources = Resources {
-                store: memory(),
-                clock: Clock::system(),
-                latency,
-                objects: Arc::new(ObjectCache::new(1024 * 1024)),
-            };
-            let id = Incarnation::fresh();
-            let log = Arc::new(Log::new(id, resources.clone()));
-            log.create_index(None, deadline).await.unwrap();
-            let lane = Lane { place: Place::Main, is_second: false };
-            let writer = Arc::new(JournalWriter::new(log.clone(), lane, Duration::ZERO, TaskTracker::new()));
+            let (writer, resources) = open(deadline).await;
+            let (id, log) = (writer.log.id, writer.log.clone());
             // The check of many streams takes time, in which the release of the first one can arrive.
             let basin = Incarnation::fresh();
             let hashes: Vec<_> =
@@ -407,16 +471,10 @@ mod tests {
             let hash = hashes[0];
             let append = async move {
                 loop {
-                    let appends = hashes.iter().map(|hash| {
-                        let (reply, outcome) = oneshot::channel();
-                        let (log, commits) = (LogState::default(), Tail::default());
-                        let portion = Portion { hash: *hash, log, commits, earlier: Vec::new() };
-                        let piece = Piece { number: 0, commits: 0, bytes: 0 };
-                        (Waiting { from: 0, portion, piece, deadline, reply }, outcome)
-                    });
+                    let appends = hashes.iter().map(|hash| waiting(*hash, deadline));
                     let (waiting, mut outcomes): (Vec<_>, Vec<_>) = appends.unzip();
                     outcomes.truncate(1);
-                    let first = async { outcomes.remove(0).await.unwrap().0 };
+                    let first = async { outcomes.remove(0).await.unwrap() };
                     if tokio::join!(writer.write(waiting), first).1 == Appended::Refused {
                         break;
                     }
