@@ -131,15 +131,15 @@ async fn only_many_writers_without_an_interval_take_their_queues_before_the_entr
 }
 
 #[apply(simulated_test!)]
-async fn only_many_streams_without_an_interval_are_divided_between_two_entries() {
-    for (interval_ms, count, entries) in [(0, 64, 1), (0, 65, 2), (0, 300, 2), (5, 300, 1)] {
-        let streams = streams(count + 1);
+async fn all_streams_that_wait_share_the_next_entry() {
+    for interval_ms in [0, 5] {
+        let streams = streams(301);
         let (cluster, process) = before_entry(interval_ms, &streams, SLOW).await;
         let before = process.meter.counts();
         let (first, others) = streams.split_at(1);
         tokio::join!(append_to_all(&process, first, "3"), append_after(10, &process, others, "3"));
-        assert_eq!((process.meter.counts() - before).create, 1 + entries, "{interval_ms} ms, {count}");
-        assert_eq!(cluster.process().bodies(&streams[count]).await.join(""), "0123");
+        assert_eq!((process.meter.counts() - before).create, 2, "{interval_ms} ms");
+        assert_eq!(cluster.process().bodies(&streams[300]).await.join(""), "0123");
     }
 }
 

@@ -32,8 +32,6 @@ const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 const FULL_ENTRY_STREAMS: usize = 128;
 /// Without an interval, so many waiting writers begin while an entry is written, so that the next one can follow sooner.
 const EARLY_WRITERS: usize = 16;
-/// Streams that an entry without an interval may always have. Beyond them, see [`State::half_of_streams`].
-const UNDIVIDED_STREAMS: usize = 64;
 /// Entries and time after which a small index is written again. A process that reads the journal for the first time loads the
 /// index and the entries after it.
 const SMALL_INDEX_AFTER: &[(u64, Duration)] = &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
@@ -78,8 +76,6 @@ struct State {
     /// Writers of streams that have not begun yet.
     writers: Vec<(StreamHash, WriterTask)>,
     is_running: bool,
-    /// Streams in the last entry.
-    last_streams: usize,
     /// Earliest time of the next entry.
     due: Option<Instant>,
     /// Where the records are that each stream got since its last commit of the manifest, oldest first.
@@ -92,12 +88,6 @@ struct State {
 }
 
 impl State {
-    /// Half the sum of the waiting streams and those of the last entry. With all of them in one entry, their clients would send
-    /// nothing during its PUT, and would all meet again in the next.
-    fn half_of_streams(&self) -> usize {
-        (self.waiting.len() + self.last_streams).div_ceil(2).max(UNDIVIDED_STREAMS)
-    }
-
     /// Time until the next entry may be sent.
     fn pause(&self) -> Duration {
         self.due.map_or(Duration::ZERO, |due| due.saturating_duration_since(monotonic()))
@@ -278,9 +268,7 @@ impl JournalWriter {
             bytes += waiting.piece.bytes;
             bytes <= ENTRY_BYTES_MAX
         };
-        let most = if self.interval.is_zero() { state.half_of_streams() } else { usize::MAX };
-        let count = state.waiting.iter().take(most).take_while(fits).count().max(1);
-        state.last_streams = count;
+        let count = state.waiting.iter().take_while(fits).count().max(1);
         state.due = (count < FULL_ENTRY_STREAMS).then(|| monotonic() + self.interval);
         Some(state.waiting.drain(..count).collect())
     }
