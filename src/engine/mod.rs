@@ -3,10 +3,11 @@
 //! The engine knows conditions and positions, but no protocol. [`Engine::stream`] yields the handle of a stream, through
 //! which everything else is done.
 //!
-//! | Folder | Content |
+//! | Module | Content |
 //! |---|---|
 //! | `stream/` | the handle of a stream, its readers and followers, and the handles in memory |
 //! | `append/` | group commit: queue, admission of batches, the next manifest, the inbox for batches of other processes |
+//! | `writer_task` | the writer of a stream as a future that a caller or a journal polls |
 //! | `read/` | the records of a version: locate, fetch, decode |
 //! | `versions/` | the one place that loads and commits a stream, with its journal and in either store |
 //! | `objects/` | chunks and index pages: uploads and cache |

@@ -1,7 +1,7 @@
 //! The writer of a stream: takes queued batches and commits them together.
 //!
-//! A stream has at most one writer per process. It ends when the queue is empty, and outlives its callers, because a
-//! queued batch may be committed although its client is gone.
+//! A stream has at most one writer per process. It ends when the queue is empty, or when a journal takes over. It outlives
+//! its callers, because a queued batch may be committed although its client is gone.
 
 use std::sync::Arc;
 use std::time::Instant;

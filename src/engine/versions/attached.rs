@@ -266,7 +266,7 @@ impl StreamJournal {
         next: &mut Manifest,
         deadline: Deadline,
     ) -> StorageResult<Option<Arc<ManifestVersion>>> {
-        // The journal would be abandoned, for all its streams, if the deadline passed while the entry is written. An
+        // The journal would be abandoned, for all its streams, if no append of an entry had time left for its PUT. An
         // append that has more than an eighth of its time left is always tried, so that a slow store does not stop all of them.
         if deadline.remaining() < writer.usual_wait_max().min(self.shared.options.write_timeout / 8) {
             return Err(Error::Expired { key: key::manifest(&self.hash) });

@@ -1,6 +1,6 @@
 //! Writes the journal of this process: one entry after the other, each with what all attached streams have got meanwhile.
 //!
-//! The task that writes the entries also runs the writers of their streams, one after the other. That needs much less CPU time than
+//! The task that writes the entries also runs the writers of their streams, one after the other. That needs less CPU time than
 //! waking the task of each, and an entry need not wait until they get the processor.
 
 use std::collections::HashMap;
@@ -30,7 +30,7 @@ use crate::types::time::{Deadline, monotonic};
 const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Streams in an entry from which on the next one follows without the interval. So many share its price that a pause saves little.
 const FULL_ENTRY_STREAMS: usize = 128;
-/// Without an interval, so many waiting writers begin while an entry is written, so that the next one can follow sooner.
+/// Without an interval, waiting writers begin during an entry once they are this many. The next entry then follows sooner.
 const EARLY_WRITERS: usize = 16;
 /// Entries and time after which a small index is written again. A process that reads the journal for the first time loads the
 /// index and the entries after it.
@@ -209,6 +209,7 @@ impl JournalWriter {
             let (journal, mut running) = (self.clone(), Running(Some(self.clone())));
             self.tasks.spawn(async move {
                 journal.run().await;
+                // A normal end leaves the journal open. `drop` makes the task own the whole guard, not only its field.
                 running.0 = None;
                 drop(running);
             });
