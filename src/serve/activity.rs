@@ -127,8 +127,8 @@ struct State {
     blocked_since: Option<Instant>,
     /// Number of response bodies with data that the client does not take, and when it took some of any.
     unread: (usize, Instant),
-    /// HTTP/2 sends pings and settings between requests, so that a byte does not begin a request.
-    is_http_2: bool,
+    /// HTTP/2 sends pings and settings between requests, so that a byte does not begin a request. The first bytes decide.
+    is_http_2: Option<bool>,
 }
 
 impl Activity {
@@ -140,7 +140,7 @@ impl Activity {
             was_useful: false,
             blocked_since: None,
             unread: (0, monotonic()),
-            is_http_2: false,
+            is_http_2: None,
         };
         Self { state: Mutex::new(state), close: Notify::new() }
     }
@@ -149,8 +149,8 @@ impl Activity {
     pub(crate) fn received(&self, bytes: &[u8]) {
         let mut state = self.state.lock();
         // A client that opens a connection in advance sends the preface of HTTP/2, and no request.
-        state.is_http_2 |= bytes.starts_with(HTTP_2_PREFACE);
-        if state.running == 0 && !state.is_http_2 && state.head_since.is_none() {
+        let is_http_2 = *state.is_http_2.get_or_insert_with(|| bytes.starts_with(HTTP_2_PREFACE));
+        if state.running == 0 && !is_http_2 && state.head_since.is_none() {
             state.head_since = Some(monotonic());
         }
     }
@@ -160,7 +160,7 @@ impl Activity {
         let mut state = self.state.lock();
         state.running += 1;
         state.head_since = None;
-        state.is_http_2 = version == Version::HTTP_2;
+        state.is_http_2 = Some(version == Version::HTTP_2);
         Running(self.clone())
     }
 
@@ -178,9 +178,12 @@ impl Activity {
     /// Whether no request runs, and the client has taken nothing for this time, so that it either has all its responses or
     /// does not read them.
     pub(crate) fn has_ended(&self, quiet: Duration) -> bool {
+        self.quiet_since().is_some_and(|since| monotonic().saturating_duration_since(since) >= quiet)
+    }
+
+    fn quiet_since(&self) -> Option<Instant> {
         let state = self.state.lock();
-        let last = state.idle_since.max(state.unread.1);
-        state.running == 0 && monotonic().saturating_duration_since(last) >= quiet
+        (state.running == 0).then(|| state.idle_since.max(state.unread.1))
     }
 
     /// Whether the client does not notice if the connection is closed at once: it has begun no request, or only a part of
@@ -232,6 +235,19 @@ impl Activity {
         self.close.notified().await;
     }
 
+    /// Completes when an HTTP/1.1 connection has sent its responses, and got no request for this time. It sets no timer for each
+    /// request.
+    pub(crate) async fn idle_for(&self, timeout: Duration) {
+        let is_exempt = |state: &State| state.is_http_2 == Some(true) || state.blocked_since.is_some();
+        loop {
+            let since = self.quiet_since().filter(|_| !is_exempt(&self.state.lock()));
+            if since.is_some() && self.has_ended(timeout) {
+                return;
+            }
+            sleep_until((since.unwrap_or_else(monotonic) + timeout).into()).await;
+        }
+    }
+
     /// Completes when a request head takes longer than this.
     ///
     /// It must be polled after the connection by the same task, because only the connection notices a new head.
@@ -269,6 +285,20 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_connection_with_http_1_and_nothing_to_send_is_idle() {
+        let minute = Duration::from_secs(60);
+        let becomes_idle = async |received: &[&[u8]], written| {
+            let activity = Activity::new();
+            received.iter().for_each(|bytes| activity.received(bytes));
+            activity.wrote(written);
+            tokio::time::timeout(minute * 10, activity.idle_for(minute)).await.is_ok()
+        };
+        assert!(becomes_idle(&[b"POST /", HTTP_2_PREFACE], Some(1)).await);
+        assert!(!becomes_idle(&[HTTP_2_PREFACE], Some(1)).await);
+        assert!(!becomes_idle(&[b"GET /"], None).await);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_connections_that_are_idle_for_longest_make_room() {

@@ -3,6 +3,7 @@
 use std::{future::Future, io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
@@ -140,8 +141,8 @@ fn http() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT)
+        // `Activity` limits the time for a head, and between two requests.
+        .header_read_timeout(None)
         .max_buf_size(HEADERS_BYTES_MAX as usize)
         .http2()
         .timer(TokioTimer::new())
@@ -152,6 +153,16 @@ fn http() -> Builder<TokioExecutor> {
         .keep_alive_interval(H2_PING_INTERVAL)
         .keep_alive_timeout(H2_PING_INTERVAL);
     builder
+}
+
+/// How the server ends a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    /// After the requests that have begun.
+    Graceful,
+    /// At once if the client does not notice that, otherwise gracefully.
+    AtOnceIfUnnoticed,
+    AtOnce,
 }
 
 /// What every connection needs.
@@ -219,7 +230,13 @@ impl Connection {
         let service = service(app, client, memory.share(), activity.clone(), refusals);
         let mut connection = pin!(http.serve_connection(socket, service).into_owned());
         let mut late_head = pin!(activity.late_head(head_timeout));
-        let (mut is_draining, mut is_closing) = (false, false);
+        // Unlike `select!`, this does not poll them again for each request.
+        let mut ends = FuturesUnordered::from_iter([
+            drained(&mut draining).map(|()| End::Graceful).boxed(),
+            activity.idle_for(IDLE_TIMEOUT).map(|()| End::AtOnce).boxed(),
+            activity.must_close().map(|()| End::AtOnceIfUnnoticed).boxed(),
+        ]);
+        let mut is_ending = false;
         loop {
             tokio::select! {
                 biased;
@@ -233,20 +250,16 @@ impl Connection {
                     tracing::debug!("a request head took too long");
                     return;
                 }
-                () = drained(&mut draining), if !is_draining => {
-                    is_draining = true;
-                    connection.as_mut().graceful_shutdown();
-                }
-                () = activity.must_close(), if !is_closing => {
-                    if activity.may_end_at_once() {
+                Some(end) = ends.next() => {
+                    if end == End::AtOnce || end == End::AtOnceIfUnnoticed && activity.may_end_at_once() {
                         return;
                     }
-                    is_closing = true;
+                    is_ending = true;
                     connection.as_mut().graceful_shutdown();
                 }
                 // HTTP/2 clients must answer before the connection ends by itself. The server does not wait for one that is
                 // frozen or ignores the request, unless it still gets a response.
-                () = tokio::time::sleep(CLOSE_TIMEOUT), if is_closing || is_draining => {
+                () = tokio::time::sleep(CLOSE_TIMEOUT), if is_ending => {
                     if activity.has_ended(CLOSE_TIMEOUT) {
                         return;
                     }
@@ -309,6 +322,33 @@ mod tests {
 
     use super::*;
     use crate::types::time::monotonic;
+
+    /// The socket is so small that responses are written in parts.
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_ends_when_it_was_idle_for_long_but_not_during_a_request() {
+        let slow = get(async || tokio::time::sleep(IDLE_TIMEOUT * 3).map(|()| "done").await);
+        let server =
+            Server::new(Router::new().route("/", slow), None, Limits::default(), watch::channel(false).1);
+        for requests in 0..3 {
+            let ((mut client, socket), open) = (tokio::io::duplex(16), server.connections.add());
+            let serve = server.connection.clone().serve_http(socket, [127, 0, 0, 1].into(), &open);
+            let idle = async {
+                for _ in 0..requests {
+                    tokio::time::sleep(IDLE_TIMEOUT - Duration::from_secs(1)).await;
+                    client.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+                    let mut response = Vec::new();
+                    while !response.ends_with(b"\r\n\r\ndone") {
+                        response.push(client.read_u8().await.unwrap());
+                    }
+                    assert!(response.starts_with(b"HTTP/1.1 200 OK\r\n"));
+                }
+                let began = monotonic();
+                assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+                monotonic() - began
+            };
+            assert_eq!(tokio::join!(serve, idle).1, IDLE_TIMEOUT, "after {requests} requests");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn many_refusals_are_delayed_but_other_responses_to_that_client_are_not() {

@@ -10,6 +10,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::serve::activity::{Activity, Running};
 
+/// Largest write whose parts are joined. For so few bytes, a copy and `send` cost less than `writev`.
+const JOINED_BYTES_MAX: usize = 1_024;
+
 /// A socket that records when bytes arrive, and whether it accepts others.
 #[derive(Debug)]
 pub(crate) struct ObservedSocket<S> {
@@ -58,6 +61,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ObservedSocket<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
+        if let Some(joined) = [0; JOINED_BYTES_MAX].get_mut(..bytes) {
+            io::Write::write_vectored(&mut &mut *joined, slices)?;
+            return self.poll_write(context, joined);
+        }
         let written = Pin::new(&mut self.socket).poll_write_vectored(context, slices);
         self.observe(&written);
         written

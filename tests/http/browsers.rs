@@ -40,6 +40,7 @@ async fn pages_on_the_same_machine_may_send_requests_and_read_the_headers() {
         exposed.starts_with("x-request-id,retry-after-ms,s2-provision-result,leat-hint,stream-"),
         "{exposed}"
     );
+    assert_eq!(client.get("/streams/s").send().await.is(200).header("access-control-expose-headers"), "");
     // Errors need the header too, or a browser hides them.
     let answer = client.get("/streams/none").header("origin", PAGE).send().await.is(404);
     assert_eq!(answer.header("access-control-allow-origin"), PAGE);

@@ -5,14 +5,15 @@ use std::{io, pin::Pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
+use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, header, request::Parts};
 use http_body::{Body as _, Frame};
 
 use crate::api::http::access::{Access, Client, Protected};
 use crate::api::http::error::{Code, HttpError, see_log};
-use crate::api::http::next::Next;
+use crate::api::http::next::{Next, answer};
 use crate::api::http::root_token::{RootToken, TokenText};
 use crate::api::http::{
     link::{Claims, Link},
@@ -91,42 +92,57 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Middleware that rejects requests without a valid token or link, except for public ones. A response that is still
 /// running when its token expires or is revoked is cut off.
-pub(crate) async fn authenticate(own: &Arc<Authentication>, request: Request, next: impl Next) -> Response {
-    if (own.is_public)(&request) {
-        return next.run(request).await;
-    }
-    let (mut parts, body) = request.into_parts();
-    let Auth::Token(root) = &own.auth else {
-        parts.extensions.insert(Access::new(&own.service, Client::default()));
-        return next.run(Request::from_parts(parts, body)).await;
-    };
-    let (credential, link) = match Box::pin(own.identify(root, &parts)).await {
-        Ok(identity) => identity,
-        Err(error) => {
-            let challenge = [(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))];
-            return match error.code {
-                Code::Authn => (challenge, error).into_response(),
-                _ => error.into_response(),
-            };
+pub(crate) fn authenticate(
+    own: &Arc<Authentication>,
+    mut request: Request,
+    next: impl Next,
+) -> impl Future<Output = Response> {
+    let root = match &own.auth {
+        _ if (own.is_public)(&request) => return next.run(request).left_future(),
+        Auth::Open => {
+            request.extensions_mut().insert(Access::new(&own.service, Client::default()));
+            return next.run(request).left_future();
         }
+        Auth::Token(root) => root,
     };
-    let ends_at = link.as_ref().map(|link| link.exp);
-    let token = match &credential {
-        Credential::Root(_) => None,
-        Credential::Issued(token) => Some(token.clone()),
+    let run = move |admitted| match admitted {
+        Ok((request, credential, ends_at)) => {
+            let watch = move |response: Response| {
+                if response.body().size_hint().exact().is_some() {
+                    return response;
+                }
+                let (own, root) = (own.clone(), root.clone());
+                let ended = Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at).await });
+                response.map(|body| Body::new(Revocable { body, ended }))
+            };
+            next.run(request).map(watch).right_future()
+        }
+        Err(error @ HttpError { code: Code::Authn, .. }) => {
+            answer(([(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))], error))
+        }
+        Err(error) => answer(error),
     };
-    parts.extensions.insert(Access::new(&own.service, Client { token, link }));
-    let response = next.run(Request::from_parts(parts, body)).await;
-    let is_streamed = response.body().size_hint().exact().is_none();
-    if !is_streamed {
-        return response;
-    }
-    let (own, root) = (own.clone(), root.clone());
-    let ended = Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at).await });
-    response.map(|body| Body::new(Revocable { body, ended }))
+    Box::pin(own.admit(root, request)).then(run).right_future()
 }
 
 impl Authentication {
+    /// Adds the rights of its sender to a request. Also yields the sender's credential, and the end of its link.
+    async fn admit(
+        &self,
+        root: &RootToken,
+        request: Request,
+    ) -> Result<(Request, Credential, Option<u64>), HttpError> {
+        let (mut parts, body) = request.into_parts();
+        let (credential, link) = self.identify(root, &parts).await?;
+        let ends_at = link.as_ref().map(|link| link.exp);
+        let token = match &credential {
+            Credential::Root(_) => None,
+            Credential::Issued(token) => Some(token.clone()),
+        };
+        parts.extensions.insert(Access::new(&self.service, Client { token, link }));
+        Ok((Request::from_parts(parts, body), credential, ends_at))
+    }
+
     /// Finds out who sends a request.
     async fn identify(
         &self,

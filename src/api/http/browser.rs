@@ -75,17 +75,17 @@ fn forbid_scripts(mut response: Response) -> Response {
 }
 
 fn check_names(access: &BrowserAccess, request: &Request) -> Result<(), HttpError> {
-    let hosts = request.headers().get_all(header::HOST).into_iter();
-    let hosts = hosts.map(|host| host.to_str().unwrap_or_default());
+    let hosts = request.headers().get_all(header::HOST);
+    let hosts = || hosts.iter().map(|host| host.to_str().unwrap_or_default());
     // HTTP/2 has the host in the URI.
-    let names: Vec<_> = hosts.chain(request.uri().authority().map(Authority::as_str)).collect();
-    if let Some(other) = names.iter().find(|name| !access.allows_host(name)) {
+    let names = || hosts().chain(request.uri().authority().map(Authority::as_str));
+    if let Some(other) = names().find(|name| !access.allows_host(name)) {
         return Err(wrong_host(host_of(other)));
     }
     if let Some(origin) = request.headers().get(header::ORIGIN)
         && request.method() != Method::OPTIONS
         && !access.allows_origin(origin)
-        && !names.iter().any(|name| is_same_origin(origin, name))
+        && !names().any(|name| is_same_origin(origin, name))
     {
         return Err(wrong_origin(&String::from_utf8_lossy(origin.as_bytes())));
     }

@@ -40,8 +40,11 @@ impl Cors {
             return answer(self.preflight(origin, request.headers()));
         }
         let allow = move |mut response: Response| {
+            // The list is longer than most responses, and of no use without an origin that may read them.
+            if origin.is_some() {
+                response.headers_mut().insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.clone());
+            }
             self.allow(origin, response.headers_mut());
-            response.headers_mut().insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.clone());
             response
         };
         next.run(request).map(allow).right_future()

@@ -7,7 +7,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 use axum::extract::{MatchedPath, Request};
 use axum::response::{IntoResponse, Response};
 use data_encoding::HEXLOWER;
-use futures::FutureExt;
+use futures::{FutureExt, future::lazy};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use metrics::{Counter, Histogram};
 use parking_lot::RwLock;
@@ -28,9 +28,9 @@ const TRACE_STATE: HeaderName = HeaderName::from_static("tracestate");
 /// Route label of requests without a route.
 const NO_ROUTE: &str = "none";
 
-/// Answers with an error if the handler panics. `next` must do nothing before it is polled.
+/// Answers with an error if the handler panics.
 pub(crate) fn catch_panic(request: Request, next: impl Next) -> impl Future<Output = Response> {
-    let outcome = AssertUnwindSafe(next.run(request)).catch_unwind();
+    let outcome = AssertUnwindSafe(lazy(|_| next.run(request)).flatten()).catch_unwind();
     outcome.map(|outcome| outcome.unwrap_or_else(|payload| HttpError::panicked(&*payload).into_response()))
 }
 
@@ -80,7 +80,8 @@ impl RequestLog {
         // A server to which the request is forwarded logs the same id.
         request.headers_mut().insert(REQUEST_ID, id.clone());
         let method = method_label(request.method());
-        let matched = request.extensions().get::<MatchedPath>().cloned();
+        // Nothing else needs it, and one more extension would enlarge their table.
+        let matched = request.extensions_mut().remove::<MatchedPath>();
         let route = route_label(matched.as_ref());
         let is_public = (self.is_public)(&request) || request.method() == Method::OPTIONS;
         let trace =

@@ -2,11 +2,14 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use serde::Serialize;
 
 /// Header with the id of a request, in requests and responses.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// Content type of JSON.
+pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Headers that a response has room for, including those of the middleware.
 const USUAL_HEADERS: usize = 12;
@@ -30,10 +33,18 @@ pub(crate) fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
 
 /// A JSON response from encoded JSON.
 pub(crate) fn json_bytes(status: StatusCode, json: impl Into<Body>) -> Response {
-    let mut response = Response::new(json.into());
+    let mut response = with_type(HeaderMap::new(), JSON, json);
     *response.status_mut() = status;
-    response.headers_mut().reserve(USUAL_HEADERS);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// A response with this content type, whose headers use the memory of `spare`.
+pub(crate) fn with_type(mut spare: HeaderMap, content_type: HeaderValue, body: impl Into<Body>) -> Response {
+    spare.clear();
+    spare.reserve(USUAL_HEADERS);
+    spare.insert(header::CONTENT_TYPE, content_type);
+    let mut response = Response::new(body.into());
+    *response.headers_mut() = spare;
     response
 }
 

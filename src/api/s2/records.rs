@@ -8,7 +8,7 @@ use crate::api::http::compression;
 use crate::api::http::error::HttpError;
 use crate::api::http::forward::{self, Transfer};
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
-use crate::api::http::respond::{json, json_bytes, to_json};
+use crate::api::http::respond::{JSON, json, json_bytes, to_json, with_type};
 use crate::api::http::uri::Query;
 use crate::api::http::{access::Access, audit::Audit};
 use crate::api::s2::error::{Code, Error, Result, TailResponse};
@@ -85,7 +85,7 @@ pub(crate) async fn append(
     if let Some(response) = forward(&api, &access, (&basin, &name), &mut request).await {
         return Ok(response);
     }
-    let (Parts { version, headers, extensions, .. }, body) = request.into_parts();
+    let (Parts { version, mut headers, extensions, .. }, body) = request.into_parts();
     let (service, name) = access.stream(&[Operation::Append], &basin, &name)?;
     let stream = stream_ref(basin, name, &headers)?;
     let trims = || Audit::stream(&access, Operation::Trim, &stream.basin, &stream.name);
@@ -110,8 +110,9 @@ pub(crate) async fn append(
         }
     };
     let response_kind = headers::response_kind(&headers);
-    // Free them before the wait, so that the next request reuses memory that is still in the processor's cache.
-    drop((headers, extensions));
+    // Before the wait, so that the next request reuses memory that is still in the processor's cache. The response gets the table.
+    drop(extensions);
+    headers.clear();
     access.check_commands(&input)?;
     let audit = input.trim_point().map(|seq_num| trims().detail(seq_num.to_string()).begin());
     let appended = service.append(&stream, input).await;
@@ -120,8 +121,8 @@ pub(crate) async fn append(
     }
     let ack = appended?;
     Ok(match response_kind {
-        ResponseKind::Proto => respond::proto(proto::encode_ack(ack)),
-        ResponseKind::Json | ResponseKind::Events => json(StatusCode::OK, &ack),
+        ResponseKind::Proto => with_type(headers, respond::PROTO, proto::encode_ack(ack)),
+        ResponseKind::Json | ResponseKind::Events => with_type(headers, JSON, to_json(&ack)),
     })
 }
 

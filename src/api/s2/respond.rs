@@ -2,10 +2,10 @@
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use serde::Serialize;
 
-use crate::api::http::respond::json;
+use crate::api::http::respond::{json, with_type};
 use crate::types::stream::Provision;
 
 /// Header that says whether a request created or changed something. Some clients fail without it.
@@ -14,10 +14,12 @@ pub(crate) const PROVISION_RESULT: HeaderName = HeaderName::from_static("s2-prov
 /// Content type of a session.
 pub(crate) const SESSION: &str = "s2s/proto";
 
+/// Content type of a protobuf message.
+pub(crate) const PROTO: HeaderValue = HeaderValue::from_static("application/protobuf");
+
 /// A protobuf response.
 pub(crate) fn proto(message: impl Into<Body>) -> Response {
-    ([(header::CONTENT_TYPE, HeaderValue::from_static("application/protobuf"))], message.into())
-        .into_response()
+    with_type(HeaderMap::new(), PROTO, message)
 }
 
 /// The response to a `POST` that creates a basin or a stream.

@@ -35,7 +35,7 @@ use crate::types::usage::Counter;
 
 impl Writer<'_> {
     /// Commits a group and answers its callers.
-    pub(crate) async fn commit(&mut self, mut group: BatchGroup) {
+    pub(crate) async fn commit(&mut self, group: &mut BatchGroup) {
         match self.memory.hints.hint().await {
             Some(Hint::Combine) => self.memory.contention.combine_next(),
             Some(Hint::Pause(time)) => tokio::time::sleep(time).await,
@@ -44,10 +44,10 @@ impl Writer<'_> {
         // A batch for a certain position would be rejected after the turn of another writer.
         let is_at_position = group.own().iter().any(|batch| batch.input.match_seq_num.is_some())
             || group.conditions().any(|conditions| conditions.expected.is_some());
-        if !is_at_position && !self.has_several(&group) && self.route(0) == Route::Direct {
+        if !is_at_position && !self.has_several(group) && self.route(0) == Route::Direct {
             self.memory.turns.wait(self.versions).await;
         }
-        if let Err(error) = self.commit_all(&mut group).await {
+        if let Err(error) = self.commit_all(group).await {
             group.answer(std::iter::repeat_with(|| Err(error.clone())));
         }
         group.discard_chunk(&self.versions.shared, None);

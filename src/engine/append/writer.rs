@@ -62,7 +62,7 @@ impl<'a> Writer<'a> {
     pub(crate) async fn run(mut self) -> Option<(Arc<JournalWriter>, Box<WriterMemory>)> {
         let mut lease = QueueLease { queue: self.queue, is_over: false };
         loop {
-            let group = match self.prepared.take() {
+            let mut group = match self.prepared.take() {
                 Some(group) => *group,
                 None => {
                     let batches = self.queue.take();
@@ -82,7 +82,8 @@ impl<'a> Writer<'a> {
                 tokio::task::yield_now().await;
             }
             let (batches, began) = (group.len(), monotonic());
-            self.commit(group).await;
+            self.commit(&mut group).await;
+            drop(group);
             if self.prepared.is_some() {
                 continue;
             }

@@ -123,29 +123,35 @@ impl Service {
         let deadline = self.deadline();
         check_batch(self.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
-        let append = |stream, deadline| append(stream, target.key.clone(), input.clone(), deadline);
         // A batch for the first position is likely to create its stream.
-        let called = if input.match_seq_num == Some(0)
+        if input.match_seq_num == Some(0)
             && let Some(basin) =
                 Box::pin(self.find_missing::<BasinRecord>(&target.basin, &target.name)).await?
         {
-            Called::NoStream(basin)
-        } else {
-            let append = |stream| append(stream, deadline);
-            self.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append).await?
-        };
-        let basin = match called {
-            Called::Done(outcome) => return outcome,
-            Called::NoStream(basin) if Use::Append.creates_stream(&basin.config) => basin,
-            Called::NoStream(_) => return Err(Error::StreamNotFound(target.name.to_string())),
-        };
-        match Box::pin(self.create_with_batch(&basin, target, &input)).await? {
-            Some(ack) => Ok(ack),
-            None => {
-                let append = |stream| append(stream, self.deadline());
-                Box::pin(self.call_or_create(target, Use::Append, append)).await?
-            }
+            return Box::pin(self.append_to_missing(basin, target, &input)).await;
         }
+        let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
+        match self.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append).await? {
+            Called::Done(outcome) => outcome,
+            Called::NoStream(basin) => Box::pin(self.append_to_missing(basin, target, &input)).await,
+        }
+    }
+
+    /// Appends to a stream that was just found missing, if its basin creates streams for that.
+    async fn append_to_missing(
+        &self,
+        basin: BasinRecord,
+        target: &StreamRef,
+        input: &Arc<AppendInput>,
+    ) -> Result<AppendAck> {
+        if !Use::Append.creates_stream(&basin.config) {
+            return Err(Error::StreamNotFound(target.name.to_string()));
+        }
+        if let Some(ack) = self.create_with_batch(&basin, target, input).await? {
+            return Ok(ack);
+        }
+        let append = |stream| append(stream, target.key.clone(), input.clone(), self.deadline());
+        Box::pin(self.call_or_create(target, Use::Append, append)).await?
     }
 
     /// Tries once to create a stream that was just found missing, with a batch in its first commit. `None` if the batch is not

@@ -52,6 +52,17 @@ async fn an_append_returns_its_start_its_end_and_the_tail() {
 }
 
 #[tokio::test]
+async fn an_acknowledgement_has_no_header_of_its_request() {
+    let client = Client::with_stream("s").await;
+    for accept in ["application/json", "application/protobuf"] {
+        let call = client.post(&records("s")).header("accept", accept).header("cookie", "secret");
+        let answer = call.json(&json!({"records": [{"body": "x"}]})).send().await.is(200);
+        assert_eq!(answer.header("content-type"), accept);
+        assert_eq!(["accept", "cookie", "s2-basin"].map(|name| answer.header(name)), ["", "", ""]);
+    }
+}
+
+#[tokio::test]
 async fn concurrent_appends_get_consecutive_sequence_numbers() {
     let client = Client::with_stream("s").await;
     let appends = (0..100).map(|n| {
