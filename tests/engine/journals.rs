@@ -7,6 +7,9 @@ use futures::future::join_all;
 use leat::engine::{self, JournalOptions};
 use leat::service::Error;
 use leat::service::s2::ReadEvent;
+use leat::storage::cas::document::load;
+use leat::storage::format::journal::{Content, Entry, EntryId};
+use leat::storage::key;
 use leat::store::Operation;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 use leat::types::id::random_below;
@@ -32,8 +35,13 @@ pub(crate) fn eager() -> JournalOptions {
 }
 
 pub(crate) fn cluster() -> Cluster {
-    let options = engine::Options { journal: Some(eager()), ..engine::Options::default() };
-    Cluster { options, ..Cluster::timed() }
+    cluster_with_interval(0)
+}
+
+/// With an interval, a journal works as on S3, and without one as on a folder.
+pub(crate) fn cluster_with_interval(millis: u64) -> Cluster {
+    let journal = Some(JournalOptions { interval: Duration::from_millis(millis), ..eager() });
+    Cluster { options: engine::Options { journal, ..engine::Options::default() }, ..Cluster::timed() }
 }
 
 /// Names of some streams.
@@ -215,13 +223,41 @@ async fn only_an_entry_with_few_streams_is_followed_by_the_interval() {
 
 #[apply(simulated_test!)]
 async fn a_stream_in_a_journal_rolls_when_its_inline_tail_is_nearly_full() {
-    let cluster = cluster();
-    let process = with_journal(&cluster, &streams(1)).await;
-    for _ in 0..600 {
-        process.append("s0", &[&"x".repeat(200)]).await.expect("appended");
+    for (interval_ms, chunk_kib) in [(0, &[29; 4][..]), (1, &[26; 5])] {
+        let cluster = cluster_with_interval(interval_ms);
+        let process = with_journal(&cluster, &streams(1)).await;
+        for _ in 0..700 {
+            process.append("s0", &[&"x".repeat(200)]).await.expect("appended");
+        }
+        let chunks = process.service_list("data/").await;
+        assert_eq!(chunks.iter().map(|chunk| chunk.size / 1_024).collect::<Vec<_>>(), chunk_kib);
+        assert_eq!(cluster.process().bodies("s0").await.len(), 703);
     }
-    assert_eq!(process.service_list("data/").await.len(), 4);
-    assert_eq!(cluster.process().bodies("s0").await.len(), 603);
+}
+
+#[apply(simulated_test!)]
+async fn without_an_interval_entries_repeat_fewer_commits_and_readers_need_more_of_them() {
+    for (interval_ms, copies, pieces_max) in [(0, 1..2, 16), (1, 3..5, 7)] {
+        let cluster = cluster_with_interval(interval_ms);
+        let owner = with_journal(&cluster, &streams(1)).await;
+        let bodies: Vec<_> = (0..120).map(|number| format!("{number:0200}")).collect();
+        for (index, body) in bodies.iter().enumerate() {
+            owner.append("s0", &[body]).await.expect("appended");
+            assert_eq!(cluster.process().bodies("s0").await[3..], bodies[..=index]);
+        }
+        let mut commits = 0;
+        for number in 0.. {
+            let journal = key::journal_id(&owner.service_list("journal/").await[0].key).unwrap();
+            let Some(entry) = load::<Entry>(&owner.faults, &EntryId { journal, number }).await.unwrap()
+            else {
+                break;
+            };
+            let Content::Append(portions) = entry.doc.content else { panic!("entry {number}") };
+            assert!(portions[0].earlier.len() < pieces_max, "{interval_ms} ms: entry {number}");
+            commits += portions[0].commits.0.len();
+        }
+        assert!(copies.contains(&(commits / bodies.len())), "{interval_ms} ms: {commits}");
+    }
 }
 
 #[apply(simulated_test!)]

@@ -25,6 +25,8 @@ const TAIL_ROLLS_MAX: usize = 4;
 
 /// Commits to a journal for which an inline tail keeps room while it is uploaded.
 const COMMITS_DURING_UPLOAD: usize = 16;
+/// The same on a folder, where an upload takes as long as two or three entries.
+const COMMITS_DURING_QUICK_UPLOAD: usize = 6;
 
 /// Whether an inline tail of this size is uploaded as a chunk.
 pub(super) fn is_worth_a_chunk(shared: &Shared, tail_bytes: usize) -> bool {
@@ -94,7 +96,10 @@ impl Roller {
         let limits = shared.options.manifest_limits;
         let (bytes, commits) = (versions.tail_bytes(&manifest.tail), manifest.tail.0.len().max(1));
         let room = (bytes / commits * COMMITS_DURING_UPLOAD).max(limits.inline_bytes_max / 8);
-        let may_grow = may_fill && bytes + room < limits.inline_bytes_max;
+        let fits = |room| bytes + room < limits.inline_bytes_max;
+        let is_quick = || shared.options.journal.as_ref().is_some_and(|journal| journal.interval.is_zero());
+        let may_grow =
+            may_fill && (fits(room) || is_quick() && fits(bytes / commits * COMMITS_DURING_QUICK_UPLOAD));
         if is_worth_a_chunk(shared, bytes) && manifest.has_marker() && !may_grow {
             self.start_tail(shared, manifest);
         }

@@ -5,12 +5,12 @@ use leat::storage::format::manifest::Manifest;
 use super::*;
 use crate::cluster::{basin, name};
 use crate::journal_gaps::function;
-use crate::journals::{cluster, streams, with_journal};
+use crate::journals::{cluster_with_interval, streams, with_journal};
 
 /// A server with two streams of five records in its journal. Returns the keys of the entries with record 3 of `s0` and of `s1`,
 /// with record 4 of each, and of the index. Only record 3 of `s1` is repeated in a later entry.
 async fn journal() -> (Cluster, Process, Vec<String>) {
-    let cluster = cluster();
+    let cluster = cluster_with_interval(1);
     let owner = with_journal(&cluster, &streams(2)).await;
     for (stream, body) in [("s0", "3          "), ("s1", "3"), ("s0", "4"), ("s1", &format!("{:<100}", 4))] {
         owner.append(stream, &[body]).await.expect("appended");

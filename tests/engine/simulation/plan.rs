@@ -229,6 +229,8 @@ impl Plan {
         let rare = subset(&[TrimOrSnapshot, Close, Follow, Create, Delete, Delete, DeleteContainer]);
         let role = |n| if one_in(if n == 0 { 8 } else { 3 }) { Role::Function } else { Role::Server };
         let usual = JournalOptions::default();
+        // Without an interval, entries seldom repeat earlier commits.
+        let merging = JournalOptions { interval: Duration::from_millis(1), ..eager() };
         let always = JournalOptions { appends_min: 0, streams_min: 0, ..usual.clone() };
         let faults = [RequestLost, ResponseLost, SlowRequest, SlowResponse, Late, Conflict, SentTwice];
         Self {
@@ -241,7 +243,7 @@ impl Plan {
             has_small_manifests: !one_in(3),
             has_caches: !one_in(8),
             conflicts_before_inbox: pick(&[0, 1, 2, 2, 2, 2]),
-            journal: pick(&[None, Some(usual), Some(always), Some(eager()), Some(eager())]),
+            journal: pick(&[None, Some(usual), Some(always), Some(merging), Some(eager())]),
             actions: [vec![Append; 10], vec![CheckTail, Read], frequent.repeat(2), rare].concat(),
             record_sizes: pick(&[&[0, 20][..], &[0, 20, 20, 100, 100, 400, 5_000], &[300, 1_200]]),
             appends_per_stray: pick(&[1, 5, 30]),

@@ -32,6 +32,8 @@ const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 const FULL_ENTRY_STREAMS: usize = 128;
 /// Without an interval, waiting writers begin during an entry once they are this many. The next entry then follows sooner.
 const EARLY_WRITERS: usize = 16;
+/// Without an interval, a stream has this many pieces before any are merged. A folder is quick to read, and its space is limited.
+const UNMERGED_PIECES: usize = 16;
 /// Entries and time after which a small index is written again. A process that reads the journal for the first time loads the
 /// index and the entries after it.
 const SMALL_INDEX_AFTER: &[(u64, Duration)] = &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
@@ -190,7 +192,8 @@ impl JournalWriter {
         let (reply, outcome) = oneshot::channel();
         {
             let mut state = self.state();
-            let (portion, piece) = portion(next, state.pieces.entry(next.hash).or_default());
+            let unmerged = if self.interval.is_zero() { UNMERGED_PIECES } else { 0 };
+            let (portion, piece) = portion(next, state.pieces.entry(next.hash).or_default(), unmerged);
             state.waiting.push(Waiting { from, portion, piece, deadline, reply, writer: None });
             self.keep_running(state);
         }
@@ -367,13 +370,15 @@ fn answer(waiting: Vec<Waiting>, outcome: Appended) {
 }
 
 /// The newest commit of a manifest, together with earlier ones that are no larger than what follows them. So a stream has
-/// few pieces, and each commit is written a few times only, however many there are.
-fn portion(next: &Manifest, pieces: &[Piece]) -> (Portion, Piece) {
+/// few pieces, and each commit is written a few times only, however many there are. The commit stays alone while the stream has
+/// fewer pieces than `unmerged`.
+fn portion(next: &Manifest, pieces: &[Piece], unmerged: usize) -> (Portion, Piece) {
     let newest = next.tail.0.last().map_or(0, |commit| commit.run.len());
     let mut piece = Piece { number: 0, commits: 1, bytes: newest };
     let mut kept = pieces;
     while let Some((last, before)) = kept.split_last()
         && last.bytes <= piece.bytes
+        && pieces.len() >= unmerged
     {
         piece.commits += last.commits;
         piece.bytes += last.bytes;
