@@ -82,7 +82,7 @@ build-trained:
 
 # Compare Leat with s2-lite, which the first run builds with the settings of the profile `dist`; needs Linux, Python and wrk
 bench-peer *args:
-    CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite-dist" --version 0.43.4 --bin server s2-lite
+    CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 cargo install --locked --root "${CARGO_TARGET_DIR:-target}/s2-lite-dist" --version 0.43.4 --bin server s2-lite
     cargo build --profile dist
     target="${CARGO_TARGET_DIR:-target}" && benches/peer/compare.py --leat "$target/dist/leat" --s2-lite "$target/s2-lite-dist/bin/server" {{args}}
 
@@ -105,6 +105,11 @@ bench-sessions:
 bench-backup *streams:
     cargo build --release
     benches/peer/backup.py target/release/leat {{streams}}
+
+# Check that a folder keeps its records in a power failure; needs Linux, root, Python, and mkfs for ext4, XFS and Btrfs
+power-failure *args:
+    cargo build --release
+    benches/peer/power_failure.py "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Measure appends, compared with raw PUTs; takes about a minute
 bench *args:

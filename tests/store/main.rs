@@ -15,6 +15,7 @@
 mod support;
 
 mod behaviours;
+mod folder_sequences;
 mod local_folder;
 
 use std::sync::atomic::{AtomicUsize, Ordering};

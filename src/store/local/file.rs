@@ -23,6 +23,23 @@ impl Version {
         Self(random())
     }
 
+    /// The same, but it ends with a checksum of the object.
+    pub(crate) fn with_checksum(key: &str, content: &[u8]) -> Self {
+        Self::fresh().sealed(key, content)
+    }
+
+    /// Whether this version has the checksum of an object.
+    pub(crate) fn fits(self, key: &str, content: &[u8]) -> bool {
+        self == self.sealed(key, content)
+    }
+
+    fn sealed(mut self, key: &str, content: &[u8]) -> Self {
+        let (random, checksum) = self.0.split_at_mut(VERSION_BYTES - size_of::<u32>());
+        let crc = [random, key.as_bytes(), content].into_iter().fold(0, crc32c::crc32c_append);
+        checksum.copy_from_slice(&crc.to_le_bytes());
+        self
+    }
+
     /// Parses an ETag; `None` if it is not from a local store.
     pub(crate) fn parse(etag: &ETag) -> Option<Self> {
         let bytes = data_encoding::HEXLOWER.decode(etag.as_str().as_bytes()).ok()?;
@@ -82,7 +99,11 @@ pub(crate) fn read_range(path: &Path, range: Range<u64>) -> io::Result<Option<By
 
 /// Writes a new file and syncs it to disk.
 pub(crate) fn write(path: &Path, version: Version, content: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
+    fill(&mut OpenOptions::new().write(true).create_new(true).open(path)?, version, content)
+}
+
+/// Writes an empty file and syncs it to disk.
+pub(crate) fn fill(file: &mut File, version: Version, content: &[u8]) -> io::Result<()> {
     let written = match file.write_vectored(&[IoSlice::new(&version.0), IoSlice::new(content)]) {
         Err(signal) if signal.kind() == io::ErrorKind::Interrupted => 0,
         written => written?,

@@ -3,6 +3,7 @@
 //! ```text
 //! <folder>/meta/store   object with the key `meta/store`
 //! <folder>/.leat/tmp/…  files that are being written
+//! <folder>/.leat/next/… files for the next objects of a sequence
 //!
 //! file:  ┌──────────────────┬─────────┐
 //!        │ version, 16 bytes│ content │
@@ -14,20 +15,24 @@
 //! - **Writes** write a temporary file, sync it, lock the folder of the key, check the current version, rename the file to
 //!   the key, and sync the folder. Unconditional writes and deletes take the lock too; otherwise they could happen between
 //!   the check and the rename of another write.
+//! - Objects that are created with **consecutive numbers** need one sync instead of two: see `sequence` and `batch`.
 //! - The **lock** is on the folder with the objects itself. With separate lock files, someone could remove these while
 //!   processes use them, and two processes would then replace the same version.
-//! - **Reads** need no lock and create no file, because files are never changed in place.
+//! - **Reads** need no lock and create no file, because objects are never changed in place. Only the first operation of a process
+//!   after a crash may have to restore links.
 //! - If the store folder is removed or replaced while a process uses it, all operations of the process fail until it is
-//!   restarted. If `.leat` is removed, the next write creates it again.
+//!   restarted. If `.leat` is removed, the next write creates it again. After a power failure, objects can be lost with it.
 //! - If a process is killed during a write, the old object remains. The operating system releases the lock, and a later
 //!   writer removes the temporary file.
 //! - Another process can see an object shortly before its folder is synced. A power failure at that moment can undo the
 //!   write, which was not acknowledged yet. The writing process syncs the folder before it returns such an object, because
 //!   it takes that as proof of a commit.
 
+mod batch;
 mod error;
 mod file;
 mod lock;
+mod sequence;
 mod walk;
 
 use std::collections::HashSet;
@@ -43,8 +48,10 @@ use parking_lot::Mutex;
 
 use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
 use crate::types::time::Clock;
+use batch::Batch;
 use error::Failure;
 use file::Version;
+use sequence::{Numbered, Sequence};
 use walk::Lister;
 
 /// Folder for temporary files. No key starts with it.
@@ -68,6 +75,7 @@ struct Root {
     /// The store folder, from the first operation that found it.
     opened: OnceLock<File>,
     lister: Lister,
+    sequence: Sequence,
     /// Whether this process has removed old temporary files.
     is_clean: AtomicBool,
     /// Versions that this process is writing, or whose folder it has failed to sync.
@@ -96,6 +104,7 @@ impl LocalStore {
             temporary: folder.join(OWN_FOLDER).join("tmp"),
             opened: OnceLock::new(),
             lister: Lister::default(),
+            sequence: Sequence::default(),
             is_clean: AtomicBool::new(false),
             unsynced: Mutex::default(),
         };
@@ -153,6 +162,23 @@ impl LocalStore {
         check(operation, key)?;
         self.run(operation, key, move |root, key| root.write(key, &bytes, condition)).await
     }
+
+    /// Creates an object that may be part of a sequence.
+    async fn create_numbered(&self, key: &str, numbered: Numbered, bytes: Bytes) -> Result<ETag> {
+        check(Operation::Create, key)?;
+        let own = numbered.clone();
+        let create = move |root: &Root, key: &str| match root.sequence.try_create(&own, &bytes)? {
+            Some(version) => Ok(version.etag()),
+            None => root.write(key, &bytes, Condition::Absent),
+        };
+        let etag = self.run(Operation::Create, key, create).await?;
+        if self.root.sequence.note_created(&numbered) {
+            let root = Arc::clone(&self.root);
+            // Meanwhile, objects are written in the ordinary way.
+            tokio::task::spawn_blocking(move || root.sequence.renew(&root.folder, &numbered));
+        }
+        Ok(etag)
+    }
 }
 
 impl Root {
@@ -161,14 +187,16 @@ impl Root {
     }
 
     /// Fails if the store folder was removed or replaced since this process began to use it. What the process knows about the
-    /// objects is then wrong.
+    /// objects is then wrong. The first call restores the links that a crash has undone.
     fn check_folder(&self) -> std::result::Result<(), Failure> {
         match self.opened.get() {
             Some(opened) if file::is_at(opened, &self.folder).unwrap_or(false) => Ok(()),
             Some(_) => Err(Failure::Refused(Box::new(FolderReplaced { path: self.folder.clone() }))),
             None => {
+                let folder = File::open(&self.folder);
+                Batch::all(&self.folder)?.iter().try_for_each(Batch::restore)?;
                 // It may not exist yet.
-                let _ = File::open(&self.folder).map(|folder| self.opened.set(folder));
+                let _ = folder.map(|folder| self.opened.set(folder));
                 Ok(())
             }
         }
@@ -259,6 +287,10 @@ impl Root {
             Err(Failure::Missing(_)) => return Ok(()),
             locked => locked?,
         };
+        if let Some(Numbered { parent, .. }) = Numbered::parse(key) {
+            // Otherwise the object could be restored.
+            Batch::all(&self.folder)?.iter().filter(|of| of.parent == parent).try_for_each(Batch::remove)?;
+        }
         match std::fs::remove_file(&path) {
             Ok(()) => drop(lock),
             Err(absent) if file::means_absent(&absent) => return Ok(()),
@@ -368,7 +400,10 @@ impl Store for LocalStore {
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.write(Operation::Create, key, bytes, Condition::Absent).await
+        match Numbered::parse(key) {
+            Some(numbered) => self.create_numbered(key, numbered, bytes).await,
+            None => self.write(Operation::Create, key, bytes, Condition::Absent).await,
+        }
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
