@@ -71,7 +71,7 @@ async def check(server: Server, acknowledged: list[int]) -> None:
         await server.append(f"s{stream}", at=tail)
 
 
-async def run_round(leat: Product, file_system: str, folder: Path) -> str:
+def run_round(runner: asyncio.Runner, leat: Product, file_system: str, folder: Path) -> str:
     make, options = FILE_SYSTEMS[file_system]
     image, copy = folder / "image", folder / "copy"
     with image.open("wb") as file:
@@ -79,15 +79,16 @@ async def run_round(leat: Product, file_system: str, folder: Path) -> str:
     subprocess.run([*make, image], check=True, capture_output=True)
     with mounted(image, options) as disk, Deployment(leat, "folder", parent=disk) as deployment:
         subprocess.run(["sync", "--file-system", disk], check=True)
-        acknowledged = await append_until_killed(await deployment.start())
+        acknowledged = runner.run(append_until_killed(runner.run(deployment.start())))
         subprocess.run(["cp", "--sparse=always", image, copy], check=True)
     # As at the start of the machine. Status 1 means that errors were corrected.
-    if file_system == "ext4-without-journal" and subprocess.run(["e2fsck", "-fy", copy], check=False, capture_output=True).returncode > 1:
+    repair: list[str | Path] = ["e2fsck", "-fy", copy]
+    if file_system == "ext4-without-journal" and subprocess.run(repair, check=False, capture_output=True).returncode > 1:
         raise LoadError("e2fsck cannot repair the copy")
     with mounted(copy, options), deployment:
         store = deployment.folder / "data"
         links = missing_links(store)
-        await check(await deployment.add_server(), acknowledged)
+        runner.run(check(runner.run(deployment.add_server()), acknowledged))
         subprocess.run([leat.binary, "inspect", "--verify", f"--store={store}"], check=True, stdout=subprocess.DEVNULL, env={})
     return f"all {sum(acknowledged):,} acknowledged records are there; {links} files had no link"
 
@@ -101,8 +102,8 @@ def main() -> None:
     leat = Product("Leat", arguments.leat.resolve(), is_leat=True)
     for file_system in arguments.file_systems:
         for _ in range(arguments.rounds):
-            with tempfile.TemporaryDirectory(prefix="leat-power-") as folder:
-                print(f"{file_system}: {asyncio.run(run_round(leat, file_system, Path(folder)))}", flush=True)
+            with tempfile.TemporaryDirectory(prefix="leat-power-") as folder, asyncio.Runner() as runner:
+                print(f"{file_system}: {run_round(runner, leat, file_system, Path(folder))}", flush=True)
 
 
 if __name__ == "__main__":
