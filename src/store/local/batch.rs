@@ -63,7 +63,7 @@ pub(super) fn name_of(number: u64) -> String {
     format!("{number:016x}")
 }
 
-/// Parses it.
+/// Number in the last part of a key, if that is one.
 pub(super) fn number_of(name: &str) -> Option<u64> {
     u64::from_str_radix(name, 16).ok().filter(|number| name_of(*number) == name)
 }
@@ -76,10 +76,10 @@ impl Batch {
         let create = || {
             file::create_folders(root, &path)?;
             numbers.map(name_of).try_for_each(|name| File::create_new(path.join(name)).map(drop))?;
-            // Also the folders above, which a process may have created that was killed before its sync.
+            // The parent folders, too: the process that created them may have been killed before it synced them.
             path.ancestors().take_while(|folder| folder.starts_with(root)).try_for_each(file::sync_folder)
         };
-        // If this fails too, a later process removes the files.
+        // If this fails too, the files stay until an object of that folder is deleted.
         create().inspect_err(|_| drop(std::fs::remove_dir_all(&path)))?;
         Ok(Self { path, parent: parent.to_owned(), objects: root.join(parent) })
     }
@@ -177,7 +177,7 @@ impl Batch {
             unless_absent(file::sync_folder(&self.path))
         };
         remove().map_err(Failure::before("remove", &self.path))?;
-        // Last, so that the files are gone for good if the batch is not found. This fails if others were added.
+        // After the sync, so that a missing batch proves that its files cannot return. This fails if it has foreign files.
         let _ = std::fs::remove_dir(&self.path);
         Ok(())
     }

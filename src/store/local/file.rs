@@ -102,7 +102,7 @@ pub(crate) fn write(path: &Path, version: Version, content: &[u8]) -> io::Result
     fill(&mut OpenOptions::new().write(true).create_new(true).open(path)?, version, content)
 }
 
-/// Writes an empty file and syncs it to disk.
+/// Writes an object into an empty file and syncs it to disk.
 pub(crate) fn fill(file: &mut File, version: Version, content: &[u8]) -> io::Result<()> {
     let written = match file.write_vectored(&[IoSlice::new(&version.0), IoSlice::new(content)]) {
         Err(signal) if signal.kind() == io::ErrorKind::Interrupted => 0,

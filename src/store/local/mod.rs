@@ -21,7 +21,7 @@
 //! - **Reads** need no lock and create no file, because objects are never changed in place. Only the first operation of a process
 //!   after a crash may have to restore links.
 //! - If the store folder is removed or replaced while a process uses it, all operations of the process fail until it is
-//!   restarted. If `.leat` is removed, the next write creates it again. After a power failure, objects can be lost with it.
+//!   restarted. If `.leat` is removed, the next write creates it again. Removing it just after a power failure can lose objects.
 //! - If a process is killed during a write, the old object remains. The operating system releases the lock, and a later
 //!   writer removes the temporary file.
 //! - Another process can see an object shortly before its folder is synced. A power failure at that moment can undo the

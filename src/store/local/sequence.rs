@@ -64,8 +64,8 @@ impl State {
 impl Sequence {
     /// Creates an object with one `fsync`; `None` if it must be written in the ordinary way.
     ///
-    /// The number before must be one of this process. Another one may not have synced the folder yet, so that a power failure
-    /// would leave a gap.
+    /// This process must have created the previous number. Another process may not have synced the folder yet, and a power failure
+    /// would then leave a gap.
     pub(super) fn try_create(&self, key: &Numbered, content: &[u8]) -> Result<Option<Version>, Failure> {
         let take = |state: &mut State| {
             state.last.as_ref().filter(|last| key.follows(last) && !state.is_unsupported)?;
