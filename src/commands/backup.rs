@@ -62,7 +62,7 @@ pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCod
                 .map(|()| 0)?
         }
         Action::Restore(settings) => {
-            check_apart(&config, stores)?;
+            check_apart(&config, stores).await?;
             return Box::pin(restore(&open(&config, &clock).await?, settings, stores, format)).await;
         }
     };
@@ -139,7 +139,7 @@ async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> 
 
 /// Opens a backup after checking that its place keeps what is written.
 async fn open_to_write(config: &BackupConfig, stores: &Stores, clock: &Clock) -> Result<Backup, BoxError> {
-    check_apart(config, stores)?;
+    check_apart(config, stores).await?;
     let store = connect(config, clock).await?;
     Box::pin(setup::check_kept(&config.url, config.profile.as_deref(), &[GENERATIONS, OBJECTS])).await?;
     let probe = probe_with_workarounds(&*store, &random_hex(), Deadline::after(PROBE_TIMEOUT)).await;
@@ -148,15 +148,23 @@ async fn open_to_write(config: &BackupConfig, stores: &Stores, clock: &Clock) ->
     Ok(Backup::new(quirks.work_around(store)).with_progress())
 }
 
-/// Fails if the backup lies in the store, where it would share its fate.
-fn check_apart(BackupConfig { url, profile, .. }: &BackupConfig, stores: &Stores) -> Result<(), BoxError> {
-    // With a profile, the same name may be a bucket of another server.
-    if profile.is_none() && format!("{url}/").starts_with(&format!("{}/", stores.main)) {
-        return Err(format!(
-            "the backup `{url}` is within the store `{}`: choose another place",
-            stores.main
-        )
-        .into());
+/// Fails if the backup lies in the store or the express store, or one of them in the backup. They would share their fate.
+async fn check_apart(config: &BackupConfig, stores: &Stores) -> Result<(), BoxError> {
+    let Some(backup) = store::Place::of(&config.url, config.profile.as_deref()).await else { return Ok(()) };
+    for (name, url) in [("store", Some(&stores.main)), ("express store", stores.separate_express())] {
+        let Some(url) = url else { continue };
+        let Some(place) = store::Place::of(url, None).await else { continue };
+        let relation = match (backup.is_within(&place), place.is_within(&backup)) {
+            (true, _) => "is within",
+            (_, true) => "contains",
+            _ => continue,
+        };
+        let advice = match config.action {
+            Action::Restore(_) => "restore into another place, or move the backup",
+            _ => "choose another place for the backup",
+        };
+        let problem = format!("the backup `{}` {relation} the {name} `{url}`", config.url);
+        return Err(format!("{problem}, so one accident could remove both: {advice}").into());
     }
     Ok(())
 }

@@ -14,6 +14,7 @@
 //! | `limiter` | fewer requests while S3 throttles |
 //! | `metered` | wrapper that counts requests |
 //! | `partition` | domains of the regions of AWS |
+//! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
 //! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
 //! | `renewing` | new connections and sessions after a freeze |
@@ -35,6 +36,7 @@ mod local;
 mod memory;
 mod metered;
 pub(crate) mod partition;
+mod place;
 mod probe;
 mod queue;
 mod quirks;
@@ -58,6 +60,7 @@ pub use express::WithExpress;
 pub use local::LocalStore;
 pub use memory::memory;
 pub use metered::{Counts, Metered};
+pub(crate) use place::{Place, real_path};
 pub(crate) use probe::probe_with_workarounds;
 pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError, probe};
 pub(crate) use queue::send_message;

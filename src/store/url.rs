@@ -47,6 +47,12 @@ impl StoreUrl {
         matches!(self.0, Location::File(_))
     }
 
+    /// Folder of a `file://` URL.
+    pub(super) fn folder(&self) -> Option<&Path> {
+        let Location::File(folder) = &self.0 else { return None };
+        Some(folder)
+    }
+
     /// Connection settings of this store. A server in the URL replaces the configured one.
     pub(crate) fn options(&self, configured: &S3Options) -> S3Options {
         match &self.0 {
