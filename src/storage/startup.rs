@@ -265,11 +265,11 @@ async fn record_probe(
                 last = Some(error);
             }
             // The store can be used. The next process will probe it again.
-            (Err(error), Some(base)) => {
+            (Err(error), Some(base)) if !store::is_read_only_copy(&error) => {
                 tracing::warn!(%error, "could not save the result of the consistency probe");
                 return Ok((base.doc, false));
             }
-            (Err(error), None) => return Err(crate::storage::Error::Store(error)),
+            (Err(error), _) => return Err(crate::storage::Error::Store(error)),
         }
     }
     Err(crate::storage::Error::Store(last.expect("an attempt that does not return leaves an error")))

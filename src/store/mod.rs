@@ -9,6 +9,7 @@
 //! | `adapter`, `classify`, `listing` | common part of the backends that use the `object_store` library |
 //! | `aws`, `credentials` | configuration and credentials from the AWS SDK |
 //! | `aws_client` | signed requests to AWS, for users of this library |
+//! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
 //! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
 //! | `limiter` | fewer requests while S3 throttles |
@@ -27,6 +28,7 @@ mod adapter;
 mod aws;
 mod aws_client;
 mod classify;
+mod copied;
 mod credentials;
 mod explain;
 mod express;
@@ -55,6 +57,7 @@ use bytes::Bytes;
 pub use aws::sdk_config;
 pub(crate) use aws::{DEFAULT_REGION, profile_config, service_config};
 pub use aws_client::{AwsClient, AwsError, AwsResponse};
+pub(crate) use copied::is_read_only_copy;
 pub(crate) use explain::explain_sdk_error;
 pub use express::WithExpress;
 pub use local::LocalStore;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, str::FromStr, sync::Arc};
 
 use crate::store::s3::{DIRECTORY_BUCKET_SUFFIX, S3Options, s3};
-use crate::store::{Store, is_key, local::LocalStore, memory::memory};
+use crate::store::{Store, copied::MaybeCopied, is_key, local::LocalStore, memory::memory};
 use crate::types::{error::Invalid, limits::ROOT_PREFIX_BYTES_MAX};
 
 /// Length of bucket names.
@@ -143,11 +143,12 @@ fn is_bucket(name: &str) -> bool {
 
 /// Creates a client for a store. Sends no request and creates no folder.
 pub fn open(url: &StoreUrl, options: &S3Options) -> Result<Arc<dyn Store>, Invalid> {
-    match &url.0 {
-        Location::Memory => Ok(memory()),
-        Location::File(folder) => Ok(Arc::new(LocalStore::new(folder))),
-        Location::S3 { bucket, prefix, .. } => s3(bucket, prefix, &url.options(options)),
-    }
+    let store: Arc<dyn Store> = match &url.0 {
+        Location::Memory => return Ok(memory()),
+        Location::File(folder) => Arc::new(LocalStore::new(folder)),
+        Location::S3 { bucket, prefix, .. } => s3(bucket, prefix, &url.options(options))?,
+    };
+    Ok(MaybeCopied::wrap(store, url))
 }
 
 #[cfg(test)]

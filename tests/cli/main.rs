@@ -12,6 +12,7 @@ mod support;
 
 mod backup;
 mod completions;
+mod places;
 mod repair;
 mod serve;
 mod settings;

@@ -54,6 +54,8 @@ use file::Version;
 use sequence::{Numbered, Sequence};
 use walk::Lister;
 
+pub(super) use file::VERSION_BYTES;
+
 /// Folder for temporary files. No key starts with it.
 const OWN_FOLDER: &str = ".leat";
 /// Age at which a temporary file is removed, because the process that wrote it has ended.
