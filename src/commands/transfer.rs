@@ -1,6 +1,6 @@
 //! Connects `leat export` and `leat import` to their store, files and pipes.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Write};
 use std::{process::ExitCode, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::service::{Options, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::Retrying;
 use crate::stores::{BoxError, for_stores, open};
-use crate::transfer::{export::Export, import};
+use crate::transfer::{export::Export, import, output::Output};
 use crate::types::time::Clock;
 
 /// No client waits for an import, so that it can be patient with a slow store.
@@ -37,39 +37,37 @@ async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
 pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
     let service = service(stores, OpenMode::ReadOnly).await?;
     let export = Export::open(&service, &config).await?;
-    // A file is replaced only by a complete export. Devices and pipes are written directly.
-    let replaced = config.output.as_ref().filter(|path| path.symlink_metadata().is_ok_and(|it| it.is_file()));
-    let partial = replaced.map(|path| path.with_added_extension("partial"));
-    let out: Box<dyn Write> = match partial.as_ref().or(config.output.as_ref()) {
-        Some(path) => Box::new(
-            File::create(path).map_err(|error| format!("cannot write `{}`: {error}", path.display()))?,
-        ),
+    let cannot_write = |error: &io::Error| match &config.output {
+        Some(path) => format!("cannot write `{}`: {error}", path.display()),
+        None => format!("cannot write the export: {error}"),
+    };
+    let output =
+        config.output.as_deref().map(Output::create).transpose().map_err(|why| cannot_write(&why))?;
+    let out: Box<dyn Write> = match &output {
+        Some(output) => Box::new(&output.file),
         None => Box::new(io::stdout()),
     };
-    if let Some((partial, path)) = partial.as_ref().zip(replaced) {
-        fs::set_permissions(partial, path.metadata()?.permissions())?;
-    }
     let shows_records = config.output.is_none() && io::stdout().is_terminal();
     let progress = if shows_records { Progress::default() } else { Progress::show("Exporting", "records") };
-    match export.run(&mut BufWriter::new(out), progress).await {
-        Ok(summary) => {
-            drop(write!(io::stderr(), "{summary}"));
-            match partial.as_ref().zip(replaced) {
-                Some((partial, path)) if summary.is_complete() => fs::rename(partial, path)?,
-                Some((partial, _)) => {
-                    writeln!(io::stderr(), "The incomplete export is in `{}`.", partial.display())?;
-                }
-                None => {}
-            }
-            Ok(if summary.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-        }
+    let summary = match export.run(&mut BufWriter::new(out), progress).await {
+        Ok(summary) => summary,
         Err(error) => match error.downcast_ref::<io::Error>() {
             // The reader has enough, as in `leat export … | head`.
-            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
-            Some(error) => Err(format!("cannot write the export: {error}").into()),
-            None => Err(error),
+            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
+            Some(error) => return Err(cannot_write(error).into()),
+            None => return Err(error),
         },
+    };
+    if summary.is_complete() {
+        output.iter().try_for_each(Output::finish).map_err(|why| cannot_write(&why))?;
+        drop(write!(io::stderr(), "{summary}"));
+        return Ok(ExitCode::SUCCESS);
     }
+    drop(write!(io::stderr(), "{summary}"));
+    if let Some(partial) = output.as_ref().and_then(Output::partial) {
+        writeln!(io::stderr(), "The incomplete export is in `{}`.", partial.display())?;
+    }
+    Ok(ExitCode::FAILURE)
 }
 
 pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {

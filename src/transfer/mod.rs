@@ -4,6 +4,7 @@ pub(crate) mod export;
 pub(crate) mod import;
 mod input;
 mod line;
+pub(crate) mod output;
 mod summary;
 
 use std::{error::Error, fmt::Display};
