@@ -92,8 +92,9 @@ pub(crate) fn check_basin_config(basin: &BasinRecord, new: BasinConfig) -> Resul
 pub(crate) async fn check_batch(store: &dyn Store, basin: &BasinName, input: &AppendInput) -> Result<()> {
     match input.trim_point() {
         // Boxed, so that it does not enlarge the future of every append.
-        Some(_) => Box::pin(Removal::Trim.check_now::<BasinRecord>(store, basin)).await,
-        None => Ok(()),
+        Some(1..) => Box::pin(Removal::Trim.check_now::<BasinRecord>(store, basin)).await,
+        // A trim to 0 removes nothing. A repair leaves it in encrypted streams, whose export must fit into any basin.
+        Some(0) | None => Ok(()),
     }
 }
 

@@ -211,6 +211,7 @@ impl Begun {
         let (mut lines, mut gap) = (Vec::new(), None);
         while let Some(next) = self.records.last().map(|last| last.seq_num + 1) {
             lines.clear();
+            self.records.iter_mut().for_each(|record| line::cancel_lost_trim(record, log.last_trim()));
             self.records.iter().for_each(|record| line::write(&mut lines, name, content_type, record));
             out.write_all(&lines).map_err(|error| Failure::Fatal(error.into()))?;
             summary.records += self.records.len() as u64;

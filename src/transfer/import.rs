@@ -24,7 +24,7 @@ use crate::types::encryption::Cipher;
 use crate::types::error::{Invalid, describe};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::record::{AppendInput, Record, StreamPosition};
+use crate::types::record::{AppendInput, Command, Record, StreamPosition};
 use crate::walk::Container;
 
 /// Streams that are written at the same time.
@@ -377,8 +377,9 @@ fn check_order(first: &Entry, entries: &[Entry]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Whether a record changes its stream. A trim to 0 does not: a repair puts it in place of each lost record of an encrypted stream.
 fn is_command(record: &Record) -> bool {
-    matches!(record.command(), Ok(Some(_)))
+    matches!(record.command(), Ok(Some(Command::Fence(_) | Command::Trim(1..))))
 }
 
 /// Number of entries, at least one, that follow each other from `first` on, fit into a batch and lie on one side of the tail.

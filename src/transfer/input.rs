@@ -105,7 +105,7 @@ impl<'a> Input<'a> {
         if place > SEQ_NUM_MAX {
             return refuse("a sequence number must be below 2^63");
         }
-        if matches!(record.command()?, Some(Command::Trim(_))) && seq_num != Some(place) {
+        if matches!(record.command()?, Some(Command::Trim(1..))) && seq_num != Some(place) {
             return refuse(
                 "a trim command must keep its `seq_num`, or it would delete other records: remove the line",
             );

@@ -59,6 +59,16 @@ struct Written<'a> {
     content_type: Option<&'a str>,
 }
 
+/// Turns a trim command that its stream has not followed into a trim to 0. A repair has then rebuilt the stream, perhaps with other
+/// numbers, and an import would delete records that the stream has.
+pub(super) fn cancel_lost_trim(record: &mut SequencedRecord, trimmed_to: u64) {
+    let is_trim = matches!(&*record.headers, [only] if only.name.is_empty() && only.value == "trim");
+    let to = <[u8; 8]>::try_from(&*record.body).map(u64::from_be_bytes);
+    if is_trim && to.is_ok_and(|to| to.min(record.seq_num + 1) > trimmed_to) {
+        record.body = Bytes::from_static(&[0; 8]);
+    }
+}
+
 /// Adds the line of a record.
 pub(super) fn write(
     out: &mut Vec<u8>,

@@ -1,5 +1,6 @@
 //! `leat export` and `leat import`.
 
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::{fs, process::Output};
 
 use serde_json::{Value, json};
@@ -226,4 +227,110 @@ async fn imported_records_reach_the_feed_which_is_exported_by_name_only() {
     assert_eq!(folder.column("export some-basin", "stream"), json!(["s"]));
     assert!(stderr(&folder.run("export some-basin", "")).contains("Left out the feed"));
     folder.fails("import some-basin $all", r#"{"body":"x"}"#, "it is a feed");
+}
+
+#[test]
+fn only_a_complete_export_gets_the_name_of_the_output_also_through_a_link() {
+    let folder = Folder::new();
+    let path = |name: &str| folder.0.path().join(name);
+    let text = |name: &str| fs::read_to_string(path(name)).unwrap();
+    folder.ok("import demo-basin large", &json!({"body": "x".repeat(50_000)}).to_string());
+    folder.ok("import demo-basin small", r#"{"body":"intact"}"#);
+    let complete = folder.ok("export demo-basin", "");
+    fs::create_dir(path("exports")).unwrap();
+    symlink("exports/good", path("latest")).unwrap();
+    // First the link leads nowhere, then to a private file.
+    folder.ok("export demo-basin small --output latest", "");
+    fs::set_permissions(path("exports/good"), fs::Permissions::from_mode(0o600)).unwrap();
+    folder.ok("export demo-basin --output latest", "");
+    assert!(path("latest").is_symlink() && text("exports/good") == complete);
+    assert_eq!(path("latest").metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(folder.ok("export demo-basin --output /dev/stdout", "") == complete);
+    folder.fails("export demo-basin --output new/", "", "cannot write `new/`");
+
+    fs::remove_dir_all(path("leat-data/data")).unwrap();
+    symlink("good", path("exports/good.partial")).unwrap();
+    for (output, partial) in
+        [("latest", "exports/good.partial"), ("exports/good", "exports/good.partial"), ("new", "new.partial")]
+    {
+        folder.fails(&format!("export demo-basin --output {output}"), "", partial);
+        assert!(text("exports/good") == complete && text(partial).contains("intact"), "{output}");
+    }
+    assert!(!path("new").exists());
+}
+
+#[tokio::test]
+async fn repaired_durable_streams_and_feeds_are_imported_with_their_offsets() {
+    let folder = Folder::new();
+    let server = folder.serve();
+    let client = Client::on(&server, "unused");
+    let post = async |method: &str, stream: &str, content_type: &str, body: String| {
+        let call = client.root(method, &format!("/v1/stream/rooms/{stream}"));
+        assert!(call.header("content-type", content_type).body(body).send().await.status < 300);
+    };
+    let streams = [("json", "application/json"), ("text", "text/plain"), ("bytes", "image/png")];
+    for (stream, content_type) in streams {
+        post("PUT", stream, content_type, format!("[1,\"{}\"]", "x".repeat(50_000))).await;
+        post("POST", stream, content_type, "2".to_owned()).await;
+    }
+    // The event of the deepest message is deeper still.
+    client.put("/buckets/rooms/feed").send().await.is(200);
+    post("POST", "json", "application/json", "[".repeat(101) + &"]".repeat(101)).await;
+    client.root("GET", "/v1/stream/rooms/$all?offset=-1").send().await.is(200);
+    fs::remove_dir_all(folder.0.path().join("leat-data/data")).unwrap();
+    folder.ok("repair --yes", "");
+
+    for (what, lines) in [("", 8), (" $all", 1)] {
+        let exported = folder.ok(&format!("export --bucket rooms{what}"), "");
+        assert_eq!(exported.lines().count(), lines, "{exported}");
+        for _ in 0..2 {
+            folder.ok("import --bucket copy", &exported);
+        }
+        assert_eq!(folder.ok(&format!("export --bucket copy{what}"), ""), exported);
+    }
+    let read = client.root("GET", "/v1/stream/copy/text?offset=-1").send().await.is(200);
+    assert_eq!((read.text(), read.header("stream-next-offset")), ("2".into(), "0000000000000002".into()));
+    folder.fails("import --bucket copy json", r#"{"seq_num":4,"body":""}"#, "must be one JSON value");
+}
+
+#[tokio::test]
+async fn repaired_streams_of_a_basin_are_imported_also_with_a_key_a_protection_or_new_numbers() {
+    let folder = Folder::new();
+    fs::write(folder.0.path().join("key"), format!("{}=", "A".repeat(43))).unwrap();
+    let basins = [("plain", ""), ("secret", " --key-file key")];
+    for (basin, key) in basins {
+        let lost = format!("{}\n", json!({"body": "x".repeat(500)})).repeat(100);
+        folder.ok(&format!("import {basin}-basin s{key}"), &lost);
+        folder.ok(&format!("import {basin}-basin s{key} --start-at 100"), r#"{"body":"intact"}"#);
+    }
+    fs::remove_dir_all(folder.0.path().join("leat-data/data")).unwrap();
+    folder.ok("repair --yes", "");
+
+    let server = folder.serve();
+    for (basin, key) in basins {
+        let exported = folder.ok(&format!("export {basin}-basin{key}"), "");
+        assert_eq!(exported.matches(if key.is_empty() { "leat-lost" } else { "trim" }).count(), 100);
+        folder.ok(&format!("import {basin}-copy moved{key} --start-at 7"), &exported);
+        let protect = Client::on(&server, "unused").put(&format!("/basins/{basin}-copy/protection"));
+        protect.json(&json!({"protected": true})).send().await.is(200);
+        let summary = folder.ok(&format!("import {basin}-copy{key}"), &exported);
+        assert_eq!(summary, "Imported 101 records and created 1 stream.\n");
+        assert_eq!(folder.ok(&format!("export {basin}-copy s{key}"), ""), exported);
+    }
+}
+
+#[test]
+fn a_trim_from_before_a_repair_deletes_no_records_in_an_import() {
+    let folder = Folder::new();
+    let large = |seq_num: u64| json!({"seq_num": seq_num, "body": "x".repeat(50_000)});
+    let to_six = "\0\0\0\0\0\0\0\u{6}";
+    let trim = json!({"seq_num": 7, "headers": [["", "trim"]], "body": to_six});
+    folder.ok("import demo-basin s", &format!("{}\n{trim}\n{}", large(6), large(8)));
+    assert_eq!(folder.column("export demo-basin", "body")[1], "AAAAAAAAAAY=");
+    // The repair counts the records from 0.
+    fs::remove_dir_all(folder.0.path().join("leat-data/manifest")).unwrap();
+    folder.ok("repair --yes", "");
+    assert_eq!(folder.column("export demo-basin", "seq_num"), json!([0, 1, 2]));
+    let summary = folder.ok("import copy-basin", &folder.ok("export demo-basin", ""));
+    assert_eq!(summary, "Created basin `copy-basin`.\nImported 3 records and created 1 stream.\n");
 }

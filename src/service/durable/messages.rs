@@ -39,15 +39,17 @@ pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<R
     Ok(messages)
 }
 
-/// Checks that a record could have come from [`messages`].
+/// Checks that a Durable Stream can have this record: it could have come from [`messages`], a repair or a feed.
+///
+/// A repair leaves messages without bytes in streams that are not JSON, and an event puts one object around its message.
 pub(crate) fn check_message(content_type: &ContentType, record: &Record) -> Result<(), String> {
-    if record.body.is_empty()
-        || record.headers.len() > 1
+    if record.headers.len() > 1
         || record.headers.iter().any(|header| header.name != MORE || !header.value.is_empty())
     {
-        return Err("a message of a Durable Stream must have a body and no headers".to_owned());
+        return Err("a message of a Durable Stream must have no headers".to_owned());
     }
-    let is_value = || serde_json::from_slice(&record.body).is_ok_and(|value| depth(value) <= JSON_DEPTH_MAX);
+    let is_value =
+        || serde_json::from_slice(&record.body).is_ok_and(|value| depth(value) <= JSON_DEPTH_MAX + 1);
     if content_type.is_json() && !is_value() {
         return Err(format!(
             "with the `content_type` of JSON, a body must be one JSON value, nested at most {JSON_DEPTH_MAX} times"
