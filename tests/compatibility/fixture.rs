@@ -1,16 +1,24 @@
-//! A store that a release has written, with the answers of that release.
+//! A store and its backup that a release has written, with the answers of that release.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::client::{Call, Client};
 
 pub(crate) const ROOT_TOKEN: &str = "root-token-of-the-fixtures";
 /// Basin without a cipher.
 pub(crate) const BASIN: &str = "plain-basin";
+/// Basin whose streams are in the journal of a folder, and whose feed has never been read.
+pub(crate) const BUSY_BASIN: &str = "busy-basin";
+/// Its streams, and the records in each.
+pub(crate) const BUSY_STREAMS: usize = 32;
+pub(crate) const BUSY_RECORDS: usize = 25;
+/// Subscription that wakes a worker for the bucket `chats`.
+pub(crate) const WAKES: &str = "/v1/stream/__ds/subscriptions/agents";
 /// Each is also the name of a basin that uses it.
 pub(crate) const CIPHERS: [&str; 2] = ["aegis-256", "aes-256-gcm"];
 /// URL of the main store, if it is a bucket.
@@ -22,13 +30,33 @@ const ENCRYPTION_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
 pub(crate) struct Fixture {
     /// Time at which the server was killed. Tests start their clock there.
     pub(crate) written_ms: u64,
-    /// Objects of the main store by key, if it is a bucket.
-    pub(crate) objects: BTreeMap<String, String>,
-    /// Files of a local store by path. Beside a bucket, it is the express store.
-    pub(crate) files: BTreeMap<PathBuf, String>,
+    /// If it has both a bucket and a folder, the folder is the express store.
+    #[serde(flatten)]
+    pub(crate) store: Contents,
+    /// Two generations, of which the second has all records.
+    #[serde(default)]
+    pub(crate) backup: Contents,
     /// Access token that may only read.
     pub(crate) token: Option<String>,
     pub(crate) answers: Vec<Recorded>,
+}
+
+/// What is in a bucket and in a folder.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Contents {
+    pub(crate) objects: BTreeMap<String, String>,
+    pub(crate) files: BTreeMap<PathBuf, String>,
+}
+
+impl Contents {
+    /// Writes the files into a folder.
+    pub(crate) fn unpack(&self, folder: &Path) {
+        for (path, content) in &self.files {
+            let path = folder.join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, BASE64_STANDARD.decode(content).unwrap()).unwrap();
+        }
+    }
 }
 
 /// A GET and its response.
@@ -59,7 +87,7 @@ impl Fixture {
 impl Recorded {
     pub(crate) async fn get(client: &Client, basin: &str, path: &str) -> Self {
         let answer = in_basin(client.root("GET", path), basin).open().await.unwrap();
-        let mut response = serde_json::json!({"status": answer.status().as_u16()});
+        let mut response = json!({"status": answer.status().as_u16()});
         for name in ["stream-next-offset", "stream-closed"] {
             response[name] = answer.headers().get(name).map(|value| value.to_str().unwrap()).into();
         }
@@ -76,6 +104,14 @@ impl Recorded {
 pub(crate) fn in_basin(call: Call, basin: &str) -> Call {
     let call = call.header("s2-basin", basin);
     if CIPHERS.contains(&basin) { call.header("s2-encryption-key", ENCRYPTION_KEY) } else { call }
+}
+
+/// Acknowledges the first messages of `chats/1` for a wake, and ends the wake.
+pub(crate) fn acknowledge(client: &Client, wake: &Value, messages: u64) -> Call {
+    let acks = json!([{"stream": "chats/1", "offset": format!("{messages:016x}")}]);
+    let body =
+        json!({"wake_id": wake["wake_id"], "generation": wake["generation"], "acks": acks, "done": true});
+    client.with_token(wake["token"].as_str().unwrap()).root("POST", &format!("{WAKES}/ack")).json(&body)
 }
 
 /// An append of an idempotent producer to the Durable Stream `lobby`.

@@ -1,4 +1,4 @@
-//! The promises of compatibility: stores that releases have written, and a program written against the library.
+//! The promises of compatibility: stores and backups that releases have written, and programs written against the library.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -19,7 +19,11 @@ mod support;
 #[path = "../engine/timed.rs"]
 mod timed;
 
+mod backups;
+mod feeds;
 mod fixture;
+mod folder;
 mod library;
+mod library_67c712e;
 mod record;
 mod upgrade;

@@ -1,4 +1,4 @@
-//! Lets the binary of a release write its fixture. CONTRIBUTING.md has the command.
+//! Lets the binary of a release write its fixtures. CONTRIBUTING.md has the command.
 
 use std::path::{Path, PathBuf};
 
@@ -8,58 +8,95 @@ use leat::store::{self, S3Options, list_all};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
-use crate::fixture::{BASIN, BUCKET_URL, CIPHERS, Fixture, ROOT_TOKEN, Recorded, in_basin, produce};
+use crate::fixture::{BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES};
+use crate::fixture::{Contents, Fixture, Recorded, acknowledge, in_basin, produce};
 use crate::support::client::{Call, Client, WITHIN, eventually, records};
 use crate::support::process::{Process, free_port, wait_for};
-use crate::support::s3::{self, S3};
+use crate::support::s3::S3;
 use crate::support::server::without_settings;
 
-/// It has no tokens, ciphers, journals or express store.
-const FIRST_RELEASE: &str = "8bc9126";
+/// Releases without journals in folders, feeds, protection and backups. The first has no tokens, ciphers, journals or express store.
+const EARLY_RELEASES: [&str; 2] = ["8bc9126", "87075dc"];
+/// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
+const FOLDER_URL: &str = "file:///proc/self/cwd/store";
+
+/// Kind of the main store and of its backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// With an express store in a folder.
+    Bucket,
+    Folder,
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binary of a release"]
 async fn record_a_release() {
     let [release, binary] = ["RELEASE", "BINARY"].map(|name| std::env::var(name).expect(name));
-    let (s3, folder) = (S3::shared().await, tempfile::tempdir().unwrap());
-    let (address, folder_url) =
-        (format!("127.0.0.1:{}", free_port()), format!("file://{}", folder.path().display()));
-    let mut command = without_settings(&binary);
-    command.args(["serve", "--listen", &address, "--sweep-interval-ms", "0", "--append-timeout-ms", "30000"]);
-    command
-        .envs(s3::variables(&s3.address))
-        .env("LEAT_ROOT_TOKEN", ROOT_TOKEN)
-        .env("LEAT_USAGE_INTERVAL_MS", "1000");
-    match release.as_str() {
-        FIRST_RELEASE => command.args(["--store", &folder_url]),
-        _ => command.args(["--store", BUCKET_URL, "--express-store", &folder_url]),
+    let binary = std::fs::canonicalize(binary).unwrap();
+    let kind = if release == EARLY_RELEASES[0] { Kind::Folder } else { Kind::Bucket };
+    record(&release, &binary, kind).await.save(&release);
+    if !EARLY_RELEASES.contains(&release.as_str()) {
+        record(&release, &binary, Kind::Folder).await.save(&format!("{release}-folder"));
+    }
+}
+
+async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
+    let (s3, folder) = (S3::start(), tempfile::tempdir().unwrap());
+    let (stores, backup_url): (&[&str], _) = match kind {
+        Kind::Bucket => (&["--store", BUCKET_URL, "--express-store", FOLDER_URL], "s3://leat/backup"),
+        Kind::Folder => (&["--store", FOLDER_URL], "./backup"),
     };
-    let mut server = Process::start("leat", &mut command);
+    let leat = |args: &[&str]| {
+        let mut command = without_settings(binary.to_str().unwrap());
+        command.args(args).args(stores).current_dir(&folder).envs(s3.variables());
+        command
+    };
+    let back_up = || assert!(leat(&["backup", "--to", backup_url]).status().unwrap().success());
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut command =
+        leat(&["serve", "--listen", &address, "--sweep-interval-ms", "0", "--append-timeout-ms", "30000"]);
+    command.env("LEAT_ROOT_TOKEN", ROOT_TOKEN).env("LEAT_USAGE_INTERVAL_MS", "1000");
+    let mut server = Process::start("leat", command.env("LEAT_WEBHOOK_HOSTS", "127.0.0.1"));
     wait_for(&mut server, &address, "/health", WITHIN);
 
     let client = Client::at(&format!("http://{address}"), BASIN).with_token(ROOT_TOKEN);
     let mut recorder = Recorder { client, fixture: Fixture::default() };
     recorder.write_s2_streams().await;
     recorder.write_durable_streams().await;
-    if release != FIRST_RELEASE {
+    if release != EARLY_RELEASES[0] {
         recorder.write_later_features().await;
+    }
+    if !EARLY_RELEASES.contains(&release) {
+        back_up();
+        recorder.write_feeds().await;
+        recorder.write_busy_basin().await;
+        recorder.record_feeds().await;
+        back_up();
     }
     recorder.record_basins().await;
     // This leaves the journal open.
     server.kill_9();
 
-    let mut fixture = Fixture { written_ms: Clock::system().now_ms(), ..recorder.fixture };
+    Fixture {
+        written_ms: Clock::system().now_ms(),
+        store: contents(&s3, BUCKET_URL, &folder.path().join("store")).await,
+        backup: contents(&s3, "s3://leat/backup", &folder.path().join("backup")).await,
+        ..recorder.fixture
+    }
+}
+
+async fn contents(s3: &S3, url: &str, folder: &Path) -> Contents {
     let options = S3Options::at(&format!("http://{}", s3.address), "test", "test");
-    let bucket = store::open(&BUCKET_URL.parse().unwrap(), &options).unwrap();
+    let (bucket, mut contents) = (store::open(&url.parse().unwrap(), &options).unwrap(), Contents::default());
     for listed in list_all(&*bucket, String::new()).await.unwrap() {
         let object = bucket.get(&listed.key).await.unwrap().unwrap();
-        fixture.objects.insert(listed.key, BASE64_STANDARD.encode(object.bytes));
+        contents.objects.insert(listed.key, BASE64_STANDARD.encode(object.bytes));
     }
-    for path in files(folder.path()) {
-        let content = BASE64_STANDARD.encode(std::fs::read(&path).unwrap());
-        fixture.files.insert(path.strip_prefix(folder.path()).unwrap().to_owned(), content);
+    for path in files(folder).iter().filter(|path| path.exists()) {
+        let content = BASE64_STANDARD.encode(std::fs::read(path).unwrap());
+        contents.files.insert(path.strip_prefix(folder).unwrap().to_owned(), content);
     }
-    fixture.save(&release);
+    contents
 }
 
 fn files(path: &Path) -> Vec<PathBuf> {
@@ -185,12 +222,79 @@ impl Recorder {
         }
     }
 
+    /// Leaves the subscription `mailer` at the end of the feed, `paused` before the second of three records, and one of two messages for a worker.
+    async fn write_feeds(&mut self) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let receiver = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(async || "")).into_future());
+        let (client, basin) = (&self.client, format!("/v1/basins/{BASIN}"));
+        let put = async |path: &str, body: Value| send(client.root("PUT", path).json(&body)).await;
+        put(&format!("{basin}/feed"), json!({})).await;
+        for name in ["mailer", "paused"] {
+            let settings =
+                json!({"url": format!("{receiver}/{name}"), "prefix": "order-", "types": ["record"]});
+            put(&format!("{basin}/subscriptions/{name}"), settings).await;
+        }
+        let pause = client.root("PATCH", &format!("{basin}/subscriptions/paused"));
+        send(pause.json(&json!({"paused": true}))).await;
+        for (stream, body) in [("order-1", "placed"), ("order-1", "paid"), ("order-2", "placed")] {
+            self.append(BASIN, stream, json!({"headers": [["type", body]], "body": body})).await;
+        }
+        let pause = client.root("PATCH", &format!("{basin}/subscriptions/paused"));
+        send(pause.json(&json!({"position": 2}))).await;
+        eventually("all events are delivered", async || {
+            let shown = send(client.root("GET", &format!("{basin}/subscriptions/mailer"))).await;
+            serde_json::from_str::<Value>(&shown).unwrap()["position"] == 5
+        })
+        .await;
+
+        put("/v1/stream/chats/wakes", json!([])).await;
+        put(WAKES, json!({"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wakes"})).await;
+        put("/v1/stream/chats/1", json!(["hello", "again"])).await;
+        let wake = send(client.root("POST", &format!("{WAKES}/claim")).json(&json!({"worker": "w"}))).await;
+        send(acknowledge(client, &serde_json::from_str(&wake).unwrap(), 1)).await;
+        put(&format!("{basin}/protection"), json!({"protected": true})).await;
+    }
+
+    async fn record_feeds(&mut self) {
+        let basin = format!("/v1/basins/{BASIN}");
+        let of_basin = ["protection", "feed", "subscriptions/mailer", "subscriptions/paused"];
+        let others = ["/v1/streams/$all/records?seq_num=0&count=5", "/v1/buckets/chats/feed", WAKES];
+        let others = [&others[..], &["/v1/stream/chats/1?offset=-1", "/v1/stream/__ds/jwks.json"]].concat();
+        for path in of_basin.map(|part| format!("{basin}/{part}")).iter().map(String::as_str).chain(others) {
+            assert_ne!(self.record(BASIN, path).await, Value::Null, "{path}");
+            // The lag depends on the time of the request.
+            if let Value::Object(body) = &mut self.fixture.answers.last_mut().unwrap().response["body"] {
+                body.remove("lag_ms");
+            }
+        }
+    }
+
+    /// In a folder, only many streams that are written at the same time make the server write a journal.
+    async fn write_busy_basin(&self) {
+        self.create_basin(BUSY_BASIN, None).await;
+        send(self.client.put(&format!("/basins/{BUSY_BASIN}/feed"))).await;
+        for round in 0..BUSY_RECORDS {
+            let write = async |number| {
+                let stream = format!("busy-{number}");
+                self.append(BUSY_BASIN, &stream, json!({"body": format!("record {round} of {stream}.")}))
+                    .await;
+            };
+            join_all((0..BUSY_STREAMS).map(write)).await;
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    }
+
     /// Records all basins and streams, with their configurations and records.
     async fn record_basins(&mut self) {
         for basin in self.record(BASIN, "/v1/basins").await["basins"].as_array().unwrap() {
             let basin = basin["name"].as_str().unwrap();
             self.record(basin, &format!("/v1/basins/{basin}")).await;
             for stream in self.record(basin, "/v1/streams").await["streams"].as_array().unwrap() {
+                // A read of a feed would collect its changes.
+                if stream["name"] == "$all" {
+                    continue;
+                }
                 let path = format!("/v1{}", records(stream["name"].as_str().unwrap()));
                 self.record(basin, path.trim_end_matches("/records")).await;
                 let tail =

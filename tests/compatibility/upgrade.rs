@@ -14,40 +14,46 @@ use leat::sweeper::{self, Sweeper};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
-use crate::fixture::{BASIN, BUCKET_URL, Fixture, ROOT_TOKEN, Recorded, in_basin, produce};
+use crate::fixture::{BASIN, BUCKET_URL, Contents, Fixture, ROOT_TOKEN, Recorded, in_basin, produce};
 use crate::support::client::Client;
 use crate::timed::Timed;
 
-const RELEASES: [&str; 2] = ["8bc9126", "87075dc"];
-const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// The fixtures, oldest first.
+const RELEASES: [&str; 4] = ["8bc9126", "87075dc", "67c712e", "67c712e-folder"];
+pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// The fixtures that have feeds, subscriptions and a backup.
+pub(crate) fn later_releases() -> &'static [&'static str] {
+    &RELEASES[2..]
+}
 
 /// The store of a fixture, with a clock that begins when it was written.
-struct Upgraded {
-    fixture: Fixture,
+pub(crate) struct Upgraded {
+    pub(crate) fixture: Fixture,
     store: WithExpress,
     record: StoreRecord,
-    clock: Clock,
+    pub(crate) clock: Clock,
+}
+
+/// The main store and the express store of these contents. Files have the real time, so tests continue on a copy in memory.
+pub(crate) async fn in_memory(contents: &Contents, clock: &Clock) -> (Arc<dyn Store>, Arc<dyn Store>) {
+    let (bucket, local, folder) = (Timed::by(clock), Timed::by(clock), tempfile::tempdir().unwrap());
+    for (key, content) in &contents.objects {
+        bucket.put(key, BASE64_STANDARD.decode(content).unwrap().into()).await.unwrap();
+    }
+    contents.unpack(folder.path());
+    let files = LocalStore::new(folder.path());
+    for listed in list_all(&files, String::new()).await.unwrap() {
+        local.put(&listed.key, files.get(&listed.key).await.unwrap().unwrap().bytes).await.unwrap();
+    }
+    if contents.objects.is_empty() { (local, bucket) } else { (bucket, local) }
 }
 
 impl Upgraded {
-    async fn open(release: &str) -> Self {
+    pub(crate) async fn open(release: &str) -> Self {
         let fixture = Fixture::load(release);
         let clock = Clock::manual(fixture.written_ms);
-        let (bucket, local, folder) = (Timed::by(&clock), Timed::by(&clock), tempfile::tempdir().unwrap());
-        for (key, content) in &fixture.objects {
-            bucket.put(key, BASE64_STANDARD.decode(content).unwrap().into()).await.unwrap();
-        }
-        for (path, content) in &fixture.files {
-            let path = folder.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, BASE64_STANDARD.decode(content).unwrap()).unwrap();
-        }
-        // Files have the real time, so the test continues on a copy.
-        let files = LocalStore::new(folder.path());
-        for listed in list_all(&files, String::new()).await.unwrap() {
-            local.put(&listed.key, files.get(&listed.key).await.unwrap().unwrap().bytes).await.unwrap();
-        }
-        let (main, express) = if fixture.objects.is_empty() { (local, bucket) } else { (bucket, local) };
+        let (main, express) = in_memory(&fixture.store, &clock).await;
         let open = async |store: &Arc<dyn Store>, url: &str| {
             let opened =
                 startup::open(&**store, "memory", OpenMode::Existing, &Clock::system()).await.unwrap();
@@ -62,15 +68,23 @@ impl Upgraded {
         Self { fixture, store: WithExpress::new(main, express, key::EXPRESS), record: named.record, clock }
     }
 
+    /// A new store with the same clock.
+    pub(crate) async fn empty(&self) -> Self {
+        let (main, express) = in_memory(&Contents::default(), &self.clock).await;
+        let opened = startup::open(&*main, "memory", OpenMode::Probe, &Clock::system()).await.unwrap();
+        let store = WithExpress::new(main, express, key::EXPRESS);
+        Self { fixture: Fixture::default(), store, record: opened.record, clock: self.clock.clone() }
+    }
+
     /// A process without caches.
-    fn service(&self) -> Service {
+    pub(crate) fn service(&self) -> Service {
         let mut options = Options::default();
         options.engine.has_express_store = self.record.express.is_some();
         Service::new(Arc::new(self.store.clone()), self.clock.clone(), options)
     }
 
     /// A client of such a process.
-    fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         let auth = Auth::Token(RootToken::new(ROOT_TOKEN).unwrap());
         let options = ApiOptions { auth, clock: self.clock.clone(), ..ApiOptions::default() };
         Client::of_router(api::router(self.service(), options), BASIN).with_token(ROOT_TOKEN)
@@ -81,12 +95,12 @@ impl Upgraded {
         Inspector::new(Arc::new(store), self.record.clone())
     }
 
-    async fn problems(&self) -> Vec<String> {
+    pub(crate) async fn problems(&self) -> Vec<String> {
         self.inspector().verify(None, None).await.unwrap().problems.iter().map(ToString::to_string).collect()
     }
 
     /// Sweeps four times, with this time before each, and verifies the store.
-    async fn sweep(&self, every_ms: u64) {
+    pub(crate) async fn sweep(&self, every_ms: u64) {
         for _ in 0..4 {
             self.clock.advance_ms(every_ms);
             let report = Sweeper::new(self.service(), sweeper::Options::default()).sweep(None).await.unwrap();
@@ -108,7 +122,7 @@ impl Upgraded {
 }
 
 /// Asserts that two values are equal, except for fields that were added.
-fn assert_contains(now: &Value, then: &Value, at: &str) {
+pub(crate) fn assert_contains(now: &Value, then: &Value, at: &str) {
     match (now, then) {
         (Value::Object(_), Value::Object(fields)) => {
             for (name, then) in fields {
@@ -167,8 +181,17 @@ async fn nothing_is_left_of_deleted_and_expired_streams() {
         let store = Upgraded::open(release).await;
         assert!(store.keys("index/").await.len() >= 2, "of a live and of a deleted stream");
         let client = store.client();
+        if later_releases().contains(&release) {
+            client.root("DELETE", &format!("/v1/basins/{BASIN}")).send().await.is(403);
+            let lift = client.put(&format!("/basins/{BASIN}/protection"));
+            lift.json(&json!({"protected": false})).send().await.is(200);
+            for path in ["/v1/buckets/chats/feed", "/ds/chats/1", "/ds/chats/wakes", "/ds/chats"] {
+                client.root("DELETE", path).send().await.is(204);
+            }
+        }
         let basins = store.fixture.answers.iter().map(|answer| answer.path.as_str());
-        for path in basins.filter(|path| path.starts_with("/v1/basins/")) {
+        for path in basins.filter(|path| path.strip_prefix("/v1/basins/").is_some_and(|it| !it.contains('/')))
+        {
             client.root("DELETE", path).send().await.is(202);
         }
         for path in ["/ds/rooms/fork", "/ds/rooms/lobby", "/ds/rooms"] {
@@ -193,14 +216,19 @@ async fn basins_of_the_first_release_are_shown_and_reported_without_a_write_unti
 
 #[apply(simulated_test!)]
 async fn an_access_token_reads_from_the_open_journal_and_the_express_store() {
-    let store = Upgraded::open("87075dc").await;
-    let Report::Store(report) = store.inspector().inspect(None, None).await.unwrap() else {
-        panic!("a store")
-    };
-    assert!(report.journals.iter().any(|journal| journal.state == "open" && journal.entries > 5), "{report}");
-    assert_eq!(store.keys("express/manifest/").await.len(), 1);
-    let reader = store.client().with_token(store.fixture.token.as_ref().unwrap());
-    assert_eq!(reader.read("busy-0", "seq_num=39").await.bodies(), ["busy-0 39"]);
-    assert_eq!(reader.read("express", "seq_num=1").await.bodies(), ["only in the express store"]);
-    reader.append("express", json!({"records": [{"body": "x"}]})).await.is(403);
+    for release in ["87075dc", "67c712e"] {
+        let store = Upgraded::open(release).await;
+        let Report::Store(report) = store.inspector().inspect(None, None).await.unwrap() else {
+            panic!("a store")
+        };
+        assert!(
+            report.journals.iter().any(|journal| journal.state == "open" && journal.entries > 5),
+            "{report}"
+        );
+        assert_eq!(store.keys("express/manifest/").await.len(), 1);
+        let reader = store.client().with_token(store.fixture.token.as_ref().unwrap());
+        assert_eq!(reader.read("busy-0", "seq_num=39").await.bodies(), ["busy-0 39"]);
+        assert_eq!(reader.read("express", "seq_num=1").await.bodies(), ["only in the express store"]);
+        reader.append("express", json!({"records": [{"body": "x"}]})).await.is(403);
+    }
 }

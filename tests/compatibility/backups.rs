@@ -1,0 +1,68 @@
+//! Today's code verifies, restores, continues and prunes the backup of each release that has one.
+
+use leat::backup::{Backup, Copies, Expired, Mode, Selection};
+
+use crate::feeds::assert_busy_feed;
+use crate::fixture::{BASIN, Recorded};
+use crate::support::client::records;
+use crate::upgrade::{DAY_MS, Upgraded, assert_contains, in_memory, later_releases};
+
+async fn open(release: &str) -> (Upgraded, Backup) {
+    let store = Upgraded::open(release).await;
+    let backup = Backup::new(in_memory(&store.fixture.backup, &store.clock).await.0);
+    (store, backup)
+}
+
+async fn assert_intact(backup: &Backup, generations: u64) {
+    let verified = backup.verify().await.unwrap();
+    assert_eq!((verified.generations, verified.problems.count), (generations, 0), "{verified}");
+}
+
+/// Restores the newest generation into a new store, and compares that with the answers of the release.
+async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
+    let new = store.empty().await;
+    let restore = backup.restore(&new.service(), Selection::Store, None).await.unwrap();
+    let report = restore.run(Expired::Remove, Mode::Apply).await.unwrap();
+    assert_eq!((report.feeds, report.subscriptions, report.problems.count), (3, 3, 0), "{report}");
+    assert_eq!(new.problems().await, [""; 0]);
+    // Feeds and signing keys are new, and the lists have streams with the former events. `order-2` may have grown.
+    let differing = ["feed", "$all", "subscriptions", "jwks", &records("order-2")];
+    let client = new.client();
+    for Recorded { basin, path, response } in &store.fixture.answers {
+        if path != "/v1/streams" && !differing.iter().any(|part| path.contains(part)) {
+            assert_contains(&Recorded::get(&client, basin, path).await.response, response, path);
+        }
+    }
+    new
+}
+
+#[apply(simulated_test!)]
+async fn a_backup_is_verified_and_restored_with_its_tokens_feeds_and_subscriptions() {
+    for release in later_releases() {
+        let (store, backup) = open(release).await;
+        assert_intact(&backup, 2).await;
+        let client = restore(&store, &backup).await.client();
+        let reader = client.with_token(store.fixture.token.as_ref().unwrap());
+        assert_eq!(reader.read("order-2", "seq_num=0").await.is(200).bodies(), ["placed"]);
+        assert_busy_feed(&client).await;
+        let mailer = client.get(&format!("/basins/{BASIN}/subscriptions/mailer")).send().await.is(200).json();
+        assert!(mailer["status"] == "paused" && mailer["prefix"] == "order-", "{mailer}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_backup_gets_a_generation_that_shares_its_objects_and_is_pruned() {
+    for release in later_releases() {
+        let (store, backup) = open(release).await;
+        store.clock.advance_ms(DAY_MS);
+        store.client().append_bodies("order-2", &["paid"]).await;
+        let saved = backup.save(&store.service(), None, Copies::Changes).await.unwrap();
+        assert!(saved.generation.damage.count == 0 && saved.written_bytes < 100_000, "{saved}");
+        assert_intact(&backup, 3).await;
+
+        let pruned = backup.prune(store.fixture.written_ms, Mode::Apply).await.unwrap();
+        assert_eq!((pruned.generations, pruned.kept), (2, 1), "{pruned}");
+        assert_intact(&backup, 1).await;
+        assert_eq!(restore(&store, &backup).await.client().read_all("order-2").await, ["placed", "paid"]);
+    }
+}
