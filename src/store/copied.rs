@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 
-use crate::store::local::VERSION_BYTES;
+use crate::store::local::file::VERSION_BYTES;
 use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, StoreUrl};
 
 /// Start of all objects with a checksum.

@@ -30,7 +30,7 @@
 
 mod batch;
 mod error;
-mod file;
+pub(super) mod file;
 mod lock;
 mod sequence;
 mod walk;
@@ -53,8 +53,6 @@ use error::Failure;
 use file::Version;
 use sequence::{Numbered, Sequence};
 use walk::Lister;
-
-pub(super) use file::VERSION_BYTES;
 
 /// Folder for temporary files. No key starts with it.
 const OWN_FOLDER: &str = ".leat";
