@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::storage::cas::header::Document;
+use crate::storage::cas::header::{Document, State};
 use crate::storage::damaged::{overwrite, salvage, set_aside};
 use crate::storage::format::journal::{Content, Entry, EntryId, Index};
 use crate::storage::format::salvage::Salvaged;
@@ -27,11 +27,23 @@ const END_ATTEMPTS_MAX: usize = 4_096;
 
 type Result<T> = std::result::Result<T, Error>;
 
+/// State of the stored index of a journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IndexState {
+    Intact,
+    /// It is damaged or missing, and the entries take its place.
+    Unusable,
+    /// Neither it nor any records are left. An index exists before a stream names its journal, and stays for good. So the journal
+    /// was never opened, or its streams may have lost records.
+    Vanished,
+}
+
 /// What a journal has, and what it lacks, from its index on.
 #[derive(Debug)]
 pub(crate) struct Survey {
     /// Whether the stored index is intact.
     pub(crate) has_index: bool,
+    has_vanished: bool,
     /// Number of the first entry that the index does not cover.
     indexed: u64,
     /// Number after the last entry that may have records.
@@ -62,10 +74,21 @@ impl Survey {
         from: u64,
         mut each: impl FnMut(&Entry) + Send,
     ) -> Result<Self> {
-        let (Index { next, newest, .. }, has_index) = read_index(store, id, 0).await?;
+        let (Index { next, newest, header, .. }, state) = read_index(store, id, 0).await?;
+        let has_index = state == IndexState::Intact || header.state == State::Tombstone;
         let (lost, damaged, gaps) = Default::default();
-        let mut survey =
-            Self { has_index, indexed: next, reach: next, end: None, lost, damaged, newest, next, gaps };
+        let mut survey = Self {
+            has_index,
+            has_vanished: state == IndexState::Vanished,
+            indexed: next,
+            reach: next,
+            end: None,
+            lost,
+            damaged,
+            newest,
+            next,
+            gaps,
+        };
         let read = move |number| async move {
             Ok::<_, Error>((number, salvage::<Entry>(store, &EntryId { journal: id, number }).await?))
         };
@@ -105,7 +128,7 @@ impl Survey {
 
     /// Whether nothing is left of the journal.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.has_index && self.next == 0
+        !self.has_index && self.next == 0 || self.has_vanished && self.reach == 0
     }
 }
 
@@ -145,30 +168,48 @@ pub(crate) async fn end_all(store: &dyn Store, now_ms: u64) -> Result<()> {
     ids.try_for_each_concurrent(READS_AT_ONCE, move |id| end(store, id, now_ms)).await
 }
 
-/// The index of a journal for a reader that is at entry `next`, and whether the stored one is intact.
+/// The index of a journal for a reader that is at entry `next`, and the state of the stored one.
 ///
 /// An index only saves requests, until the sweeper removes entries. Then the last entry of the owner has no records (I-22), and
 /// the manifests have everything before it.
-pub(crate) async fn read_index(store: &dyn Store, id: Incarnation, next: u64) -> Result<(Index, bool)> {
-    if let Some((Salvaged::Intact(index), _)) = salvage(store, &id).await? {
-        return Ok((index, true));
+pub(crate) async fn read_index(store: &dyn Store, id: Incarnation, next: u64) -> Result<(Index, IndexState)> {
+    let stored = salvage::<Index>(store, &id).await?;
+    if let Some((Salvaged::Intact(index), _)) = stored {
+        let state = if index.header.is_live() { IndexState::Intact } else { IndexState::Vanished };
+        return Ok((index, state));
     }
     let mut index = Index::first(id, 0, None);
     let first = numbers(store, id, next, LIST_PAGE_NAMES_MAX).await?;
-    if first.into_iter().zip(next..).all(|(number, expected)| number == expected) {
-        return Ok((index, false));
-    }
-    for number in all_numbers(store, id, next).await?.into_iter().rev() {
-        if let Some(Entry { content: Content::Append(portions), written_ms, .. }) =
-            entry(store, id, number).await?
-        {
-            if portions.is_empty() {
-                (index.next, index.written_ms) = (number + 1, written_ms);
+    let mut has_vanished = stored.is_none() && next == 0 && first.first() != Some(&0);
+    if !first.into_iter().zip(next..).all(|(number, expected)| number == expected) {
+        for number in all_numbers(store, id, next).await?.into_iter().rev() {
+            if let Some(Entry { content: Content::Append(portions), written_ms, .. }) =
+                entry(store, id, number).await?
+            {
+                if portions.is_empty() {
+                    (index.next, index.written_ms) = (number + 1, written_ms);
+                }
+                has_vanished = false;
+                break;
             }
-            break;
         }
     }
-    Ok((index, false))
+    Ok((index, if has_vanished { IndexState::Vanished } else { IndexState::Unusable }))
+}
+
+/// Writes a tombstone in the place of a missing index. It keeps a slow server from opening the journal. And once the journal has an
+/// end, it still tells the streams of a vanished one that they may have lost records.
+pub(crate) async fn mark_vanished(store: &dyn Store, id: Incarnation, now_ms: u64) -> Result<()> {
+    let mut tombstone = Index::first(id, now_ms, None);
+    tombstone.header.state = State::Tombstone;
+    match store.create(&Index::key(&id), tombstone.encode()).await {
+        Err(store::Error::Conflict { .. })
+            if store.get(&Index::key(&id)).await.is_ok_and(|of| of.is_some()) =>
+        {
+            Ok(())
+        }
+        written => written.map(drop).map_err(Error::Store),
+    }
 }
 
 /// Writes an index over a damaged, missing or earlier one.

@@ -155,6 +155,9 @@ impl StreamJournal {
             writer.probes.wait(arrived).await;
         }
         log.catch_up_for_read(attached.from, arrived).await?;
+        if log.has_vanished() {
+            Box::pin(log.check_exists()).await?;
+        }
         Ok(Some(JournalRead { newest: log.newest_of(&self.hash), log }))
     }
 
@@ -169,7 +172,10 @@ impl StreamJournal {
         let Some(attached) = version.doc.journal else { return Ok(Some(version.clone())) };
         let read = read.filter(|read| read.log.id == attached.journal).or_else(|| {
             let log = self.log(attached);
-            log.has_ended_before(requested).then(|| JournalRead { newest: log.newest_of(&self.hash), log })
+            // Otherwise the journal may have lost records, which a read finds out.
+            let is_whole = log.next() >= attached.from && !log.has_vanished();
+            (is_whole && log.has_ended_before(requested))
+                .then(|| JournalRead { newest: log.newest_of(&self.hash), log })
         });
         let Some(JournalRead { log, newest }) = read else { return Ok(None) };
         let Some(number) = newest.filter(|number| *number >= attached.included) else {

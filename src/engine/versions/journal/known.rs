@@ -21,6 +21,8 @@ pub(super) const SMALL_INDEX_STREAMS: usize = 16_384;
 pub(super) struct Known {
     /// Whether the index was read.
     has_index: bool,
+    /// Whether nothing was left of the journal then.
+    pub(super) has_vanished: bool,
     /// Time at which this process last began to read new entries.
     read_ms: u64,
     /// Number of the first entry that is not known.

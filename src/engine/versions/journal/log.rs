@@ -17,7 +17,8 @@ use crate::storage::cas::document::{Versioned, load};
 use crate::storage::cas::header::Document;
 use crate::storage::format::journal::{Content, Entry, EntryId, Index, Portion};
 use crate::storage::frame::{Damaged, Place};
-use crate::storage::{format::salvage::original_frame, journal_survey, key};
+use crate::storage::journal_survey::{self, IndexState};
+use crate::storage::{format::salvage::original_frame, key};
 use crate::store::Store;
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 use crate::types::time::{Clock, Deadline};
@@ -165,9 +166,27 @@ impl Log {
     }
 
     async fn load_index(&self) -> Result<()> {
-        let (index, _) = journal_survey::read_index(&*self.shared.store, self.id, self.next()).await?;
-        self.known().add_index(&index);
+        let (index, state) = journal_survey::read_index(&*self.shared.store, self.id, self.next()).await?;
+        let mut known = self.known();
+        known.add_index(&index);
+        known.has_vanished = state == IndexState::Vanished && known.role == Role::Reader;
         Ok(())
+    }
+
+    /// Whether nothing was left of the journal when its index was last requested.
+    pub(crate) fn has_vanished(&self) -> bool {
+        self.known().has_vanished
+    }
+
+    /// Fails if nothing is left of a journal that a stream names.
+    pub(crate) async fn check_exists(&self) -> Result<()> {
+        if self.has_vanished() {
+            // Its objects may have been put back.
+            self.load_index().await?;
+            self.catch_up().await?;
+        }
+        let why = || Damaged::new("journal", "all its objects are missing, although a stream names it");
+        if self.has_vanished() { Err(Error::damaged(key::journal(self.id), why())) } else { Ok(()) }
     }
 
     /// Reads all entries up to the end of the journal, by requests sent after this call.
@@ -437,7 +456,8 @@ impl Log {
         self.known().add_index(&first);
         self.known().role = Role::Owner;
         *index = self.replace_index(None, first, deadline).await?;
-        Ok(())
+        // Otherwise this process was so slow that the sweeper has given the journal up.
+        if index.is_some() { Ok(()) } else { Err(Error::Expired { key: Index::key(&self.id) }) }
     }
 
     /// Writes the index again, so that others need to read the entries after it only. Succeeds only if the stored index covers

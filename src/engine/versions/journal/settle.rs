@@ -49,6 +49,9 @@ pub(crate) async fn settle_journal(engine: &Engine, id: Incarnation) -> Result<S
     if !log.has_ended() && idle_at_ms > now_ms {
         return Ok(Settled::Later { at_ms: idle_at_ms });
     }
+    if log.has_vanished() {
+        journal_survey::mark_vanished(&*engine.store, id, now_ms).await?;
+    }
     log.catch_up_checked().await?;
     log.end(deadline()).await?;
     // Others must begin to read after the entries that will be removed.
