@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::config::{ExpressStore, Stores};
 use crate::service::{Options, usage::Prices};
-use crate::storage::key;
 use crate::storage::startup::{self, NamedStore, OpenMode, OpenedStore, StartupError};
+use crate::storage::{format::store_record::StoreRecord, identified::Identified, key};
 use crate::store::{self, Metered, Quirks, Retrying, S3Options, Store, StoreUrl, WithExpress};
 use crate::types::{error, time::Clock};
 
@@ -48,6 +48,13 @@ pub(crate) async fn exists(stores: &Stores) -> Result<bool, BoxError> {
     Ok(store.get(key::STORE).await?.is_some())
 }
 
+/// Whether the store with this id is at a URL.
+pub(crate) async fn is_at(url: &StoreUrl, id: &str) -> Result<bool, BoxError> {
+    let store = Retrying::new(connect(url, &Clock::system()).await?.store);
+    let record = store.get(key::STORE).await?.and_then(|found| StoreRecord::decode(&found.bytes).ok());
+    Ok(record.is_some_and(|record| record.id.to_string() == id))
+}
+
 /// The main store and the express store.
 pub(crate) struct Both {
     /// The two as one.
@@ -80,6 +87,12 @@ pub(crate) async fn open_both(
         Err(_) if express.endpoint == connected.endpoint => opened.with_workarounds(express.store),
         // It is used when its outage ends, and its quirks are unknown. Assume the one that could lose data.
         Err(_) => Quirks { replaces_missing: true, ..Quirks::default() }.work_around(express.store),
+    };
+    // It multiplies the requests for missing objects. So a server needs a reason for it, unlike the commands that look for damage.
+    let is_in_doubt = named_express.is_err() || matches!(mode, OpenMode::Existing | OpenMode::ReadOnly);
+    let express_store = match main.record.express.as_ref().filter(|_| is_in_doubt) {
+        Some(known) => Arc::new(Identified::new(express_store, known.id.clone())),
+        None => express_store,
     };
     let both = WithExpress::new(main.store.clone(), express_store, key::EXPRESS);
     Ok(Both {

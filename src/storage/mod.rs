@@ -8,6 +8,7 @@
 //! | [`frame`] | header and checksum of stored documents |
 //! | [`placement`] | manifests in the express store |
 //! | [`startup`] | opening a store |
+//! | [`identified`] | tells a store that is not there from one that has lost objects |
 //! | `basin_catalog` | adds missing entries to the list of basins |
 //! | `lost_stream` | recognises streams whose manifest was lost |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
@@ -19,6 +20,7 @@ pub(crate) mod feed_marking;
 pub(crate) mod feed_role;
 pub mod format;
 pub mod frame;
+pub mod identified;
 pub(crate) mod journal_survey;
 pub mod key;
 pub(crate) mod lost_stream;
