@@ -3,7 +3,7 @@
 //! It only reads, and runs beside writers and sweepers. Its memory does not depend on the number of streams.
 
 use std::panic::resume_unwind;
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -13,10 +13,13 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::engine::{self, Engine, ManifestVersion};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, identity::Identity};
+use crate::storage::format::{
+    basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
+};
 use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::storage::{self, Error, frame::Damaged};
 use crate::store::{self, ListQuery, Listed, Store};
+use crate::types::id::{Incarnation, StreamHash};
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{BucketName, ContainerName, StreamName, StreamNamePart};
 
@@ -95,6 +98,45 @@ impl Container {
         };
         Identity { kind, container: self.header().incarnation, name: name.clone() }
     }
+}
+
+/// The containers that have streams of this kind but no readable record, and the number of damaged records.
+pub(crate) async fn unowned_catalogs(
+    store: &dyn Store,
+    kind: StreamKind,
+) -> Result<(Vec<Incarnation>, usize), Error> {
+    // Catalogs are listed first, because they are written after their records.
+    let mut catalogs = Vec::new();
+    let mut query = ListQuery { prefix: "catalog/".to_owned(), start_after: None, limit: 1 };
+    while let Some(first) = store.list(query.clone()).await.map_err(Error::Store)?.pop() {
+        let id = first.key.split('/').nth(1).and_then(Incarnation::parse);
+        query.start_after = id.map(|id| key::catalog(id) + "z").max(Some(first.key));
+        catalogs.extend(id);
+    }
+    let (mut owned, mut damaged) = (HashSet::new(), 0);
+    for name in Container::names(store).await? {
+        match Container::load(store, &name).await {
+            Err(error) if error.is_damaged() => damaged += 1,
+            found => owned.extend(found?.map(|found| found.header().incarnation)),
+        }
+    }
+    let mut unowned = Vec::new();
+    for id in catalogs.into_iter().filter(|id| owned.insert(*id)) {
+        let first = ListQuery { prefix: key::catalog(id), start_after: None, limit: 16 };
+        for listed in store.list(first).await.map_err(Error::Store)? {
+            let Some(CatalogEntry { name, .. }) = key::parse_catalog_entry(id, &listed.key) else { continue };
+            let found = store.get(&key::manifest(&StreamHash::new(kind, id, name.as_str()))).await;
+            let is_tombstone = |manifest: Manifest| manifest.header.state == State::Tombstone;
+            if found
+                .map_err(Error::Store)?
+                .is_some_and(|of| !Manifest::decode_any(&of.bytes).is_ok_and(is_tombstone))
+            {
+                unowned.push(id);
+                break;
+            }
+        }
+    }
+    Ok((unowned, damaged))
 }
 
 /// Streams of a basin or bucket that a walk visits.

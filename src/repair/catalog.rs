@@ -1,7 +1,5 @@
 //! Repairs records of basins and buckets, catalog entries and due markers.
 
-use std::collections::HashSet;
-
 use bytes::Bytes;
 use futures::TryStreamExt;
 
@@ -13,7 +11,7 @@ use crate::storage::damaged::salvage;
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, due_marker::DueMarker};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::Salvaged};
 use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
-use crate::store::{ListQuery, Object, Store, list_all};
+use crate::store::{Object, Store, list_all};
 use crate::types::config::{BasinConfig, RetentionPolicy};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::{BasinName, BucketName, ContainerName};
@@ -27,7 +25,7 @@ pub(super) async fn replace_container(work: &mut Work<'_>, name: &ContainerName)
     };
     let Some(object) = destroyed else { return Ok(()) };
     let listed: Vec<_> = basin_entries(work.store()).await?;
-    let (catalogs, damaged) = unowned_catalogs(work.store(), kind).await?;
+    let (catalogs, damaged) = walk::unowned_catalogs(work.store(), kind).await?;
     let is_named = |id: &&Incarnation| {
         listed.contains(&(name.clone(), **id))
             || object.bytes.windows(Incarnation::BYTES).any(|at| at == id.as_bytes())
@@ -68,6 +66,9 @@ pub(super) async fn add_container(work: &mut Work<'_>, kind: StreamKind, id: Inc
         }
     }
     work.does(format!("keep all its streams in {name}"));
+    if name.as_str() == text {
+        work.loses("its name: restart the servers, which may still use these streams under that name");
+    }
     write_record(work, &name, id, None).await
 }
 
@@ -118,37 +119,6 @@ async fn basin_entries(store: &dyn Store) -> Result<Vec<(ContainerName, Incarnat
         ))
     };
     Ok(list_all(store, key::BASIN_ENTRIES.to_owned()).await?.iter().filter_map(|of| parse(&of.key)).collect())
-}
-
-/// The containers that have streams of this kind but no readable record, and the number of damaged records.
-async fn unowned_catalogs(store: &dyn Store, kind: StreamKind) -> Result<(Vec<Incarnation>, usize)> {
-    // Catalogs are listed first, because they are written after their records.
-    let mut catalogs = Vec::new();
-    let mut query = ListQuery { prefix: "catalog/".to_owned(), start_after: None, limit: 1 };
-    while let Some(first) = store.list(query.clone()).await?.pop() {
-        let id = first.key.split('/').nth(1).and_then(Incarnation::parse);
-        query.start_after = id.map(|id| key::catalog(id) + "z").max(Some(first.key));
-        catalogs.extend(id);
-    }
-    let (mut owned, mut damaged) = (HashSet::new(), 0);
-    for name in Container::names(store).await? {
-        match Container::load(store, &name).await {
-            Err(error) if error.is_damaged() => damaged += 1,
-            found => owned.extend(found?.map(|found| found.header().incarnation)),
-        }
-    }
-    let mut unowned = Vec::new();
-    for id in catalogs.into_iter().filter(|id| owned.insert(*id)) {
-        for listed in store.list(ListQuery { prefix: key::catalog(id), start_after: None, limit: 16 }).await?
-        {
-            let Some(CatalogEntry { name, .. }) = key::parse_catalog_entry(id, &listed.key) else { continue };
-            if store.get(&key::manifest(&StreamHash::new(kind, id, name.as_str()))).await?.is_some() {
-                unowned.push(id);
-                break;
-            }
-        }
-    }
-    Ok((unowned, damaged))
 }
 
 pub(super) async fn list_basin(work: &mut Work<'_>, name: &BasinName, id: Incarnation) -> Result<()> {

@@ -7,13 +7,16 @@ use std::collections::{BTreeMap, HashSet};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::repair::work::{Result, Work, records};
-use crate::repair::writer::{Writer, metered_bytes, span};
+use crate::repair::work::{Result, Work};
+use crate::repair::writer::{Writer, span};
+use crate::service::durable::is_json_message;
 use crate::storage::format::index::{Page, Ref};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::format::placeholder::metered_bytes;
 use crate::storage::format::salvage::{self, Salvaged, Slot};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::store::{Store, list_all};
+use crate::types::display::records;
 use crate::types::{display::count, id::ObjectId};
 
 /// Chunks that are read at the same time.
@@ -53,8 +56,7 @@ impl Chunk {
         (!is_durable || r.last_timestamp > 0).then(|| Self {
             r: Ref { metered_bytes: all().map(|record| metered_bytes(stream, record)).sum(), ..r },
             ends: [end(slots.first()), end(slots.last())],
-            is_json: is_durable
-                && all().all(|of| serde_json::from_slice::<serde::de::IgnoredAny>(&of.body).is_ok()),
+            is_json: is_durable && all().all(|of| is_json_message(&of.body)),
             is_text: is_durable && all().all(|of| std::str::from_utf8(&of.body).is_ok()),
         })
     }

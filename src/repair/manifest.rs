@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 
 use crate::repair::journal::{Journals, Pending};
-use crate::repair::work::{Error, Result, Work, records};
+use crate::repair::work::{Error, Result, Work};
 use crate::repair::{
     catalog::{find_by_marker, list_again},
     feed::feed_at,
@@ -25,10 +25,10 @@ use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
 use crate::storage::placement::{Pointer, is_lost};
 use crate::storage::{self, unusable_manifest::UnusableManifest};
 use crate::store::{self, Object, list_all};
-use crate::types::config::RetentionPolicy;
 use crate::types::durable::{ContentType, Lifetime};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::StreamName;
+use crate::types::{config::RetentionPolicy, display::records};
 use crate::walk;
 
 /// Replaces a manifest that cannot be read.
@@ -71,6 +71,8 @@ pub(super) async fn replace_stray(work: &mut Work<'_>, journals: &Journals, hash
         }
         object = Some(destroyed);
     }
+    // A server may still append to it.
+    journals.search(work, hash).await?;
     work.does("mark the stream as deleted");
     work.loses("the stream, unless it was deleted");
     // A tombstone keeps only the hash of its identity.

@@ -52,18 +52,8 @@ pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &
 
 /// The version after `now` with other refs, if it still has all that they replace and may name the new objects (I-8).
 fn edit(base: &Manifest, now: &Manifest, replaced: &HashMap<ObjectId, Option<Ref>>) -> Option<Manifest> {
-    let (mut next, mut found) = (now.next(), 0);
-    let mut keeps = |r: &mut Ref| {
-        let Some(new) = replaced.get(&r.id) else { return true };
-        found += 1;
-        *r = new.unwrap_or(*r);
-        new.is_some()
-    };
-    next.levels.iter_mut().for_each(|refs| refs.retain_mut(&mut keeps));
-    if let Some(durable) = &mut next.log.durable {
-        durable.snapshot_ref.take_if(|snapshot| !keeps(&mut snapshot.object));
-        durable.producers.page.take_if(|page| !keeps(&mut page.object));
-    }
+    let mut next = now.next();
+    let found = next.replace_objects(replaced);
     next.classes_used |= base.data_class().bit();
     let context = |of: &Manifest| (of.header.incarnation, of.collection_epoch);
     (context(now) == context(base) && found == replaced.len()).then_some(next)

@@ -1,7 +1,5 @@
 //! One step of a repair. The same code plans it, without writes, and carries it out.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 
 use crate::engine::{self, Engine};
@@ -109,13 +107,5 @@ impl<'a> Work<'a> {
     pub(super) async fn correct(&mut self, key: &str, original: Bytes, damaged: &Object) -> Result<()> {
         self.does("correct one flipped bit");
         self.overwrite(key, original, Some(damaged)).await
-    }
-}
-
-/// Names some sequence numbers, for example `records 4 to 7`.
-pub(super) fn records(range: &Range<u64>) -> String {
-    match range.end - range.start {
-        1 => format!("record {}", range.start),
-        _ => format!("records {} to {}", range.start, range.end.saturating_sub(1)),
     }
 }

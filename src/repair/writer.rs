@@ -1,18 +1,14 @@
 //! Writes the chunks and index pages of a repaired stream.
-//!
-//! Each lost record gets a placeholder. So sequence numbers stay dense, and every version of Leat reads the stream.
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
-use crate::repair::work::{Result, Work, records};
+use crate::repair::work::{Result, Work};
 use crate::storage::format::index::{Page, Ref, Target};
-use crate::storage::format::record::{RunWriter, StampedRecord};
+use crate::storage::format::placeholder::{Rebuilt, add_range, metered_bytes, placeholder, rebuild};
+use crate::storage::format::record::RunWriter;
 use crate::storage::format::{chunk::ChunkWriter, manifest::Manifest, salvage::Slot, tail::InlineCommit};
 use crate::storage::{self, key};
-use crate::types::id::ObjectId;
-use crate::types::record::{Header, SequencedRecord};
+use crate::types::{display::records, id::ObjectId};
 
 /// Placeholders in one chunk.
 const PLACEHOLDERS_MAX: u32 = 100_000;
@@ -40,12 +36,6 @@ pub(super) fn span(seq_nums: Range<u64>, timestamps: (u64, u64), arrivals_ms: (u
     }
 }
 
-/// Metered bytes that a record has in this stream.
-pub(super) fn metered_bytes(stream: &Manifest, record: &StampedRecord) -> u64 {
-    let StampedRecord { timestamp, headers, body } = record.clone();
-    stream.metered_bytes_of(&SequencedRecord { seq_num: 0, timestamp, headers, body })
-}
-
 impl<'a, 'w> Writer<'a, 'w> {
     pub(super) fn new(work: &'a mut Work<'w>, stream: &'a Manifest) -> Self {
         Self { work, stream, lost: Vec::new() }
@@ -53,24 +43,6 @@ impl<'a, 'w> Writer<'a, 'w> {
 
     pub(super) fn key(&self, r: &Ref) -> String {
         r.key(&self.stream.hash, self.stream.header.incarnation)
-    }
-
-    /// The placeholder for these records, which count as lost.
-    fn give_up(&mut self, lost: Range<u64>, timestamp: u64) -> StampedRecord {
-        match self.lost.last_mut() {
-            Some(last) if last.end == lost.start => last.end = lost.end,
-            _ => self.lost.push(lost),
-        }
-        let header =
-            |name: &'static str, value: &'static str| vec![Header { name: name.into(), value: value.into() }];
-        let (headers, body): (_, &[u8]) = match (&self.stream.log.durable, self.stream.cipher) {
-            (Some(durable), _) if durable.content_type.is_json() => (Vec::new(), br#"{"leat-lost":true}"#),
-            (Some(_), _) => (Vec::new(), b""),
-            // Without the key, only a command can be written. This one trims nothing.
-            (None, Some(_)) => (header("", "trim"), &[0; 8]),
-            (None, None) => (header("leat-lost", "true"), b""),
-        };
-        StampedRecord { timestamp, headers, body: Bytes::from_static(body) }
     }
 
     /// Reports the lost records, apart from trimmed ones. Returns their number.
@@ -86,25 +58,10 @@ impl<'a, 'w> Writer<'a, 'w> {
 
     /// Writes a chunk with the numbers and times of `span`. Records beyond the slots are lost.
     pub(super) async fn chunk(&mut self, span: Ref, slots: Vec<Slot>) -> Result<Ref> {
-        let mut chunk = ChunkWriter::new(self.stream.header.incarnation);
-        let (mut timestamp, mut arrival_ms, mut metered) = (span.timestamp_floor, span.first_arrival_ms, 0);
-        let mut slots = slots.into_iter();
-        for seq_num in span.base_seq..span.end_seq() {
-            let slot = slots.next().flatten();
-            let (at_ms, record) = slot.unwrap_or_else(|| (0, self.give_up(seq_num..seq_num + 1, 0)));
-            let (at_ms, stamp) = match seq_num + 1 == span.end_seq() {
-                true => (span.last_arrival_ms, span.last_timestamp),
-                false => (at_ms.min(span.last_arrival_ms), record.timestamp.min(span.last_timestamp)),
-            };
-            if seq_num == span.base_seq || at_ms > arrival_ms {
-                arrival_ms = arrival_ms.max(at_ms);
-                chunk.begin_commit(arrival_ms);
-            }
-            timestamp = timestamp.max(stamp);
-            chunk.push(timestamp, &record.headers, &record.body);
-            metered += metered_bytes(self.stream, &record);
-        }
-        self.put_chunk(chunk, Ref { metered_bytes: metered, ..span }).await
+        let Rebuilt { chunk, bytes, lost } = rebuild(self.stream, span, slots);
+        lost.into_iter().for_each(|lost| add_range(&mut self.lost, lost));
+        self.work.put(&self.key(&chunk), bytes).await?;
+        Ok(chunk)
     }
 
     async fn put_chunk(&self, chunk: ChunkWriter, span: Ref) -> Result<Ref> {
@@ -134,7 +91,8 @@ impl<'a, 'w> Writer<'a, 'w> {
         last_timestamp: u64,
         arrival_ms: u64,
     ) -> InlineCommit {
-        let (record, mut run) = (self.give_up(lost.clone(), last_timestamp), RunWriter::default());
+        add_range(&mut self.lost, lost.clone());
+        let (record, mut run) = (placeholder(self.stream, last_timestamp), RunWriter::default());
         lost.for_each(|_| run.push(last_timestamp, &record.headers, &record.body));
         let (count, metered_bytes) = (run.count(), run.count() * metered_bytes(self.stream, &record));
         InlineCommit { arrival_ms, last_timestamp, count, metered_bytes, run: run.finish() }

@@ -1,7 +1,7 @@
 //! Replaces manifests that are damaged or missing, or whose journal is.
 
 use crate::storage::Error;
-use crate::storage::cas::commit::check_writer;
+use crate::storage::cas::{commit::check_writer, header::State};
 use crate::storage::damaged::{overwrite, salvage};
 use crate::storage::feed_marking::mark_shortened;
 use crate::storage::format::manifest::{EXPRESS_USED, INDEX_USED, Manifest};
@@ -35,7 +35,10 @@ impl<'a> UnusableManifest<'a> {
         let intact = if let Some(Salvaged::Intact(manifest)) = read { Some(manifest) } else { None };
         if let Some(intact) = &intact {
             check_writer(intact, identity)?;
-            in_express.clear();
+            // A tombstone may have taken the place of a lost pointer, whose version a server still appends to.
+            if intact.header.state != State::Tombstone {
+                in_express.clear();
+            }
         }
         let Identity { container, name, .. } = identity;
         let listed = list_all(store, key::catalog_name(*container, name)).await.map_err(Error::Store)?;
@@ -64,16 +67,35 @@ impl<'a> UnusableManifest<'a> {
         Ok(())
     }
 
-    /// Ends the incarnations of these entries. The sweeper removes their objects.
+    /// Ends the incarnations of these entries, because they are lost. The sweeper removes their objects.
     pub(crate) async fn end(&self, entries: &[CatalogEntry], now_ms: u64) -> Result<()> {
+        self.write_tombstone(self.tombstone(entries), entries, now_ms).await
+    }
+
+    /// Deletes the stream for a user. The tombstone has no lineage, so that a backup does not take it for a loss.
+    pub(crate) async fn delete(&self, now_ms: u64) -> Result<()> {
+        let mut tombstone = self.tombstone(&self.entries);
+        tombstone.header = tombstone.header.with_lineage(None);
+        self.write_tombstone(tombstone, &self.entries, now_ms).await
+    }
+
+    fn tombstone(&self, entries: &[CatalogEntry]) -> Manifest {
         let unknown = CatalogEntry::unknown(self.identity.name.clone(), Incarnation::fresh());
-        let tombstone = match self.intact.as_ref() {
+        match self.intact.as_ref() {
             Some(live) if live.header.is_live() => live.tombstone(String::new()),
             earlier => {
                 let newest = entries.last().unwrap_or(&unknown);
                 Manifest::tombstone_of_creation(self.identity, earlier, newest, String::new())
             }
-        };
+        }
+    }
+
+    async fn write_tombstone(
+        &self,
+        tombstone: Manifest,
+        entries: &[CatalogEntry],
+        now_ms: u64,
+    ) -> Result<()> {
         self.replace(tombstone, now_ms).await?;
         for entry in entries {
             let key = key::catalog_entry(self.identity.container, entry);

@@ -1,5 +1,7 @@
 //! Formats sizes and durations for people.
 
+use std::ops::Range;
+
 /// Formats a size, for example `512 B` or `1.5 MiB`.
 #[must_use]
 pub fn size(bytes: u64) -> String {
@@ -17,6 +19,14 @@ pub fn size(bytes: u64) -> String {
         (value, unit) = (value / 1024.0, larger);
     }
     format!("{value:.1} {unit}")
+}
+
+/// Names some sequence numbers, for example `records 4 to 7`.
+pub(crate) fn records(range: &Range<u64>) -> String {
+    match range.end - range.start {
+        1 => format!("record {}", range.start),
+        _ => format!("records {} to {}", range.start, range.end.saturating_sub(1)),
+    }
 }
 
 /// Formats a number of seconds in the largest unit that needs no fraction, for example `7 days` or `90 seconds`.

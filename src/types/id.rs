@@ -75,6 +75,12 @@ random_id! {
 }
 
 random_id! {
+    /// Id of the versions of a manifest that follow each other, also across deletions. One that is written in the place of a
+    /// lost manifest has another lineage.
+    Lineage, 8
+}
+
+random_id! {
     /// Id of one existence of a basin, bucket or stream. If it is deleted and created again, it gets a new one, so old
     /// data and late requests cannot affect the new stream.
     Incarnation, 16

@@ -39,6 +39,11 @@ pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<R
     Ok(messages)
 }
 
+/// Whether a stream of JSON can have a message with this body.
+pub(crate) fn is_json_message(body: &[u8]) -> bool {
+    serde_json::from_slice(body).is_ok_and(|value| depth(value) <= JSON_DEPTH_MAX + 1)
+}
+
 /// Checks that a Durable Stream can have this record: it could have come from [`messages`], a repair or a feed.
 ///
 /// A repair leaves messages without bytes in streams that are not JSON, and an event puts one object around its message.
@@ -48,9 +53,7 @@ pub(crate) fn check_message(content_type: &ContentType, record: &Record) -> Resu
     {
         return Err("a message of a Durable Stream must have no headers".to_owned());
     }
-    let is_value =
-        || serde_json::from_slice(&record.body).is_ok_and(|value| depth(value) <= JSON_DEPTH_MAX + 1);
-    if content_type.is_json() && !is_value() {
+    if content_type.is_json() && !is_json_message(&record.body) {
         return Err(format!(
             "with the `content_type` of JSON, a body must be one JSON value, nested at most {JSON_DEPTH_MAX} times"
         ));

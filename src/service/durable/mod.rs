@@ -23,7 +23,7 @@ pub use buckets::{BucketInfo, ListedStream, StreamPage};
 pub use create_request::{Creation, Expected, ForkOf};
 pub(super) use error::stream_error;
 pub use error::{Error, Result};
-pub(crate) use messages::check_message;
+pub(crate) use messages::{check_message, is_json_message};
 pub(crate) use precondition::Precondition;
 pub use read::{ReadFrom, StreamReader};
 pub use snapshots::StreamSnapshot;

@@ -72,7 +72,7 @@ impl Service {
             Some(None) => return Ok(false),
             None => journal_survey::end_all(&*store, now_ms).await?,
         }
-        found.end(&found.entries, now_ms).await?;
+        found.delete(now_ms).await?;
         Ok(true)
     }
 

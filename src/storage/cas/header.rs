@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::frame::{Damaged, PROTECTED_WRITER, WRITER};
 use crate::types::config::Protection;
-use crate::types::id::{CommitId, Incarnation};
+use crate::types::id::{CommitId, Incarnation, Lineage};
 use crate::types::limits::RING_COMMITS_MAX;
 
 /// More versions than any document can have lost.
@@ -81,6 +81,8 @@ pub struct DocumentHeader {
     origin: Option<Incarnation>,
     /// Part of this incarnation in a feed.
     feed_role: Option<Arc<FeedRole>>,
+    /// Only manifests have one, and not those that an earlier release has written.
+    lineage: Option<Lineage>,
 }
 
 /// Stored form: field 1 of every document.
@@ -100,6 +102,8 @@ pub struct DocumentHeaderProto {
     origin: Bytes,
     #[prost(message, optional, tag = "7")]
     feed_role: Option<FeedRoleProto>,
+    #[prost(bytes = "bytes", tag = "8")]
+    lineage: Bytes,
 }
 
 impl DocumentHeader {
@@ -115,6 +119,7 @@ impl DocumentHeader {
             is_protected: false,
             origin: None,
             feed_role: None,
+            lineage: None,
         }
     }
 
@@ -174,6 +179,16 @@ impl DocumentHeader {
 
     pub(crate) fn set_origin(&mut self, origin: Incarnation) {
         self.origin = Some(origin);
+    }
+
+    /// This header with another lineage.
+    pub(crate) fn with_lineage(self, lineage: Option<Lineage>) -> Self {
+        Self { lineage, ..self }
+    }
+
+    /// Whether the manifest is known to have been lost since this earlier version of it (I-28).
+    pub(crate) fn was_lost_since(&self, earlier: &Self) -> bool {
+        self.lineage.is_some() && self.lineage != earlier.lineage
     }
 
     pub(crate) fn feed_role(&self) -> Option<&FeedRole> {
@@ -259,14 +274,23 @@ impl DocumentHeader {
             is_protected: self.is_protected,
             feed_role: self.feed_role().map(FeedRole::to_proto),
             origin: self.origin.map(|origin| Bytes::copy_from_slice(origin.as_bytes())).unwrap_or_default(),
+            lineage: self.lineage.map(|id| Bytes::copy_from_slice(id.as_bytes())).unwrap_or_default(),
         }
     }
 
     /// Reads the stored form.
     pub fn from_proto(proto: Option<&DocumentHeaderProto>, min_writer: u8) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("document header", why);
-        let DocumentHeaderProto { version, incarnation, state, ring, is_protected, origin, feed_role } =
-            proto.ok_or_else(|| damaged("missing"))?;
+        let DocumentHeaderProto {
+            version,
+            incarnation,
+            state,
+            ring,
+            is_protected,
+            origin,
+            feed_role,
+            lineage,
+        } = proto.ok_or_else(|| damaged("missing"))?;
         let ring: Option<Vec<_>> = ring.chunks(CommitId::BYTES).map(CommitId::from_slice).collect();
         let ring = ring.filter(|ring| !ring.is_empty()).ok_or_else(|| damaged("invalid commit ids"))?;
         let feed_role =
@@ -281,6 +305,7 @@ impl DocumentHeader {
             is_protected: *is_protected,
             origin: Incarnation::from_slice(origin),
             feed_role: feed_role.transpose()?.map(Arc::new),
+            lineage: Lineage::from_slice(lineage),
         })
     }
 }

@@ -6,6 +6,8 @@
 //! Field 20 is the durable state of a Durable Streams stream, and 21 has pending trims. Field 40 has the outcomes of the inbox.
 //! Fields 60 and 61 name a journal.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 
 use crate::storage::cas::header::{Document, DocumentHeader, State};
@@ -22,7 +24,7 @@ use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::types::config::{RetentionPolicy, StreamConfig};
 use crate::types::encryption::Cipher;
-use crate::types::id::{Incarnation, StreamHash};
+use crate::types::id::{Incarnation, Lineage, ObjectId, StreamHash};
 use crate::types::limits::INDEX_LEVELS_MAX;
 use crate::types::name::StreamName;
 use crate::types::record::{FencingToken, SequencedRecord, StreamPosition};
@@ -118,8 +120,7 @@ impl Manifest {
     /// An empty stream, over nothing or over the tombstone of an earlier incarnation.
     #[must_use]
     pub fn new(identity: &Identity, tombstone: Option<&Self>, entry: &CatalogEntry, due: String) -> Self {
-        let header = tombstone.map(|tombstone| &tombstone.header);
-        let header = DocumentHeader::of_new_incarnation(header, entry.incarnation, State::Live);
+        let header = first_header(tombstone, entry.incarnation, State::Live);
         let hash = identity.hash();
         Self {
             identity: Some(identity.clone()),
@@ -137,8 +138,7 @@ impl Manifest {
         entry: &CatalogEntry,
         due: String,
     ) -> Self {
-        let header = tombstone.map(|tombstone| &tombstone.header);
-        let header = DocumentHeader::of_new_incarnation(header, entry.incarnation, State::Tombstone);
+        let header = first_header(tombstone, entry.incarnation, State::Tombstone);
         let blank = Self::blank(identity.hash(), header, tombstone, entry.created_at_ms, due);
         // The creation may have written its manifest there.
         let classes_used = blank.classes_used | EXPRESS_USED;
@@ -318,6 +318,23 @@ impl Manifest {
         if let Target::Chunk { class, .. } = chunk.target {
             self.classes_used |= class.bit();
         }
+    }
+
+    /// Replaces the refs to some objects. `None` removes a snapshot or producer page. Returns how many were found.
+    pub(crate) fn replace_objects(&mut self, replaced: &HashMap<ObjectId, Option<Ref>>) -> usize {
+        let mut found = 0;
+        let mut keeps = |r: &mut Ref| {
+            let Some(new) = replaced.get(&r.id) else { return true };
+            found += 1;
+            *r = new.unwrap_or(*r);
+            new.is_some()
+        };
+        self.levels.iter_mut().for_each(|refs| refs.retain_mut(&mut keeps));
+        if let Some(durable) = &mut self.log.durable {
+            durable.snapshot_ref.take_if(|snapshot| !keeps(&mut snapshot.object));
+            durable.producers.page.take_if(|page| !keeps(&mut page.object));
+        }
+        found
     }
 
     /// Sequence number of the first record in the inline tail.
@@ -502,6 +519,14 @@ impl Document for Manifest {
         next.check_marker()?;
         next.check_held()?;
         next.check_size(limits)
+    }
+}
+
+/// Header of the first version of an incarnation. Over nothing, it begins a lineage (I-28).
+fn first_header(tombstone: Option<&Manifest>, incarnation: Incarnation, state: State) -> DocumentHeader {
+    match tombstone {
+        Some(tombstone) => tombstone.header.next(incarnation, state),
+        None => DocumentHeader::first(incarnation, state).with_lineage(Some(Lineage::fresh())),
     }
 }
 

@@ -60,6 +60,15 @@ async fn a_durable_stream_is_rebuilt() {
 }
 
 #[apply(simulated_test!)]
+async fn a_rebuilt_stream_is_not_called_json_if_its_messages_are_not_utf_8() {
+    let cluster = small();
+    cluster.process().create("s", &new("")).await.expect("created");
+    cluster.process().post("s", post(&[&b"\""[..], &[0xe9; 2_000], b"\""].concat())).await.expect("appended");
+    harm_manifest(&cluster, Harm::Overwritten).await;
+    assert!(repair(&cluster).await.contains("its content type is now \"application/octet-stream\""));
+}
+
+#[apply(simulated_test!)]
 async fn the_name_of_a_stream_of_which_nothing_is_left_becomes_free() {
     for (how, is_deleted) in [(Harm::Overwritten, false), (Harm::Removed, false), (Harm::Overwritten, true)] {
         let cluster = Cluster::timed();

@@ -88,7 +88,7 @@ async fn repair_through(cluster: &Cluster, store: Arc<dyn Store>) -> String {
     panic!("problems remain:\n{shown}");
 }
 
-async fn repair(cluster: &Cluster) -> String {
+pub(crate) async fn repair(cluster: &Cluster) -> String {
     repair_through(cluster, cluster.store.clone()).await
 }
 
