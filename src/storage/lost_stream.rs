@@ -7,7 +7,7 @@
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::storage::format::{identity::Identity, manifest::Manifest};
-use crate::storage::key::{self, DataClass};
+use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::storage::{Error, cas::document::load};
 use crate::store::{self, ListQuery, Listed, Store, list_all};
 use crate::types::id::Incarnation;
@@ -63,6 +63,22 @@ impl LostStream {
             listed.iter().filter_map(|listed| key::parse_catalog_entry(*container, &listed.key));
         let is_listed = entries.any(|entry| entry.incarnation == incarnation);
         Ok(is_listed.then(|| Self { manifest: key::manifest(&hash), prefixes }))
+    }
+
+    /// The first lost incarnation among the catalog entries of a name. `current` is its manifest, which may be that of a later one.
+    pub(crate) async fn find_among(
+        store: &dyn Store,
+        identity: &Identity,
+        entries: &[CatalogEntry],
+        current: Option<&Manifest>,
+    ) -> Result<Option<Self>, Error> {
+        let current = current.map(|current| current.header.incarnation);
+        for entry in entries.iter().filter(|entry| Some(entry.incarnation) != current) {
+            if let Some(lost) = Self::find(store, identity, entry.incarnation).await? {
+                return Ok(Some(lost));
+            }
+        }
+        Ok(None)
     }
 
     /// Removes the chunks and index pages.

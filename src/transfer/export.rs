@@ -9,7 +9,7 @@ use crate::engine::ManifestVersion;
 use crate::inspect;
 use crate::progress::Progress;
 use crate::service::{self, Service, s2::ReadSession};
-use crate::storage::lost_stream::LostStream;
+use crate::storage::{format::identity::Identity, lost_stream::LostStream};
 use crate::transfer::{BoxError, explain, line, printable};
 use crate::types::{display::count, encryption::EncryptionKey, name::StreamName, record::SequencedRecord};
 use crate::walk::{self, Container, Found, FoundStream, Names};
@@ -25,6 +25,8 @@ pub(crate) struct Summary {
     streams: u64,
     records: u64,
     snapshots: u64,
+    /// Listed names that have no manifest and no chunks.
+    absent: u64,
     /// What has happened to the feed.
     feed: Option<&'static str>,
     incomplete: u64,
@@ -54,6 +56,11 @@ impl fmt::Display for Summary {
                 count(self.snapshots, "snapshot")
             )?;
         }
+        if self.absent > 0 {
+            let absent = count(self.absent, "listed name");
+            let why = "Either a creation is not complete, or a manifest was lost: `leat inspect --verify` names them.";
+            writeln!(f, "Found no stream for {absent}. {why}")?;
+        }
         self.feed.iter().try_for_each(|note| writeln!(f, "{note}"))?;
         if !self.is_complete() {
             writeln!(f, "error: the export lacks records of {}:", count(self.incomplete, "stream"))?;
@@ -67,6 +74,15 @@ pub(crate) struct Export<'a> {
     service: &'a Service,
     config: &'a ExportConfig,
     container: Container,
+}
+
+/// What a name in the catalog stands for.
+struct Listed {
+    name: StreamName,
+    has_manifest: bool,
+    /// An earlier stream of that name, or the only one.
+    lost: Option<LostStream>,
+    begun: Result<Option<Begun>, Failure>,
 }
 
 /// A stream whose first records were read.
@@ -117,9 +133,7 @@ impl<'a> Export<'a> {
             let (service, key) = (self.service.clone(), scope.key.clone());
             walk::spawned(async move {
                 Ok(match found {
-                    Found::Stream(found) => {
-                        Ok((found.identity.name.clone(), begin(&service, found, key).await))
-                    }
+                    Found::Stream(found) => Ok(Listed::load(&service, found, key).await),
                     Found::DamagedEntry(key) => Err(key),
                 })
             })
@@ -140,18 +154,22 @@ impl<'a> Export<'a> {
         let mut streams = found.map_ok(read_ahead).try_buffered(STREAMS_AHEAD);
         let mut summary = Summary::default();
         while let Some(found) = streams.try_next().await? {
-            let (name, written) = match found {
-                Ok((name, Ok(Some(begun)))) => {
-                    (name.clone(), begun.write(&name, out, &mut summary, &progress).await)
-                }
-                Ok((name, nothing)) => (name, nothing.map(drop)),
+            let Listed { name, has_manifest, lost, begun } = match found {
+                Ok(listed) => listed,
                 Err(key) => {
                     summary.problem(&format!("catalog entry `{key}` is damaged; run `leat repair`"));
                     continue;
                 }
             };
+            let written = match begun {
+                Ok(Some(begun)) => begun.write(&name, out, &mut summary, &progress).await,
+                nothing => nothing.map(drop),
+            };
             match written {
-                Ok(()) => {}
+                Ok(()) => match lost {
+                    Some(lost) => summary.problem(&format!("stream `{name}`: {lost}")),
+                    None => summary.absent += u64::from(!has_manifest),
+                },
                 Err(Failure::Stream(why)) => summary.problem(&format!("stream `{name}`: {why}")),
                 Err(Failure::Fatal(error)) => return Err(error),
             }
@@ -168,27 +186,32 @@ fn is_usable(service: &Service, version: &ManifestVersion) -> bool {
         && version.doc.log.durable.as_ref().is_none_or(|durable| durable.check_usable(now_ms).is_ok())
 }
 
+impl Listed {
+    async fn load(service: &Service, found: FoundStream, key: Option<EncryptionKey>) -> Self {
+        let FoundStream { identity, entries, version } = found;
+        let (has_manifest, mut lost) = (!matches!(version, Ok(None)), None);
+        let begun = async {
+            let version = version.map_err(|error| service::stream_error(&identity.name, error))?;
+            let (store, current) = (&**service.engine().store(), version.as_ref().map(|of| &of.doc));
+            let found = LostStream::find_among(store, &identity, &entries, current).await;
+            lost = found.map_err(service::Error::from)?;
+            begin(service, &identity, version, key).await
+        }
+        .await;
+        Self { name: identity.name, has_manifest, lost, begun }
+    }
+}
+
 /// Reads the first records of a stream; `None` if it has ended or was never created.
 async fn begin(
     service: &Service,
-    found: FoundStream,
+    identity: &Identity,
+    version: Option<Arc<ManifestVersion>>,
     key: Option<EncryptionKey>,
 ) -> Result<Option<Begun>, Failure> {
-    let FoundStream { identity, entries, version } = found;
-    let Some(version) = version.map_err(|error| service::stream_error(&identity.name, error))? else {
-        for entry in entries {
-            let lost = LostStream::find(&**service.engine().store(), &identity, entry.incarnation).await;
-            if lost.map_err(service::Error::from)?.is_some() {
-                return Err(Failure::Stream("its manifest is missing; run `leat repair`".to_owned()));
-            }
-        }
-        return Ok(None);
-    };
-    if !is_usable(service, &version) {
-        return Ok(None);
-    }
+    let Some(version) = version.filter(|version| is_usable(service, version)) else { return Ok(None) };
     let mut session =
-        Service::read_version(service.engine().stream(&identity), version.clone(), 0, key.as_ref())?;
+        Service::read_version(service.engine().stream(identity), version.clone(), 0, key.as_ref())?;
     let records = session.first_batch().await?.records;
     // Streams that wait for their turn must not use up the memory budget of the current one.
     drop(session.take_held());
