@@ -3,15 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{TryStreamExt, future::ready};
+use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::backup::{Error, Result};
 use crate::progress::Progress;
 use crate::storage::format::backup::{self, GENERATIONS, Generation, Pack, PackRef, Row};
+use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{chunk::read_records, index::Ref};
 use crate::storage::{cas::document::Versioned, frame::Damaged};
 use crate::store::{self, ETag, Store};
+use crate::types::error::describe;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::{cpu, storage, walk};
 
@@ -32,6 +34,7 @@ pub(super) struct Archive {
     pub(super) store: Arc<dyn Store>,
     pub(super) pack_bytes: u64,
     pub(super) shows_progress: bool,
+    corrects_bits: bool,
     memory: Arc<Semaphore>,
 }
 
@@ -44,7 +47,12 @@ pub(super) struct Chunk {
 impl Archive {
     pub(super) fn new(store: Arc<dyn Store>) -> Self {
         let memory = Arc::new(Semaphore::new(CHUNKS_BYTES_MAX as usize));
-        Self { store, pack_bytes: PACK_BYTES, shows_progress: false, memory }
+        Self { store, pack_bytes: PACK_BYTES, shows_progress: false, corrects_bits: true, memory }
+    }
+
+    /// The same backup, for a reader to which a flipped bit in a generation or pack is damage.
+    pub(super) fn strict(&self) -> Self {
+        Self { corrects_bits: false, ..self.clone() }
     }
 
     pub(super) fn progress(&self, show: impl FnOnce() -> Progress) -> Progress {
@@ -60,9 +68,28 @@ impl Archive {
     /// Loads a generation; `None` if it was pruned.
     pub(super) async fn load(&self, key: &str) -> Result<Option<Versioned<Generation>>> {
         let Some(object) = self.store.get(key).await? else { return Ok(None) };
-        let doc: Generation = backup::decode(&object.bytes).map_err(|why| Error::damaged(key, why))?;
+        let decode = if self.corrects_bits { backup::decode_corrected } else { backup::decode };
+        let doc: Generation = decode(&object.bytes).map_err(|why| Error::damaged(key, why))?;
         check_key(key, &doc.key())?;
         Ok(Some(Versioned { doc, etag: object.etag }))
+    }
+
+    /// Loads a generation; `None` if it was pruned or is damaged.
+    pub(super) async fn load_readable(&self, key: &str) -> Result<Option<Versioned<Generation>>> {
+        match self.load(key).await {
+            Err(error) if error.is_damage() => {
+                tracing::warn!(error = describe(&error), "skipping a generation");
+                Ok(None)
+            }
+            loaded => loaded,
+        }
+    }
+
+    /// All generations that can be read, oldest first.
+    pub(super) async fn load_all(&self) -> Result<Vec<Generation>> {
+        let load = |key: String| async move { self.load_readable(&key).await };
+        let loads = stream::iter(self.generations().await?).map(load).buffered(CHUNKS_AT_ONCE).boxed();
+        loads.try_filter_map(|found| ready(Ok(found.map(|found| found.doc)))).try_collect().await
     }
 
     /// Writes the version of a generation that follows `base`.
@@ -91,7 +118,8 @@ impl Archive {
 
     pub(super) async fn load_pack(&self, pack: &PackRef) -> Result<Vec<Row>> {
         let bytes = read(&*self.store, &pack.key, pack.bytes).await?;
-        let found = cpu::run(bytes.len(), move || backup::decode::<Pack>(&bytes)).await;
+        let decode = if self.corrects_bits { backup::decode_corrected::<Pack> } else { backup::decode };
+        let found = cpu::run(bytes.len(), move || decode(&bytes)).await;
         let found = found.map_err(|why| Error::damaged(&pack.key, why))?;
         check_key(&pack.key, &found.key)?;
         Ok(found.rows)
@@ -105,7 +133,7 @@ impl Archive {
         let encoded = cpu::run(usize::MAX, move || backup::encode(&pack)).await;
         let bytes = encoded.len() as u64;
         self.store.put(&key, encoded).await?;
-        Ok(PackRef { key, bytes, row_bytes, written_ms: generation.started_ms, names_chunks })
+        Ok(PackRef { key, bytes, row_bytes, written_ms: generation.began_ms(), names_chunks })
     }
 
     pub(super) async fn has_chunk(&self, key: &str) -> Result<bool> {
@@ -121,12 +149,30 @@ impl Archive {
         r: Ref,
         of: Incarnation,
     ) -> Result<Chunk> {
-        let size = u32::try_from(r.chunk_bytes()).unwrap_or(u32::MAX);
-        let memory = self.memory.clone().acquire_many_owned(size.clamp(CHUNK_BYTES_MIN, CHUNKS_BYTES_MAX));
-        let memory = memory.await.expect("the semaphore is never closed");
+        let memory = self.reserve(&r).await;
         let bytes = read(from, key, r.chunk_bytes()).await?;
         let checked = cpu::run(bytes.len(), move || read_records(&bytes, &r, of, |_, _| ()).map(|()| bytes));
         Ok(Chunk { bytes: checked.await.map_err(|why| Error::damaged(key, why))?, _memory: memory })
+    }
+
+    /// Loads the records of a chunk in the backup, or what is left of them. They count as memory until the permit is dropped.
+    pub(super) async fn salvage_chunk(
+        &self,
+        key: &str,
+        (r, of): (Ref, Incarnation),
+    ) -> Result<(Vec<Slot>, OwnedSemaphorePermit)> {
+        let memory = self.reserve(&r).await;
+        let bytes = match read(&*self.store, key, r.chunk_bytes()).await {
+            Err(error) if error.is_damage() => Bytes::new(),
+            bytes => bytes?,
+        };
+        Ok((cpu::run(bytes.len(), move || salvage::records(&bytes, &r, of)).await, memory))
+    }
+
+    async fn reserve(&self, chunk: &Ref) -> OwnedSemaphorePermit {
+        let size = u32::try_from(chunk.chunk_bytes()).unwrap_or(u32::MAX);
+        let memory = self.memory.clone().acquire_many_owned(size.clamp(CHUNK_BYTES_MIN, CHUNKS_BYTES_MAX));
+        memory.await.expect("the semaphore is never closed")
     }
 }
 

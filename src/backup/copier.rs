@@ -1,4 +1,4 @@
-//! Copies one consistent version of a stream into a backup.
+//! Copies one consistent version of a stream into a backup, and compares it with earlier ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
-use crate::backup::{Error, Result, feed::without_progress};
+use crate::backup::{Error, Result, earlier::EarlierRow, feed::without_progress, loss::SavedStream};
 use crate::engine::{Engine, ManifestVersion};
 use crate::progress::Progress;
 use crate::storage::cas::header::Document;
 use crate::storage::format::backup::{self, Row};
 use crate::storage::format::index::{Page, Ref, Target};
-use crate::storage::format::{expiry::Removable, manifest::Manifest};
+use crate::storage::format::{expiry::Removable, identity::Identity, manifest::Manifest};
 use crate::storage::{self, lost_stream::LostStream};
 use crate::types::{durable::Unusable, id::ObjectId};
 use crate::walk::{self, FoundStream};
@@ -30,6 +30,8 @@ pub(super) struct Copier {
     pub(super) source: Engine,
     pub(super) run: String,
     pub(super) started_ms: u64,
+    /// Time by which lost records count as expired. It is the start of the previous run, so that one wrong clock gives up nothing.
+    pub(super) expired_ms: u64,
     /// Whether an interrupted process may have copied chunks for this run.
     pub(super) is_resumed: bool,
     /// Whether the chunks that the parent has are copied again.
@@ -38,35 +40,97 @@ pub(super) struct Copier {
     pub(super) progress: Progress,
 }
 
+/// What a run has found under the name of a stream.
+pub(super) struct CopiedStream {
+    /// `None` if the stream does not exist.
+    pub(super) row: Option<Row>,
+    /// For each earlier row, the first record that the store has lost.
+    pub(super) lost_from: Vec<Option<u64>>,
+    /// An earlier stream of that name whose manifest was lost.
+    pub(super) former: Option<LostStream>,
+}
+
 impl Copier {
-    /// Copies the chunks that the row of the parent does not have, and yields the new row; `None` if the stream does not exist.
+    /// Copies a stream, and compares it with its earlier rows.
     pub(super) async fn copy(
         &self,
         key: &str,
         found: FoundStream,
+        earlier: &[EarlierRow],
+    ) -> Result<CopiedStream> {
+        let FoundStream { identity, entries, version } = found;
+        let mut version = version?;
+        let (store, current) = (&**self.source.store(), version.as_ref().map(|version| &version.doc));
+        let former = LostStream::find_among(store, &identity, &entries, current).await?;
+        if former.is_some() && version.is_none() {
+            return Err(missing(&Manifest::key(&identity)));
+        }
+        let previous = earlier.iter().find(|of| of.is_of_parent && !self.is_full).map(|of| &of.row);
+        let row = self.copy_newest(key, &identity, &mut version, previous).await?;
+        let mut lost_from = Vec::new();
+        for earlier in earlier.iter().map(|of| &of.row) {
+            lost_from.push(match row.as_ref() == Some(earlier) {
+                true => None,
+                false => {
+                    Box::pin(self.first_lost(earlier, (&identity, version.clone()), row.as_ref())).await?
+                }
+            });
+        }
+        Ok(CopiedStream { row, lost_from, former })
+    }
+
+    /// The first record of an earlier row that the new one lacks, although no user has removed it.
+    async fn first_lost(
+        &self,
+        earlier: &Row,
+        (identity, mut version): (&Identity, Option<Arc<ManifestVersion>>),
+        row: Option<&Row>,
+    ) -> Result<Option<u64>> {
+        let mut saved = SavedStream::new(&self.archive, earlier)?;
+        if saved.has_expired(self.expired_ms) {
+            return Ok(None);
+        }
+        // Its basin or bucket was deleted and created again, or has lost its record.
+        if let Some(former) = saved.manifest.identity.as_ref().filter(|former| *former != identity) {
+            version = match walk::load_stream(&self.source, former).await.map_err(Error::from) {
+                Err(error) if error.is_damage() => None,
+                loaded => loaded?,
+            };
+        }
+        let (header, now_ms) = (&saved.manifest.header, self.source.clock().now_ms());
+        let is_deleted = version.is_some_and(|now| {
+            let has_ended = now.doc.header.incarnation != header.incarnation
+                || !now.doc.header.is_live()
+                || row.is_none() && !exists(&now, now_ms);
+            has_ended && !now.doc.header.was_lost_since(header)
+        });
+        match row {
+            _ if is_deleted => Ok(None),
+            Some(row) => saved.first_lost(&mut SavedStream::new(&self.archive, row)?, self.expired_ms).await,
+            None => Ok(Some(saved.manifest.log.last_trim())),
+        }
+    }
+
+    /// Copies the chunks that the `previous` row does not have, and yields the new row; `None` if the stream does not exist. Leaves
+    /// the version that it has copied in `version`.
+    async fn copy_newest(
+        &self,
+        key: &str,
+        identity: &Identity,
+        version: &mut Option<Arc<ManifestVersion>>,
         previous: Option<&Row>,
     ) -> Result<Option<Row>> {
-        let mut version = found.version?;
         let mut copied = Copied::new();
         if let Some(row) = previous {
             let saved = row.manifest().map_err(|why| Error::damaged(key, why))?;
-            // A deletion would have left a tombstone.
-            if version.is_none() && saved.hash == found.identity.hash() {
-                return Err(missing(&Manifest::key(&found.identity)));
-            }
-            if !self.is_full {
-                copied.extend(backup::chunks(&saved).map(|chunk| chunk.id).zip(row.runs.iter().cloned()));
-            }
-        }
-        for entry in if version.is_none() { &found.entries[..] } else { &[] } {
-            if LostStream::find(&**self.source.store(), &found.identity, entry.incarnation).await?.is_some() {
-                return Err(missing(&Manifest::key(&found.identity)));
-            }
+            copied.extend(backup::chunks(&saved).map(|chunk| chunk.id).zip(row.runs.iter().cloned()));
         }
         // A time before the version was loaded. Later, its retention may have been extended.
         let (mut at_ms, mut last_damage) = (self.started_ms, String::new());
         for _ in 0..VERSIONS_MAX {
-            let Some(current) = version.filter(|version| exists(version, at_ms)) else { return Ok(None) };
+            let Some(current) = version.as_ref().filter(|version| exists(version, at_ms)) else {
+                return Ok(None);
+            };
             match self.copy_version(key, &without_progress(&current.doc), at_ms, &mut copied).await {
                 // An object that the next version still names was not removed by the sweeper.
                 Err(error) if error.is_damage() && error.to_string() != last_damage => {
@@ -75,7 +139,7 @@ impl Copier {
                 row => return row.map(Some),
             }
             at_ms = self.source.clock().now_ms();
-            version = walk::load_stream(&self.source, &found.identity).await?;
+            *version = walk::load_stream(&self.source, identity).await?;
         }
         let stream = backup::Subject::describe(key);
         Err(Error::Refused(format!("{stream} changes faster than it can be copied: run the backup again")))

@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `archive` | reads and writes the objects of a backup |
 //! | `table` | the rows of a generation, which shares unchanged ones with its parent |
-//! | `save`, `copier` | a run over the store, and the copy of one stream |
-//! | `selection`, `restore`, `restorer` | a part of a generation, a run over it, and the return of one stream |
+//! | `save`, `run`, `copier` | the next generation, a run over the store, and the copy of one stream |
+//! | `earlier`, `loss` | the generations with which a run compares the store, and what a stream has lost since |
+//! | `selection`, `restore`, `marker` | a part of a generation, the choice of one, and unfinished restores |
+//! | `pass`, `restorer`, `takeover` | a pass over its rows, the return of one stream, and what a lost one has left |
 //! | `prune`, `verify` | removal and check of generations |
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
@@ -14,15 +16,21 @@
 
 mod archive;
 mod copier;
+mod earlier;
 mod feed;
+mod loss;
+mod marker;
+mod pass;
 mod prune;
 mod report;
 mod restore;
 mod restorer;
+mod run;
 mod save;
 mod schedule;
 mod selection;
 mod table;
+mod takeover;
 mod verify;
 
 use std::sync::Arc;
@@ -99,61 +107,93 @@ pub enum Mode {
 
 /// The backup of one store. Any number of processes can use it at once, and each can be stopped at any point.
 #[derive(Clone, Debug)]
-pub struct Backup(Archive);
+pub struct Backup {
+    archive: Archive,
+    /// URL of the store that is saved, if known.
+    source_url: String,
+    accepts_losses: bool,
+}
 
 impl Backup {
     /// The backup in this object store, which may be empty.
     #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self(Archive::new(store))
+        Self { archive: Archive::new(store), source_url: String::new(), accepts_losses: false }
     }
 
     /// Sets the size of the rows in a pack; default 4 MiB. A run needs about eight times that memory.
     #[must_use]
     pub fn with_pack_bytes(mut self, bytes: u64) -> Self {
-        self.0.pack_bytes = bytes;
+        self.archive.pack_bytes = bytes;
         self
+    }
+
+    /// Lets [`Backup::save`] give up the records that the store has lost. Otherwise they stay in the backup, and count as damage.
+    #[must_use]
+    pub fn accepting_losses(self) -> Self {
+        Self { accepts_losses: true, ..self }
+    }
+
+    /// Notes this URL of the store in new generations.
+    pub(crate) fn with_source_url(self, source_url: String) -> Self {
+        Self { source_url, ..self }
+    }
+
+    /// Id and URL of the store that was saved last, if known.
+    pub(crate) async fn last_source(&self) -> Result<Option<(String, String)>> {
+        for key in self.archive.generations().await?.iter().rev() {
+            if let Some(found) = self.archive.load_readable(key).await? {
+                return Ok(Some((found.doc.source, found.doc.source_url)).filter(|(_, url)| !url.is_empty()));
+            }
+        }
+        Ok(None)
     }
 
     /// Shows the progress of long calls, if there is a terminal.
     pub(crate) fn with_progress(mut self) -> Self {
-        self.0.shows_progress = true;
+        self.archive.shows_progress = true;
         self
     }
 
-    /// Saves a store, or one basin or bucket, as a new generation. Completes an interrupted one first.
+    /// Saves a store, or one basin or bucket, as a new generation. Unless it copies everything, it completes an
+    /// interrupted one first.
     pub async fn save(
         &self,
         source: &Service,
         scope: Option<&ContainerName>,
         copies: Copies,
     ) -> Result<Saved> {
-        save::save(&self.0, source.engine(), scope, copies).await
+        save::save(self, source.engine(), scope, copies).await
     }
 
     /// All generations, oldest first.
     pub async fn list(&self) -> Result<Generations> {
-        verify::list(&self.0).await
+        verify::list(&self.archive).await
     }
 
     /// Reads everything that the complete generations need.
     pub async fn verify(&self) -> Result<Verified> {
-        verify::verify(&self.0).await
+        verify::verify(&self.archive).await
     }
 
     /// Removes the generations that began before a time, and all objects that no other one needs. The newest complete
-    /// generation stays, and so does the newest without damage.
+    /// generation stays, and so do the newest without damage and those with records that the store has lost.
     pub async fn prune(&self, before_ms: u64, mode: Mode) -> Result<Pruned> {
-        prune::prune(&self.0, before_ms, mode).await
+        prune::prune(&self.archive, before_ms, mode).await
     }
 
-    /// Prepares a restore from the newest generation that has the selection and did not begin after `at_ms`.
+    /// Like [`Backup::prune`], for the generations above an age. One wrong value of `now_ms` does not remove all earlier ones.
+    pub async fn prune_older_than(&self, age_ms: u64, now_ms: u64, mode: Mode) -> Result<Pruned> {
+        prune::prune_older_than(&self.archive, age_ms, now_ms, mode).await
+    }
+
+    /// Prepares a restore from the newest generation that has the selection, and was complete at `at_ms` or began exactly then.
     pub async fn restore(
         &self,
         target: &Service,
         selection: Selection,
         at_ms: Option<u64>,
     ) -> Result<Restore> {
-        Restore::find(&self.0, target, selection, at_ms).await
+        Restore::find(&self.archive, target, selection, at_ms).await
     }
 }

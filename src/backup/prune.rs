@@ -2,22 +2,50 @@
 //!
 //! The order is: remove generations, list objects, *then* load the remaining generations. So the run of every listed object is
 //! known, and whatever a later run can use again is named by one of them (I-23).
+//!
+//! A generation goes only if a later one was compared with it and does not keep it, and only after that one was found to be
+//! readable (I-29).
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE};
-use crate::backup::{Error, Mode, Pruned, Result};
+use crate::backup::{Error, Mode, Pruned, Result, verify::Check};
 use crate::progress::Progress;
-use crate::storage::format::backup::{OBJECTS, object_key, parse_object_key};
-use crate::{types::error::describe, types::id::ObjectId, walk};
+use crate::storage::format::backup::{self, Generation, OBJECTS, object_key, parse_object_key};
+use crate::types::{error::describe, id::ObjectId, time::rfc3339};
+use crate::walk;
 
 /// The stored objects by run and id, with their sizes as long as they seem unused.
 type Objects = BTreeMap<(ObjectId, ObjectId), Option<u64>>;
 
+/// Prunes by age. If that would leave only the newest generation, the clock may be wrong. Then the age counts from the one before.
+pub(super) async fn prune_older_than(
+    archive: &Archive,
+    age_ms: u64,
+    now_ms: u64,
+    mode: Mode,
+) -> Result<Pruned> {
+    let (all, before_ms) = (load_all(archive).await?, now_ms.saturating_sub(age_ms));
+    let previous_ms = all.iter().rev().filter(|of| of.is_complete()).nth(1).map(Generation::began_ms);
+    let from_ms = previous_ms.filter(|previous_ms| age_ms > 0 && *previous_ms < before_ms);
+    let pruned = remove(archive, &all, from_ms.unwrap_or(now_ms).saturating_sub(age_ms), mode).await?;
+    Ok(Pruned { age_counted_from: from_ms.map(rfc3339), ..pruned })
+}
+
 pub(super) async fn prune(archive: &Archive, before_ms: u64, mode: Mode) -> Result<Pruned> {
-    let (old, newest) = old_generations(archive, before_ms).await?;
+    remove(archive, &load_all(archive).await?, before_ms, mode).await
+}
+
+/// Removes those of `all` generations that began before a time and are not needed, and then the unused objects.
+async fn remove(archive: &Archive, all: &[Generation], before_ms: u64, mode: Mode) -> Result<Pruned> {
+    let mut old = old_generations(all, before_ms);
+    check_successors(archive, all, &old).await?;
+    // After an interruption, no unfinished generation lacks its parent, and each complete one still has its successor.
+    old.sort_by_key(|generation| generation.is_complete());
+    let old: Vec<_> = old.into_iter().map(Generation::key).collect();
+    let newest = all.iter().rfind(|generation| generation.is_complete()).map(Generation::key);
     if mode == Mode::Apply {
         for key in &old {
             archive.store.delete(key).await?;
@@ -30,6 +58,10 @@ pub(super) async fn prune(archive: &Archive, before_ms: u64, mode: Mode) -> Resu
     let mut unused: Objects = listed.try_collect().await?;
     let mut kept = archive.generations().await?;
     kept.retain(|key| mode == Mode::Apply || !old.contains(key));
+    // A folder that is not mounted for a moment must not make all objects look unused.
+    if kept.last() < newest.as_ref() {
+        return Err(overlaps());
+    }
     let (mut packs, mut lost) = (HashSet::new(), None);
     for key in kept.iter().rev() {
         let absent =
@@ -55,7 +87,7 @@ pub(super) async fn prune(archive: &Archive, before_ms: u64, mode: Mode) -> Resu
         )));
     }
     let (generations, kept) = (old.len() as u64, kept.len() as u64);
-    Ok(Pruned { generations, kept, objects, bytes, dry_run: mode == Mode::DryRun })
+    Ok(Pruned { generations, kept, objects, bytes, age_counted_from: None, dry_run: mode == Mode::DryRun })
 }
 
 /// Says what to do about damage in a generation.
@@ -64,30 +96,77 @@ fn at(key: &str, error: Error) -> Error {
     if error.is_damage() { Error::Refused(format!("{}; {advice}", describe(&error))) } else { error }
 }
 
-/// Keys of the generations that may be removed, newest first, and of the newest complete one.
-async fn old_generations(archive: &Archive, before_ms: u64) -> Result<(Vec<String>, Option<String>)> {
+fn overlaps() -> Error {
+    Error::Refused("another process is changing the backup: prune again after the next run".to_owned())
+}
+
+/// All generations, oldest first. One that cannot be read may need any other.
+async fn load_all(archive: &Archive) -> Result<Vec<Generation>> {
+    let mut all = Vec::new();
+    for key in archive.generations().await?.iter().rev() {
+        all.extend(archive.load(key).await.map_err(|error| at(key, error))?.map(|found| found.doc));
+    }
+    all.reverse();
+    Ok(all)
+}
+
+/// The generations that may be removed, oldest first.
+fn old_generations(all: &[Generation], before_ms: u64) -> Vec<&Generation> {
     // Scopes that have a newer generation which is complete, or complete and without damage.
     let (mut complete, mut intact) = (HashSet::new(), HashSet::new());
-    let (mut parents, mut old, mut newest) = (HashSet::new(), Vec::new(), None);
-    for key in archive.generations().await?.into_iter().rev() {
-        let Some(generation) =
-            archive.load(&key).await.map_err(|error| at(&key, error))?.map(|found| found.doc)
-        else {
-            continue;
-        };
+    let (mut needed, mut old, mut dates_ms) = (backup::needed(all), Vec::new(), HashMap::new());
+    for generation in all.iter().rev() {
+        // One with a date in the future is at least as old as those after it.
+        let date_ms = dates_ms.entry(&generation.scope).or_insert(u64::MAX);
+        *date_ms = generation.began_ms().min(*date_ms);
         let is_intact = generation.is_complete() && generation.damage.is_empty();
         let is_replaced = if is_intact { &intact } else { &complete }.contains(&generation.scope);
-        if is_replaced && generation.started_ms < before_ms && !parents.contains(&key) {
-            old.push(key);
+        if is_replaced && *date_ms < before_ms && !needed.contains(&generation.key()) {
+            old.push(generation);
         } else if generation.is_complete() {
-            intact.extend(is_intact.then(|| generation.scope.clone()));
-            complete.insert(generation.scope);
-            newest.get_or_insert(key);
+            intact.extend(is_intact.then_some(&generation.scope));
+            complete.insert(&generation.scope);
         } else {
-            parents.extend(generation.parent);
+            needed.extend(generation.predecessors().cloned());
         }
     }
-    Ok((old, newest))
+    old.reverse();
+    old
+}
+
+/// Fails unless the generations that take the place of the `old` ones can be read: those that follow them, or else the newest.
+///
+/// A chunk that they share with the oldest is as good in one as in the other, so each is usually read once in its life. A shared pack
+/// may be needed for more rows than before.
+async fn check_successors(archive: &Archive, all: &[Generation], old: &[&Generation]) -> Result<()> {
+    let needed = backup::needed(all);
+    let mut old: Vec<_> = old.iter().filter(|generation| generation.is_complete()).collect();
+    while let Some(&oldest) = old.first() {
+        let keys: HashSet<_> = old.extract_if(.., |of| of.scope == oldest.scope).map(|of| of.key()).collect();
+        let stays =
+            |of: &&Generation| of.scope == oldest.scope && of.is_complete() && !keys.contains(&of.key());
+        let next = all.iter().filter(stays).filter(|of| of.predecessors().any(|key| keys.contains(key)));
+        let newest = all.iter().filter(stays).filter(|of| needed.contains(&of.key()));
+        let mut check = Check::new(archive);
+        check.skip_chunks_of(oldest).await?;
+        if first_problem(&mut check, next.collect()).await?.is_some()
+            && let Some(problem) = first_problem(&mut check, newest.collect()).await?
+        {
+            return Err(Error::Refused(format!(
+                "nothing was pruned, because older generations may have what {problem}. Run `leat backup --full`"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn first_problem(check: &mut Check, generations: Vec<&Generation>) -> Result<Option<String>> {
+    for generation in generations {
+        if let Some(problem) = check.generation(generation).await?.first() {
+            return Ok(Some(format!("generation {} has lost: {problem}", rfc3339(generation.began_ms()))));
+        }
+    }
+    Ok(None)
 }
 
 /// Marks what one of the `kept` generations needs, or may need when it is complete, apart from the `packs` of earlier calls.
@@ -99,9 +178,6 @@ async fn keep_used(
     packs: &mut HashSet<String>,
     objects: &mut Objects,
 ) -> Result<Option<String>> {
-    let overlaps = || {
-        Error::Refused("another process is changing the backup: prune again after the next run".to_owned())
-    };
     let generation = archive.load(key).await?.ok_or_else(overlaps)?.doc;
     if !generation.is_complete() {
         if generation.parent.as_ref().is_some_and(|parent| !kept.contains(parent)) {

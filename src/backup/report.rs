@@ -10,6 +10,9 @@ use crate::types::time::rfc3339;
 
 /// Findings that are described.
 const DESCRIBED_MAX: usize = 100;
+/// Introduces the damage of a generation.
+pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. `leat repair` and `leat restore` bring them back, \
+    and `leat backup --accept-losses` gives up the rest";
 
 /// Things of one kind that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -58,7 +61,7 @@ pub struct Summary {
     pub streams: u64,
     /// Metered size of their records.
     pub bytes: u64,
-    /// What could not be read in the store.
+    /// What could not be read in the store, or was lost there.
     pub damage: Findings,
 }
 
@@ -69,7 +72,7 @@ impl From<&Generation> for Summary {
             damage.add(format!("{}: {}", Subject::describe(&found.key), found.message));
         }
         Self {
-            started_at: rfc3339(generation.started_ms),
+            started_at: rfc3339(generation.began_ms()),
             finished_at: generation.finished_ms.map(rfc3339),
             scope: generation.scope.as_deref().map_or_else(|| "store".to_owned(), Subject::describe),
             streams: generation.sections.iter().map(|section| section.streams).sum(),
@@ -87,6 +90,8 @@ pub struct Saved {
     pub generation: Summary,
     /// Size of the new packs and chunks.
     pub written_bytes: u64,
+    /// Losses that the operator has accepted.
+    pub given_up: Findings,
 }
 
 impl fmt::Display for Saved {
@@ -94,7 +99,8 @@ impl fmt::Display for Saved {
         let Summary { started_at, streams, bytes, damage, .. } = &self.generation;
         let (streams, bytes, written) = (count(*streams, "stream"), size(*bytes), size(self.written_bytes));
         writeln!(f, "Saved generation {started_at}: {streams} with {bytes}. Wrote {written}.")?;
-        damage.write_below(f, "The store is damaged; `leat repair` shows what can be saved")
+        self.given_up.write_below(f, "Given up; earlier generations have it until they are pruned")?;
+        damage.write_below(f, DAMAGE_ADVICE)
     }
 }
 
@@ -162,6 +168,8 @@ pub struct Pruned {
     pub objects: u64,
     /// Their size.
     pub bytes: u64,
+    /// The generation from which ages were counted instead of from now, because the clock is far ahead of it.
+    pub age_counted_from: Option<String>,
     /// Whether nothing was changed.
     pub dry_run: bool,
 }
@@ -171,7 +179,11 @@ impl fmt::Display for Pruned {
         let (removed, kept) = if self.dry_run { ("Would remove", "keep") } else { ("Removed", "kept") };
         let (generations, objects) = (count(self.generations, "generation"), count(self.objects, "object"));
         let (bytes, rest) = (size(self.bytes), count(self.kept, "generation"));
-        writeln!(f, "{removed} {generations} and {objects} with {bytes}, and {kept} {rest}.")
+        writeln!(f, "{removed} {generations} and {objects} with {bytes}, and {kept} {rest}.")?;
+        let why = "in case the clock is wrong. --keep-days 0 leaves only the newest generation";
+        self.age_counted_from
+            .iter()
+            .try_for_each(|from| writeln!(f, "Ages were counted from generation {from}, {why}."))
     }
 }
 
@@ -203,6 +215,8 @@ pub struct Restored {
     pub expired: Findings,
     /// Whether these streams are kept for good.
     pub keeps_expired: bool,
+    /// Restored streams beside which the store still has chunks of the lost ones.
+    pub remains: Findings,
     /// What could not be restored.
     pub problems: Findings,
     /// Whether nothing was changed.
@@ -258,6 +272,10 @@ impl fmt::Display for Restored {
         };
         self.changed_feeds.write_below(f, "Readers of these feeds must start over")?;
         self.expired.write_below(f, title)?;
+        self.remains.write_below(
+            f,
+            "Chunks of these lost streams may have newer records; `leat repair` makes streams of them",
+        )?;
         self.problems.write_below(f, "Problems")
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
+use crate::backup::takeover::{Takeover, Vacancy};
 use crate::backup::{Error, Mode, Result};
 use crate::engine::{self, Stream};
 use crate::progress::Progress;
@@ -13,8 +14,10 @@ use crate::service::{Restoration, Service};
 use crate::storage::cas::header::State;
 use crate::storage::format::durable_state::{ForkSource, Stage, StreamId};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
+use crate::storage::format::placeholder::{Rebuilt, rebuild};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};
-use crate::types::{config::RetentionPolicy, display::duration, durable::Lifetime};
+use crate::types::display::{duration, records};
+use crate::types::{config::RetentionPolicy, durable::Lifetime};
 use crate::types::{id::ObjectId, name::ContainerName};
 
 /// Attempts for one stream, and the pause between two.
@@ -37,6 +40,8 @@ pub(super) struct Job {
     pub(super) container: ContainerName,
     /// `None` in a dry run, if its basin or bucket does not exist.
     pub(super) identity: Option<Identity>,
+    /// Whether this restore has created its basin or bucket, which therefore has lost nothing.
+    pub(super) is_in_new_container: bool,
     pub(super) saved: Manifest,
     /// Keys of its chunks in the backup.
     pub(super) chunks: HashMap<ObjectId, String>,
@@ -48,6 +53,10 @@ pub(super) enum Outcome {
         id: Option<StreamId>,
         /// Describes what has expired.
         expired: Option<String>,
+        /// Describes what is damaged in the backup.
+        losses: Vec<String>,
+        /// Whether the store still has chunks of the stream that it has lost.
+        has_remains: bool,
     },
     /// The store has the stream itself, or an earlier restore of it.
     Exists(StreamId),
@@ -55,12 +64,23 @@ pub(super) enum Outcome {
     Blocked(String),
 }
 
+/// What takes the place of a damaged chunk.
+struct Mended {
+    damaged: ObjectId,
+    /// `None` for a snapshot or producer page that is lost.
+    chunk: Option<Ref>,
+    losses: Vec<String>,
+}
+
 /// Restores the streams of one pass.
 pub(super) struct Restorer {
     pub(super) archive: Archive,
+    /// Key of the generation.
+    pub(super) generation: String,
     pub(super) target: Service,
     pub(super) expired: Expired,
     pub(super) mode: Mode,
+    pub(super) takeover: Takeover,
     pub(super) progress: Progress,
 }
 
@@ -84,9 +104,12 @@ impl Restorer {
     async fn try_restore(&self, job: &Job) -> Result<Option<Outcome>> {
         let now_ms = self.target.engine().clock().now_ms();
         let expired = describe_expired(&job.saved, now_ms);
-        let Some(identity) = &job.identity else { return Ok(Some(Outcome::Restored { id: None, expired })) };
+        let restored = |id, losses, has_remains| {
+            Ok(Some(Outcome::Restored { id, expired: expired.clone(), losses, has_remains }))
+        };
+        let Some(identity) = &job.identity else { return restored(None, Vec::new(), false) };
         let stream = self.target.engine().stream(identity);
-        let mut found = stream.refresh().await?;
+        let mut found = stream.reload().await?;
         if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
             if !live
                 .doc
@@ -105,34 +128,97 @@ impl Restorer {
                 found = stream.known();
             }
         }
-        if self.mode == Mode::DryRun {
-            return Ok(Some(Outcome::Restored { id: None, expired }));
-        }
-
-        if found.as_ref().is_some_and(|found| found.doc.header.state == State::Deleting) {
+        if self.mode == Mode::Apply && found.as_ref().is_some_and(|of| of.doc.header.state == State::Deleting)
+        {
             self.target.settle_in_feed(&stream).await.map_err(|error| Error::Creation(error.into()))?;
             found = stream.known();
         }
+        let (current, mut has_remains) = (found.as_ref().map(|found| &found.doc), false);
+        if !job.is_in_new_container && current.is_none_or(|of| of.header.state == State::Tombstone) {
+            let vacated =
+                self.takeover.vacate(self.target.engine(), (identity, current), &job.saved, self.mode);
+            match Box::pin(vacated).await? {
+                Vacancy::Free { has_remains: remains } => has_remains = remains,
+                Vacancy::Changed => return Ok(None),
+                Vacancy::HasNewerRecords => {
+                    let why =
+                        "the store still has newer records of the lost stream: `leat repair` saves them";
+                    return Ok(Some(Outcome::Blocked(why.to_owned())));
+                }
+            }
+        }
+        if self.mode == Mode::DryRun {
+            return restored(None, Vec::new(), has_remains);
+        }
+
         let content = content(job.saved.clone(), expired.as_ref().map(|_| self.expired), now_ms);
         let begun = Restoration::begin(&self.target, &job.container, &stream, found, &content).await;
-        let Some(restoration) = begun.map_err(Error::Creation)? else { return Ok(None) };
+        let Some(mut restoration) = begun.map_err(Error::Creation)? else { return Ok(None) };
         let chunks: Vec<_> = backup::chunks(&content).collect();
         let copies = stream::iter(chunks).map(|chunk| self.copy_chunk(job, &restoration, chunk));
-        if let Err(error) = copies.buffer_unordered(CHUNKS_AT_ONCE).try_collect::<()>().await {
-            restoration.abandon().await;
-            return Err(error);
-        }
-        let Some(restored) = restoration.commit().await? else { return Ok(None) };
-        Ok(Some(Outcome::Restored { id: Some(self.link(job, &stream, &restored).await?), expired }))
+        let mended = copies.buffered(CHUNKS_AT_ONCE).try_filter_map(|mended| ready(Ok(mended))).try_collect();
+        let mended: Vec<Mended> = match mended.await {
+            Ok(mended) => mended,
+            Err(error) => {
+                restoration.abandon().await;
+                return Err(error);
+            }
+        };
+        restoration.manifest.replace_objects(&mended.iter().map(|of| (of.damaged, of.chunk)).collect());
+        let Some(manifest) = restoration.commit().await? else { return Ok(None) };
+        let losses = mended.into_iter().flat_map(|mended| mended.losses).collect();
+        restored(Some(self.link(job, &stream, &manifest).await?), losses, has_remains)
     }
 
-    async fn copy_chunk(&self, job: &Job, restoration: &Restoration<'_>, r: Ref) -> Result<()> {
+    /// Copies a chunk, or what is left of it.
+    async fn copy_chunk(&self, job: &Job, restoration: &Restoration<'_>, r: Ref) -> Result<Option<Mended>> {
         let key = job.chunks.get(&r.id).ok_or_else(|| missing(&r.id.to_string()))?;
-        let chunk =
-            self.archive.load_chunk(&*self.archive.store, key, r, job.saved.header.incarnation).await?;
-        restoration.put_chunk(r, chunk.bytes.clone()).await?;
+        match self.archive.load_chunk(&*self.archive.store, key, r, job.saved.header.incarnation).await {
+            Err(error) if error.is_damage() => {
+                return self.mend_chunk(job, restoration, (key, r)).await.map(Some);
+            }
+            chunk => {
+                let chunk = chunk?;
+                restoration.put_chunk(r, chunk.bytes.clone()).await?;
+            }
+        }
         self.progress.add_bytes(r.chunk_bytes());
-        Ok(())
+        Ok(None)
+    }
+
+    /// Replaces a chunk that is damaged or missing in the backup, as a repair would in a store.
+    async fn mend_chunk(
+        &self,
+        job: &Job,
+        restoration: &Restoration<'_>,
+        (key, r): (&str, Ref),
+    ) -> Result<Mended> {
+        let (slots, _memory) = self.archive.salvage_chunk(key, (r, job.saved.header.incarnation)).await?;
+        // Its objects are not lost if the generation was pruned, or the backup is not mounted.
+        if self.archive.store.get(&self.generation).await?.is_none() {
+            let why = "the generation has left the backup during the restore: check the backup, and run the restore again";
+            return Err(Error::Refused(why.to_owned()));
+        }
+        let Rebuilt { mut chunk, bytes, mut lost } = rebuild(&restoration.manifest, r, slots);
+        let cause = format!("because `{key}` is damaged or missing in the backup");
+        if job.saved.log.durable.iter().flat_map(|durable| durable.objects()).any(|of| of.id == r.id) {
+            if !lost.is_empty() {
+                let losses = vec![format!("restored without its snapshot or its older producers, {cause}")];
+                return Ok(Mended { damaged: r.id, chunk: None, losses });
+            }
+            chunk.metered_bytes = r.metered_bytes;
+        } else {
+            lost.iter_mut().for_each(|lost| lost.start = lost.start.max(job.saved.log.trim_point));
+        }
+        restoration.put_chunk(chunk, bytes).await?;
+        tracing::warn!(
+            key,
+            "a chunk of the backup is damaged or missing; `leat backup --full` makes a new copy"
+        );
+        let lost = lost.iter().filter(|lost| !lost.is_empty());
+        let losses =
+            lost.map(|lost| format!("restored with a placeholder for {}, {cause}", records(lost))).collect();
+        Ok(Mended { damaged: r.id, chunk: Some(chunk), losses })
     }
 
     /// Adds a fork to its source, if that exists. Yields the id of the stream.
@@ -214,10 +300,6 @@ fn content(mut saved: Manifest, expired: Option<Expired>, now_ms: u64) -> Manife
         durable.forks.clear();
         durable.lifetime = if keeps { Lifetime::Unlimited } else { durable.lifetime };
     }
-    let removable = Removable::new(&saved, now_ms);
-    for chunks in &mut saved.levels {
-        chunks.drain(..chunks.iter().take_while(|chunk| removable.contains_all(chunk)).count());
-    }
-    removable.remove_inline(&mut saved);
+    Removable::new(&saved, now_ms).remove_saved(&mut saved);
     saved
 }

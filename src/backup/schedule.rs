@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::backup::{Backup, Copies, Error, Mode, Result, Summary, save::Series};
+use crate::backup::{Backup, Copies, Error, Mode, Result, Summary, report::DAMAGE_ADVICE, save::Series};
 use crate::service::Service;
 use crate::storage::format::backup::{Generation, PRUNED};
 use crate::types::time::{Deadline, rfc3339};
@@ -30,10 +30,11 @@ impl Schedule {
         deadline: Deadline,
     ) -> Result<Option<Summary>> {
         let now_ms = source.engine().clock().now_ms();
-        let age_ms = |started_ms: u64| u128::from(now_ms.saturating_sub(started_ms));
-        let mut series = Series::find(&backup.0, source.engine(), None).await?;
-        let last_ms = series.complete.as_ref().map_or(0, |last| last.started_ms);
-        let begun_ms = series.unfinished.as_ref().map(|run| run.doc.started_ms);
+        // A generation with a date in the future must not keep the next one waiting.
+        let age_ms = |began_ms: u64| u128::from(now_ms.abs_diff(began_ms));
+        let mut series = Series::find(backup, source.engine(), None).await?;
+        let last_ms = series.complete.as_ref().map_or(0, Generation::began_ms);
+        let begun_ms = series.unfinished.as_ref().map(|run| run.doc.began_ms());
         if begun_ms.is_some() || age_ms(last_ms) + EARLY_MS >= self.interval.as_millis() {
             let run = async {
                 match series.resume().await? {
@@ -53,19 +54,19 @@ impl Schedule {
             }
         } else if let Some((keep_ms, newest)) =
             self.keep_ms.zip(series.complete.as_ref().map(Generation::key))
-            && backup.0.store.get(PRUNED).await?.is_none_or(|pruned| pruned.bytes != newest)
+            && backup.archive.store.get(PRUNED).await?.is_none_or(|pruned| pruned.bytes != newest)
         {
-            let prune = Box::pin(backup.prune(now_ms.saturating_sub(keep_ms), Mode::Apply));
+            let prune = Box::pin(backup.prune_older_than(keep_ms, now_ms, Mode::Apply));
             let slow = "pruning takes longer than an invocation: run `leat generations --keep-days`";
             let pruned = timeout(deadline.remaining(), prune)
                 .await
                 .map_err(|_elapsed| Error::Refused(slow.to_owned()))??;
             tracing::info!("{}", pruned.to_string().trim_end());
-            backup.0.store.put(PRUNED, newest.into()).await?;
+            backup.archive.store.put(PRUNED, newest.into()).await?;
         }
         match series.complete.as_ref().map(Summary::from) {
             Some(newest) if newest.damage.count > 0 => {
-                Err(Error::Refused(format!("the store is damaged; run `leat repair`:\n{}", newest.damage)))
+                Err(Error::Refused(format!("{DAMAGE_ADVICE}:\n{}", newest.damage)))
             }
             newest => Ok(newest),
         }

@@ -2,7 +2,7 @@
 
 use crate::backup::{Result, archive::Archive, table::load_row};
 use crate::storage::format::backup::{Generation, Row, Subject};
-use crate::storage::{format::durable_state::Stage, key};
+use crate::storage::format::durable_state::Stage;
 use crate::types::name::{ContainerName, StreamName};
 
 /// What is restored.
@@ -27,28 +27,14 @@ impl Selection {
         }
     }
 
-    /// Key of the object in the store that names the generation of an unfinished restore.
-    pub(super) fn marker(&self) -> Option<String> {
-        match self {
-            Self::Store => Some(key::RESTORE.to_owned()),
-            Self::Container(name) => Some(format!("{}-{}-{}", key::RESTORE, name.kind(), name.as_str())),
-            Self::Stream(..) => None,
-        }
-    }
-
-    /// Loads a generation, if it has the selection.
-    pub(super) async fn load(&self, archive: &Archive, key: &str) -> Result<Option<Generation>> {
-        let Some(generation) = archive.load(key).await?.map(|found| found.doc) else { return Ok(None) };
-        Ok(self.is_in(archive, &generation).await?.then_some(generation))
-    }
-
     pub(super) fn contains(&self, generation: &Generation, key: &str) -> bool {
         let is_named =
             if let Self::Stream(..) = self { key == self.key() } else { key.starts_with(&self.key()) };
         is_named && !generation.deleted.iter().any(|container| key.starts_with(container))
     }
 
-    async fn is_in(&self, archive: &Archive, generation: &Generation) -> Result<bool> {
+    /// Whether a generation has the selection.
+    pub(super) async fn is_in(&self, archive: &Archive, generation: &Generation) -> Result<bool> {
         let key = self.key();
         let is_covered = generation.scope.as_ref().is_none_or(|scope| key.starts_with(scope));
         if !generation.is_complete() || !is_covered || !self.contains(generation, &key) {

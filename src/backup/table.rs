@@ -50,17 +50,19 @@ pub(super) async fn load_row(archive: &Archive, generation: &Generation, key: &s
     Ok(load_section(archive, section).await?.remove(key))
 }
 
-/// The rows of the generation that a run builds on. Keeps the last section that was needed in memory.
+/// The rows of an earlier generation. Keeps the last section that was needed in memory.
 pub(super) struct Parent {
     archive: Archive,
     sections: Vec<Section>,
     loaded: Option<usize>,
     rows: Rows,
+    /// Whether a section could not be read.
+    pub(super) has_damage: bool,
 }
 
 impl Parent {
     pub(super) fn new(archive: &Archive, sections: Vec<Section>) -> Self {
-        Self { archive: archive.clone(), sections, loaded: None, rows: Rows::new() }
+        Self { archive: archive.clone(), sections, loaded: None, rows: Rows::new(), has_damage: false }
     }
 
     pub(super) async fn row(&mut self, key: &str) -> Result<Option<Row>> {
@@ -85,6 +87,7 @@ impl Parent {
             self.rows.clear();
             match load_section(&self.archive, section).await {
                 Err(error) if error.is_damage() => {
+                    self.has_damage = true;
                     tracing::warn!(
                         error = describe(&error),
                         "an earlier generation is damaged; copying that part again"
@@ -192,7 +195,8 @@ impl TableWriter {
         let (packs, old) = self.parent.section(section_of(&self.parent.sections, &last_key)).await?;
         let changes = changes(old, &rows);
         let stored: u64 = packs.iter().map(|pack| pack.row_bytes).chain(changes.iter().map(Row::bytes)).sum();
-        let is_old = |changes: &PackRef| changes.written_ms + REPLACED_MS_MAX <= self.generation.started_ms;
+        let is_old =
+            |changes: &PackRef| changes.written_ms.abs_diff(self.generation.began_ms()) >= REPLACED_MS_MAX;
         let is_outdated =
             packs.len() >= PACKS_MAX || stored > bytes * 3 / 2 || packs.get(1).is_some_and(is_old);
         let (mut packs, new) = if is_outdated { (Vec::new(), rows) } else { (packs.to_vec(), changes) };

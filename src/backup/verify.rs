@@ -1,13 +1,13 @@
 //! Lists generations, and checks that they can be restored.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use futures::{StreamExt, stream};
 
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE};
 use crate::backup::{Error, Generations, Result, Verified};
 use crate::progress::Progress;
-use crate::storage::format::backup::{self, PackRef, Subject, parse_object_key};
+use crate::storage::format::backup::{self, Generation, PackRef, Subject, parse_object_key};
 use crate::types::{error::describe, id::ObjectId, time::rfc3339};
 
 pub(super) async fn list(archive: &Archive) -> Result<Generations> {
@@ -22,33 +22,22 @@ pub(super) async fn list(archive: &Archive) -> Result<Generations> {
 }
 
 pub(super) async fn verify(archive: &Archive) -> Result<Verified> {
-    let progress = archive.progress(|| Progress::show("Verifying", "objects"));
-    let mut check = Check { archive, progress, report: Verified::default(), intact: HashSet::new() };
-    let mut problems_of_packs = HashMap::new();
+    let mut check = Check::new(archive);
     for key in archive.generations().await?.iter().rev() {
-        let mut problems = Vec::new();
-        match archive.load(key).await {
+        let (began_ms, problems) = match check.archive.load(key).await {
             Ok(Some(found)) if found.doc.is_complete() => {
-                for pack in found.doc.packs() {
-                    if !problems_of_packs.contains_key(&pack.key) {
-                        problems_of_packs.insert(pack.key.clone(), check.pack(pack).await?);
-                    }
-                    problems.extend(problems_of_packs.get(&pack.key).into_iter().flatten().cloned());
-                }
+                (found.doc.began_ms(), check.generation(&found.doc).await?)
             }
             Ok(_) => continue,
-            Err(error) => problems.push(problem(error)?),
-        }
+            Err(error) => (backup::started_ms(key).unwrap_or_default(), vec![problem(error)?]),
+        };
         // The objects of a generation are pruned after it.
         if !problems.is_empty() && matches!(archive.load(key).await, Ok(None)) {
             continue;
         }
         check.report.generations += 1;
-        problems.sort();
-        problems.dedup();
         for problem in problems {
-            let started = rfc3339(backup::started_ms(key).unwrap_or_default());
-            check.report.problems.add(format!("generation {started}: {problem}"));
+            check.report.problems.add(format!("generation {}: {problem}", rfc3339(began_ms)));
         }
     }
     Ok(check.report)
@@ -59,18 +48,51 @@ fn problem(error: Error) -> Result<String> {
     if error.is_damage() { Ok(describe(&error)) } else { Err(error) }
 }
 
-struct Check<'a> {
-    archive: &'a Archive,
+/// Reads the objects of generations, each once.
+pub(super) struct Check {
+    archive: Archive,
     progress: Progress,
     report: Verified,
-    /// Runs and ids of the chunks that were read.
+    /// Runs and ids of the chunks that need not be read.
     intact: HashSet<Option<(ObjectId, ObjectId)>>,
+    problems_of_packs: HashMap<String, Vec<String>>,
 }
 
-impl Check<'_> {
+impl Check {
+    pub(super) fn new(archive: &Archive) -> Self {
+        let progress = archive.progress(|| Progress::show("Verifying", "objects"));
+        let (report, intact, problems_of_packs) = Default::default();
+        Self { archive: archive.strict(), progress, report, intact, problems_of_packs }
+    }
+
+    /// Leaves out the chunks that a generation names, as far as it can be read.
+    pub(super) async fn skip_chunks_of(&mut self, generation: &Generation) -> Result<()> {
+        for pack in generation.packs().filter(|pack| pack.names_chunks) {
+            let rows = self.archive.load_pack(pack).await;
+            for row in rows.or_else(|error| problem(error).map(|_| Vec::new()))? {
+                let chunks = row.manifest().map(|manifest| row.chunks(&manifest)).unwrap_or_default();
+                self.intact.extend(chunks.iter().map(|(_, key)| parse_object_key(key)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes what is wrong with the objects of a generation.
+    pub(super) async fn generation(&mut self, generation: &Generation) -> Result<Vec<String>> {
+        let mut problems = BTreeSet::new();
+        for pack in generation.packs() {
+            if !self.problems_of_packs.contains_key(&pack.key) {
+                let found = self.pack(pack).await?;
+                self.problems_of_packs.insert(pack.key.clone(), found);
+            }
+            problems.extend(self.problems_of_packs.get(&pack.key).into_iter().flatten().cloned());
+        }
+        Ok(problems.into_iter().collect())
+    }
+
     /// Reads a pack and its chunks, and describes what is wrong.
     async fn pack(&mut self, pack: &PackRef) -> Result<Vec<String>> {
-        let archive = self.archive;
+        let archive = &self.archive.clone();
         let rows = match archive.load_pack(pack).await {
             Ok(rows) => rows,
             Err(error) => return Ok(vec![problem(error)?]),

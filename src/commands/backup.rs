@@ -13,7 +13,7 @@ use crate::service::{Options, Service};
 use crate::storage::format::backup::{GENERATIONS, OBJECTS};
 use crate::storage::key;
 use crate::storage::startup::{OpenMode, PROBE_TIMEOUT};
-use crate::store::{self, ListQuery, Retrying, S3Options, Store, probe_with_workarounds};
+use crate::store::{self, ListQuery, Retrying, S3Options, Store, StoreUrl, probe_with_workarounds};
 use crate::stores::{self, BoxError, for_stores};
 use crate::telemetry::OutputFormat;
 use crate::types::time::{Clock, Deadline};
@@ -26,13 +26,14 @@ const CACHES_BYTES: usize = 64 * 1024 * 1024;
 pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
     let (format, clock) = (config.format, Clock::system());
     let problems = match &config.action {
-        Action::Save { scope, copies, keep_ms } => {
+        Action::Save { scope, copies, keep_ms, accepts_losses } => {
             let source = service(stores, OpenMode::ReadOnly).await?;
             let backup = open_to_write(&config, stores, &clock).await?;
+            let backup = if *accepts_losses { backup.accepting_losses() } else { backup };
             let saved = backup.save(&source, scope.as_ref(), *copies).await?;
             report(format, &saved)?;
             if let Some(keep_ms) = keep_ms {
-                report(format, &backup.prune(clock.now_ms().saturating_sub(*keep_ms), Mode::Apply).await?)?;
+                report(format, &backup.prune_older_than(*keep_ms, clock.now_ms(), Mode::Apply).await?)?;
             }
             saved.generation.damage.count
         }
@@ -58,8 +59,7 @@ pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCod
         }
         Action::Prune { keep_ms, mode } => {
             let backup = open(&config, &clock).await?;
-            report(format, &backup.prune(clock.now_ms().saturating_sub(*keep_ms), *mode).await?)
-                .map(|()| 0)?
+            report(format, &backup.prune_older_than(*keep_ms, clock.now_ms(), *mode).await?).map(|()| 0)?
         }
         Action::Restore(settings) => {
             check_apart(&config, stores).await?;
@@ -145,7 +145,31 @@ async fn open_to_write(config: &BackupConfig, stores: &Stores, clock: &Clock) ->
     let probe = probe_with_workarounds(&*store, &random_hex(), Deadline::after(PROBE_TIMEOUT)).await;
     let (_, quirks) =
         probe.map_err(|error| ErrorWithCause::new(format!("cannot write to `{}`", config.url), error))?;
-    Ok(Backup::new(quirks.work_around(store)).with_progress())
+    let backup = Backup::new(quirks.work_around(store)).with_progress();
+    let url = stores.main.without_links();
+    check_not_a_copy(&backup, &url).await?;
+    Ok(backup.with_source_url(url.to_string()))
+}
+
+/// Fails if the backup is that of a store which is still at another URL. A plain copy has the id of its original, and would push
+/// out its generations.
+async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxError> {
+    let Some((id, url)) = backup.last_source().await? else { return Ok(()) };
+    let url: StoreUrl = url.parse()?;
+    if url == *store || store::Place::of(&url, None).await == store::Place::of(store, None).await {
+        return Ok(());
+    }
+    let advice = "use that URL for --store, or another folder or prefix for the backup of this copy";
+    match stores::is_at(&url, &id).await {
+        Ok(false) => Ok(()),
+        Ok(true) => {
+            Err(format!("this is the backup of the store `{url}`, which still exists: {advice}").into())
+        }
+        Err(error) => {
+            let why = format!("this is the backup of the store `{url}`, which may still exist: {advice}");
+            Err(ErrorWithCause::new(why, error).into())
+        }
+    }
 }
 
 /// Fails if the backup lies in the store or the express store, or one of them in the backup. They would share their fate.

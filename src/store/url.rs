@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, str::FromStr, sync::Arc};
 
 use crate::store::s3::{DIRECTORY_BUCKET_SUFFIX, S3Options, s3};
-use crate::store::{Store, copied::MaybeCopied, is_key, local::LocalStore, memory::memory};
+use crate::store::{Store, copied::MaybeCopied, is_key, local::LocalStore, memory::memory, place::real_path};
 use crate::types::{error::Invalid, limits::ROOT_PREFIX_BYTES_MAX};
 
 /// Length of bucket names.
@@ -51,6 +51,11 @@ impl StoreUrl {
     pub(super) fn folder(&self) -> Option<&Path> {
         let Location::File(folder) = &self.0 else { return None };
         Some(folder)
+    }
+
+    /// The same store, by a URL that stays valid when a symbolic link changes.
+    pub(crate) fn without_links(&self) -> Self {
+        self.folder().map_or_else(|| self.clone(), |folder| Self(Location::File(real_path(folder))))
     }
 
     /// Connection settings of this store. A server in the URL replaces the configured one.

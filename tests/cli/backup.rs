@@ -1,6 +1,7 @@
 //! `leat backup`, `leat generations` and `leat restore`.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::{path::Path, process::Command};
 
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -147,4 +148,68 @@ async fn a_backup_at_another_endpoint_has_its_own_credentials_and_no_rule_may_re
         .await;
     leat(&format!("{save}/new"), &aws, 0, "Saved generation").await;
     assert!(proxy.seen("PUT", "/generations/") > 0 && proxy.signers().iter().all(|key| key == "vault-key"));
+}
+
+/// A folder `data` with the stream `s`, which has a chunk. Returns the command that saves it.
+async fn folder_with_chunk(path: &Path) -> String {
+    let server = ServerOptions::on(&format!("{}/data", path.display())).start();
+    let client = Client::on(&server, "demo-basin");
+    client.create_basin(json!({ "create_stream_on_append": true })).await;
+    client.append_bodies("s", &[&"x".repeat(50_000)]).await;
+    format!("backup --store {0}/data --to {0}/backup", path.display())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_and_export_fail_after_a_lost_stream_was_created_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let (save, store) = (folder_with_chunk(folder.path()).await, format!("{}/data", folder.path().display()));
+    leat(&save, &[], 0, "1 stream").await;
+    std::fs::remove_dir_all(format!("{store}/manifest")).unwrap();
+    let server = ServerOptions::on(&store).start();
+    Client::on(&server, "demo-basin").append_bodies("s", &["new"]).await;
+    let exported = leat(&format!("export demo-basin --store {store}"), &[], 1, "was lost").await;
+    assert!(exported.contains(r#""body":"new""#), "{exported}");
+    leat(&format!("{save} --keep-days 0"), &[], 1, "an earlier state is kept in generation").await;
+    leat(&format!("repair --store {store} --yes"), &[], 0, "lost-").await;
+    leat(&format!("{save} --accept-losses"), &[], 0, "Given up").await;
+    leat(&format!("{save} --keep-days 0"), &[], 0, "kept 1 generation.").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_store_gets_its_backup_only_when_the_original_is_gone() {
+    let folder = tempfile::tempdir().unwrap();
+    let (save, path) = (folder_with_chunk(folder.path()).await, folder.path());
+    leat(&save, &[], 0, "1 stream").await;
+    std::os::unix::fs::symlink(path.join("data"), path.join("link")).unwrap();
+    leat(&save.replace("/data", "/link"), &[], 0, "1 stream").await;
+    assert!(
+        Command::new("cp").arg("-R").args([path.join("data"), path.join("copy")]).status().unwrap().success()
+    );
+    std::fs::remove_file(path.join("link")).unwrap();
+    leat(&save.replace("/data", "/copy"), &[], 1, "/data`, which still exists").await;
+    std::fs::remove_dir_all(path.join("data")).unwrap();
+    leat(&save.replace("/data", "/copy"), &[], 0, "1 stream").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_command_takes_an_express_folder_that_is_not_mounted_for_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    let (express, away) = (format!("{}/express", folder.path().display()), folder.path().join("away"));
+    let stores = format!("--store {}/data --express-store {express}", folder.path().display());
+    let server = ServerOptions::on(&format!("{}/data", folder.path().display()))
+        .flag("--express-store", &express)
+        .start();
+    let client = Client::on(&server, "demo-basin");
+    let config =
+        json!({ "create_stream_on_append": true, "default_stream_config": { "storage_class": "express" } });
+    client.create_basin(config).await;
+    client.append_bodies("s", &["a"]).await;
+    drop(server);
+    std::fs::rename(&express, &away).unwrap();
+    for command in ["repair demo-basin --dry-run", "inspect demo-basin --verify", "export demo-basin"] {
+        let text = leat(&format!("{command} {stores}"), &[], 1, "mount or connect it").await;
+        assert!(!text.contains("LOST"), "{text}");
+    }
+    std::fs::rename(&away, &express).unwrap();
+    leat(&format!("repair {stores}"), &[], 0, "found no problems").await;
 }

@@ -172,6 +172,11 @@ async fn a_backup_of_format_1_is_restored() {
 
 /// Restores the backup in a fixture, which was once made of that of this process.
 pub(crate) async fn restore_frozen(file: &str, process: &Process) -> (Process, Restored) {
+    frozen_backup(file, process).await.process().copy(None).await
+}
+
+/// A cluster with the backup in a fixture.
+pub(crate) async fn frozen_backup(file: &str, process: &Process) -> Cluster {
     let mut objects = BTreeMap::new();
     for listed in
         [process.service_list("generations/").await, process.service_list("objects/").await].concat()
@@ -187,7 +192,7 @@ pub(crate) async fn restore_frozen(file: &str, process: &Process) -> (Process, R
         cluster.store.put(&key, BASE64_STANDARD.decode(text).expect("base64").into()).await.expect("stored");
     }
     cluster.clock.advance_ms(DAY);
-    cluster.process().copy(None).await
+    cluster
 }
 
 #[apply(simulated_test!)]
@@ -385,7 +390,7 @@ async fn damage_in_the_store_is_reported_and_replaces_nothing_in_the_backup() {
 }
 
 #[apply(simulated_test!)]
-async fn damage_in_the_backup_is_found_and_never_restored() {
+async fn damage_in_the_backup_is_found_and_a_flipped_bit_is_corrected() {
     for object in 0..4 {
         let cluster = small();
         let process = keeping(&cluster).await;
@@ -399,12 +404,16 @@ async fn damage_in_the_backup_is_found_and_never_restored() {
             verified.problems.count == 1 && verified.to_string().contains(&keys[object].key),
             "{verified}"
         );
-        if object > 0 {
-            let (_, restored) = process.copy(None).await;
-            assert_eq!((restored.streams, restored.problems.count), (0, 1), "{restored}");
-        }
+        let (copy, restored) = process.copy(None).await;
+        assert_eq!(
+            (copy.bodies("s").await, restored.problems.count),
+            (process.bodies("s").await, 0),
+            "{restored}"
+        );
         process.clock.advance_ms(1);
         process.backup().save(&process.service, None, Copies::Everything).await.expect("saved");
+        process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned");
+        assert_eq!(process.backup().verify().await.expect("read").problems.count, 0);
         assert_eq!(process.copy(None).await.0.bodies("s").await.len(), 2);
     }
 }

@@ -6,7 +6,7 @@ use leat::api::{self, ApiOptions};
 use leat::backup::{self, Expired, Mode, Restored, Selection};
 use leat::service::durable::{Creation, Error};
 use leat::store::Operation;
-use leat::types::{durable::Lifetime, name::ContainerName};
+use leat::types::{durable::Lifetime, name::ContainerName, time::rfc3339_ms};
 
 use crate::backups::{DAY, keeping, small};
 use crate::cluster::{Cluster, Process, basin, name};
@@ -49,7 +49,7 @@ async fn a_restore_can_crash_at_any_store_call_and_the_sweeper_removes_only_rema
         process.append_chunks("long", 4).await;
         process.append("short", &["a"]).await.expect("appended");
         let records = process.read_all("long", 0).await.expect("readable");
-        process.save().await;
+        let whole = process.save().await.generation.started_at;
         delete_basin(&process).await;
         dying.faults.die_after(calls / 2, Fault::DropAfterApply);
         let work =
@@ -63,7 +63,17 @@ async fn a_restore_can_crash_at_any_store_call_and_the_sweeper_removes_only_rema
         }
         // This generation may have half of the basin.
         process.save().await;
-        let again = restore(&process, whole_basin(), Expired::Remove).await.expect("restored");
+        let again = match restore(&process, whole_basin(), Expired::Remove).await {
+            // After the weeks of the sweeps, the marker chooses no generation by itself.
+            Err(error)
+                if calls % 2 == 0 && error.to_string().contains(&format!("add --at {whole} to complete")) =>
+            {
+                let restore =
+                    process.backup().restore(&process.service, whole_basin(), rfc3339_ms(&whole)).await;
+                restore.expect("found").run(Expired::Remove, Mode::Apply).await.expect("restored")
+            }
+            again => again.expect("restored"),
+        };
         assert_eq!(again.streams + again.existing, 2, "{calls}: {again}");
         sweep_all(&cluster).await;
         assert_tidy(&cluster).await;

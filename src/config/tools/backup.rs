@@ -17,7 +17,7 @@ Examples:
   leat backup --store s3://my-bucket/leat --to s3://my-backup/leat --backup-profile other-account
 
 Each stream is saved in a consistent state, but not all streams at the same instant.
-Exit codes: 0 success, 1 the command failed or the store is damaged, 2 wrong usage.";
+Exit codes: 0 success, 1 the command failed, or the store is damaged or has lost records, 2 wrong usage.";
 
 pub(super) const GENERATIONS_EXAMPLES: &str = "\
 Examples:
@@ -73,6 +73,10 @@ pub(crate) struct BackupArgs {
     /// Copy everything, and use nothing of earlier generations
     #[arg(long)]
     full: bool,
+
+    /// Stop keeping and reporting the records that the store has lost
+    #[arg(long)]
+    accept_losses: bool,
 
     /// Remove generations that are older than this, except for the newest one: 0 to 36500
     #[arg(long, value_name = "DAYS")]
@@ -136,7 +140,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
     from: String,
 
-    /// Use no generation that began after this time, such as 2026-11-30T12:00:00Z, or after this day in UTC
+    /// Use the generation with this name, or the last that was complete at this time, such as 2026-11-30T12:00:00Z, or on this day in UTC
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
 
@@ -171,7 +175,7 @@ pub(crate) struct BackupConfig {
 
 #[derive(Debug)]
 pub(crate) enum Action {
-    Save { scope: Option<ContainerName>, copies: Copies, keep_ms: Option<u64> },
+    Save { scope: Option<ContainerName>, copies: Copies, keep_ms: Option<u64>, accepts_losses: bool },
     Function(Schedule),
     List,
     Verify,
@@ -213,6 +217,7 @@ impl BackupArgs {
             scope: checker.container(self.container.as_deref(), self.bucket),
             copies: if self.full { Copies::Everything } else { Copies::Changes },
             keep_ms: keep_ms(checker, "--keep-days", self.keep_days),
+            accepts_losses: self.accept_losses,
         };
         self.shared.check(checker, "--to", &self.to, action)
     }

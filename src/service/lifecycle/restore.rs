@@ -72,7 +72,7 @@ pub(crate) struct Restoration<'a> {
     stream: &'a Stream,
     tombstone: Option<Arc<ManifestVersion>>,
     /// It names all chunks in level 0.
-    manifest: Manifest,
+    pub(crate) manifest: Manifest,
 }
 
 impl<'a> Restoration<'a> {

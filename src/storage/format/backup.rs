@@ -11,12 +11,13 @@
 //! A generation is a sorted table with a [`Row`] for each basin, bucket, stream and token. The table is divided into sections.
 //! The first pack of a section has its rows, and each further pack has the changes of one later backup.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::format::{index::Ref, manifest::Manifest};
+use crate::storage::format::{index::Ref, manifest::Manifest, salvage::original_up_to};
 use crate::storage::{frame::Damaged, key};
 use crate::types::id::ObjectId;
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
@@ -27,6 +28,9 @@ pub(crate) const GENERATIONS: &str = "generations/";
 pub(crate) const OBJECTS: &str = "objects/";
 /// Object with the key of the generation after which a schedule has last pruned.
 pub(crate) const PRUNED: &str = "meta/pruned";
+
+/// Difference up to which two clocks count as right.
+pub(crate) const CLOCK_ERROR_MS_MAX: u64 = 5 * 60 * 1_000;
 
 const MAGIC: &[u8; 7] = b"LEATBAK";
 /// Increase it for every change that an older process must not ignore.
@@ -39,6 +43,7 @@ pub(crate) struct Generation {
     /// Random id of the run, in hexadecimal digits.
     #[prost(string, tag = "1")]
     pub(crate) run: String,
+    /// Orders the generations. After a run with a wrong clock, it is later than the true start.
     #[prost(uint64, tag = "2")]
     pub(crate) started_ms: u64,
     /// `None` until the generation is complete.
@@ -67,6 +72,18 @@ pub(crate) struct Generation {
     /// Whether the run uses its parent only for what the store has lost.
     #[prost(bool, tag = "11")]
     pub(crate) is_full: bool,
+    /// Keys of the generations beside its parent whose records the run has looked for in the store.
+    #[prost(string, repeated, tag = "12")]
+    pub(crate) compared: Vec<String>,
+    /// Keys of the earlier generations with records that this one lacks, although no user has removed them (I-29).
+    #[prost(string, repeated, tag = "13")]
+    pub(crate) kept: Vec<String>,
+    /// The true start, if that is before `started_ms`.
+    #[prost(uint64, optional, tag = "14")]
+    pub(crate) clock_ms: Option<u64>,
+    /// URL of the store, if known. A plain copy of a store has its id.
+    #[prost(string, tag = "15")]
+    pub(crate) source_url: String,
 }
 
 impl Generation {
@@ -78,9 +95,31 @@ impl Generation {
         self.finished_ms.is_some()
     }
 
+    /// Time at which the run began. It names the generation.
+    pub(crate) fn began_ms(&self) -> u64 {
+        // Earlier releases have no `clock_ms`, but the true end.
+        let by_end =
+            self.finished_ms.filter(|finished_ms| finished_ms + CLOCK_ERROR_MS_MAX < self.started_ms);
+        self.clock_ms.or(by_end).unwrap_or(self.started_ms)
+    }
+
+    /// Keys of the generations with which the run compares the store.
+    pub(crate) fn predecessors(&self) -> impl Iterator<Item = &String> {
+        self.parent.iter().chain(&self.compared)
+    }
+
     pub(crate) fn packs(&self) -> impl Iterator<Item = &PackRef> {
         self.sections.iter().flat_map(|section| &section.packs)
     }
+}
+
+/// Keys of the complete generations that may have the only copy of a record: those that no other one was compared with, and those
+/// that they keep (I-29).
+pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
+    let complete = || all.iter().filter(|generation| generation.is_complete());
+    let compared: BTreeSet<_> = complete().flat_map(Generation::predecessors).collect();
+    let newest = complete().filter(|generation| !compared.contains(&generation.key()));
+    newest.flat_map(|generation| generation.kept.iter().cloned().chain([generation.key()])).collect()
 }
 
 /// Something that a run could not read.
@@ -277,19 +316,32 @@ pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Damaged> {
     M::decode(&*plain).map_err(|e| damaged(&e.to_string()))
 }
 
+/// Like [`decode`], but corrects one flipped bit. A wrong correction would have to pass the decompression, and the checksums of the
+/// documents in the rows.
+pub(crate) fn decode_corrected<M: Message + Default>(bytes: &[u8]) -> Result<M, Damaged> {
+    let corrected = || {
+        let (&[version, ref crc @ ..], compressed) = bytes.get(MAGIC.len()..)?.split_first_chunk::<5>()?;
+        let data = original_up_to(usize::MAX, [&[version], compressed].concat(), u32::from_le_bytes(*crc))?;
+        let (version, compressed) = data.split_at_checked(1)?;
+        decode(&[MAGIC, version, &crc32c::crc32c(&data).to_le_bytes(), compressed].concat()).ok()
+    };
+    decode(bytes).or_else(|why| corrected().ok_or(why))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_flipped_bit_and_every_cut_is_noticed_and_the_bit_can_be_corrected() {
         let pack = Pack { key: "objects/a".to_owned(), rows: vec![Row::new("tokens/a".to_owned(), b"b")] };
         let bytes = encode(&pack);
-        assert_eq!(decode(&bytes), Ok(pack));
+        assert_eq!(decode(&bytes).as_ref(), Ok(&pack));
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(decode::<Pack>(&flipped).is_err() && decode::<Pack>(&bytes[..bit / 8]).is_err(), "{bit}");
+            assert_eq!(decode_corrected(&flipped).as_ref(), Ok(&pack), "{bit}");
         }
     }
 

@@ -79,6 +79,14 @@ impl Removable {
         log.next_seq_num == 0 || self.contains(log.next_seq_num, log.last_arrival_ms)
     }
 
+    /// Removes records from a manifest without index pages, as a backup has it.
+    pub(crate) fn remove_saved(&self, saved: &mut Manifest) {
+        for chunks in &mut saved.levels {
+            chunks.drain(..chunks.iter().take_while(|chunk| self.contains_all(chunk)).count());
+        }
+        self.remove_inline(saved);
+    }
+
     /// Removes records from the manifest itself, and raises the trim point to the first remaining record.
     pub fn remove_inline(&self, manifest: &mut Manifest) {
         // Records in chunks are older, so they must be removed first.

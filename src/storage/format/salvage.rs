@@ -68,12 +68,17 @@ pub(crate) fn original_frame(bytes: &[u8]) -> Option<Bytes> {
 }
 
 /// Data as it was written, if at most one bit of it or of its checksum has changed.
-fn original(mut data: Vec<u8>, crc: u32) -> Option<Vec<u8>> {
+fn original(data: Vec<u8>, crc: u32) -> Option<Vec<u8>> {
+    original_up_to(CORRECTED_BYTES_MAX, data, crc)
+}
+
+/// Like [`original`], with another limit for the size. The larger it is, the more the result needs a check of its own.
+pub(super) fn original_up_to(bytes_max: usize, mut data: Vec<u8>, crc: u32) -> Option<Vec<u8>> {
     let difference = crc32c::crc32c(&data) ^ crc;
     if difference.count_ones() <= 1 {
         return Some(data);
     }
-    if data.len() > CORRECTED_BYTES_MAX {
+    if data.len() > bytes_max {
         return None;
     }
     // The difference that a bit causes depends only on its distance from the end.
