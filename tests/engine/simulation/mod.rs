@@ -10,9 +10,11 @@
 //! | `s2`, `durable`, `backup`, `history` | clients, and what they have sent and received |
 //! | `model`, `linearize`, `reads`, `bucket` | the checks |
 //! | `feed` | clients and checks of feeds |
+//! | `damage` | a scenario of its own, with lost objects and the commands of an operator |
 
 mod backup;
 mod bucket;
+mod damage;
 mod durable;
 mod feed;
 mod history;
@@ -69,14 +71,17 @@ fn seeds() -> Range<u64> {
 
 #[test]
 fn every_seed_passes_all_checks() {
+    check_seeds(run, "just simulate");
+}
+
+/// Runs a scenario with all seeds. `command` replays one.
+fn check_seeds(run: fn(u64, Trace), command: &str) {
     let seeds = seeds();
     let count = seeds.end - seeds.start;
     let fails = |seed: &u64| {
         let run = || run(*seed, if count == 1 { Trace::Printed } else { Trace::Off });
         let outcome = std::panic::catch_unwind(run);
-        outcome
-            .inspect_err(|_| eprintln!("seed {seed} failed; replay it with `just simulate {seed}`"))
-            .is_err()
+        outcome.inspect_err(|_| eprintln!("seed {seed} failed; replay it with `{command} {seed}`")).is_err()
     };
     let failed: Vec<_> = seeds.filter(fails).collect();
     assert!(failed.is_empty(), "{} of {count} seeds failed: {failed:?}", failed.len());
@@ -85,6 +90,10 @@ fn every_seed_passes_all_checks() {
 #[test]
 #[cfg_attr(not(tokio_unstable), ignore = "tokio can only be seeded with `--cfg tokio_unstable`")]
 fn a_seed_gives_the_same_trace_twice() {
+    check_traces(run);
+}
+
+fn check_traces(run: fn(u64, Trace)) {
     let trace = |seed| {
         let (sender, lines) = std::sync::mpsc::channel();
         run(seed, Trace::Sent(sender));
