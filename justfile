@@ -19,6 +19,10 @@ tidy:
 simulate seeds='0..2000':
     LEAT_SEEDS={{seeds}} cargo test --test engine simulation::every_seed -- --nocapture
 
+# Report how many seeds the simulation needs to catch each deliberate break, or the named ones
+breaks *names:
+    LEAT_BREAKS='{{names}}' cargo test --test breaks -- --ignored --nocapture || exit 1
+
 # Test Leat with the clients, test suites and emulators of other projects; needs Node, Python and Chromium
 conformance:
     tests/conformance/run.sh

@@ -1,0 +1,109 @@
+//! Builds the simulation in a copy of the crate, in which a variable of the environment switches on one break.
+
+use std::cmp::Reverse;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::list::Break;
+use crate::root;
+
+/// The variable with the name of the break.
+pub(crate) const SWITCH: &str = "LEAT_BREAK";
+/// Cargo would store the artefacts of a copy with the same name in the place of those of the original.
+const PACKAGE: &str = "leat-with-breaks";
+/// What the library and the engine tests are built from.
+const SOURCES: [&str; 6] =
+    ["Cargo.toml", "Cargo.lock", "src", "docs/library.md", "tests/engine", "tests/support"];
+
+/// Returns the path of the executable. It shares the compiled dependencies with the other tests.
+pub(crate) fn build(breaks: &[Break]) -> PathBuf {
+    let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("breaks");
+    for source in SOURCES {
+        copy_changed(Path::new(source), &copy, breaks);
+    }
+    let mut cargo = Command::new(env!("CARGO"));
+    // Cargo sets these for a test. A build script that watches them would run again.
+    for (name, _) in std::env::vars() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
+    let built = cargo
+        .args(["test", "--no-run", "--test=engine", "--message-format=json-render-diagnostics"])
+        .arg(format!("--config=profile.dev.package.{PACKAGE}.opt-level=1"))
+        .arg("--manifest-path")
+        .arg(copy.join("Cargo.toml"))
+        .arg("--target-dir")
+        .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it lies in the target folder"))
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("cargo starts");
+    assert!(built.status.success(), "the copy in {} cannot be built", copy.display());
+    let messages = serde_json::Deserializer::from_slice(&built.stdout).into_iter::<serde_json::Value>();
+    messages.flatten().find_map(|it| it["executable"].as_str().map(PathBuf::from)).expect("an executable")
+}
+
+/// Copies a file or folder. Files that are up to date keep their time, so that cargo does not build them again.
+fn copy_changed(path: &Path, copy: &Path, breaks: &[Break]) {
+    if let Ok(entries) = fs::read_dir(root().join(path)) {
+        for old in fs::read_dir(copy.join(path)).into_iter().flatten().flatten() {
+            if !root().join(path).join(old.file_name()).exists() {
+                fs::remove_file(old.path()).or_else(|_| fs::remove_dir_all(old.path())).expect("removed");
+            }
+        }
+        for entry in entries {
+            copy_changed(&path.join(entry.expect("listed").file_name()), copy, breaks);
+        }
+    } else if path != "src/main.rs" {
+        let content = match String::from_utf8(fs::read(root().join(path)).expect("readable")) {
+            Ok(text) => adapt(path, with_switches(path, text, breaks)).into_bytes(),
+            Err(binary) => binary.into_bytes(),
+        };
+        let target = copy.join(path);
+        if fs::read(&target).ok().as_ref() != Some(&content) {
+            fs::create_dir_all(target.parent().expect("a folder")).expect("created");
+            fs::write(target, content).expect("written");
+        }
+    }
+}
+
+/// Makes each old expression the `else` of a switch. It may contain others.
+fn with_switches(path: &Path, mut text: String, breaks: &[Break]) -> String {
+    let mut insertions = Vec::new();
+    for Break { name, edits, .. } in breaks {
+        for edit in edits.iter().filter(|edit| *path == *edit.file) {
+            let old = edit.find().unwrap_or_else(|why| panic!("{name}: {why}"));
+            let switch = format!("(if crate::is_broken({name:?}) {{ {} }} else {{ ", edit.new);
+            insertions.extend([(old.start, old.len(), switch), (old.end, 0, " })".to_owned())]);
+        }
+    }
+    insertions.sort_by_key(|(at, length, _)| (Reverse(*at), *length));
+    for (at, _, inserted) in insertions {
+        text.insert_str(at, &inserted);
+    }
+    text
+}
+
+/// Renames the package, adds the switch, and leaves out the binary and the other tests, which take long to build.
+fn adapt(path: &Path, text: String) -> String {
+    let renamed = || text.replace(concat!('"', env!("CARGO_PKG_NAME"), '"'), &format!("{PACKAGE:?}"));
+    let disable = |text: String, test: &str| text.replace(test, &format!("#[cfg(any())] {test}"));
+    match path.to_str() {
+        Some("Cargo.lock") => renamed(),
+        Some("Cargo.toml") => {
+            let is_needed = |table: &&str| !table.contains("[[") && !table.starts_with("[lints");
+            let lints = "\n\n[lints.rust]\nwarnings = \"allow\"\n";
+            renamed().split("\n\n").filter(is_needed).collect::<Vec<_>>().join("\n\n") + lints
+        }
+        Some("src/lib.rs") => format!(
+            "{text}\nfn is_broken(name: &str) -> bool {{\n    use std::sync::LazyLock;\n    \
+             static NAME: LazyLock<String> = LazyLock::new(|| std::env::var({SWITCH:?}).unwrap_or_default());\n    \
+             *NAME == name\n}}\n"
+        ),
+        _ if path.starts_with("tests/engine") && !path.starts_with("tests/engine/simulation") => {
+            ["#[test]", "#[tokio::test", "#[apply(simulated_test!)]"].into_iter().fold(text, disable)
+        }
+        _ => text,
+    }
+}

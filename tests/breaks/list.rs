@@ -1,0 +1,72 @@
+//! Reads the list of breaks, and finds their places in the code.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use serde::Deserialize;
+
+use crate::read;
+
+/// A change that makes the product violate an invariant. `list.yaml` explains the fields.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Break {
+    pub(crate) name: String,
+    pub(crate) invariant: String,
+    pub(crate) description: String,
+    #[serde(default = "main_scenario")]
+    pub(crate) test: String,
+    pub(crate) survives: Option<String>,
+    pub(crate) edits: Vec<Edit>,
+}
+
+/// Replaces one expression by another.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Edit {
+    pub(crate) file: String,
+    function: Option<String>,
+    old: String,
+    pub(crate) new: String,
+}
+
+fn main_scenario() -> String {
+    "simulation::every_seed_passes_all_checks".to_owned()
+}
+
+pub(crate) fn load() -> Vec<Break> {
+    let breaks: Vec<Break> = serde_saphyr::from_str(&read("tests/breaks/list.yaml")).expect("a valid list");
+    let mut names = BTreeSet::new();
+    for Break { name, .. } in &breaks {
+        assert!(names.insert(name), "two breaks have the name `{name}`");
+    }
+    breaks
+}
+
+impl Edit {
+    /// The bytes of the old expression in its file.
+    pub(crate) fn find(&self) -> Result<Range<usize>, String> {
+        let text = read(&self.file);
+        let mut scope = 0..text.len();
+        if let Some(function) = &self.function {
+            let heads = ['(', '<'].map(|next| format!("fn {function}{next}"));
+            let starts = heads.iter().flat_map(|head| text.match_indices(head)).map(|(at, _)| at + 1);
+            let start = self.only(starts, function)?;
+            scope = start..text[start..].find("fn ").map_or(text.len(), |length| start + length);
+        }
+        // Without white space, so that the list does not depend on the formatting.
+        let (places, code): (Vec<_>, Vec<_>) =
+            scope.map(|at| (at, text.as_bytes()[at])).filter(|(_, byte)| !byte.is_ascii_whitespace()).unzip();
+        let old: Vec<_> = self.old.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
+        let starts = code.windows(old.len()).enumerate().filter(|(_, part)| *part == old).map(|(at, _)| at);
+        let start = self.only(starts, &self.old)?;
+        Ok(places[start]..places[start + old.len() - 1] + 1)
+    }
+
+    fn only(&self, places: impl Iterator<Item = usize>, text: &str) -> Result<usize, String> {
+        match places.collect::<Vec<_>>()[..] {
+            [only] => Ok(only),
+            ref all => Err(format!("`{text}` occurs {} times in {}", all.len(), self.file)),
+        }
+    }
+}

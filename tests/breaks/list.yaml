@@ -1,0 +1,423 @@
+# Deliberate breaks of the product. `just breaks` reports how many seeds the simulation needs to catch each.
+#
+# name         selects the break on the command line
+# invariant    its number in docs/design/invariants.md
+# description  what the broken product does
+# test         the scenario that must catch it, if that is not `simulation::every_seed_passes_all_checks`
+# survives     why no seed can catch it, if that is so
+# edits        each replaces the expression `old` in a `file` by the expression `new`, which has the same type. `old` must occur
+#              once in the file, or once in the `function` if that is given. White space does not count.
+#
+# A break also removes the run-time checks that would report it, so that the simulation must find its consequences.
+
+- name: forgotten-commit-ids
+  invariant: I-1
+  description: A version has only its own commit id, so a writer that lost a response repeats its commit.
+  edits:
+    - file: src/storage/cas/header.rs
+      old: (self.ring.len() + 1).saturating_sub(RING_COMMITS_MAX)
+      new: self.ring.len()
+    - file: src/storage/cas/commit.rs
+      old: current.covers_since(base_version)
+      new: 'true'
+    - &unchecked-commits
+      file: src/storage/cas/commit.rs
+      old: 'checked.map_err(|why| Error::Invariant { key: key.clone(), why })?'
+      new: drop(checked)
+
+- name: commit-repeated-after-deletion
+  invariant: I-1
+  description: A commit whose response was lost counts as a conflict once its stream is deleted, and is repeated.
+  edits:
+    - file: src/storage/cas/commit.rs
+      old: current.contains(id)
+      new: >-
+        current.contains(id) && (current.commit_id() == id
+        || current.is_live() && current.incarnation == self.commit.next.header().incarnation)
+    - &conflict-after-deletion
+      file: src/storage/cas/commit.rs
+      old: base.is_some_and(has_ended)
+      new: 'false'
+
+- name: failed-commit-repeated-after-deletion
+  invariant: I-1
+  description: A commit whose id a deleted stream lacks counts as a conflict instead of an unknown outcome, and is repeated.
+  survives: >-
+    The commit ids continue through tombstones, so that commit has not happened and cannot happen. Its repetition is correct.
+  edits: [*conflict-after-deletion]
+
+- name: chunk-replaces-other-records
+  invariant: I-2
+  description: A chunk replaces the oldest inline records, although another process has already moved its own.
+  edits:
+    - file: src/engine/append/roll.rs
+      old: manifest.tail_base() == self.chunk.base_seq
+      new: 'true'
+    - file: src/storage/format/manifest.rs
+      old: self.tail.count() > self.log.next_seq_num
+      new: return Ok(())
+
+- name: timestamps-decrease
+  invariant: I-3
+  description: A record keeps a timestamp that is earlier than that of the last commit.
+  edits:
+    - file: src/engine/append/admission.rs
+      old: assign_timestamps(log.last_timestamp, self.timestamping, batch, self.now_ms)
+      new: assign_timestamps(0, self.timestamping, batch, self.now_ms)
+    - *unchecked-commits
+
+- name: forgotten-data-classes
+  invariant: I-4
+  description: A new incarnation forgets the data classes in which the former one has chunks.
+  edits:
+    - file: src/storage/format/manifest.rs
+      old: previous.map_or(0, |previous| previous.classes_used)
+      new: '0'
+    - *unchecked-commits
+
+- name: first-commit-names-chunk
+  invariant: I-5
+  description: A creation uploads its first records as a chunk, which its first commit names.
+  edits:
+    - file: src/engine/append/first.rs
+      old: first.clone()
+      new: |
+        let mut next = first.clone();
+        if next.has_marker() {
+            let _ = super::roll::Roller::default().roll_tail(&versions.shared, &mut next).await;
+        }
+        next
+    - *unchecked-commits
+
+- name: unbounded-manifest
+  invariant: I-6
+  description: An append does not wait for room in a full inline tail.
+  edits:
+    - file: src/engine/append/commit.rs
+      old: tail_bytes > Some(inline_max)
+      new: 'false'
+    - *unchecked-commits
+
+- name: tail-from-earlier-commit
+  invariant: I-7
+  description: A commit answers a tail check that arrived after the commit was sent.
+  edits:
+    - file: src/engine/versions/mod.rs
+      function: commit
+      old: self.newest.freshness.answer(sent)
+      new: self.newest.freshness.answer(Ticket::take())
+
+- name: tail-from-earlier-load
+  invariant: I-7
+  description: A load answers a tail check that arrived after the load was sent.
+  edits:
+    - file: src/engine/versions/mod.rs
+      function: load_from
+      old: self.newest.freshness.answer(sent)
+      new: self.newest.freshness.answer(Ticket::take())
+
+- name: rejection-from-cache
+  invariant: I-7
+  description: The cached version rejects a conditional append.
+  edits:
+    - file: src/engine/append/commit.rs
+      old: self.versions.is_known_since(group.ticket)
+      new: 'true'
+
+- name: upload-outlives-epoch
+  invariant: I-8
+  description: An upload enters a manifest at any age, and under any collection epoch.
+  edits:
+    - file: src/engine/objects/upload.rs
+      old: is_same && now_ms.saturating_sub(self.began_at_ms) <= UPLOAD_AGE_MS_MAX
+      new: self.incarnation == manifest.header.incarnation && self.class == manifest.data_class()
+
+- name: chunk-of-lost-race
+  invariant: I-8
+  description: A chunk that was made of a version which lost its race enters a later manifest.
+  edits:
+    - file: src/engine/append/roll.rs
+      old: self.tail.take_if(|_| self.is_tail_ahead)
+      new: None
+
+- name: absent-in-cached-container
+  invariant: I-9
+  description: A stream counts as absent if the cached incarnation of its basin or bucket lacks it.
+  edits:
+    - file: src/service/lifecycle/container.rs
+      old: current.header().incarnation == incarnation
+      new: 'true'
+
+- name: creation-in-deleted-container
+  invariant: I-10
+  description: A creation does not check again whether its basin or bucket accepts streams.
+  edits:
+    - file: src/service/lifecycle/create.rs
+      old: C::accepts_streams(self, container, identity.container).await?
+      new: >-
+        crate::storage::cas::document::load::<C>(self.store(), container).await?.map(|found| found.doc.header().clone())
+
+- name: creation-outlives-basin
+  invariant: I-10
+  description: The deletion of a basin removes the entry of an unfinished creation without a tombstone.
+  edits:
+    - file: src/service/s2/delete_basin.rs
+      old: self.resolve_entry(&stream, &entry, 0)
+      new: self.resolve_entry(&stream, &entry, u64::MAX)
+
+- name: bucket-ends-over-any-version
+  invariant: I-10
+  description: A bucket gets its tombstone although a creation has set it back to `Live`.
+  edits:
+    - file: src/service/durable/buckets.rs
+      old: self.replace_bucket(&deleting, State::Tombstone).await?
+      new: self.set_bucket_state(name, incarnation, State::Tombstone).await.map(|_| true)?
+
+- name: chunk-key-from-content
+  invariant: I-11
+  description: The id of a chunk is a hash of its content, so two uploads can have one key.
+  edits:
+    - file: src/engine/objects/upload.rs
+      function: put_chunk
+      old: ObjectId::fresh()
+      new: ObjectId::from_slice(&blake3::hash(&encoded.bytes).as_bytes()[..ObjectId::BYTES]).unwrap()
+
+- name: orphans-of-earlier-version
+  invariant: I-12
+  description: The sweeper removes all listed objects that the manifest lacked at the start of its visit.
+  edits:
+    - file: src/sweeper/visit.rs
+      old: garbage::orphans(&*due.store, &newest.doc, &listed, started_ms).await?
+      new: garbage::orphans(&*due.store, base, &listed, u64::MAX).await?
+    - file: src/sweeper/visit.rs
+      old: garbage::orphans(&*due.store, &committed, &listed, started_ms).await?
+      new: orphans
+
+- name: removal-without-commit
+  invariant: I-12
+  description: The sweeper removes the objects that it has replaced, although its commit has failed.
+  edits:
+    - file: src/sweeper/visit.rs
+      old: self.change(due, base, edit).await?.is_none()
+      new: drop(self.change(due, base, edit).await); false
+
+- name: creation-without-marker
+  invariant: I-13
+  description: A creation writes no catalog marker.
+  edits:
+    - file: src/service/lifecycle/create.rs
+      old: self.catalog_markers.get(&marker).is_none()
+      new: 'false'
+
+- name: upload-without-marker
+  invariant: I-13
+  description: A stream gets its first due marker with the commit that names a chunk, and not before the upload.
+  edits:
+    - file: src/engine/versions/due.rs
+      function: mark_for_upload
+      old: '!next.has_marker()'
+      new: 'false'
+
+- name: retention-keeps-marker
+  invariant: I-14
+  description: A change of retention keeps the due marker, so a running sweep goes on with the former retention.
+  edits:
+    - file: src/service/s2/streams.rs
+      old: '!config.expires_like(&manifest.config)'
+      new: 'false'
+    - file: src/engine/versions/due.rs
+      old: planned_ms > at_ms.saturating_add(TOLERANCE_MS)
+      new: planned_ms > at_ms.saturating_add(TOLERANCE_MS) && next.maintenance.copy.is_none()
+    - *unchecked-commits
+
+- name: closed-stream-reopens
+  invariant: I-15
+  description: A snapshot, a fork or a renewal opens a closed stream again.
+  edits:
+    - file: src/storage/format/manifest.rs
+      old: Box::new(durable)
+      new: 'Box::new(DurableState { is_closed: false, ..durable })'
+    - *unchecked-commits
+
+- name: used-stream-expires
+  invariant: I-16
+  description: A stream that was found expired ends, although it was used since.
+  edits:
+    - file: src/service/durable/delete.rs
+      old: now.last_used_ms == then.last_used_ms
+      new: 'true'
+
+- name: deletion-ignores-new-fork
+  invariant: I-16
+  description: A deleted stream ends, although a fork was added since the check.
+  edits:
+    - file: src/service/durable/delete.rs
+      old: has_no_new_fork(durable)
+      new: 'true'
+
+- name: forgotten-outcomes
+  invariant: I-17
+  description: An inbox keeps the outcomes of its last epoch only.
+  edits:
+    - file: src/storage/format/inbox.rs
+      old: closed.epoch >= required || bytes <= KEPT_BYTES
+      new: closed.epoch + 1 == self.epoch
+    - *unchecked-commits
+
+- name: submission-repeated-after-deletion
+  invariant: I-17
+  description: A submission whose outcome was lost with its deleted stream is repeated.
+  edits:
+    - file: src/engine/append/inbox.rs
+      old: Err(unknown("the stream was deleted before the append was seen to be committed"))
+      new: Ok(())
+
+- name: batch-of-former-incarnation
+  invariant: I-18
+  description: A batch enters another incarnation than the one for which it was encrypted.
+  edits:
+    - file: src/service/s2/records.rs
+      old: Some(version.doc.header.incarnation)
+      new: None
+
+- name: commit-without-release
+  invariant: I-19
+  description: A process commits a stream without releasing it from the journal of another one.
+  edits:
+    - file: src/engine/versions/attached.rs
+      function: release
+      old: self.shared.journals.writer_of(attached.journal).is_none()
+      new: 'false'
+
+- name: owner-after-unknown-commit
+  invariant: I-19
+  description: A server goes on appending to its journal after a commit of the manifest whose outcome is unknown.
+  edits:
+    - file: src/engine/versions/attached.rs
+      function: route
+      old: self.leave()
+      new: ()
+
+- name: entry-outlives-tombstone
+  invariant: I-20
+  description: A creation replaces a tombstone whose catalog entry still exists.
+  edits:
+    - file: src/service/lifecycle/create.rs
+      old: self.remove_entry(stream, tombstone_doc)
+      new: self.remove_entry(stream, None)
+
+- name: entry-sent-twice
+  invariant: I-20
+  description: A catalog entry is sent again after an error, so a late copy can follow the deletion.
+  edits:
+    - file: src/service/lifecycle/create.rs
+      old: store.create(&entry_key, Bytes::new())
+      new: store.put(&entry_key, Bytes::new())
+
+- name: journal-after-manifest
+  invariant: I-21
+  description: A load reads the journal after the manifest.
+  edits:
+    - file: src/engine/versions/mod.rs
+      old: self.journal.complete(version, read, requested).await?
+      new: self.journal.complete(version, self.journal.read(Some(version)).await?, requested).await?
+
+- name: idle-owner
+  invariant: I-22
+  description: The sweeper removes the releases and the end of a journal, so its idle server appends into the gap.
+  edits:
+    - file: src/engine/versions/journal/settle.rs
+      old: '*number < last'
+      new: '*number != last'
+    - &releases-removed
+      file: src/engine/versions/journal/settle.rs
+      old: Entry::may_be_release(id, log.written_ms(), size)
+      new: 'false'
+
+- name: releases-before-last-entry
+  invariant: I-22
+  description: The sweeper removes the releases that lie before the last entry of the server.
+  survives: >-
+    A server writes an entry only when it knows all before it, so it never needs these numbers again. To other processes they are
+    like the removed entries with records.
+  edits: [*releases-removed]
+
+- name: prune-ignores-running-backup
+  invariant: I-23
+  description: Pruning removes the objects of an unfinished generation.
+  edits:
+    - file: src/backup/prune.rs
+      old: Some(*run) != own
+      new: 'true'
+
+- name: journal-without-feed-marker
+  invariant: I-24
+  description: A commit to a journal leaves no marker for its feed.
+  edits:
+    - file: src/engine/versions/attached.rs
+      old: writer.feeds.mark(&*shared.store, writer.log.id, next).await
+      new: Ok(())
+
+- name: feed-marker-removed-early
+  invariant: I-24
+  description: A collector removes a marker whose commit is still under way.
+  edits:
+    - file: src/service/feed/cleanup.rs
+      old: now.header.version > id.base_version
+      new: 'true'
+
+- name: events-at-any-position
+  invariant: I-25
+  description: A collector appends its events although another one came first.
+  edits:
+    - file: src/engine/append/admission.rs
+      old: expected != log.next_seq_num
+      new: expected != log.next_seq_num && !batch.is_for_feed()
+
+- name: unconfirmed-positions
+  invariant: I-25
+  description: A collector takes the positions of events whose append was not confirmed.
+  edits:
+    - file: src/service/feed/collection.rs
+      old: return Ok(false)
+      new: ()
+
+- name: cutoff-after-listing
+  invariant: I-26
+  description: A collection appends changes that arrived after it listed the markers.
+  edits:
+    - file: src/service/feed/collection.rs
+      old: self.cutoff_ms - 1
+      new: u64::MAX
+
+- name: merge-skips-earlier-changes
+  invariant: I-26
+  description: A collection appends changes that are later than unread ones of another stream.
+  edits:
+    - file: src/service/feed/merge.rs
+      old: self.until_ms.min(from_ms)
+      new: self.until_ms
+
+- name: tombstone-before-collection
+  invariant: I-27
+  description: A deletion writes the tombstone of a stream whose changes the feed lacks.
+  edits:
+    - file: src/storage/format/feed_position.rs
+      old: member.saved < end(&next)
+      new: 'false'
+
+- name: sweep-removes-uncollected-records
+  invariant: I-27
+  description: A sweep ignores `kept_from` of a stream whose records the feed lacks.
+  edits:
+    - file: src/storage/format/expiry.rs
+      old: kept_from(manifest)
+      new: if manifest.is_feed() { kept_from(manifest) } else { u64::MAX }
+
+- name: sweep-removes-events-after-checkpoint
+  invariant: I-27
+  description: A sweep ignores `kept_from` of the stream with the events.
+  edits:
+    - file: src/storage/format/expiry.rs
+      old: kept_from(manifest)
+      new: if manifest.is_feed() { u64::MAX } else { kept_from(manifest) }
