@@ -19,3 +19,20 @@ jobs:
           first=$((GITHUB_RUN_NUMBER * 30000))
           LEAT_SEEDS="$first..$((first + 30000))" cargo test --locked --test engine simulation:: -- --nocapture
       - run: PROPTEST_CASES=2000 cargo test --locked --test engine fork_trees
+
+  breaks:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+      - run: sudo apt-get update && sudo apt-get install --yes just
+      - run: just breaks
+
+  power-failure:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+      - run: sudo apt-get update && sudo apt-get install --yes just e2fsprogs xfsprogs btrfs-progs
+      # Root mounts the disk images, and needs the toolchain of the runner.
+      - run: sudo env PATH="$PATH" CARGO_HOME="$HOME/.cargo" RUSTUP_HOME="$HOME/.rustup" just power-failure

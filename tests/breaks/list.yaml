@@ -53,9 +53,14 @@
     - file: src/engine/append/roll.rs
       old: manifest.tail_base() == self.chunk.base_seq
       new: 'true'
-    - file: src/storage/format/manifest.rs
+    - &unchecked-manifests
+      file: src/storage/format/manifest.rs
       old: self.tail.count() > self.log.next_seq_num
       new: return Ok(())
+    - &unchecked-pages
+      file: src/storage/format/index.rs
+      old: debug_assert_eq!(r.base_seq, seq, "a list of refs is contiguous")
+      new: ()
 
 - name: timestamps-decrease
   invariant: I-3
@@ -139,6 +144,8 @@
     - file: src/engine/append/roll.rs
       old: self.tail.take_if(|_| self.is_tail_ahead)
       new: None
+    - *unchecked-manifests
+    - *unchecked-pages
 
 - name: absent-in-cached-container
   invariant: I-9
@@ -390,9 +397,17 @@
       old: self.cutoff_ms - 1
       new: u64::MAX
 
-- name: merge-skips-earlier-changes
+- name: step-ignores-waiting-streams
   invariant: I-26
-  description: A collection appends changes that are later than unread ones of another stream.
+  description: A step of a collection appends changes that are later than those of the streams which it has left to the next.
+  edits:
+    - file: src/service/feed/collection.rs
+      old: self.queue.first().map_or(u64::MAX, |(at_ms, _)| *at_ms)
+      new: u64::MAX
+
+- name: merge-ignores-unread-records
+  invariant: I-26
+  description: A step of a collection appends changes that are later than the unread records of one of its streams.
   edits:
     - file: src/service/feed/merge.rs
       old: self.until_ms.min(from_ms)

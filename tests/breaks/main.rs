@@ -85,6 +85,7 @@ fn first_failure(simulation: &Path, of: &Break, switch: &str, seeds: &str) -> Op
     let test = || {
         let mut test = Command::new(simulation);
         test.args(["--exact", &of.test]).env(copy::SWITCH, switch).env("LEAT_SEEDS", seeds);
+        test.env("RUST_BACKTRACE", "0");
         test
     };
     let listed = test().arg("--list").output().expect("the simulation starts").stdout;

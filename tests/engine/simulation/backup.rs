@@ -42,7 +42,7 @@ pub(super) async fn content(client: &Client, stream: usize) -> Content {
 
 /// Makes a generation, which counts as a read of every stream, and may prune all others.
 pub(super) async fn save(client: Client, store: Arc<dyn Store>) {
-    let backup = Backup::new(store).with_pack_bytes(pick(&[200, 100_000]));
+    let backup = Backup::new(store.clone()).with_pack_bytes(pick(&[200, 100_000]));
     let calls: Vec<_> = (0..client.plan.streams.len()).map(|s| client.begin(s, Request::CheckTail)).collect();
     let copies = if one_in(8) { Copies::Everything } else { Copies::Changes };
     if let Ok(saved) = backup.save(&client.service, None, copies).await {
@@ -50,9 +50,14 @@ pub(super) async fn save(client: Client, store: Arc<dyn Store>) {
         check_generation(&client, &saved.generation.started_at, &calls).await;
     }
     if one_in(2) {
-        drop(backup.prune(u64::MAX, Mode::Apply).await);
-        verify(&client).await;
+        prune(client, store).await;
     }
+}
+
+/// Prunes all generations but the newest.
+pub(super) async fn prune(client: Client, store: Arc<dyn Store>) {
+    drop(Backup::new(store).prune(u64::MAX, Mode::Apply).await);
+    verify(&client).await;
 }
 
 /// Checks that every complete generation has all its objects.

@@ -14,6 +14,7 @@ use leat::types::feed::FeedConfig;
 use leat::types::id::Incarnation;
 
 use super::DAY;
+use super::plan::{Plan, Role};
 use super::world::START_MS;
 use crate::cluster::Cluster;
 use crate::sweeps::{assert_tidy, manifests};
@@ -30,6 +31,31 @@ fn list(store: &Arc<dyn Store>, prefix: &str) -> Vec<Listed> {
 pub(super) fn next_due_ms(store: &Arc<dyn Store>) -> Option<u64> {
     let times = list(store, key::DUE).into_iter().filter_map(|listed| key::due_at_ms(&listed.key));
     Some(times.min()?.saturating_sub(START_MS))
+}
+
+/// The manifests in both stores, without the pointers between them.
+fn stored_manifests(store: &Arc<dyn Store>) -> impl Iterator<Item = Manifest> {
+    let listed = [list(store, key::MANIFESTS), list(store, "express/manifest/")].concat();
+    let objects = listed.into_iter().filter_map(|listed| now(store.get(&listed.key)).expect("readable"));
+    objects.filter_map(|object| Manifest::decode_any(&object.bytes).ok())
+}
+
+/// Time at which the first lifetime of a Durable Stream ends.
+pub(super) fn next_expiry_ms(store: &Arc<dyn Store>) -> Option<u64> {
+    let states = stored_manifests(store).filter_map(|manifest| manifest.log.durable);
+    Some(
+        states.filter_map(|state| state.lifetime.ends_ms(state.last_used_ms)).min()?.saturating_sub(START_MS),
+    )
+}
+
+/// Checks that no manifest has more records or refs than its limits allow.
+pub(super) fn check_sizes(store: &Arc<dyn Store>, plan: &Plan) {
+    let limits = plan.options(Role::Server).engine.manifest_limits;
+    for Manifest { hash, tail, levels, .. } in stored_manifests(store) {
+        let (bytes, refs) = (tail.bytes(), levels.iter().map(Vec::len).max().unwrap_or(0));
+        let fits = bytes <= limits.inline_bytes_max && refs <= limits.refs_max;
+        assert!(fits, "manifest {hash} has {bytes} bytes of records, and a level with {refs} refs");
+    }
 }
 
 /// Applies the lifecycle rule for inboxes. The store itself applies those for chunks.

@@ -4,7 +4,7 @@
 //!
 //! | files | content |
 //! |---|---|
-//! | `plan` | the features and faults that a seed enables |
+//! | `plan`, `races` | the features and faults that a seed enables |
 //! | `scenario`, `workload` | what happens when: calls, faults of processes, pauses, sweeps |
 //! | `world`, `network` | processes with their own clocks, and their requests to the store |
 //! | `s2`, `durable`, `backup`, `history` | clients, and what they have sent and received |
@@ -20,6 +20,7 @@ mod linearize;
 mod model;
 mod network;
 mod plan;
+mod races;
 mod reads;
 mod s2;
 mod scenario;
@@ -52,8 +53,10 @@ fn pick<T: Clone>(choices: &[T]) -> T {
 /// Runs and checks one seed. All chance comes from the generator of this thread.
 fn run(seed: u64, trace: Trace) {
     fastrand::seed(seed);
-    let plan = if seed.is_multiple_of(2) { Plan::random() } else { Plan::random().with_feeds() };
-    Scenario::new(plan, trace).run();
+    let has_race = one_in(2);
+    let plan = if has_race { Plan::mixed() } else { Plan::random() };
+    let plan = if seed.is_multiple_of(2) { plan } else { plan.with_feeds() };
+    Scenario::new(if has_race { races::random(plan) } else { plan }, trace).run();
 }
 
 /// The seeds in `LEAT_SEEDS`.

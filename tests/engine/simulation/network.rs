@@ -133,9 +133,13 @@ impl Connection {
         let (sent_ms, recent) = (self.host.now_ms(), Deadline::after(millis(2 * SECOND)));
         let fault = self.choose_fault(operation, key, sent_ms);
         let (arrival_ms, response_ms) = delays_ms(operation, key, fault);
-        let waits_ms = self.host.state.lock().congested_ms.saturating_sub(sent_ms);
-        let waits_ms = if waits_ms > 0 && key.contains(self.network.plan.weak_keys) { waits_ms } else { 0 };
-        let (arrival_ms, response_ms) = (waits_ms + arrival_ms, waits_ms + response_ms);
+        let HostState { congested_ms, held_ms, .. } = *self.host.state.lock();
+        let wait_for = |until_ms: u64| match until_ms > sent_ms && key.contains(self.network.plan.weak_keys) {
+            true => until_ms - sent_ms,
+            false => 0,
+        };
+        let (arrival_ms, response_ms) =
+            (wait_for(congested_ms) + arrival_ms, wait_for(congested_ms.max(held_ms)) + response_ms);
         let (respond, response) = oneshot::channel();
         let (store, host, own_key) = (self.network.store.clone(), self.host.clone(), key.to_owned());
         let execute = move |trace: &Trace| {

@@ -81,14 +81,27 @@ pub(super) enum Incident {
     Crash,
     Restart,
     Freeze,
-    /// It cannot reach the store, or only the express store.
+    /// It cannot reach the store, the express store, or the weak keys.
     CutOff,
     /// Its requests for the weak keys wait for some seconds.
     Congestion,
+    /// Its requests for the weak keys are executed at once, and their responses arrive together after some seconds.
+    HeldResponses,
     ClockStep,
     Sweep,
     /// It makes a backup, and may prune earlier ones.
     Backup,
+    Prune,
+}
+
+/// What happens between the first two bursts.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum FirstPause {
+    Usual,
+    /// The shortest retention passes without a sweep.
+    WithoutSweeps,
+    /// It ends a moment before the lifetime of a stream does.
+    UntilExpiry,
 }
 
 /// What happens to a request.
@@ -115,11 +128,11 @@ pub(super) struct Plan {
     pub(super) cipher: Option<Cipher>,
     /// Settings of the feeds of the basin and the bucket, if they get any.
     pub(super) feed: Option<FeedConfig>,
-    has_express_store: bool,
-    has_small_manifests: bool,
-    has_caches: bool,
-    conflicts_before_inbox: u32,
-    journal: Option<JournalOptions>,
+    pub(super) has_express_store: bool,
+    pub(super) has_small_manifests: bool,
+    pub(super) has_caches: bool,
+    pub(super) conflicts_before_inbox: u32,
+    pub(super) journal: Option<JournalOptions>,
     /// Frequent actions occur several times.
     pub(super) actions: Vec<Action>,
     pub(super) record_sizes: &'static [u32],
@@ -135,6 +148,9 @@ pub(super) struct Plan {
     pub(super) has_cold_readers: bool,
     pub(super) incidents: Vec<Incident>,
     pub(super) calls_per_incident: u32,
+    pub(super) first_pause: FirstPause,
+    /// What happens to one process when the second burst begins. If there are sweeps, that process runs the first.
+    pub(super) opening: Option<Incident>,
     pub(super) faults: Vec<Fault>,
     pub(super) requests_per_fault: u32,
     /// Requests for keys that contain this text have more faults.
@@ -218,7 +234,7 @@ impl Plan {
         }
     }
 
-    fn mixed() -> Self {
+    pub(super) fn mixed() -> Self {
         use {Action::*, Fault::*, Incident::*};
         let (durable_percent, is_json) = (pick(&[0, 0, 50, 100]), !one_in(3));
         let kind = |_| match fastrand::u32(..100) < durable_percent {
@@ -253,6 +269,8 @@ impl Plan {
             has_cold_readers: false,
             incidents: subset(&[Crash, Restart, Freeze, CutOff, Congestion, ClockStep, Sweep, Backup]),
             calls_per_incident: pick(&[3, 10, 20]),
+            first_pause: FirstPause::Usual,
+            opening: None,
             faults: if one_in(5) { Vec::new() } else { subset(&faults) },
             requests_per_fault: pick(&[15, 50, 300]),
             weak_keys: pick(&["manifest/", "journal/", "journal/", "data/", "inbox/", "due/", "catalog/"]),
@@ -266,9 +284,11 @@ impl Plan {
 
     /// Whether every request is answered in the usual time.
     pub(super) fn is_reliable(&self) -> bool {
-        let delays =
-            |incident| matches!(incident, &Incident::Freeze | &Incident::CutOff | &Incident::Congestion);
-        self.faults.is_empty() && !self.has_cold_readers && !self.incidents.iter().any(delays)
+        use Incident::*;
+        let delays = |incident| matches!(incident, &(Freeze | CutOff | Congestion | HeldResponses));
+        self.faults.is_empty()
+            && !self.has_cold_readers
+            && !self.incidents.iter().chain(&self.opening).any(delays)
     }
 
     /// Settings of a process. All time limits are those of production.

@@ -36,7 +36,8 @@ fn trim(call: &Call) -> Option<u64> {
     Some(to.min(call.response.status().tail.unwrap_or(to)))
 }
 
-/// Whether the last record that a read has skipped may have become older than a retention while that was in force.
+/// Whether the last record that a read has skipped may have become older than a retention while that was in force. A retention
+/// has not removed what an earlier read found after its end.
 fn may_have_expired(history: &History, calls: &[&Call], start: &ReadStart, initial: RetentionPolicy) -> bool {
     let skipped = history.records.range((start.incarnation, 0)..(start.incarnation, start.first));
     let last = skipped.map(|(_, mark)| mark).rfind(|mark| **mark != COMMAND);
@@ -51,10 +52,18 @@ fn may_have_expired(history: &History, calls: &[&Call], start: &ReadStart, initi
         _ => None,
     });
     let retentions = changes.clone().map(|(call, retention)| (call.ended_ms, retention));
+    let is_earlier_find = |other: &&ReadStart| {
+        other.incarnation == start.incarnation
+            && other.first < start.first
+            && other.at_ms < history.calls[start.call].began_ms
+    };
+    let finds = history.read_starts.iter().filter(is_earlier_find);
+    let found_ms = finds.map(|find| history.calls[find.call].began_ms).max().unwrap_or(0);
     retentions.chain([(created_ms, initial)]).any(|(set_ms, retention)| {
         let later = changes.clone().filter(|(call, _)| call.began_ms > set_ms && call.ended_ms < existed_ms);
         let replaced_ms = later.map(|(call, _)| call.ended_ms).fold(start.at_ms, u64::min);
-        retention.age_secs().is_some_and(|secs| appended_ms + secs * SECOND <= replaced_ms + AGE_ERROR_MS_MAX)
+        let is_old = |secs| appended_ms + secs * SECOND <= replaced_ms + AGE_ERROR_MS_MAX;
+        found_ms <= replaced_ms && retention.age_secs().is_some_and(is_old)
     })
 }
 

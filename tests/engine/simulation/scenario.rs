@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use super::feed::{self, FeedJob, Feeds, LAG_MS_MAX};
 use super::history::{Batch, Client, History, Refusal, Request, Response};
 use super::network::{LATE_MS_MAX, Network};
-use super::plan::{Action, Incident, Plan, Role, SKEW_MS_MAX, millis};
+use super::plan::{Action, FirstPause, Incident, Plan, Role, SKEW_MS_MAX, millis};
 use super::workload::{Job, Workload, call};
 use super::world::{Monotonic, Trace, World, time};
 use super::{DAY, HOUR, MINUTE, SECOND, backup, bucket, linearize, one_in, pick, reads};
@@ -46,10 +46,21 @@ impl Scenario {
             self.enable_feeds();
         }
         self.world.network.has_faults.store(true, Ordering::Relaxed);
-        for _ in 0..fastrand::u32(2..4) {
+        for round in 0..fastrand::u32(2..4) {
             let pause_ms = fastrand::u64(..pick(&[20 * SECOND, 5 * MINUTE, 5 * HOUR, 5 * DAY, 100 * DAY]));
-            self.burst(pause_ms);
-            self.pause(pause_ms);
+            let pause = if round == 0 { self.plan.first_pause } else { FirstPause::Usual };
+            self.burst(self.plan.opening.filter(|_| round == 1), pause_ms);
+            bucket::check_sizes(&self.world.network.store, &self.plan);
+            match pause {
+                FirstPause::Usual => self.pause(pause_ms),
+                // Short enough for the copies that a longer retention needs.
+                FirstPause::WithoutSweeps => self.world.run_for(fastrand::u64(32 * HOUR..40 * HOUR)),
+                FirstPause::UntilExpiry => {
+                    self.world.run_for(MINUTE);
+                    let expiry_ms = bucket::next_expiry_ms(&self.world.network.store).unwrap_or(0);
+                    self.pause(expiry_ms.saturating_sub(self.world.now_ms + fastrand::u64(..200)));
+                }
+            }
         }
         self.recover();
         self.follow_feeds();
@@ -125,10 +136,20 @@ impl Scenario {
     }
 
     /// Starts overlapping calls. A process that freezes meanwhile may miss the following pause.
-    fn burst(&mut self, pause_ms: u64) {
+    fn burst(&mut self, opening: Option<Incident>, pause_ms: u64) {
+        let first = self.any_process();
+        match opening {
+            // For longer than the repetitions of a sweep take.
+            Some(Incident::CutOff) => {
+                let until_ms = self.world.now_ms + MINUTE;
+                self.world.processes[first].host.state.lock().cut_off = (self.plan.weak_keys, until_ms);
+            }
+            Some(incident) => self.inject(first, incident, pause_ms),
+            None => {}
+        }
         // Sweeps meet calls only if they begin when something is due.
         if self.plan.incidents.contains(&Incident::Sweep) {
-            self.inject(self.any_process(), Incident::Sweep, pause_ms);
+            self.inject(first, Incident::Sweep, pause_ms);
         }
         for _ in 0..fastrand::u32(self.plan.calls.clone()) {
             let busy = self.start_job();
@@ -188,7 +209,11 @@ impl Scenario {
                 }
             }
             Incident::Freeze => self.freeze(index, until_ms + pick(&[0, pause_ms])),
-            Incident::CutOff => host.state.lock().cut_off = (pick(&["", "", key::EXPRESS]), until_ms),
+            Incident::CutOff => {
+                let weak = self.plan.weak_keys;
+                host.state.lock().cut_off = (pick(&["", "", key::EXPRESS, weak, weak]), until_ms);
+            }
+            Incident::HeldResponses => host.state.lock().held_ms = until_ms,
             Incident::Congestion => host.state.lock().congested_ms = until_ms,
             Incident::ClockStep => {
                 let skew_ms = fastrand::i64(-(SKEW_MS_MAX as i64)..SKEW_MS_MAX as i64);
@@ -196,6 +221,9 @@ impl Scenario {
             }
             Incident::Backup => {
                 self.jobs.push(process.runtime.spawn(backup::save(client, process.store.clone())));
+            }
+            Incident::Prune => {
+                self.jobs.push(process.runtime.spawn(backup::prune(client, process.store.clone())));
             }
             Incident::Sweep => self.jobs.push(process.runtime.spawn(async { drop(sweep(service).await) })),
         }

@@ -71,6 +71,8 @@ pub(super) struct HostState {
     pub(super) cut_off: (&'static str, u64),
     /// Requests for the weak keys wait until this time.
     pub(super) congested_ms: u64,
+    /// Their responses wait until this time.
+    pub(super) held_ms: u64,
 }
 
 impl Host {
