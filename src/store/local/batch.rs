@@ -13,10 +13,9 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::store::local::error::Failure;
-use crate::store::local::file::{self, Version, means_absent};
+use crate::store::local::file::{self, Version, means_absent, sync_parent};
 use crate::store::local::lock::{LockedFolder, lock};
-use crate::store::local::{OWN_FOLDER, sync_parent};
+use crate::store::local::{OWN_FOLDER, error::Failure};
 use crate::store::{Object, is_key};
 
 /// Folder of all batches, below [`OWN_FOLDER`].

@@ -7,7 +7,7 @@ use std::{ops::Range, path::Path, time::UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use crate::store::{ETag, Fetched, Object};
+use crate::store::{ETag, Fetched, Object, local::error::Failure};
 use crate::types::{id::random, time::Clock};
 
 /// Size of the version at the start of a file.
@@ -122,6 +122,17 @@ pub(crate) fn is_at(opened: &File, path: &Path) -> io::Result<bool> {
 /// Syncs the entries of a folder to disk.
 pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
+}
+
+/// Syncs the folder of a file. The change is already visible, so a failure makes its outcome indefinite.
+pub(crate) fn sync_parent(path: &Path) -> Result<(), Failure> {
+    let Some(parent) = path.parent() else { return Ok(()) };
+    match sync_folder(parent) {
+        Ok(()) => Ok(()),
+        // A later delete removed the empty folder and synced its parent.
+        Err(gone) if gone.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(failed) => Err(Failure::after("sync", parent)(failed)),
+    }
 }
 
 /// Creates the missing folders between `root`, which exists, and `folder`, and syncs their parents.

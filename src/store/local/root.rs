@@ -1,0 +1,176 @@
+//! The folder of a store, and the changes of its files. All functions block.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
+
+use crate::store::ETag;
+use crate::store::local::file::{self, Version, sync_parent};
+use crate::store::local::sequence::{Numbered, Sequence};
+use crate::store::local::{batch::Batch, error::Failure, lock, temporary::TemporaryFiles, walk::Lister};
+
+/// Attempts to write an object while other processes remove its folder because it is empty.
+const WRITE_ATTEMPTS_MAX: usize = 64;
+
+/// Folder of a store, shared with the threads that do the file operations.
+#[derive(Debug)]
+pub(super) struct Root {
+    pub(super) folder: PathBuf,
+    pub(super) lister: Lister,
+    pub(super) sequence: Sequence,
+    temporary: TemporaryFiles,
+    /// The store folder, from the first operation that found it.
+    opened: OnceLock<File>,
+    /// Versions that this process is writing, or whose folder it has failed to sync.
+    unsynced: Mutex<HashSet<Version>>,
+}
+
+// Part of the public API. The locks of `parking_lot` do not have this trait.
+impl std::panic::RefUnwindSafe for Root {}
+
+/// Condition of a write.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Condition {
+    None,
+    /// The key does not exist.
+    Absent,
+    /// The object has this version.
+    Version(Version),
+}
+
+impl Root {
+    pub(super) fn new(folder: &Path) -> Self {
+        Self {
+            folder: folder.to_owned(),
+            lister: Lister::default(),
+            sequence: Sequence::default(),
+            temporary: TemporaryFiles::new(folder),
+            opened: OnceLock::new(),
+            unsynced: Mutex::default(),
+        }
+    }
+
+    /// Whether this process has written a version, and has not synced its folder yet.
+    pub(super) fn is_unsynced(&self, version: Version) -> bool {
+        self.unsynced.lock().contains(&version)
+    }
+
+    pub(super) fn path(&self, key: &str) -> PathBuf {
+        self.folder.join(key)
+    }
+
+    /// Fails if the store folder was removed or replaced since this process began to use it. What the process knows about the
+    /// objects is then wrong. The first call restores the links that a crash has undone.
+    pub(super) fn check_folder(&self) -> Result<(), Failure> {
+        match self.opened.get() {
+            Some(opened) if file::is_at(opened, &self.folder).unwrap_or(false) => Ok(()),
+            Some(_) => Err(Failure::Refused(Box::new(FolderReplaced { path: self.folder.clone() }))),
+            None => {
+                let folder = File::open(&self.folder);
+                Batch::all(&self.folder)?.iter().try_for_each(Batch::restore)?;
+                // It may not exist yet.
+                let _ = folder.map(|folder| self.opened.set(folder));
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) fn write(&self, key: &str, bytes: &[u8], condition: Condition) -> Result<ETag, Failure> {
+        let path = self.path(key);
+        // Most conflicts are found here, before anything is written.
+        condition.check(&path)?;
+        let version = Version::fresh();
+        let temporary = self.temporary.path(version);
+        self.unsynced.lock().insert(version);
+        let mut attempt = 0;
+        let written = loop {
+            attempt += 1;
+            let written = match attempt {
+                1 => self.temporary.write(version, bytes),
+                _ => self.temporary.write_again(version, bytes),
+            };
+            match written.and_then(|()| self.rename(&temporary, &path, condition)) {
+                Err(Failure::Missing(_)) if attempt < WRITE_ATTEMPTS_MAX => {}
+                written => break written,
+            }
+        };
+        if let Err(failure) = written {
+            // If this fails, a later process removes the file.
+            let _ = std::fs::remove_file(&temporary);
+            self.unsynced.lock().remove(&version);
+            return Err(failure);
+        }
+        sync_parent(&path)?;
+        self.unsynced.lock().remove(&version);
+        Ok(version.etag())
+    }
+
+    /// Renames a temporary file to its key if the condition is met.
+    fn rename(&self, temporary: &Path, path: &Path, condition: Condition) -> Result<(), Failure> {
+        let parent = path.parent().unwrap_or(&self.folder);
+        let _lock = match lock::lock(parent) {
+            Err(Failure::Missing(_)) => {
+                file::create_folders(&self.folder, parent).map_err(Failure::before("create", parent))?;
+                lock::lock(parent)?
+            }
+            locked => locked?,
+        };
+        condition.check(path)?;
+        std::fs::rename(temporary, path).map_err(Failure::before("write", path))
+    }
+
+    pub(super) fn delete(&self, key: &str) -> Result<(), Failure> {
+        let path = self.path(key);
+        let lock = match lock::lock(path.parent().unwrap_or(&self.folder)) {
+            Err(Failure::Missing(_)) => return Ok(()),
+            locked => locked?,
+        };
+        if let Some(Numbered { parent, .. }) = Numbered::parse(key) {
+            // Otherwise the object could be restored.
+            Batch::all(&self.folder)?.iter().filter(|of| of.parent == parent).try_for_each(Batch::remove)?;
+        }
+        match std::fs::remove_file(&path) {
+            Ok(()) => drop(lock),
+            Err(absent) if file::means_absent(&absent) => return Ok(()),
+            Err(failed) => return Err(Failure::before("remove", &path)(failed)),
+        }
+        sync_parent(&path)?;
+        // Remove empty folders too, so that listings need not read them. This fails for folders that are not empty, and
+        // a concurrent write creates its folder again.
+        let mut parent = path.parent();
+        while let Some(folder) = parent.filter(|folder| *folder != self.folder) {
+            if std::fs::remove_dir(folder).is_err() {
+                break;
+            }
+            parent = folder.parent();
+        }
+        Ok(())
+    }
+}
+
+impl Condition {
+    /// Fails with a conflict if the object at a path does not meet the condition.
+    fn check(self, path: &Path) -> Result<(), Failure> {
+        let read_version = || file::version(path).map_err(Failure::before("read", path));
+        let is_met = match self {
+            Self::None => true,
+            Self::Absent => read_version()?.is_none(),
+            Self::Version(expected) => read_version()? == Some(expected),
+        };
+        if is_met { Ok(()) } else { Err(Failure::Conflict) }
+    }
+}
+
+/// Error for a store folder that is not the one that this process used before.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the store folder `{}` was removed or replaced while this process used it: restore the folder if it was moved, and \
+     restart all Leat processes that use it",
+    path.display()
+)]
+struct FolderReplaced {
+    path: PathBuf,
+}
