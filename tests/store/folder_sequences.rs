@@ -1,7 +1,8 @@
 //! Objects with consecutive numbers in a local folder, which are written to files that were created in advance.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -89,6 +90,43 @@ async fn a_batch_is_removed_when_its_process_ends_or_one_of_its_objects_is_delet
         }
         eventually("it is removed", async || !is_in_batch(folder.path(), last)).await;
         assert_eq!(content(&other, &key(last)).await.bytes, key(last));
+    }
+}
+
+/// The content of all files below a folder.
+fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    match path.is_dir() {
+        true => path.read_dir().unwrap().flat_map(|entry| files(&entry.unwrap().path())).collect(),
+        false => [(path.to_owned(), std::fs::read(path).unwrap())].into(),
+    }
+}
+
+/// Copies a folder as `cp -al` does.
+fn copy_with_hard_links(from: &Path, to: &Path) {
+    for path in files(from).keys() {
+        let copy = to.join(path.strip_prefix(from).unwrap());
+        std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        std::fs::hard_link(path, copy).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_folder_and_its_copy_with_hard_links_do_not_change_each_other() {
+    for changes_copy in [false, true] {
+        let (original, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let store = LocalStore::new(original.path());
+        let last = create_until_batch(&store, original.path()).await;
+        copy_with_hard_links(original.path(), copy.path());
+        let (changed, other) =
+            if changes_copy { (LocalStore::new(copy.path()), &original) } else { (store.clone(), &copy) };
+        let before = files(other.path());
+        for number in last + 1..last + 10 {
+            changed.create(&key(number), "later".into()).await.unwrap();
+            assert_eq!(content(&changed, &key(number)).await.bytes, "later");
+        }
+        changed.put(&key(last), "replaced".into()).await.unwrap();
+        changed.delete(&key(last - 1)).await.unwrap();
+        assert!(files(other.path()) == before, "changes the copy: {changes_copy}");
     }
 }
 

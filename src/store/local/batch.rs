@@ -11,6 +11,7 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::store::local::file::{self, Version, means_absent, sync_parent};
@@ -99,7 +100,9 @@ impl Batch {
         let own = self.path.join(&name);
         // Another process may have removed the batch. While the file is locked, none restores it.
         let opened = OpenOptions::new().write(true).open(&own).ok();
-        let Some(mut opened) = opened.filter(|opened| opened.try_lock().is_ok()) else {
+        // A file with a second link belongs to a copy of the store, too, such as one made by `cp -al`.
+        let is_own = |opened: &File| opened.metadata().is_ok_and(|metadata| metadata.nlink() == 1);
+        let Some(mut opened) = opened.filter(|opened| is_own(opened) && opened.try_lock().is_ok()) else {
             return Ok(Written::Withdrawn);
         };
         let version = Version::with_checksum(&self.key(&name), content);
