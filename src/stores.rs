@@ -6,7 +6,9 @@ use crate::config::{ExpressStore, Stores};
 use crate::service::{Options, usage::Prices};
 use crate::storage::key;
 use crate::storage::startup::{self, NamedStore, OpenMode, OpenedStore, StartupError};
-use crate::store::{self, Metered, Quirks, Retrying, S3Options, Store, StoreUrl, WithExpress};
+use crate::store::{
+    self, Metered, ProbeError, Purpose, Quirks, Retrying, S3Options, Store, StoreUrl, WithExpress,
+};
 use crate::types::{error, time::Clock};
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -119,7 +121,15 @@ impl Connected<'_> {
         let Self { url, endpoint, store, clock } = self;
         // The first read must not take longer than a function has to start.
         let patient = Retrying::new(store.clone());
-        let opened = match startup::open(&patient, endpoint, mode, clock).await {
+        let mut opened = startup::open(&patient, endpoint, mode, clock).await;
+        if let Err(StartupError::Probe(ProbeError::Refused { error })) = &opened
+            && error.is_out_of_space()
+        {
+            tracing::warn!(store = %url, "the disk is full: appends fail until you delete streams or other files");
+            let mode = if mode == OpenMode::Probe { OpenMode::ReuseProbe } else { mode };
+            opened = Purpose::Reclaim.scope(Box::pin(startup::open(&patient, endpoint, mode, clock))).await;
+        }
+        let opened = match opened {
             Err(StartupError::NotFound) => {
                 return Err(format!(
                     "there is no Leat store at `{url}`: check --store, or start `leat serve` once to create it"

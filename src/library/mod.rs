@@ -5,6 +5,8 @@
 mod basin;
 mod builder;
 mod feed;
+#[cfg(test)]
+mod full_disk;
 mod stream;
 
 use std::{sync::Arc, time::Duration};

@@ -45,7 +45,7 @@ mod s3;
 mod secrets;
 mod url;
 
-use std::{fmt, ops::Range};
+use std::{fmt, io, ops::Range};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -56,6 +56,9 @@ pub use aws_client::{AwsClient, AwsError, AwsResponse};
 pub(crate) use explain::explain_sdk_error;
 pub use express::WithExpress;
 pub use local::LocalStore;
+pub(crate) use local::Purpose;
+#[cfg(test)]
+pub(crate) use local::small_disk::SmallDisk;
 pub use memory::memory;
 pub use metered::{Counts, Metered};
 pub(crate) use probe::probe_with_workarounds;
@@ -188,6 +191,16 @@ impl Error {
     pub fn unanswered(operation: Operation, key: &str) -> Self {
         Self::Indefinite { operation, key: key.to_owned(), source: "the time limit has passed".into() }
     }
+
+    /// Whether nothing was written because the disk of a folder is full.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Refused { source, .. } if is_out_of_space(source))
+    }
+}
+
+fn is_out_of_space(source: &Source) -> bool {
+    let kind = source.source().and_then(|cause| cause.downcast_ref()).map(io::Error::kind);
+    matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
 }
 
 /// Cause of an [`Error`].

@@ -13,7 +13,7 @@ use crate::storage::format::expiry::Removable;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::{self, DataClass};
-use crate::store::{Listed, Store};
+use crate::store::{Listed, Purpose, Store};
 use crate::sweeper::plan::{Edit, chunks_to_merge, needs_copy};
 use crate::sweeper::{Error, Options, Result};
 use crate::types::error::describe;
@@ -42,6 +42,8 @@ pub(crate) struct Compaction<'a> {
     to_copy: (u64, u64),
     /// Only counts, and writes nothing.
     is_dry_run: bool,
+    /// Whether a merged chunk did not fit on the disk.
+    is_out_of_space: bool,
     done: Compacted,
 }
 
@@ -97,6 +99,7 @@ impl<'a> Compaction<'a> {
             compacted_to: manifest.maintenance.compacted_to,
             to_copy: copy.map_or((0, 0), |copy| (copy.from, copy.to)),
             is_dry_run: options.dry_run,
+            is_out_of_space: false,
             done: Compacted::default(),
         };
         for (level, refs) in manifest.levels.iter().enumerate().rev() {
@@ -233,10 +236,15 @@ impl<'a> Compaction<'a> {
                     tracing::error!(error = %describe(&error), "chunks cannot be merged");
                     all.extend_from_slice(group);
                 }
+                // Old records must be removed all the more. A later visit merges these chunks.
+                Err(Error::Storage(storage::Error::Store(error))) if error.is_out_of_space() => {
+                    self.is_out_of_space = true;
+                    all.extend_from_slice(group);
+                }
                 Err(error) => return Err(error),
             }
         }
-        if !self.done.is_unfinished {
+        if !self.done.is_unfinished && !self.is_out_of_space {
             let next = rest.get(considered).map(|r| r.base_seq);
             let end = next.or_else(|| refs.last().map(Ref::end_seq));
             self.done.compacted_to = self.done.compacted_to.max(end);
@@ -249,7 +257,7 @@ impl<'a> Compaction<'a> {
         if self.done.rewritten_bytes >= REWRITTEN_BYTES_MAX {
             self.done.is_unfinished = true;
         }
-        if self.done.is_unfinished {
+        if self.done.is_unfinished || self.is_out_of_space {
             return false;
         }
         self.done.rewritten_bytes += refs.iter().map(Ref::chunk_bytes).sum::<u64>();
@@ -322,7 +330,7 @@ impl<'a> Compaction<'a> {
             drop(objects);
             let encoded = writer.finish();
             target = encoded.target(self.class);
-            self.store.put(&self.chunk_key(id), encoded.bytes).await?;
+            Purpose::Ordinary.scope(self.store.put(&self.chunk_key(id), encoded.bytes)).await?;
         }
         self.done.merged += refs.len();
         for r in refs {
@@ -385,4 +393,38 @@ pub(crate) async fn load_page(
     let object = store.get(&key).await?.ok_or_else(|| Error::Missing(key.clone()))?;
     let page = Page::decode_named(&object.bytes, incarnation, r);
     Ok(Arc::new(page.map_err(|e| storage::Error::damaged(key, e))?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::library::Leat;
+    use crate::store::SmallDisk;
+    use crate::types::config::{BasinConfig, StreamConfigLayer};
+    use crate::types::record::Record;
+
+    #[tokio::test]
+    async fn a_merge_that_does_not_fit_on_the_disk_is_left_for_a_later_visit() {
+        let disk = SmallDisk::new();
+        let leat = Leat::open(disk.path().to_str().unwrap()).await.unwrap();
+        let basin = leat.basin("full-disk").unwrap();
+        basin.ensure(BasinConfig::default()).await.unwrap();
+        let stream = basin.stream("s").unwrap();
+        stream.ensure(StreamConfigLayer::default()).await.unwrap();
+        for _ in 0..6 {
+            stream.append([Record::new(vec![0; 900_000])]).await.unwrap();
+        }
+        let store = &**leat.service().engine().store();
+        let listed = crate::store::list_all(store, key::MANIFESTS.to_owned()).await.unwrap();
+        let manifest =
+            Manifest::decode_any(&store.get(&listed[0].key).await.unwrap().unwrap().bytes).unwrap();
+        let options = Options::default();
+        let compact = || {
+            Purpose::Reclaim.scope(Compaction::run(store, &manifest, Removable::new(&manifest, 0), &options))
+        };
+        assert_eq!(compact().await.unwrap().merged, 6);
+        disk.fill();
+        let compacted = compact().await.unwrap();
+        assert_eq!((compacted.merged, compacted.compacted_to, compacted.is_unfinished), (0, None, false));
+    }
 }

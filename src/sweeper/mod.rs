@@ -36,7 +36,7 @@ use crate::storage::format::{
     catalog_marker::CatalogMarker, due_marker::DueMarker, identity::Identity, usage::UsageStream,
 };
 use crate::storage::key;
-use crate::store::{ListQuery, Listed, Store};
+use crate::store::{ListQuery, Listed, Purpose, Store};
 use crate::sweeper::{garbage::GRACE_MS, visit::DueStream};
 use crate::telemetry::{SWEEP_FAILURES, SWEEP_LAG, SWEEP_OBJECTS_REMOVED};
 use crate::types::error::{ErrorWithCause, describe};
@@ -154,6 +154,10 @@ impl Sweeper {
     ///
     /// If a visit fails, the error is logged, the sweep continues, and the next sweep repeats the visit.
     pub async fn sweep(&self, deadline: Option<Deadline>) -> Result<Report> {
+        Purpose::Reclaim.scope(self.visit_all_due(deadline)).await
+    }
+
+    async fn visit_all_due(&self, deadline: Option<Deadline>) -> Result<Report> {
         let started = monotonic();
         let now_ms = self.read_clock().await?;
         let mut report = Report { dry_run: self.options.dry_run, ..Report::default() };

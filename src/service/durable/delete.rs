@@ -14,6 +14,7 @@ use crate::storage::cas::backoff::Backoff;
 use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
 use crate::storage::format::{bucket::BucketRecord, identity::Identity, manifest::Manifest};
 use crate::storage::key::CatalogEntry;
+use crate::store::Purpose;
 use crate::types::durable::Unusable;
 
 /// Forks that are checked at the same time.
@@ -31,6 +32,10 @@ impl Service {
         target: &DurableRef,
         condition: &Precondition,
     ) -> Result<()> {
+        Purpose::Reclaim.scope(self.end_durable_if(target, condition)).await
+    }
+
+    async fn end_durable_if(&self, target: &DurableRef, condition: &Precondition) -> Result<()> {
         Removal::Stream.check_now::<BucketRecord>(self.store(), &target.bucket).await?;
         let name = &target.name;
         let mut backoff = Backoff::new(self.engine.latency().estimate(), self.deadline());

@@ -22,6 +22,7 @@ use crate::storage::format::{
 };
 use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::store::ListQuery;
+use crate::store::Purpose;
 use crate::types::config::{
     RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer, TimestampingMode,
 };
@@ -96,6 +97,10 @@ impl Service {
     /// Removes the feed of a basin or bucket with all its events. Returns whether there was one. It may take several calls, like
     /// enabling.
     pub async fn remove_feed(&self, container: &ContainerName) -> Result<bool> {
+        Purpose::Reclaim.scope(self.end_feed(container)).await
+    }
+
+    async fn end_feed(&self, container: &ContainerName) -> Result<bool> {
         let (deadline, (header, _)) = (self.deadline(), self.open_header(container).await?);
         let Some(FeedLink { feed, .. }) = header.feed_link() else { return Ok(false) };
         Removal::Feed.check_header(&header, container)?;

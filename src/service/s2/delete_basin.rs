@@ -14,6 +14,7 @@ use crate::storage::cas::{document::load, header::State};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::{basin::BasinRecord, due_marker::DueMarker};
 use crate::storage::key::{self, CatalogEntry};
+use crate::store::Purpose;
 use crate::types::{id::Incarnation, name::BasinName, stream::ListRequest, time::Deadline};
 
 /// Streams that are deleted at the same time.
@@ -33,7 +34,7 @@ pub enum DeletionProgress {
 impl Service {
     /// Accepts the deletion of a basin and continues it in the background.
     pub async fn delete_basin(&self, name: &BasinName) -> Result<()> {
-        let incarnation = self.begin_basin_deletion(name).await?;
+        let incarnation = Purpose::Reclaim.scope(self.begin_basin_deletion(name)).await?;
         let (service, name) = (self.clone(), name.clone());
         self.tasks.spawn(async move { service.try_finish_basin_deletion(&name, incarnation).await });
         Ok(())
@@ -42,7 +43,7 @@ impl Service {
     /// Accepts the deletion of a basin and works on it until the deadline, for processes in which nothing may run after
     /// the answer.
     pub async fn delete_basin_within(&self, name: &BasinName, deadline: Deadline) -> Result<()> {
-        let incarnation = self.begin_basin_deletion(name).await?;
+        let incarnation = Purpose::Reclaim.scope(self.begin_basin_deletion(name)).await?;
         let work = self.try_finish_basin_deletion(name, incarnation);
         if tokio::time::timeout(deadline.remaining(), work).await.is_err() {
             tracing::info!(basin = %name, "deleting a basin takes longer; the next DELETE or sweep continues");
@@ -98,7 +99,7 @@ impl Service {
     }
 
     async fn try_finish_basin_deletion(&self, name: &BasinName, incarnation: Incarnation) {
-        if let Err(error) = self.finish_basin_deletion(name, incarnation).await {
+        if let Err(error) = Purpose::Reclaim.scope(self.finish_basin_deletion(name, incarnation)).await {
             tracing::warn!(%error, basin = %name, "deleting a basin failed; the next DELETE or sweep continues");
         }
     }

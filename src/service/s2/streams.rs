@@ -10,6 +10,7 @@ use crate::service::protection::{Removal, check_not_feed, check_stream_config};
 use crate::storage::cas::{backoff::Backoff, document::load, header::State};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::storage::key::{CatalogEntry, creation_digest};
+use crate::store::Purpose;
 use crate::types::config::{StreamConfig, StreamConfigLayer, StreamConfigPatch};
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, RequestToken, StreamName, StreamNamePart};
@@ -107,11 +108,16 @@ impl Service {
         let default = record.config.default_stream_config;
         let storage_class = self.default_storage_class;
         let apply = |current: StreamConfig| patch.apply(current.into()).merge(default).resolve(storage_class);
-        Ok(self.set_config(&record, name, apply).await?.0.config)
+        // A shorter retention frees space.
+        Ok(Purpose::Reclaim.scope(self.set_config(&record, name, apply)).await?.0.config)
     }
 
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
     pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
+        Purpose::Reclaim.scope(self.end_named_stream(basin, name)).await
+    }
+
+    async fn end_named_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         let not_found = || Error::StreamNotFound(name.to_string());
         let record = self.open_container::<BasinRecord>(basin).await?;
         check_not_feed(&record.header, name)?;

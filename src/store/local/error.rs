@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::store::{Error, Operation, Source};
+use crate::store::{Error, Operation, Source, is_out_of_space};
 
 /// Failed operation on a file or folder.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +60,11 @@ impl Failure {
     /// Failure of a step after other processes can see the change.
     pub(crate) fn after(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Indefinite(FileError::boxed(action, path, source))
+    }
+
+    /// Whether nothing was written because the disk is full.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Refused(source) if is_out_of_space(source))
     }
 
     /// Converts the failure to the error of a store operation.

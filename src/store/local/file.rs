@@ -99,6 +99,8 @@ pub(crate) fn read_range(path: &Path, range: Range<u64>) -> io::Result<Option<By
 
 /// Writes a new file and syncs it to disk.
 pub(crate) fn write(path: &Path, version: Version, content: &[u8]) -> io::Result<()> {
+    #[cfg(test)]
+    crate::store::local::small_disk::check(path, VERSION_BYTES + content.len())?;
     fill(&mut OpenOptions::new().write(true).create_new(true).open(path)?, version, content)
 }
 

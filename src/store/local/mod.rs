@@ -1,9 +1,10 @@
 //! Backend for a local folder, which any number of processes can use at the same time.
 //!
 //! ```text
-//! <folder>/meta/store   object with the key `meta/store`
-//! <folder>/.leat/tmp/…  files that are being written
-//! <folder>/.leat/next/… files for the next objects of a sequence
+//! <folder>/meta/store      object with the key `meta/store`
+//! <folder>/.leat/tmp/…     files that are being written
+//! <folder>/.leat/next/…    files for the next objects of a sequence
+//! <folder>/.leat/reserve/… space for deletions on a full disk
 //!
 //! file:  ┌──────────────────┬─────────┐
 //!        │ version, 16 bytes│ content │
@@ -32,8 +33,11 @@ mod batch;
 mod error;
 mod file;
 mod lock;
+mod reserve;
 mod root;
 mod sequence;
+#[cfg(test)]
+pub(crate) mod small_disk;
 mod temporary;
 mod walk;
 
@@ -46,6 +50,7 @@ use bytes::Bytes;
 use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
 use error::Failure;
 use file::{Version, sync_parent};
+pub(crate) use reserve::Purpose;
 use root::{Condition, Root};
 use sequence::Numbered;
 
@@ -114,16 +119,22 @@ impl LocalStore {
         condition: Condition,
     ) -> Result<ETag> {
         check(operation, key)?;
-        self.run(operation, key, move |root, key| root.write(key, &bytes, condition)).await
+        let purpose = Purpose::of_task();
+        let write = move |root: &Root, key: &str| {
+            root.admit(purpose, key, &bytes, || root.write(key, &bytes, condition))
+        };
+        self.run(operation, key, write).await
     }
 
     /// Creates an object that may be part of a sequence.
     async fn create_numbered(&self, key: &str, numbered: Numbered, bytes: Bytes) -> Result<ETag> {
         check(Operation::Create, key)?;
-        let own = numbered.clone();
-        let create = move |root: &Root, key: &str| match root.sequence.try_create(&own, &bytes)? {
-            Some(version) => Ok(version.etag()),
-            None => root.write(key, &bytes, Condition::Absent),
+        let (own, purpose) = (numbered.clone(), Purpose::of_task());
+        let create = move |root: &Root, key: &str| {
+            root.admit(purpose, key, &bytes, || match root.sequence.try_create(&own, &bytes)? {
+                Some(version) => Ok(version.etag()),
+                None => root.write(key, &bytes, Condition::Absent),
+            })
         };
         let etag = self.run(Operation::Create, key, create).await?;
         if self.root.sequence.note_created(&numbered) {
@@ -198,10 +209,11 @@ impl Store for LocalStore {
         let from = from.to_owned();
         let copy = move |root: &Root, to: &str| {
             let path = root.path(&from);
-            match file::read(&path).map_err(Failure::before("read", &path))? {
-                Some(object) => root.write(to, &object.bytes, Condition::None).map(|_| true),
-                None => Ok(false),
-            }
+            let found = file::read(&path).map_err(Failure::before("read", &path))?;
+            let Some(Object { bytes, .. }) = found else { return Ok(false) };
+            // A copy frees no space.
+            root.admit(Purpose::Ordinary, to, &bytes, || root.write(to, &bytes, Condition::None))
+                .map(|_| true)
         };
         self.run(Operation::Copy, to, copy).await
     }

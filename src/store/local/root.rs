@@ -1,7 +1,7 @@
 //! The folder of a store, and the changes of its files. All functions block.
 
 use std::collections::HashSet;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -9,11 +9,15 @@ use parking_lot::Mutex;
 
 use crate::store::ETag;
 use crate::store::local::file::{self, Version, sync_parent};
+use crate::store::local::reserve::{Purpose, Reserve};
 use crate::store::local::sequence::{Numbered, Sequence};
 use crate::store::local::{batch::Batch, error::Failure, lock, temporary::TemporaryFiles, walk::Lister};
 
 /// Attempts to write an object while other processes remove its folder because it is empty.
 const WRITE_ATTEMPTS_MAX: usize = 64;
+/// Bytes by which an object may grow into the reserve: enough for a change of its state. Otherwise a sweep that moves the content of
+/// many objects could use up the reserve before it has freed anything.
+const GROWTH_BYTES_MAX: u64 = 512;
 
 /// Folder of a store, shared with the threads that do the file operations.
 #[derive(Debug)]
@@ -22,6 +26,7 @@ pub(super) struct Root {
     pub(super) lister: Lister,
     pub(super) sequence: Sequence,
     temporary: TemporaryFiles,
+    reserve: Reserve,
     /// The store folder, from the first operation that found it.
     opened: OnceLock<File>,
     /// Versions that this process is writing, or whose folder it has failed to sync.
@@ -48,6 +53,7 @@ impl Root {
             lister: Lister::default(),
             sequence: Sequence::default(),
             temporary: TemporaryFiles::new(folder),
+            reserve: Reserve::new(folder),
             opened: OnceLock::new(),
             unsynced: Mutex::default(),
         }
@@ -70,11 +76,32 @@ impl Root {
             Some(_) => Err(Failure::Refused(Box::new(FolderReplaced { path: self.folder.clone() }))),
             None => {
                 let folder = File::open(&self.folder);
-                Batch::all(&self.folder)?.iter().try_for_each(Batch::restore)?;
+                let restore = || Batch::all(&self.folder)?.iter().try_for_each(Batch::restore);
+                restore().or_else(|failure| match failure.is_out_of_space() {
+                    true => self.reserve.spend(restore),
+                    false => Err(failure),
+                })?;
                 // It may not exist yet.
                 let _ = folder.map(|folder| self.opened.set(folder));
                 Ok(())
             }
+        }
+    }
+
+    /// Runs the write of an object if there is space for its purpose.
+    pub(super) fn admit(
+        &self,
+        purpose: Purpose,
+        key: &str,
+        bytes: &[u8],
+        write: impl Fn() -> Result<ETag, Failure>,
+    ) -> Result<ETag, Failure> {
+        let grows = |old: Metadata| bytes.len() as u64 > file::content_bytes(&old) + GROWTH_BYTES_MAX;
+        match purpose {
+            Purpose::Reclaim if self.path(key).metadata().is_ok_and(grows) => {
+                self.reserve.admit(Purpose::Ordinary, write)
+            }
+            _ => self.reserve.admit(purpose, write),
         }
     }
 
