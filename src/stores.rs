@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::config::{ExpressStore, Stores};
 use crate::service::{Options, usage::Prices};
-use crate::storage::key;
 use crate::storage::startup::{self, NamedStore, OpenMode, OpenedStore, StartupError};
+use crate::storage::{folder_guard::FolderGuard, key};
 use crate::store::{
     self, Metered, ProbeError, Purpose, Quirks, Retrying, S3Options, Store, StoreUrl, WithExpress,
 };
@@ -31,7 +31,8 @@ pub(crate) async fn open(
         }
         (express, _) => startup::check_express(&main, express.transpose()?.as_ref(), mode).await?,
     }
-    Ok((store, opened))
+    let has_folder = stores.main.is_folder() || stores.separate_express().is_some_and(StoreUrl::is_folder);
+    Ok((if has_folder { Arc::new(FolderGuard(store)) } else { store }, opened))
 }
 
 /// Adds what follows from the stores.

@@ -21,7 +21,7 @@ use crate::types::encryption::Cipher;
 /// | 2 | streams with a cipher, and basins that give their new streams one. The layout is the same, but a process that knows no ciphers must not read them: it would return encrypted records, and store new ones as they are |
 /// | 3 | streams whose newest records are in a journal. A process that knows no journals would miss them |
 /// | 4 | streams whose manifest is in the express store, and the pointers to them |
-/// | 5 | encrypted streams that were restored from a backup. Their key is derived from another incarnation |
+/// | 5 | encrypted streams that were restored from a backup. Their key is derived from another incarnation. Also the record of a store that has had a journal in a folder. A process that does not restore the files in `.leat/next` would overwrite records after a power failure |
 /// | 6 | basins and buckets with a feed, and their streams. A process that knows no feeds would change streams without events |
 pub const FORMAT: u8 = 6;
 /// Writer version of this process. Increase it when a document gets a field that older versions must not drop.
@@ -39,6 +39,7 @@ pub(crate) const PROTECTED_WRITER: u8 = 6;
 
 const MAGIC: &[u8; 4] = b"LEAT";
 pub(super) const HEADER_BYTES: usize = 12;
+pub(super) const FORMAT_AT: usize = 5;
 const PLACE_AT: usize = 7;
 pub(super) const CRC_AT: usize = 8;
 

@@ -9,6 +9,7 @@
 //! | [`placement`] | manifests in the express store |
 //! | [`startup`] | opening a store |
 //! | `basin_catalog` | adds missing entries to the list of basins |
+//! | `folder_guard` | keeps earlier releases out of a folder with a journal |
 //! | `lost_stream` | recognises streams whose manifest was lost |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 
@@ -17,6 +18,7 @@ pub mod cas;
 pub(crate) mod damaged;
 pub(crate) mod feed_marking;
 pub(crate) mod feed_role;
+pub(crate) mod folder_guard;
 pub mod format;
 pub mod frame;
 pub(crate) mod journal_survey;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::storage::cas::document::Versioned;
 use crate::storage::format::store_record::{ExpressRecord, ProbeRecord, StoreRecord};
-use crate::storage::{frame::WRITER, key};
-use crate::store::{self, PROBE_VERSION, ProbeError, Quirks, Store, probe_with_workarounds};
+use crate::storage::frame::{FORMAT_AT, WRITER};
+use crate::storage::key;
+use crate::store::{self, ETag, PROBE_VERSION, ProbeError, Quirks, Store, probe_with_workarounds};
 use crate::types::id::{Incarnation, random_hex};
 use crate::types::time::{Clock, Deadline};
 
@@ -216,13 +216,13 @@ async fn update_record(
 ) -> Result<(), StartupError> {
     let mut last = None;
     for _ in 0..RECORD_ATTEMPTS_MAX {
-        let Some(Versioned { doc, etag }) = load(store).await? else { break };
+        let Some(Stored { doc, etag, format }) = load(store).await? else { break };
         let Some(next) = change(&doc)? else { return Ok(()) };
         if doc.min_writer > WRITER {
             let min_writer = doc.min_writer;
             return Err(crate::storage::Error::NewerFormat { key: key::STORE.to_owned(), min_writer }.into());
         }
-        match store.replace(key::STORE, next.encode(), &etag).await {
+        match store.replace(key::STORE, next.encode_as(format), &etag).await {
             Ok(_) => return Ok(()),
             // Read the record again.
             Err(error) => last = Some(error),
@@ -230,6 +230,25 @@ async fn update_record(
     }
     let removed = || store::Error::unanswered(store::Operation::Replace, key::STORE);
     Err(crate::storage::Error::Store(last.unwrap_or_else(removed)).into())
+}
+
+/// Gives the store record at least this format, so that releases that do not know it refuse the store.
+pub(crate) async fn require_format(store: &dyn Store, format_min: u8) -> store::Result<()> {
+    let mut outcome = Ok(());
+    for _ in 0..RECORD_ATTEMPTS_MAX {
+        let base = match load(store).await {
+            // Writing the record of a newer release could drop fields.
+            Ok(Some(base)) if base.format < format_min && base.doc.min_writer <= WRITER => base,
+            Err(crate::storage::Error::Store(error)) => return Err(error),
+            // No release opens a store whose record is damaged.
+            _ => return Ok(()),
+        };
+        outcome = store.replace(key::STORE, base.doc.encode_as(format_min), &base.etag).await.map(drop);
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    outcome
 }
 
 /// Saves the result of the probe in the store record, and creates the record if there is none. Returns the record, and
@@ -255,7 +274,10 @@ async fn record_probe(
             Some(base) if base.doc.min_writer > WRITER => return Ok((base.doc.clone(), false)),
             Some(base) => {
                 let next = StoreRecord { probe: Some(passed.clone()), ..base.doc.clone() };
-                quirks(&next).replace(store, key::STORE, next.encode(), &base.etag).await.map(|_| next)
+                quirks(&next)
+                    .replace(store, key::STORE, next.encode_as(base.format), &base.etag)
+                    .await
+                    .map(|_| next)
             }
         };
         match (written, base) {
@@ -275,11 +297,20 @@ async fn record_probe(
     Err(crate::storage::Error::Store(last.expect("an attempt that does not return leaves an error")))
 }
 
-async fn load(store: &dyn Store) -> Result<Option<Versioned<StoreRecord>>, crate::storage::Error> {
+/// A version of the store record.
+struct Stored {
+    doc: StoreRecord,
+    etag: ETag,
+    /// Later versions keep it.
+    format: u8,
+}
+
+async fn load(store: &dyn Store) -> Result<Option<Stored>, crate::storage::Error> {
     let Some(object) = store.get(key::STORE).await.map_err(crate::storage::Error::Store)? else {
         return Ok(None);
     };
-    Ok(Some(Versioned { doc: decode(&object)?, etag: object.etag }))
+    let format = object.bytes.get(FORMAT_AT).copied().unwrap_or_default();
+    Ok(Some(Stored { doc: decode(&object)?, etag: object.etag, format }))
 }
 
 fn decode(object: &store::Object) -> Result<StoreRecord, crate::storage::Error> {

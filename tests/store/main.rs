@@ -15,6 +15,7 @@
 mod support;
 
 mod behaviours;
+mod folder_releases;
 mod folder_sequences;
 mod local_folder;
 

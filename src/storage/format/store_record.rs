@@ -4,11 +4,15 @@
 //! store := frame( protobuf StoreProto )
 //! ```
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use prost::Message;
 
-use crate::storage::frame::{self, Damaged, Kind};
+use crate::storage::frame::{self, Damaged, Kind, Place};
 use crate::types::id::Incarnation;
+
+/// Format of the record once the store has had a journal in a folder. The layout is the same, but releases that would miss entries
+/// after a power failure do not read it.
+pub(crate) const FOLDER_JOURNAL_FORMAT: u8 = 5;
 
 /// Record of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,10 +88,16 @@ impl StoreRecord {
     /// Stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        self.encode_as(1)
+    }
+
+    /// Stored form with the number of a format.
+    pub(crate) fn encode_as(&self, format: u8) -> Bytes {
         let id = Bytes::copy_from_slice(self.id.as_bytes());
         let Self { created_at_ms, probe, express, main_url, .. } = self.clone();
         let proto = StoreProto { id, created_at_ms, probe, express, main_url };
-        frame::seal(Kind::Store, &proto.encode_to_vec())
+        let payload = proto.encode_to_vec();
+        frame::build((Kind::Store, format, Place::Main), payload.len(), |out| out.put_slice(&payload))
     }
 
     /// Reads the stored form.
