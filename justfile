@@ -23,6 +23,10 @@ simulate seeds='0..2000':
 breaks *names:
     LEAT_BREAKS='{{names}}' cargo test --test breaks -- --ignored --nocapture || exit 1
 
+# Run a range of seeds of the simulation with damage, or replay one seed with its trace
+simulate-damage seeds='0..2000':
+    LEAT_SEEDS={{seeds}} cargo test --test engine simulation::damage::every_seed -- --nocapture
+
 # Test Leat with the clients, test suites and emulators of other projects; needs Node, Python and Chromium
 conformance:
     tests/conformance/run.sh

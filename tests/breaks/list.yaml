@@ -436,3 +436,76 @@
     - file: src/storage/format/expiry.rs
       old: kept_from(manifest)
       new: if manifest.is_feed() { u64::MAX } else { kept_from(manifest) }
+
+- name: tombstone-passes-for-deletion
+  invariant: I-28
+  description: A backup gives up a stream whose lost manifest the sweeper or a repair has replaced by a tombstone.
+  test: &damage simulation::damage::every_seed_passes_all_checks
+  edits:
+    - file: src/backup/copier.rs
+      old: now.doc.header.was_lost_since(header)
+      new: now.doc.header.is_live() && now.doc.header.was_lost_since(header)
+
+- name: new-stream-passes-for-deletion
+  invariant: I-28
+  description: A backup gives up a stream with a lost manifest once an append has created it again.
+  test: *damage
+  edits:
+    - file: src/backup/copier.rs
+      old: now.doc.header.incarnation != header.incarnation
+      new: now.doc.header.incarnation != header.incarnation && if now.doc.header.is_live() { return true } else { true }
+
+- name: kept-generation-is-pruned
+  invariant: I-29
+  description: A run names a loss, but does not keep the generation that has the records.
+  test: *damage
+  edits:
+    - file: src/backup/run.rs
+      old: kept.contains(&generation)
+      new: 'true'
+
+- name: prune-before-check
+  invariant: I-29
+  description: Pruning removes a generation without reading the one that takes its place.
+  test: *damage
+  edits:
+    - file: src/backup/prune.rs
+      old: check_successors(archive, all, &old).await?
+      new: ()
+
+- name: restore-beside-journal
+  invariant: I-30
+  description: A restore leaves the lost stream in the journal of a running server.
+  test: *damage
+  edits:
+    - file: src/backup/takeover.rs
+      old: '!may_be_lost'
+      new: 'true'
+
+- name: restore-over-lost-record
+  invariant: I-30
+  description: A restore creates a basin or bucket anew that has lost only its record.
+  test: *damage
+  edits:
+    - file: src/backup/takeover.rs
+      old: unowned.contains(&id) || current.is_none() && unowned.len() > *damaged
+      new: 'false'
+
+- name: vanished-journal-passes-for-empty
+  invariant: I-31
+  description: The streams of a journal without any object are read without their newest records.
+  test: *damage
+  edits:
+    - file: src/engine/versions/journal/log.rs
+      old: known.role == Role::Reader
+      function: load_index
+      new: 'false'
+
+- name: unmounted-store-passes-for-lost
+  invariant: I-31
+  description: A repair rolls back the streams of an express store that is not mounted.
+  test: *damage
+  edits:
+    - file: src/storage/identified.rs
+      old: is_nothing(&found)
+      new: 'false'
