@@ -14,7 +14,7 @@ use crate::service::{Restoration, Service};
 use crate::storage::cas::header::State;
 use crate::storage::format::durable_state::{ForkSource, Stage, StreamId};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
-use crate::storage::format::placeholder::{Rebuilt, rebuild};
+use crate::storage::format::placeholder::{Rebuilt, rebuild, replace_objects};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};
 use crate::types::display::{duration, records};
 use crate::types::{config::RetentionPolicy, durable::Lifetime};
@@ -164,7 +164,7 @@ impl Restorer {
                 return Err(error);
             }
         };
-        restoration.manifest.replace_objects(&mended.iter().map(|of| (of.damaged, of.chunk)).collect());
+        replace_objects(&mut restoration.manifest, &mended.iter().map(|of| (of.damaged, of.chunk)).collect());
         let Some(manifest) = restoration.commit().await? else { return Ok(None) };
         let losses = mended.into_iter().flat_map(|mended| mended.losses).collect();
         restored(Some(self.link(job, &stream, &manifest).await?), losses, has_remains)

@@ -159,6 +159,10 @@ async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxEr
     if url == *store || store::Place::of(&url, None).await == store::Place::of(store, None).await {
         return Ok(());
     }
+    // The run refuses a store with another id.
+    if !stores::is_at(store, &id).await? {
+        return Ok(());
+    }
     let advice = "use that URL for --store, or another folder or prefix for the backup of this copy";
     match stores::is_at(&url, &id).await {
         Ok(false) => Ok(()),

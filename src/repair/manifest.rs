@@ -107,6 +107,10 @@ async fn restore(
         match Salvaged::read(&object.bytes, decode).map_err(|why| storage::Error::damaged(&key, why))? {
             Salvaged::Intact(()) => return Err(Error::Changed),
             Salvaged::Corrected((), original) => {
+                // Otherwise a flipped bit in the version behind it would look like the same problem again.
+                if Place::of(&original) == Place::Pointer {
+                    work.does("find the stream in the express store again");
+                }
                 return work.correct(&key, original, object).await.map(|()| None);
             }
             Salvaged::Destroyed => work.set_aside(&key).await?,

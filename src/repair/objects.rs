@@ -7,7 +7,7 @@ use crate::repair::work::{Error, Result, Work};
 use crate::repair::{loose::Loose, writer::Writer};
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::salvage::{self, Salvaged, Slot};
-use crate::storage::format::{identity::Identity, manifest::Manifest};
+use crate::storage::format::{identity::Identity, manifest::Manifest, placeholder::replace_objects};
 use crate::storage::{self, cas::commit::check_writer};
 use crate::types::{display::count, id::ObjectId};
 
@@ -53,7 +53,7 @@ pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &
 /// The version after `now` with other refs, if it still has all that they replace and may name the new objects (I-8).
 fn edit(base: &Manifest, now: &Manifest, replaced: &HashMap<ObjectId, Option<Ref>>) -> Option<Manifest> {
     let mut next = now.next();
-    let found = next.replace_objects(replaced);
+    let found = replace_objects(&mut next, replaced);
     next.classes_used |= base.data_class().bit();
     let context = |of: &Manifest| (of.header.incarnation, of.collection_epoch);
     (context(now) == context(base) && found == replaced.len()).then_some(next)

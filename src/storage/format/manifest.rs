@@ -6,8 +6,6 @@
 //! Field 20 is the durable state of a Durable Streams stream, and 21 has pending trims. Field 40 has the outcomes of the inbox.
 //! Fields 60 and 61 name a journal.
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
 
 use crate::storage::cas::header::{Document, DocumentHeader, State};
@@ -24,7 +22,7 @@ use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::types::config::{RetentionPolicy, StreamConfig};
 use crate::types::encryption::Cipher;
-use crate::types::id::{Incarnation, Lineage, ObjectId, StreamHash};
+use crate::types::id::{Incarnation, Lineage, StreamHash};
 use crate::types::limits::INDEX_LEVELS_MAX;
 use crate::types::name::StreamName;
 use crate::types::record::{FencingToken, SequencedRecord, StreamPosition};
@@ -318,23 +316,6 @@ impl Manifest {
         if let Target::Chunk { class, .. } = chunk.target {
             self.classes_used |= class.bit();
         }
-    }
-
-    /// Replaces the refs to some objects. `None` removes a snapshot or producer page. Returns how many were found.
-    pub(crate) fn replace_objects(&mut self, replaced: &HashMap<ObjectId, Option<Ref>>) -> usize {
-        let mut found = 0;
-        let mut keeps = |r: &mut Ref| {
-            let Some(new) = replaced.get(&r.id) else { return true };
-            found += 1;
-            *r = new.unwrap_or(*r);
-            new.is_some()
-        };
-        self.levels.iter_mut().for_each(|refs| refs.retain_mut(&mut keeps));
-        if let Some(durable) = &mut self.log.durable {
-            durable.snapshot_ref.take_if(|snapshot| !keeps(&mut snapshot.object));
-            durable.producers.page.take_if(|page| !keeps(&mut page.object));
-        }
-        found
     }
 
     /// Sequence number of the first record in the inline tail.

@@ -2,7 +2,7 @@
 //!
 //! So sequence numbers stay dense, and every version of Leat reads the stream.
 
-use std::ops::Range;
+use std::{collections::HashMap, ops::Range};
 
 use bytes::Bytes;
 
@@ -73,4 +73,21 @@ pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt
     let target = encoded.target(stream.data_class());
     let chunk = Ref { id: ObjectId::fresh(), target, metered_bytes: metered, ..span };
     Rebuilt { chunk, bytes: encoded.bytes, lost }
+}
+
+/// Replaces the refs to some objects. `None` removes a snapshot or producer page. Returns how many were found.
+pub(crate) fn replace_objects(manifest: &mut Manifest, replaced: &HashMap<ObjectId, Option<Ref>>) -> usize {
+    let mut found = 0;
+    let mut keeps = |r: &mut Ref| {
+        let Some(new) = replaced.get(&r.id) else { return true };
+        found += 1;
+        *r = new.unwrap_or(*r);
+        new.is_some()
+    };
+    manifest.levels.iter_mut().for_each(|refs| refs.retain_mut(&mut keeps));
+    if let Some(durable) = &mut manifest.log.durable {
+        durable.snapshot_ref.take_if(|snapshot| !keeps(&mut snapshot.object));
+        durable.producers.page.take_if(|page| !keeps(&mut page.object));
+    }
+    found
 }

@@ -122,6 +122,22 @@ async fn an_express_stream_continues_from_its_pointer_or_from_its_version() {
 }
 
 #[apply(simulated_test!)]
+async fn flipped_bits_in_a_pointer_and_in_its_version_get_different_plans() {
+    let cluster = Cluster::timed().with_express();
+    cluster.process_with_basin().await.append("s", &["0"]).await.expect("appended");
+    for prefix in ["manifest/", "express/manifest/"] {
+        harm(&cluster, &keys(&cluster, prefix).await[0], Harm::FlippedBit).await;
+    }
+    let repairer = repairer(&cluster, cluster.store.clone());
+    let first = repairer.plan(None, None).await.expect("planned");
+    repairer.apply(&first).await;
+    let second = repairer.plan(None, None).await.expect("planned");
+    assert_ne!(first.to_string(), second.to_string(), "the command would give up");
+    assert_loss(&repair(&cluster).await, None);
+    assert_stream(&cluster.process(), "s", 1, 0..0).await;
+}
+
+#[apply(simulated_test!)]
 async fn usage_is_summed_up_after_a_repair_of_its_stream() {
     for is_manifest in [true, false] {
         let cluster = small();
