@@ -69,6 +69,9 @@
     - file: src/engine/append/admission.rs
       old: assign_timestamps(log.last_timestamp, self.timestamping, batch, self.now_ms)
       new: assign_timestamps(0, self.timestamping, batch, self.now_ms)
+    - file: src/engine/append/group.rs
+      old: base.log.last_timestamp
+      new: '0'
     - *unchecked-commits
 
 - name: forgotten-data-classes

@@ -133,13 +133,9 @@ impl Connection {
         let (sent_ms, recent) = (self.host.now_ms(), Deadline::after(millis(2 * SECOND)));
         let fault = self.choose_fault(operation, key, sent_ms);
         let (arrival_ms, response_ms) = delays_ms(operation, key, fault);
-        let HostState { congested_ms, held_ms, .. } = *self.host.state.lock();
-        let wait_for = |until_ms: u64| match until_ms > sent_ms && key.contains(self.network.plan.weak_keys) {
-            true => until_ms - sent_ms,
-            false => 0,
-        };
-        let (arrival_ms, response_ms) =
-            (wait_for(congested_ms) + arrival_ms, wait_for(congested_ms.max(held_ms)) + response_ms);
+        let is_weak = key.contains(self.network.plan.weak_keys);
+        let waits_ms = if is_weak { self.host.state.lock().congested_ms.saturating_sub(sent_ms) } else { 0 };
+        let (arrival_ms, response_ms) = (waits_ms + arrival_ms, waits_ms + response_ms);
         let (respond, response) = oneshot::channel();
         let (store, host, own_key) = (self.network.store.clone(), self.host.clone(), key.to_owned());
         let execute = move |trace: &Trace| {
@@ -156,6 +152,10 @@ impl Connection {
         };
         self.network.requests.lock().entry(sent_ms + arrival_ms).or_default().push(Box::new(execute));
         tokio::time::sleep(millis(response_ms)).await;
+        let (now_ms, held_ms) = (self.host.now_ms(), self.host.state.lock().held_ms);
+        if is_weak && now_ms < held_ms {
+            tokio::time::sleep(millis(held_ms - now_ms + fastrand::u64(..20))).await;
+        }
         if matches!(fault, Some(Fault::RequestLost | Fault::ResponseLost | Fault::Late)) {
             return Err(Error::Indefinite { operation, key: key.to_owned(), source: "injected".into() });
         }

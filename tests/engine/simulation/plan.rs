@@ -81,11 +81,13 @@ pub(super) enum Incident {
     Crash,
     Restart,
     Freeze,
-    /// It cannot reach the store, the express store, or the weak keys.
+    /// It cannot reach the store, or only the express store.
     CutOff,
+    /// It cannot reach the weak keys.
+    PartlyCutOff,
     /// Its requests for the weak keys wait for some seconds.
     Congestion,
-    /// Its requests for the weak keys are executed at once, and their responses arrive together after some seconds.
+    /// Its requests for the weak keys are executed, and their responses arrive together after some seconds.
     HeldResponses,
     ClockStep,
     Sweep,
@@ -148,6 +150,8 @@ pub(super) struct Plan {
     pub(super) has_cold_readers: bool,
     pub(super) incidents: Vec<Incident>,
     pub(super) calls_per_incident: u32,
+    /// Durations of incidents, if they should not vary from milliseconds to many seconds.
+    pub(super) incident_ms: Option<Range<u64>>,
     pub(super) first_pause: FirstPause,
     /// What happens to one process when the second burst begins. If there are sweeps, that process runs the first.
     pub(super) opening: Option<Incident>,
@@ -248,6 +252,7 @@ impl Plan {
         // Without an interval, entries seldom repeat earlier commits.
         let merging = JournalOptions { interval: Duration::from_millis(1), ..eager() };
         let always = JournalOptions { appends_min: 0, streams_min: 0, ..usual.clone() };
+        let (cut_off, delay) = (pick(&[CutOff, CutOff, PartlyCutOff]), pick(&[Congestion, HeldResponses]));
         let faults = [RequestLost, ResponseLost, SlowRequest, SlowResponse, Late, Conflict, SentTwice];
         Self {
             roles: (0..pick(&[2, 2, 3, 4])).map(role).collect(),
@@ -267,8 +272,9 @@ impl Plan {
             gap_ms_max: pick(&[30, 150, 150, 600]),
             cancels: one_in(4),
             has_cold_readers: false,
-            incidents: subset(&[Crash, Restart, Freeze, CutOff, Congestion, ClockStep, Sweep, Backup]),
+            incidents: subset(&[Crash, Restart, Freeze, cut_off, delay, ClockStep, Sweep, Backup]),
             calls_per_incident: pick(&[3, 10, 20]),
+            incident_ms: None,
             first_pause: FirstPause::Usual,
             opening: None,
             faults: if one_in(5) { Vec::new() } else { subset(&faults) },
@@ -285,7 +291,8 @@ impl Plan {
     /// Whether every request is answered in the usual time.
     pub(super) fn is_reliable(&self) -> bool {
         use Incident::*;
-        let delays = |incident| matches!(incident, &(Freeze | CutOff | Congestion | HeldResponses));
+        let delays =
+            |incident| matches!(incident, &(Freeze | CutOff | PartlyCutOff | Congestion | HeldResponses));
         self.faults.is_empty()
             && !self.has_cold_readers
             && !self.incidents.iter().chain(&self.opening).any(delays)

@@ -3,30 +3,33 @@
 //! Each changes a mixed plan only as far as its race needs.
 
 use leat::types::config::RetentionPolicy;
+use leat::types::feed::FeedConfig;
 
 use super::plan::Action::*;
 use super::plan::Fault::*;
 use super::plan::Incident::*;
-use super::plan::{FirstPause, Kind, Plan, RETENTIONS, Role};
-use super::{HOUR, one_in, pick};
+use super::plan::{FirstPause, Incident, Kind, Plan, RETENTIONS, Role};
+use super::{HOUR, MINUTE, SECOND, one_in, pick};
 use crate::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
 const DURABLE: Kind = Kind::Durable { is_json: true, idle_ms: None };
 
 pub(super) fn random(plan: Plan) -> Plan {
-    let races = [
+    let mut races: Vec<fn(Plan) -> Plan> = vec![
         stale_responses,
         deleted_streams,
         deleted_containers,
-        deleted_containers,
+        late_entries,
         late_commits,
         first_uploads,
-        late_sweep,
-        late_sweep,
         expiry,
         overlapping_backups,
     ];
+    match plan.feed {
+        Some(_) => races.extend([uncollected_records, missing_checkpoint, large_backlog] as [fn(_) -> _; _]),
+        None => races.extend([longer_retention, longer_retention, deleted_containers] as [fn(_) -> _; _]),
+    }
     pick(&races)(plan)
 }
 
@@ -38,9 +41,11 @@ fn stale_responses(plan: Plan) -> Plan {
         actions: vec![Append, CheckTail, CheckTail],
         record_sizes: &[0, 20],
         appends_per_stray: 1,
-        gap_ms_max: pick(&[60, 150]),
+        calls: 30..60,
+        gap_ms_max: pick(&[100, 200]),
         incidents: vec![HeldResponses],
-        calls_per_incident: 8,
+        calls_per_incident: 6,
+        incident_ms: Some(400..1_200),
         weak_keys: "manifest/",
         ..plan
     }
@@ -64,17 +69,32 @@ fn deleted_streams(plan: Plan) -> Plan {
     }
 }
 
-/// Creations with slow or late requests meet the deletions of streams, basins and buckets.
+/// Creations with slow requests meet the deletions of streams, basins and buckets.
 fn deleted_containers(plan: Plan) -> Plan {
     Plan {
-        streams: vec![pick(&[KEPT, DURABLE]); pick(&[1, 2])],
-        has_small_manifests: true,
-        actions: [vec![DeleteContainer; 6], vec![Append, Create, Delete, Delete, CheckTail]].concat(),
-        record_sizes: &[20, 1_200],
-        gap_ms_max: pick(&[150, 600]),
-        faults: pick(&[&[SlowRequest, SlowResponse][..], &[SlowResponse], &[SlowRequest, Late]]).to_vec(),
+        streams: pick(&[&[KEPT; 2][..], &[DURABLE], &[DURABLE]]).to_vec(),
+        actions: [vec![DeleteContainer; 10], vec![Create, CheckTail]].concat(),
+        record_sizes: &[20],
+        calls: 30..60,
+        gap_ms_max: pick(&[300, 600]),
+        faults: pick(&[&[SlowRequest, SlowResponse][..], &[SlowResponse]]).to_vec(),
         requests_per_fault: 15,
         weak_keys: pick(&["catalog/", "catalog/", "manifest/"]),
+        ..plan
+    }
+}
+
+/// A catalog entry arrives after its stream was deleted and created again.
+fn late_entries(plan: Plan) -> Plan {
+    Plan {
+        streams: vec![DURABLE; 2],
+        has_small_manifests: true,
+        actions: vec![Append, Delete, Delete],
+        record_sizes: &[1_200],
+        gap_ms_max: 600,
+        faults: vec![Late],
+        requests_per_fault: 15,
+        weak_keys: "catalog/",
         ..plan
     }
 }
@@ -89,12 +109,13 @@ fn late_commits(mut plan: Plan) -> Plan {
         has_small_manifests: false,
         journal: Some(eager()),
         actions: vec![Append],
-        record_sizes: &[0, 0, 0, 0, 20, 20, 20, 20, 100, 5_000],
+        record_sizes: &[0, 0, 20, 20, 20, 100, 5_000],
         appends_per_stray: 100,
         calls: 30..50,
         gap_ms_max: 1_500,
-        incidents: vec![CutOff],
-        calls_per_incident: 8,
+        incidents: vec![PartlyCutOff],
+        calls_per_incident: 12,
+        incident_ms: Some(6 * SECOND..8 * SECOND),
         faults: vec![Late],
         weak_keys: "manifest/",
         ..plan
@@ -118,29 +139,64 @@ fn first_uploads(plan: Plan) -> Plan {
     }
 }
 
-/// The first sweep finds expired records. It cannot collect their feed, or it is so slow that their retention changes.
-fn late_sweep(plan: Plan) -> Plan {
-    let plan = Plan {
-        streams: vec![Kind::S2(RETENTIONS[0]); 2],
+/// The first sweep finds expired records, while its process suffers from an incident.
+fn late_sweep(plan: Plan, incident: Incident) -> Plan {
+    Plan {
+        streams: vec![Kind::S2(RETENTIONS[0]); 3],
         creates_on_use: true,
         has_small_manifests: true,
         record_sizes: &[300, 1_200],
         first_pause: FirstPause::WithoutSweeps,
+        opening: Some(incident),
         incidents: vec![Sweep],
-        calls_per_incident: 20,
+        calls_per_incident: 100,
+        // Longer than the repetitions of a request.
+        incident_ms: Some(MINUTE..2 * MINUTE),
         ..plan
-    };
-    let Some(mut feed) = plan.feed.clone() else {
-        let actions = [vec![Append; 3], vec![Read; 3], vec![ConfigureOrFork]].concat();
-        return Plan { actions, opening: Some(Congestion), weak_keys: "index/", ..plan };
-    };
-    let (weak_keys, actions) = if one_in(2) {
-        ("feed-markers/", vec![Append])
-    } else {
-        feed.retention_policy = Some(RETENTIONS[0]);
-        ("feeds/", vec![Append, Append, Append, ReadFeed])
-    };
-    Plan { feed: Some(feed), actions, opening: Some(CutOff), weak_keys, ..plan }
+    }
+}
+
+/// A retention is extended, and readers find the records again, while a sweep is about to remove them.
+fn longer_retention(plan: Plan) -> Plan {
+    Plan {
+        has_express_store: false,
+        actions: [vec![Append; 3], vec![Read; 5], vec![ConfigureOrFork]].concat(),
+        calls: 40..60,
+        gap_ms_max: 150,
+        incident_ms: Some(2 * SECOND..3 * SECOND),
+        weak_keys: "manifest/",
+        ..late_sweep(plan, HeldResponses)
+    }
+}
+
+/// A sweep finds expired records that it cannot add to their feed.
+fn uncollected_records(plan: Plan) -> Plan {
+    Plan { actions: vec![Append], weak_keys: "feed-markers/", ..late_sweep(plan, PartlyCutOff) }
+}
+
+/// A sweep finds expired events, and cannot write the checkpoint of their feed.
+fn missing_checkpoint(plan: Plan) -> Plan {
+    Plan {
+        feed: plan.feed.clone().map(|feed| FeedConfig { retention_policy: Some(RETENTIONS[0]), ..feed }),
+        actions: vec![Append, Append, Append, ReadFeed],
+        // Otherwise collectors write a checkpoint every few events.
+        has_small_manifests: false,
+        weak_keys: "feeds/",
+        ..late_sweep(plan, PartlyCutOff)
+    }
+}
+
+/// A feed lacks more records of a stream than a collector reads at once.
+fn large_backlog(plan: Plan) -> Plan {
+    Plan {
+        streams: vec![KEPT; 2],
+        creates_on_use: true,
+        actions: vec![Append],
+        record_sizes: &[9_900],
+        calls: 70..80,
+        incidents: Vec::new(),
+        ..plan
+    }
 }
 
 /// Some processes still use a stream when others find it expired.
@@ -149,10 +205,12 @@ fn expiry(plan: Plan) -> Plan {
         streams: vec![Kind::Durable { is_json: true, idle_ms: Some(2 * HOUR) }],
         has_express_store: false,
         journal: None,
-        actions: vec![Append, Append, Create, Create, CheckTail],
+        actions: vec![Append, Create],
         appends_per_stray: 1,
         calls: 8..16,
-        gap_ms_max: 60,
+        gap_ms_max: 30,
+        incidents: Vec::new(),
+        incident_ms: Some(300..SECOND),
         first_pause: FirstPause::UntilExpiry,
         opening: Some(HeldResponses),
         weak_keys: "manifest/",

@@ -58,7 +58,7 @@ impl Scenario {
                 FirstPause::UntilExpiry => {
                     self.world.run_for(MINUTE);
                     let expiry_ms = bucket::next_expiry_ms(&self.world.network.store).unwrap_or(0);
-                    self.pause(expiry_ms.saturating_sub(self.world.now_ms + fastrand::u64(..200)));
+                    self.pause(expiry_ms.saturating_sub(self.world.now_ms + fastrand::u64(30..120)));
                 }
             }
         }
@@ -138,14 +138,8 @@ impl Scenario {
     /// Starts overlapping calls. A process that freezes meanwhile may miss the following pause.
     fn burst(&mut self, opening: Option<Incident>, pause_ms: u64) {
         let first = self.any_process();
-        match opening {
-            // For longer than the repetitions of a sweep take.
-            Some(Incident::CutOff) => {
-                let until_ms = self.world.now_ms + MINUTE;
-                self.world.processes[first].host.state.lock().cut_off = (self.plan.weak_keys, until_ms);
-            }
-            Some(incident) => self.inject(first, incident, pause_ms),
-            None => {}
+        if let Some(incident) = opening {
+            self.inject(first, incident, pause_ms);
         }
         // Sweeps meet calls only if they begin when something is due.
         if self.plan.incidents.contains(&Incident::Sweep) {
@@ -198,7 +192,8 @@ impl Scenario {
         let Client { service, host, network, .. } = client.clone();
         network.trace.line(now_ms, format_args!("{} ! {incident:?}", host.name));
         let process = &mut self.world.processes[index];
-        let until_ms = now_ms + fastrand::u64(..pick(&[SECOND, 4 * SECOND, 15 * SECOND]));
+        let usual_ms = 0..pick(&[SECOND, 4 * SECOND, 15 * SECOND]);
+        let until_ms = now_ms + fastrand::u64(self.plan.incident_ms.clone().unwrap_or(usual_ms));
         match incident {
             Incident::Crash | Incident::Restart => {
                 process.runtime.spawn(async move { service.close_journal().await });
@@ -209,10 +204,8 @@ impl Scenario {
                 }
             }
             Incident::Freeze => self.freeze(index, until_ms + pick(&[0, pause_ms])),
-            Incident::CutOff => {
-                let weak = self.plan.weak_keys;
-                host.state.lock().cut_off = (pick(&["", "", key::EXPRESS, weak, weak]), until_ms);
-            }
+            Incident::CutOff => host.state.lock().cut_off = (pick(&["", "", key::EXPRESS]), until_ms),
+            Incident::PartlyCutOff => host.state.lock().cut_off = (self.plan.weak_keys, until_ms),
             Incident::HeldResponses => host.state.lock().held_ms = until_ms,
             Incident::Congestion => host.state.lock().congested_ms = until_ms,
             Incident::ClockStep => {
