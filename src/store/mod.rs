@@ -58,7 +58,7 @@ pub use express::WithExpress;
 pub use local::LocalStore;
 pub(crate) use local::Purpose;
 #[cfg(test)]
-pub(crate) use local::small_disk::SmallDisk;
+pub(crate) use local::SmallDisk;
 pub use memory::memory;
 pub use metered::{Counts, Metered};
 pub(crate) use probe::probe_with_workarounds;

@@ -37,7 +37,7 @@ mod reserve;
 mod root;
 mod sequence;
 #[cfg(test)]
-pub(crate) mod small_disk;
+mod small_disk;
 mod temporary;
 mod walk;
 
@@ -53,6 +53,8 @@ use file::{Version, sync_parent};
 pub(crate) use reserve::Purpose;
 use root::{Condition, Root};
 use sequence::Numbered;
+#[cfg(test)]
+pub(crate) use small_disk::SmallDisk;
 
 /// Folder for the files that are not objects. No key starts with it.
 const OWN_FOLDER: &str = ".leat";
