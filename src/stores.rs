@@ -13,6 +13,10 @@ use crate::types::{error, time::Clock};
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// Largest cache of chunks in a folder. The operating system caches its files anyway, and a cache that keeps growing costs a page
+/// fault for every 4 KiB that a follower reads.
+const FOLDER_CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
 /// Opens the main store and the express store as one, and checks that they belong together. Sets the clock to the time of the
 /// main store.
 pub(crate) async fn open(
@@ -39,6 +43,9 @@ pub(crate) async fn open(
 pub(crate) fn for_stores(mut options: Options, stores: &Stores) -> Options {
     if stores.main.is_directory_bucket() {
         options.prices = Prices::S3_EXPRESS;
+    }
+    if stores.main.is_folder() {
+        options.engine.cache_bytes_max = options.engine.cache_bytes_max.min(FOLDER_CACHE_BYTES_MAX);
     }
     options.engine.has_express_store = stores.separate_express().is_some();
     options.accepts_express = stores.express != ExpressStore::Refused;
@@ -185,5 +192,21 @@ pub(crate) fn describe(Stores { main, express }: &Stores, is_new: bool) -> Strin
             )
         }
         ExpressStore::Main | ExpressStore::Refused => main_url,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_folder_has_a_small_cache_of_chunks_whatever_the_memory() {
+        let cache_mib = |url: &str, memory_mib: usize| {
+            let engine = crate::engine::Options::default().with_memory(memory_mib << 20);
+            let stores = Stores { main: url.parse().unwrap(), express: ExpressStore::Main };
+            for_stores(Options { engine, ..Options::default() }, &stores).engine.cache_bytes_max >> 20
+        };
+        assert_eq!([cache_mib("file:///data", 4_096), cache_mib("file:///data", 64)], [64, 16]);
+        assert_eq!(cache_mib("s3://bucket", 4_096), 1_024);
     }
 }
