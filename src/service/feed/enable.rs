@@ -97,7 +97,7 @@ impl Service {
     /// Removes the feed of a basin or bucket with all its events. Returns whether there was one. It may take several calls, like
     /// enabling.
     pub async fn remove_feed(&self, container: &ContainerName) -> Result<bool> {
-        Purpose::Reclaim.scope(self.end_feed(container)).await
+        Purpose::Reclaim.scope(self.end_feed(container).boxed()).await
     }
 
     async fn end_feed(&self, container: &ContainerName) -> Result<bool> {
