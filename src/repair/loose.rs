@@ -130,7 +130,8 @@ impl Loose {
                 page.into_iter().flat_map(|page| page.refs).filter(|r| loose.keys.contains_key(&r.id)),
             );
         }
-        loose.chunks.sort_by_key(|chunk| (chunk.r.first_arrival_ms, u64::MAX - chunk.r.count));
+        // A chunk and the copy that an interrupted repair has made of it are neighbours.
+        loose.chunks.sort_by_key(|chunk| (chunk.r.first_arrival_ms, u64::MAX - chunk.r.count, chunk.ends));
         loose.numbered.sort_by_key(|r| (r.base_seq, u64::MAX - r.count));
         Ok(loose)
     }
@@ -207,7 +208,7 @@ impl Loose {
         let mut rest = span(first..u64::MAX, (0, u64::MAX), (0, u64::MAX));
         let mut refs = self.cover_numbered(writer, &mut rest).await?;
         let (estimated, chunks) = (rest.base_seq, self.within(&rest));
-        refs.extend(self.take(chunks, &mut rest));
+        refs.extend(self.take(writer, chunks, &mut rest).await?);
         note_estimate(writer.work, &(estimated..rest.base_seq));
         let readable: HashSet<_> = self.chunks.iter().map(|chunk| chunk.r.id).collect();
         let others = self.keys.keys().filter(|id| !readable.contains(id)).count() as u64;
@@ -260,7 +261,7 @@ impl Loose {
             taken <= gap.count
         });
         let mut rest = gap;
-        let mut refs = self.take(chunks, &mut rest);
+        let mut refs = self.take(writer, chunks, &mut rest).await?;
         if !is_exact {
             note_estimate(writer.work, &(gap.base_seq..rest.base_seq));
             self.has_doubts = true;
@@ -269,11 +270,15 @@ impl Loose {
         Ok(refs)
     }
 
-    fn take(&mut self, chunks: Vec<Ref>, rest: &mut Ref) -> Vec<Ref> {
-        chunks
-            .into_iter()
-            .filter_map(|chunk| self.keys.remove(&chunk.id).map(|_| place(chunk, rest)))
-            .collect()
+    /// Puts copies of chunks at the start of a span. A running server may have uploaded one in advance, and still removes it.
+    async fn take(&mut self, writer: &Writer<'_, '_>, chunks: Vec<Ref>, rest: &mut Ref) -> Result<Vec<Ref>> {
+        let placed =
+            chunks.into_iter().filter_map(|chunk| self.keys.remove(&chunk.id).map(|_| place(chunk, rest)));
+        let copy = |chunk: Ref| async move {
+            let copy = Ref { id: ObjectId::fresh(), ..chunk };
+            writer.work.copy(&writer.key(&chunk), &writer.key(&copy)).await.map(|()| copy)
+        };
+        stream::iter(placed).map(copy).buffered(READS_AT_ONCE).try_collect().await
     }
 
     /// Keeps copies of the chunks that may have lost records, because the sweeper removes what nothing names.

@@ -82,6 +82,14 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
+    /// Copies an object to a key that is not in use.
+    pub(super) async fn copy(&self, from: &str, to: &str) -> Result<()> {
+        if self.accepted.is_some() && !self.store().copy(from, to).await? {
+            return Err(Error::Changed);
+        }
+        Ok(())
+    }
+
     /// Keeps a copy of an object, if it exists.
     pub(super) async fn set_aside(&self, key: &str) -> Result<()> {
         if self.accepted.is_some()

@@ -40,6 +40,18 @@ async fn a_manifest_is_rebuilt_from_chunks_and_index_pages() {
 }
 
 #[apply(simulated_test!)]
+async fn a_rebuilt_manifest_names_no_chunk_that_a_server_may_remove_as_its_unused_upload() {
+    let cluster = with_chunks(2).await;
+    let uploads = keys(&cluster, "data/").await;
+    harm_manifest(&cluster, Harm::Removed).await;
+    repair(&cluster).await;
+    for key in uploads {
+        harm(&cluster, &key, Harm::Removed).await;
+    }
+    assert_stream(&cluster.process(), "s", 2, 0..0).await;
+}
+
+#[apply(simulated_test!)]
 async fn rebuilt_streams_outlive_the_lifecycle_rule_of_their_former_retention() {
     let cluster = with_chunks(30).await;
     harm_manifest(&cluster, Harm::Removed).await;
