@@ -114,6 +114,11 @@ bench-backup *streams:
     cargo build --release
     benches/peer/backup.py target/release/leat {{streams}}
 
+# Measure the peak memory under bulk loads, compared with the limit; needs Linux and Python
+bench-memory *args:
+    cargo build --release
+    benches/peer/memory.py "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+
 # Check that a folder keeps its records in a power failure; needs Linux, root, Python, and mkfs for ext4, XFS and Btrfs
 power-failure *args:
     cargo build --release

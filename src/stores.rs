@@ -26,7 +26,7 @@ pub(crate) async fn open(
     mode: OpenMode,
     clock: &Clock,
 ) -> Result<(Arc<dyn Store>, OpenedStore), BoxError> {
-    let express_mode = if mode == OpenMode::ReadOnly { mode } else { OpenMode::ReuseProbe };
+    let express_mode = if mode == OpenMode::ReadOnly { mode } else { OpenMode::Existing };
     let Both { store, main, opened, express } = open_both(stores, [mode, express_mode], clock).await?;
     let url = stores.separate_express().map(ToString::to_string);
     match (express, &main.record.express) {
@@ -76,7 +76,8 @@ pub(crate) struct Both {
     pub(crate) express: Option<Result<NamedStore, BoxError>>,
 }
 
-/// Opens the main store and the express store, each with its mode.
+/// Opens the main store and the express store, each with its mode. An express store that must exist is created nevertheless, unless
+/// the main store names its URL: that may be an empty mount point.
 pub(crate) async fn open_both(
     stores: &Stores,
     [mode, express_mode]: [OpenMode; 2],
@@ -89,10 +90,14 @@ pub(crate) async fn open_both(
         return Ok(Both { store: main.store.clone(), main, opened, express: None });
     };
     let express = connect(url, &Clock::system()).await?;
-    let (opened, opened_express) =
+    let (opened, mut opened_express) =
         tokio::join!(Box::pin(connected.open(mode)), Box::pin(express.open(express_mode)));
     let opened = opened?;
     let main = connected.named(&opened);
+    let is_named = main.record.express.as_ref().is_some_and(|known| known.url == url.to_string());
+    if opened_express.is_err() && express_mode == OpenMode::Existing && !is_named {
+        opened_express = Box::pin(express.open(OpenMode::ReuseProbe)).await;
+    }
     let named_express = opened_express.map(|opened| express.named(&opened));
     let express_store = match &named_express {
         Ok(named) => named.store.clone(),

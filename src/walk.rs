@@ -17,7 +17,7 @@ use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
 };
 use crate::storage::key::{self, CatalogEntry, StreamKind};
-use crate::storage::{self, Error, frame::Damaged};
+use crate::storage::{self, Error, frame::Damaged, placement::is_lost};
 use crate::store::{self, ListQuery, Listed, Store};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
@@ -90,13 +90,17 @@ impl Container {
         }
     }
 
-    /// Identity of a stream in it.
-    pub(crate) fn identity(&self, name: &StreamName) -> Identity {
-        let kind = match self {
+    /// Kind of its streams.
+    pub(crate) fn kind(&self) -> StreamKind {
+        match self {
             Self::Basin(_) => StreamKind::S2,
             Self::Bucket(_) => StreamKind::Durable,
-        };
-        Identity { kind, container: self.header().incarnation, name: name.clone() }
+        }
+    }
+
+    /// Identity of a stream in it.
+    pub(crate) fn identity(&self, name: &StreamName) -> Identity {
+        Identity { kind: self.kind(), container: self.header().incarnation, name: name.clone() }
     }
 }
 
@@ -122,21 +126,28 @@ pub(crate) async fn unowned_catalogs(
     }
     let mut unowned = Vec::new();
     for id in catalogs.into_iter().filter(|id| owned.insert(*id)) {
-        let first = ListQuery { prefix: key::catalog(id), start_after: None, limit: 16 };
-        for listed in store.list(first).await.map_err(Error::Store)? {
-            let Some(CatalogEntry { name, .. }) = key::parse_catalog_entry(id, &listed.key) else { continue };
-            let found = store.get(&key::manifest(&StreamHash::new(kind, id, name.as_str()))).await;
-            let is_tombstone = |manifest: Manifest| manifest.header.state == State::Tombstone;
-            if found
-                .map_err(Error::Store)?
-                .is_some_and(|of| !Manifest::decode_any(&of.bytes).is_ok_and(is_tombstone))
-            {
-                unowned.push(id);
-                break;
-            }
+        if has_streams(store, kind, id).await? {
+            unowned.push(id);
         }
     }
     Ok((unowned, damaged))
+}
+
+/// Whether one of the first names in the catalog of a basin or bucket has a manifest that is no tombstone.
+pub(crate) async fn has_streams(store: &dyn Store, kind: StreamKind, id: Incarnation) -> Result<bool, Error> {
+    let first = ListQuery { prefix: key::catalog(id), start_after: None, limit: 16 };
+    for listed in store.list(first).await.map_err(Error::Store)? {
+        let Some(CatalogEntry { name, .. }) = key::parse_catalog_entry(id, &listed.key) else { continue };
+        let found = match store.get(&key::manifest(&StreamHash::new(kind, id, name.as_str()))).await {
+            Err(error) if is_lost(&error) => return Ok(true),
+            found => found.map_err(Error::Store)?,
+        };
+        let is_tombstone = |manifest: Manifest| manifest.header.state == State::Tombstone;
+        if found.is_some_and(|found| !Manifest::decode_any(&found.bytes).is_ok_and(is_tombstone)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Streams of a basin or bucket that a walk visits.

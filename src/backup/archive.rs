@@ -94,7 +94,7 @@ impl Archive {
 
     /// Writes the version of a generation that follows `base`.
     pub(super) async fn commit(&self, generation: &Generation, base: Option<&ETag>) -> Result<ETag> {
-        let (key, bytes, mut last) = (generation.key(), backup::encode(generation), None);
+        let (key, bytes, mut last) = (generation.key(), generation.encode(), None);
         for _ in 0..SENDS_MAX {
             let sent = match base {
                 None => self.store.create(&key, bytes.clone()).await,
@@ -130,7 +130,7 @@ impl Archive {
         let row_bytes = rows.iter().map(Row::bytes).sum();
         let names_chunks = rows.iter().any(|row| !row.runs.is_empty());
         let pack = Pack { key: key.clone(), rows };
-        let encoded = cpu::run(usize::MAX, move || backup::encode(&pack)).await;
+        let encoded = cpu::run(usize::MAX, move || pack.encode()).await;
         let bytes = encoded.len() as u64;
         self.store.put(&key, encoded).await?;
         Ok(PackRef { key, bytes, row_bytes, written_ms: generation.began_ms(), names_chunks })
@@ -155,14 +155,15 @@ impl Archive {
         Ok(Chunk { bytes: checked.await.map_err(|why| Error::damaged(key, why))?, _memory: memory })
     }
 
-    /// Loads the records of a chunk in the backup, or what is left of them. They count as memory until the permit is dropped.
+    /// Loads the records of a chunk from the backup or a store, or what is left of them. They count as memory until the permit is dropped.
     pub(super) async fn salvage_chunk(
         &self,
+        from: &dyn Store,
         key: &str,
         (r, of): (Ref, Incarnation),
     ) -> Result<(Vec<Slot>, OwnedSemaphorePermit)> {
         let memory = self.reserve(&r).await;
-        let bytes = match read(&*self.store, key, r.chunk_bytes()).await {
+        let bytes = match read(from, key, r.chunk_bytes()).await {
             Err(error) if error.is_damage() => Bytes::new(),
             bytes => bytes?,
         };

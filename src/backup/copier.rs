@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
-use crate::backup::{Error, Result, earlier::EarlierRow, feed::without_progress, loss::SavedStream};
+use crate::backup::loss::{StreamState, flatten};
+use crate::backup::{Error, Result, earlier::EarlierRow, feed::without_progress};
 use crate::engine::{Engine, ManifestVersion};
 use crate::progress::Progress;
 use crate::storage::cas::header::Document;
 use crate::storage::format::backup::{self, Row};
-use crate::storage::format::index::{Page, Ref, Target};
-use crate::storage::format::{expiry::Removable, identity::Identity, manifest::Manifest};
+use crate::storage::format::{identity::Identity, index::Ref, manifest::Manifest};
 use crate::storage::{self, lost_stream::LostStream};
 use crate::types::{durable::Unusable, id::ObjectId};
 use crate::walk::{self, FoundStream};
@@ -68,8 +68,8 @@ impl Copier {
         let previous = earlier.iter().find(|of| of.is_of_parent && !self.is_full).map(|of| &of.row);
         let row = self.copy_newest(key, &identity, &mut version, previous).await?;
         let mut lost_from = Vec::new();
-        for earlier in earlier.iter().map(|of| &of.row) {
-            lost_from.push(match row.as_ref() == Some(earlier) {
+        for earlier in earlier {
+            lost_from.push(match row.as_ref() == Some(&earlier.row) {
                 true => None,
                 false => {
                     Box::pin(self.first_lost(earlier, (&identity, version.clone()), row.as_ref())).await?
@@ -82,14 +82,11 @@ impl Copier {
     /// The first record of an earlier row that the new one lacks, although no user has removed it.
     async fn first_lost(
         &self,
-        earlier: &Row,
+        earlier: &EarlierRow,
         (identity, mut version): (&Identity, Option<Arc<ManifestVersion>>),
         row: Option<&Row>,
     ) -> Result<Option<u64>> {
-        let mut saved = SavedStream::new(&self.archive, earlier)?;
-        if saved.has_expired(self.expired_ms) {
-            return Ok(None);
-        }
+        let mut saved = StreamState::of_row(&self.archive, &earlier.row)?;
         // Its basin or bucket was deleted and created again, or has lost its record.
         if let Some(former) = saved.manifest.identity.as_ref().filter(|former| *former != identity) {
             version = match walk::load_stream(&self.source, former).await.map_err(Error::from) {
@@ -102,12 +99,18 @@ impl Copier {
             let has_ended = now.doc.header.incarnation != header.incarnation
                 || !now.doc.header.is_live()
                 || row.is_none() && !exists(&now, now_ms);
-            has_ended && !now.doc.header.was_lost_since(header)
+            // An old copy of the manifest has the same lineage.
+            let is_earlier =
+                now.doc.header.has_lineage_of(header) && now.doc.header.version < earlier.row.version;
+            has_ended && !is_earlier && !now.doc.header.was_lost_since(header)
         });
         match row {
-            _ if is_deleted => Ok(None),
-            Some(row) => saved.first_lost(&mut SavedStream::new(&self.archive, row)?, self.expired_ms).await,
-            None => Ok(Some(saved.manifest.log.last_trim())),
+            // The operator may delete what is left of a stream to make room for its restore.
+            _ if is_deleted && !earlier.is_reported => Ok(None),
+            Some(row) => {
+                saved.first_lost(&mut StreamState::of_row(&self.archive, row)?, self.expired_ms).await
+            }
+            None => Ok((!saved.has_expired(self.expired_ms)).then(|| saved.manifest.log.last_trim())),
         }
     }
 
@@ -136,7 +139,12 @@ impl Copier {
                 Err(error) if error.is_damage() && error.to_string() != last_damage => {
                     last_damage = error.to_string();
                 }
-                row => return row.map(Some),
+                // Visits of the sweeper are no changes.
+                row => {
+                    let row = row?;
+                    let same = previous.filter(|of| (&of.document, &of.runs) == (&row.document, &row.runs));
+                    return Ok(Some(same.cloned().unwrap_or(row)));
+                }
             }
             at_ms = self.source.clock().now_ms();
             *version = walk::load_stream(&self.source, identity).await?;
@@ -156,10 +164,7 @@ impl Copier {
             let (key, min_writer) = (storage::key::manifest(&version.hash), version.header.min_writer);
             return Err(storage::Error::NewerFormat { key, min_writer }.into());
         }
-        let removable = Removable::new(version, at_ms);
-        let mut saved = version.for_backup(self.chunks(version, removable).await?);
-        removable.remove_inline(&mut saved);
-
+        let saved = flatten(&**self.source.store(), version, at_ms).await?;
         let new: Vec<_> = backup::chunks(&saved).filter(|chunk| !copied.contains_key(&chunk.id)).collect();
         let mut copies =
             stream::iter(new).map(|chunk| self.copy_chunk(version, chunk)).buffered(CHUNKS_AT_ONCE);
@@ -168,27 +173,8 @@ impl Copier {
         }
         let runs = backup::chunks(&saved).map(|chunk| copied.get(&chunk.id).unwrap_or(&self.run).clone());
         let metered_bytes = Some(saved.metered_bytes());
-        Ok(Row { runs: runs.collect(), metered_bytes, ..Row::new(key.to_owned(), &saved.encode()) })
-    }
-
-    /// The chunks with records that are neither trimmed nor expired, oldest first.
-    async fn chunks(&self, version: &Manifest, removable: Removable) -> Result<Vec<Ref>> {
-        let incarnation = version.header.incarnation;
-        let mut newest_first: Vec<_> = version.levels.iter().rev().flatten().rev().copied().collect();
-        let mut chunks = Vec::new();
-        while let Some(r) = newest_first.pop() {
-            match r.target {
-                _ if chunks.is_empty() && removable.contains_all(&r) => {}
-                Target::Chunk { .. } => chunks.push(r),
-                Target::Page { .. } => {
-                    let key = r.key(&version.hash, incarnation);
-                    let object = self.source.store().get(&key).await?.ok_or_else(|| missing(&key))?;
-                    let page = Page::decode_named(&object.bytes, incarnation, &r);
-                    newest_first.extend(page.map_err(|why| Error::damaged(&key, why))?.refs.iter().rev());
-                }
-            }
-        }
-        Ok(chunks)
+        let version = version.header.version;
+        Ok(Row { runs: runs.collect(), metered_bytes, version, ..Row::new(key.to_owned(), &saved.encode()) })
     }
 
     async fn copy_chunk(&self, version: &Manifest, r: Ref) -> Result<ObjectId> {

@@ -14,6 +14,8 @@ pub(super) struct EarlierRow {
     pub(super) began_ms: u64,
     /// Whether a new generation may name its objects (I-23).
     pub(super) is_of_parent: bool,
+    /// Whether a later generation keeps its generation, perhaps because of this row.
+    pub(super) is_reported: bool,
 }
 
 /// Reads the rows of some generations in the order of their keys.
@@ -59,6 +61,12 @@ impl Earlier {
         self.tables.iter().flat_map(|(generation, _)| &generation.containers)
     }
 
+    /// Whether the newest of them reports damage in a basin or bucket, or may do so.
+    pub(super) fn has_damage_in(&self, container: &str) -> bool {
+        let is_in = |of: &Generation| of.damage.iter().any(|damage| damage.key.starts_with(container));
+        self.tables.first().is_some_and(|(of, _)| is_in(of) || of.may_have_damage(container))
+    }
+
     /// Time at which the newest of them began.
     pub(super) fn began_ms(&self) -> Option<u64> {
         self.tables.first().map(|(generation, _)| generation.began_ms())
@@ -66,13 +74,27 @@ impl Earlier {
 
     /// The different rows with this key, beginning with that of the parent.
     pub(super) async fn rows(&mut self, key: &str) -> Result<Vec<EarlierRow>> {
-        let (mut rows, mut index) = (Vec::<EarlierRow>::new(), 0);
+        let mut rows = Vec::<EarlierRow>::new();
+        for found in self.all_rows(key).await? {
+            match rows.iter_mut().find(|other| other.row == found.row) {
+                Some(same) => same.is_reported |= found.is_reported && !same.is_of_parent,
+                None => rows.push(found),
+            }
+        }
+        Ok(rows)
+    }
+
+    /// The row with this key in each of them.
+    pub(super) async fn all_rows(&mut self, key: &str) -> Result<Vec<EarlierRow>> {
+        let (mut rows, mut index) = (Vec::new(), 0);
         while let Some((generation, table)) = self.tables.get_mut(index) {
-            if let Some(row) = table.row(key).await?.filter(|row| rows.iter().all(|other| other.row != *row))
-            {
+            if let Some(row) = table.row(key).await? {
                 let (began_ms, generation) = (generation.began_ms(), generation.key());
                 let is_of_parent = self.parent.as_ref() == Some(&generation);
-                rows.push(EarlierRow { row, generation, began_ms, is_of_parent });
+                let keeps =
+                    |(of, _): &(Generation, _)| of.kept.contains(&generation) && of.may_have_damage(key);
+                let is_reported = self.tables.iter().any(keeps);
+                rows.push(EarlierRow { row, generation, began_ms, is_of_parent, is_reported });
             }
             self.replace_if_damaged(index).await?;
             index += 1;

@@ -28,19 +28,28 @@ pub(super) async fn prune_older_than(
     mode: Mode,
 ) -> Result<Pruned> {
     let (all, before_ms) = (load_all(archive).await?, now_ms.saturating_sub(age_ms));
-    let previous_ms = all.iter().rev().filter(|of| of.is_complete()).nth(1).map(Generation::began_ms);
-    let from_ms = previous_ms.filter(|previous_ms| age_ms > 0 && *previous_ms < before_ms);
-    let pruned = remove(archive, &all, from_ms.unwrap_or(now_ms).saturating_sub(age_ms), mode).await?;
-    Ok(Pruned { age_counted_from: from_ms.map(rfc3339), ..pruned })
+    let previous_ms = |of: &Generation| {
+        let mut complete = all.iter().rev().filter(|other| other.is_complete() && other.scope == of.scope);
+        complete.nth(1).map(Generation::began_ms).filter(|previous_ms| age_ms > 0 && *previous_ms < before_ms)
+    };
+    let cutoff_ms =
+        |of: &Generation| previous_ms(of).map_or(before_ms, |from_ms| from_ms.saturating_sub(age_ms));
+    let pruned = remove(archive, &all, old_generations(&all, cutoff_ms), mode).await?;
+    Ok(Pruned { age_counted_from: all.iter().rev().find_map(previous_ms).map(rfc3339), ..pruned })
 }
 
 pub(super) async fn prune(archive: &Archive, before_ms: u64, mode: Mode) -> Result<Pruned> {
-    remove(archive, &load_all(archive).await?, before_ms, mode).await
+    let all = load_all(archive).await?;
+    remove(archive, &all, old_generations(&all, |_| before_ms), mode).await
 }
 
-/// Removes those of `all` generations that began before a time and are not needed, and then the unused objects.
-async fn remove(archive: &Archive, all: &[Generation], before_ms: u64, mode: Mode) -> Result<Pruned> {
-    let mut old = old_generations(all, before_ms);
+/// Removes the `old` ones of `all` generations, and then the unused objects.
+async fn remove(
+    archive: &Archive,
+    all: &[Generation],
+    mut old: Vec<&Generation>,
+    mode: Mode,
+) -> Result<Pruned> {
     check_successors(archive, all, &old).await?;
     // After an interruption, no unfinished generation lacks its parent, and each complete one still has its successor.
     old.sort_by_key(|generation| generation.is_complete());
@@ -110,8 +119,8 @@ async fn load_all(archive: &Archive) -> Result<Vec<Generation>> {
     Ok(all)
 }
 
-/// The generations that may be removed, oldest first.
-fn old_generations(all: &[Generation], before_ms: u64) -> Vec<&Generation> {
+/// The generations that began before their cutoff and may be removed, oldest first.
+fn old_generations(all: &[Generation], cutoff_ms: impl Fn(&Generation) -> u64) -> Vec<&Generation> {
     // Scopes that have a newer generation which is complete, or complete and without damage.
     let (mut complete, mut intact) = (HashSet::new(), HashSet::new());
     let (mut needed, mut old, mut dates_ms) = (backup::needed(all), Vec::new(), HashMap::new());
@@ -121,7 +130,7 @@ fn old_generations(all: &[Generation], before_ms: u64) -> Vec<&Generation> {
         *date_ms = generation.began_ms().min(*date_ms);
         let is_intact = generation.is_complete() && generation.damage.is_empty();
         let is_replaced = if is_intact { &intact } else { &complete }.contains(&generation.scope);
-        if is_replaced && *date_ms < before_ms && !needed.contains(&generation.key()) {
+        if is_replaced && *date_ms < cutoff_ms(generation) && !needed.contains(&generation.key()) {
             old.push(generation);
         } else if generation.is_complete() {
             intact.extend(is_intact.then_some(&generation.scope));
@@ -146,14 +155,16 @@ async fn check_successors(archive: &Archive, all: &[Generation], old: &[&Generat
         let stays =
             |of: &&Generation| of.scope == oldest.scope && of.is_complete() && !keys.contains(&of.key());
         let next = all.iter().filter(stays).filter(|of| of.predecessors().any(|key| keys.contains(key)));
+        let next: Vec<_> = next.collect();
         let newest = all.iter().filter(stays).filter(|of| needed.contains(&of.key()));
         let mut check = Check::new(archive);
         check.skip_chunks_of(oldest).await?;
-        if first_problem(&mut check, next.collect()).await?.is_some()
+        if (next.is_empty() || first_problem(&mut check, next).await?.is_some())
             && let Some(problem) = first_problem(&mut check, newest.collect()).await?
         {
             return Err(Error::Refused(format!(
-                "nothing was pruned, because older generations may have what {problem}. Run `leat backup --full`"
+                "nothing was pruned, because older generations may have what {problem}. Run `leat backup --full`. If the store \
+                 has lost that, too, restore it from an older generation first, or add --accept-losses"
             )));
         }
     }

@@ -11,8 +11,9 @@ use crate::types::time::rfc3339;
 /// Findings that are described.
 const DESCRIBED_MAX: usize = 100;
 /// Introduces the damage of a generation.
-pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. `leat repair` and `leat restore` bring them back, \
-    and `leat backup --accept-losses` gives up the rest";
+pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair`. To get a stream back from \
+    the backup, delete it and run `leat restore`, with --at for a generation that is named here. `leat backup --accept-losses` gives \
+    the records up";
 
 /// Things of one kind that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -259,7 +260,7 @@ impl fmt::Display for Restored {
         }
         if self.is_continued {
             writeln!(f, "This continues an unfinished restore; --at chooses another generation.")?;
-        } else if self.is_empty() {
+        } else if self.is_empty() && self.problems.count == 0 {
             writeln!(
                 f,
                 "Streams that exist are never changed. An earlier generation may have others: choose it with --at."

@@ -6,7 +6,7 @@ use crate::backup::table::{load_row, load_section, section_of};
 use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
 use crate::progress::Progress;
 use crate::service::Service;
-use crate::storage::format::backup::{self, Generation, Subject};
+use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
 use crate::storage::key;
 use crate::types::{error::describe, time::rfc3339};
 use crate::walk::Container;
@@ -59,10 +59,9 @@ impl Restore {
         let marker = Marker::of(&self.target, &self.selection);
         let is_new = self.selection == Selection::Store
             && Container::names(&**self.target.engine().store()).await?.is_empty();
-        if self.selection == Selection::Store
-            && !is_new
-            && !marker.load().await?.is_some_and(|of| of.is_recent)
-        {
+        let (begun, generations) = (marker.load().await?, self.archive.generations().await?);
+        let is_begun = begun.is_some_and(|begun| begun.is_recent && generations.contains(&begun.generation));
+        if self.selection == Selection::Store && !is_new && !is_begun {
             // It would bring back every deleted stream.
             let mut report = self.pass(expired, Mode::DryRun, Tokens::Restored).await?;
             report.dry_run = mode == Mode::DryRun;
@@ -104,6 +103,12 @@ impl Restore {
             pass.problem(
                 &damage.key,
                 &format!("it was damaged at the time of the backup: {}", damage.message),
+            );
+        }
+        if generation.damage.get(DAMAGE_MAX).is_some_and(|rest| rest.key < selection.key()) {
+            pass.problem(
+                &selection.key(),
+                "it may have been damaged at the time of the backup, like many others",
             );
         }
         if let Selection::Stream(name, _) = selection {

@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
 use crate::backup::takeover::{Takeover, Vacancy};
-use crate::backup::{Error, Mode, Result};
+use crate::backup::{Error, Mode, Result, loss::StreamState};
 use crate::engine::{self, Stream};
 use crate::progress::Progress;
 use crate::service::{Restoration, Service};
@@ -18,7 +18,7 @@ use crate::storage::format::placeholder::{Rebuilt, rebuild, replace_objects};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};
 use crate::types::display::{duration, records};
 use crate::types::{config::RetentionPolicy, durable::Lifetime};
-use crate::types::{id::ObjectId, name::ContainerName};
+use crate::types::{error::describe, id::ObjectId, name::ContainerName};
 
 /// Attempts for one stream, and the pause between two.
 const ATTEMPTS_MAX: usize = 4;
@@ -118,10 +118,7 @@ impl Restorer {
                 .as_deref()
                 .is_some_and(|it| it.stage == Stage::Ready && it.has_expired(now_ms))
             {
-                return Ok(Some(match why_blocked(&job.saved, &live.doc) {
-                    Some(why) => Outcome::Blocked(why),
-                    None => Outcome::Exists(self.link(job, &stream, &live.doc).await?),
-                }));
+                return Box::pin(self.compare(job, &stream, &live.doc)).await;
             }
             if self.mode == Mode::Apply {
                 self.target.end_if_unusable(&stream, live, 0).await.map_err(|e| Error::Creation(e.into()))?;
@@ -170,6 +167,34 @@ impl Restorer {
         restored(Some(self.link(job, &stream, &manifest).await?), losses, has_remains)
     }
 
+    /// Decides whether a live stream is a substitute for the saved one. Yields `None` if a sweeper may have disturbed that.
+    async fn compare(&self, job: &Job, stream: &Stream, live: &Manifest) -> Result<Option<Outcome>> {
+        if let Some(why) = why_blocked(&job.saved, live) {
+            return Ok(Some(Outcome::Blocked(why)));
+        }
+        let (engine, mut saved) =
+            (self.target.engine(), StreamState::saved(&self.archive, job.saved.clone(), &job.chunks));
+        let now_ms = engine.clock().now_ms();
+        let lost = async {
+            saved
+                .first_lost(
+                    &mut StreamState::live(&self.archive, &**engine.store(), live, now_ms).await?,
+                    now_ms,
+                )
+                .await
+        };
+        let why = match lost.await {
+            Ok(None) => return Ok(Some(Outcome::Exists(self.link(job, stream, live).await?))),
+            Ok(Some(seq_num)) => format!("record {seq_num} is lost or replaced in it"),
+            Err(error) if error.is_damage() => describe(&error),
+            Err(error) => return Err(error),
+        };
+        let is_unswept = |now: &Manifest| now.header.is_live() && now.maintenance == live.maintenance;
+        let why =
+            format!("it exists, but {why}: export its newer records, delete it, and restore it with --at");
+        Ok(stream.reload().await?.filter(|now| is_unswept(&now.doc)).map(|_| Outcome::Blocked(why)))
+    }
+
     /// Copies a chunk, or what is left of it.
     async fn copy_chunk(&self, job: &Job, restoration: &Restoration<'_>, r: Ref) -> Result<Option<Mended>> {
         let key = job.chunks.get(&r.id).ok_or_else(|| missing(&r.id.to_string()))?;
@@ -193,7 +218,8 @@ impl Restorer {
         restoration: &Restoration<'_>,
         (key, r): (&str, Ref),
     ) -> Result<Mended> {
-        let (slots, _memory) = self.archive.salvage_chunk(key, (r, job.saved.header.incarnation)).await?;
+        let (slots, _memory) =
+            self.archive.salvage_chunk(&*self.archive.store, key, (r, job.saved.header.incarnation)).await?;
         // Its objects are not lost if the generation was pruned, or the backup is not mounted.
         if self.archive.store.get(&self.generation).await?.is_none() {
             let why = "the generation has left the backup during the restore: check the backup, and run the restore again";

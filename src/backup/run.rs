@@ -12,14 +12,11 @@ use crate::backup::earlier::{Earlier, EarlierRow};
 use crate::backup::table::{self, TableWriter};
 use crate::backup::{Error, Findings, Result, archive::missing};
 use crate::engine::Engine;
-use crate::storage::format::backup::{Damage, Generation, Row, Subject};
+use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subject};
 use crate::storage::{cas::header::Document, key, subscriptions};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{access::IssuedToken, error::describe, time::rfc3339};
 use crate::walk::{self, Container, Found, FoundStream, Names, STREAMS_AT_ONCE};
-
-/// Damaged things that a generation names.
-const DAMAGE_MAX: usize = 1_000;
 
 fn container_key(name: &ContainerName) -> String {
     Subject::Container(name.clone()).key()
@@ -70,7 +67,7 @@ impl Run {
             let row = if key > done {
                 let row = match Container::load(&**self.source.store(), &name).await {
                     Ok(Some(found)) if found.is_open() => self.container_row(&key, &found).await.map(Some),
-                    Ok(Some(_)) => Ok(None),
+                    Ok(Some(deleted)) => self.check_deleted(&key, &deleted).await.map(|()| None),
                     Ok(None) if self.gives_up(&key, "its record is missing") => Ok(None),
                     // A deletion would have left a tombstone.
                     Ok(None) => Err(missing(&format!("{}s/{}", name.kind(), name.as_str()))),
@@ -93,6 +90,25 @@ impl Run {
             self.save_tokens(Some(done).filter(|done| done.starts_with(key::TOKENS))).await?;
         }
         self.table.finish(self.source.clock().now_ms()).await
+    }
+
+    /// Keeps the generations with a basin or bucket that is deleted, if it had lost records before, or was another one of that name.
+    async fn check_deleted(&mut self, key: &str, deleted: &Container) -> Result<()> {
+        let (store, earlier) = (self.source.store().clone(), self.earlier.all_rows(key).await?);
+        let mut has_losses = self.earlier.has_damage_in(key);
+        for EarlierRow { row, .. } in &earlier {
+            let saved = Container::decode(&row.document(), &deleted.name())
+                .map_err(|why| Error::damaged(key, why))?;
+            let id = saved.header().incarnation;
+            has_losses |=
+                id != deleted.header().incarnation && walk::has_streams(&*store, saved.kind(), id).await?;
+        }
+        let loss = "it is deleted, but had lost records before";
+        if has_losses && !earlier.is_empty() && !self.gives_up(key, loss) {
+            let kept: Vec<_> = earlier.into_iter().map(|earlier| self.keep_generation(earlier)).collect();
+            self.note_damage(key, format!("{loss}; {}", kept.join("; ")));
+        }
+        Ok(())
     }
 
     /// The row of a basin or bucket with its subscriptions. One that is damaged keeps its document of the parent.
@@ -294,7 +310,9 @@ impl Run {
 
     fn note_damage(&mut self, key: &str, message: String) {
         let damage = &mut self.table.generation.damage;
-        if damage.len() < DAMAGE_MAX {
+        if damage.len() <= DAMAGE_MAX {
+            let rest = "; more is damaged from here on than a generation can name";
+            let message = if damage.len() == DAMAGE_MAX { message + rest } else { message };
             damage.push(Damage { key: key.to_owned(), message });
         }
     }

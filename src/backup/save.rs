@@ -106,7 +106,7 @@ impl<'a> Series<'a> {
         let (now_ms, last) = (self.source.clock().now_ms(), complete.last());
         self.check_clock(now_ms, &complete)?;
         let started_ms = now_ms.max(last.map_or(0, |last| last.started_ms + 1));
-        let parent = last.map(Generation::key);
+        let (parent, needed) = (last.map(Generation::key), backup::needed(&complete));
         let doc = Generation {
             run: ObjectId::fresh().to_string(),
             started_ms,
@@ -114,10 +114,8 @@ impl<'a> Series<'a> {
             source: self.source_id(),
             source_url: self.backup.source_url.clone(),
             scope: self.scope_key(),
-            compared: backup::needed(&complete)
-                .into_iter()
-                .filter(|key| Some(key) != parent.as_ref())
-                .collect(),
+            compared: needed.iter().filter(|key| Some(*key) != parent.as_ref()).cloned().collect(),
+            superseded: complete.iter().map(Generation::key).filter(|key| !needed.contains(key)).collect(),
             parent,
             is_full: copies == Copies::Everything,
             ..Generation::default()

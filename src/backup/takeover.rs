@@ -5,6 +5,7 @@
 //! restore (I-30).
 
 use std::collections::{BTreeMap, HashMap};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -28,8 +29,9 @@ type Newest = HashMap<StreamHash, u64>;
 /// What one restore has found out about lost things in its store.
 #[derive(Default)]
 pub(super) struct Takeover {
-    /// What [`walk::unowned_catalogs`] has found, for basins and for buckets.
-    unowned: [OnceCell<(Vec<Incarnation>, usize)>; 2],
+    /// What [`walk::unowned_catalogs`] has found.
+    unowned_basins: OnceCell<(Vec<Incarnation>, usize)>,
+    unowned_buckets: OnceCell<(Vec<Incarnation>, usize)>,
     /// Number of the searches for journals that have begun.
     searches: AtomicU64,
     /// Number of the last complete search, and the journals that were ended. Those without records have no streams here.
@@ -59,10 +61,8 @@ impl Takeover {
         if current.is_some_and(|current| current.header().incarnation == id) {
             return Ok(());
         }
-        let (kind, found) = match saved {
-            Container::Basin(_) => (StreamKind::S2, &self.unowned[0]),
-            Container::Bucket(_) => (StreamKind::Durable, &self.unowned[1]),
-        };
+        let kind = saved.kind();
+        let found = if kind == StreamKind::S2 { &self.unowned_basins } else { &self.unowned_buckets };
         let (unowned, damaged) =
             found.get_or_try_init(|| Box::pin(walk::unowned_catalogs(store, kind))).await?;
         if unowned.contains(&id) || current.is_none() && unowned.len() > *damaged {
@@ -71,8 +71,24 @@ impl Takeover {
                 saved.name()
             )));
         }
-        if walk::objects(store, &key::catalog(id), None).try_next().await?.is_some() {
-            self.end_journals(target, mode).await?;
+        // Its streams may have lost their manifests, too. Otherwise a repair has given them another basin or bucket.
+        let mut entries = walk::objects(store, &key::catalog(id), None).peekable();
+        if mode == Mode::DryRun
+            || Pin::new(&mut entries).peek().await.is_none()
+            || walk::has_streams(store, kind, id).await?
+        {
+            return Ok(());
+        }
+        self.end_journals(target, mode).await?;
+        while let Some(listed) = entries.try_next().await? {
+            let Some(entry) = key::parse_catalog_entry(id, &listed.key) else { continue };
+            let identity = saved.identity(&entry.name);
+            for key in UnusableManifest::load(store, &identity).await?.in_express {
+                if let Some(object) = store.get(&key).await? {
+                    set_aside(store, &key, object.bytes).await?;
+                    store.delete(&key).await?;
+                }
+            }
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ const CACHES_BYTES: usize = 64 * 1024 * 1024;
 pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
     let (format, clock) = (config.format, Clock::system());
     let problems = match &config.action {
-        Action::Save { scope, copies, keep_ms, accepts_losses } => {
+        Action::Save { scope, copies, keep_ms, accepts_losses, .. } => {
             let source = service(stores, OpenMode::ReadOnly).await?;
             let backup = open_to_write(&config, stores, &clock).await?;
             let backup = if *accepts_losses { backup.accepting_losses() } else { backup };
@@ -147,7 +147,9 @@ async fn open_to_write(config: &BackupConfig, stores: &Stores, clock: &Clock) ->
         probe.map_err(|error| ErrorWithCause::new(format!("cannot write to `{}`", config.url), error))?;
     let backup = Backup::new(quirks.work_around(store)).with_progress();
     let url = stores.main.without_links();
-    check_not_a_copy(&backup, &url).await?;
+    if !matches!(config.action, Action::Save { has_moved: true, .. }) {
+        check_not_a_copy(&backup, &url).await?;
+    }
     Ok(backup.with_source_url(url.to_string()))
 }
 
@@ -163,7 +165,7 @@ async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxEr
     if !stores::is_at(store, &id).await? {
         return Ok(());
     }
-    let advice = "use that URL for --store, or another folder or prefix for the backup of this copy";
+    let advice = "use another folder or prefix for the backup of a copy. If the store has moved, run `leat backup --moved` once";
     match stores::is_at(&url, &id).await {
         Ok(false) => Ok(()),
         Ok(true) => {

@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::repair::work::{Result, Work};
 use crate::repair::writer::{Writer, span};
 use crate::service::durable::is_json_message;
-use crate::storage::format::index::{Page, Ref};
+use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::placeholder::metered_bytes;
 use crate::storage::format::salvage::{self, Salvaged, Slot};
@@ -130,10 +130,25 @@ impl Loose {
                 page.into_iter().flat_map(|page| page.refs).filter(|r| loose.keys.contains_key(&r.id)),
             );
         }
-        // A chunk and the copy that an interrupted repair has made of it are neighbours.
-        loose.chunks.sort_by_key(|chunk| (chunk.r.first_arrival_ms, u64::MAX - chunk.r.count, chunk.ends));
+        loose.forget_copies();
+        loose.chunks.sort_by_key(|chunk| (chunk.r.first_arrival_ms, u64::MAX - chunk.r.count));
         loose.numbered.sort_by_key(|r| (r.base_seq, u64::MAX - r.count));
         Ok(loose)
+    }
+
+    /// Leaves out the copies of chunks that an earlier repair has made, or else their originals if a page names the copy.
+    fn forget_copies(&mut self) {
+        let content = |r: &Ref| match r.target {
+            Target::Chunk { footer_crc, bytes, .. } => Some((footer_crc, bytes, r.last_arrival_ms)),
+            Target::Page { .. } => None,
+        };
+        let numbered: HashSet<_> = self.numbered.iter().map(|r| r.id).collect();
+        let mut seen: HashSet<_> =
+            self.chunks.iter().filter(|of| numbered.contains(&of.r.id)).map(|of| content(&of.r)).collect();
+        let is_copy = |of: &mut Chunk| !numbered.contains(&of.r.id) && !seen.insert(content(&of.r));
+        for copy in self.chunks.extract_if(.., is_copy) {
+            self.keys.remove(&copy.r.id);
+        }
     }
 
     /// The content type that all messages of a Durable Stream fit.

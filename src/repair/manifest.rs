@@ -57,7 +57,10 @@ pub(super) async fn replace_damaged(
 
 /// Replaces a damaged or missing manifest that has no catalog entry, such as that of a deleted stream.
 pub(super) async fn replace_stray(work: &mut Work<'_>, journals: &Journals, hash: &StreamHash) -> Result<()> {
-    let mut object = work.store().get(&key::manifest(hash)).await?;
+    let mut object = match work.store().get(&key::manifest(hash)).await {
+        Err(error) if is_lost(&error) => return restore(work, Some(journals), hash).await.map(drop),
+        found => found?,
+    };
     if object.is_some() {
         let Some(destroyed) = restore(work, None, hash).await? else { return Ok(()) };
         if let Some((identity, id)) = find_by_marker(work, hash).await? {

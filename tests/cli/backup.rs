@@ -187,8 +187,10 @@ async fn a_copy_of_a_store_gets_its_backup_only_when_the_original_is_gone() {
     );
     std::fs::remove_file(path.join("link")).unwrap();
     leat(&save.replace("/data", "/copy"), &[], 1, "/data`, which still exists").await;
-    std::fs::remove_dir_all(path.join("data")).unwrap();
-    leat(&save.replace("/data", "/copy"), &[], 0, "1 stream").await;
+    leat(&format!("{} --moved", save.replace("/data", "/copy")), &[], 0, "1 stream").await;
+    leat(&save, &[], 1, "/copy`, which still exists").await;
+    std::fs::remove_dir_all(path.join("copy")).unwrap();
+    leat(&save, &[], 0, "1 stream").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,10 +208,14 @@ async fn no_command_takes_an_express_folder_that_is_not_mounted_for_lost() {
     client.append_bodies("s", &["a"]).await;
     drop(server);
     std::fs::rename(&express, &away).unwrap();
-    for command in ["repair demo-basin --dry-run", "inspect demo-basin --verify", "export demo-basin"] {
+    std::fs::create_dir(&express).unwrap();
+    for command in
+        ["repair --yes", "repair demo-basin --dry-run", "inspect demo-basin --verify", "export demo-basin"]
+    {
         let text = leat(&format!("{command} {stores}"), &[], 1, "mount or connect it").await;
         assert!(!text.contains("LOST"), "{text}");
     }
+    std::fs::remove_dir_all(&express).unwrap();
     std::fs::rename(&away, &express).unwrap();
     leat(&format!("repair {stores}"), &[], 0, "found no problems").await;
 }

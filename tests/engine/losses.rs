@@ -5,6 +5,7 @@ use std::time::Duration;
 use leat::backup::{Copies, Expired, Mode, Saved, Selection};
 use leat::storage::format::store_record::StoreRecord;
 use leat::store::Operation;
+use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 use leat::types::record::Record;
 use leat::types::time::{Clock, rfc3339, rfc3339_ms};
 
@@ -136,6 +137,121 @@ async fn a_restore_ends_the_alarm() {
     found.expect("found").run(Expired::Remove, Mode::Apply).await.expect("restored");
     assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 0);
     assert_eq!(saved_states(&cluster).await, [["old"]]);
+}
+
+#[apply(simulated_test!)]
+async fn a_deletion_that_makes_room_for_a_restore_gives_up_no_reported_loss() {
+    for (lost, deletes_basin) in [("data/", false), ("data/", true), ("basins/", true)] {
+        let cluster = small();
+        let process = keeping(&cluster).await;
+        process.append_chunks("s", 1).await;
+        let records = process.bodies("s").await;
+        let whole = process.save().await.generation.started_at;
+        let restore_whole = async || {
+            let process = cluster.process();
+            let found = process.backup().restore(&process.service, whole_basin(), rfc3339_ms(&whole)).await;
+            found.expect("found").run(Expired::Remove, Mode::Apply).await.expect("restored")
+        };
+        lose(&cluster, lost).await;
+        if lost == "data/" {
+            repair(&cluster).await;
+            assert!(
+                restore_whole().await.to_string().contains("it exists, but record 0 is lost or replaced")
+            );
+            process.save().await;
+        }
+        let operator = keeping(&cluster).await;
+        match deletes_basin {
+            true => delete_basin(&operator).await,
+            false => operator.service.delete_stream(&basin(), &name("s")).await.expect("deleted"),
+        }
+        assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 1, "{lost}, {deletes_basin}");
+        repair(&cluster).await;
+        assert_eq!(restore_whole().await.streams, 1);
+        assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 0, "{lost}, {deletes_basin}");
+        assert_eq!(saved_states(&cluster).await, [records]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_old_tombstone_is_no_deletion_of_a_later_stream() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.append("s", &["first"]).await.expect("appended");
+    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    let key = process.service_list("manifest/").await.remove(0).key;
+    let tombstone = cluster.store.get(&key).await.expect("read").expect("there").bytes;
+    process.append("s", &["second"]).await.expect("appended");
+    process.save().await;
+    cluster.store.put(&key, tombstone).await.expect("written");
+    assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 1);
+}
+
+#[apply(simulated_test!)]
+async fn a_longer_retention_also_keeps_a_loss_for_longer() {
+    for is_longer in [false, true] {
+        let cluster = small();
+        let process = cluster.process_with_basin().await;
+        process.append_chunks("s", 1).await;
+        process.save().await;
+        lose(&cluster, "data/").await;
+        repair(&cluster).await;
+        if is_longer {
+            let retention_policy = Some(RetentionPolicy::Infinite);
+            let config = StreamConfigLayer { retention_policy, ..StreamConfigLayer::default() };
+            process.service.ensure_stream(&basin(), &name("s"), config).await.expect("changed");
+            process.sweep().await.expect("swept");
+        }
+        save_and_prune(&cluster).await;
+        assert_eq!(process.save().await.generation.damage.count, u64::from(is_longer));
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_accepted_loss_does_not_return_while_other_damage_keeps_its_generation() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.append("s", &["a"]).await.expect("appended");
+    process.save().await;
+    lose(&cluster, "manifest/").await;
+    cluster.process().append_chunks("damaged", 1).await;
+    lose(&cluster, "data/").await;
+    process.backup().accepting_losses().save(&process.service, None, Copies::Changes).await.expect("saved");
+    let saved = save_and_prune(&cluster).await;
+    assert_eq!(saved.generation.damage.count, 1, "{saved}");
+}
+
+#[apply(simulated_test!)]
+async fn chunks_that_were_merged_are_not_read_from_the_backup_again() {
+    let cluster = Cluster::timed();
+    let (writer, process) = (keeping(&cluster).await, cluster.process());
+    for _ in 0..33 {
+        writer.append("s", &[&"x".repeat(33_000)]).await.expect("appended");
+    }
+    writer.save().await;
+    cluster.clock.advance_ms(2 * DAY);
+    assert_eq!(writer.sweep().await.expect("swept").chunks_merged, 33);
+    assert_eq!(process.save().await.generation.damage.count, 0);
+    assert_eq!(
+        process.faults.count(Operation::GetRange, "objects/"),
+        3,
+        "the pack twice, and the merged chunk"
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_wrong_clock_prunes_no_scope_down_to_its_newest_generation() {
+    let cluster = small();
+    let (process, scope) = (keeping(&cluster).await, (&basin()).into());
+    for days in [1, 1, 400] {
+        cluster.clock.advance_ms(days * DAY);
+        for scope in [None, Some(&scope)] {
+            process.backup().save(&process.service, scope, Copies::Changes).await.expect("saved");
+            let pruned =
+                process.backup().prune_older_than(7 * DAY, cluster.clock.now_ms(), Mode::Apply).await;
+            assert_eq!(pruned.expect("pruned").generations, 0);
+        }
+    }
 }
 
 #[apply(simulated_test!)]

@@ -47,6 +47,24 @@ async fn appends_after_a_restore_reach_the_restored_stream() {
 }
 
 #[apply(simulated_test!)]
+async fn appends_reach_a_restored_basin_that_had_lost_its_record_and_its_manifests() {
+    for is_express in [false, true] {
+        let (cluster, server) = busy_server(is_express).await;
+        lose(&cluster, "manifest/").await;
+        lose(&cluster, "basins/").await;
+        assert_eq!(
+            restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("restored").streams,
+            1
+        );
+        // The server may not know whether its first attempt was committed.
+        if server.append("s", &["4"]).await.is_err() {
+            server.append("s", &["4"]).await.expect("appended");
+        }
+        assert_eq!(cluster.process().bodies("s").await.join(""), "01234", "{is_express}");
+    }
+}
+
+#[apply(simulated_test!)]
 async fn a_restore_does_not_destroy_newer_records_that_a_repair_can_save() {
     for is_express in [false, true] {
         let (cluster, server) = busy_server(is_express).await;

@@ -78,6 +78,10 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     accept_losses: bool,
 
+    /// Continue the backup from a new URL of the store, even if the former one may still have it
+    #[arg(long)]
+    moved: bool,
+
     /// Remove generations that are older than this, except for the newest one: 0 to 36500
     #[arg(long, value_name = "DAYS")]
     keep_days: Option<String>,
@@ -175,11 +179,20 @@ pub(crate) struct BackupConfig {
 
 #[derive(Debug)]
 pub(crate) enum Action {
-    Save { scope: Option<ContainerName>, copies: Copies, keep_ms: Option<u64>, accepts_losses: bool },
+    Save {
+        scope: Option<ContainerName>,
+        copies: Copies,
+        keep_ms: Option<u64>,
+        accepts_losses: bool,
+        has_moved: bool,
+    },
     Function(Schedule),
     List,
     Verify,
-    Prune { keep_ms: u64, mode: Mode },
+    Prune {
+        keep_ms: u64,
+        mode: Mode,
+    },
     Restore(RestoreConfig),
 }
 
@@ -218,6 +231,7 @@ impl BackupArgs {
             copies: if self.full { Copies::Everything } else { Copies::Changes },
             keep_ms: keep_ms(checker, "--keep-days", self.keep_days),
             accepts_losses: self.accept_losses,
+            has_moved: self.moved,
         };
         self.shared.check(checker, "--to", &self.to, action)
     }

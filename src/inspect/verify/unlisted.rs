@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt, future::ready};
 use crate::inspect::verify::Keys;
 use crate::inspect::verify::finding::{Damage, Verification};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
-use crate::storage::{Error, cas::document::load, key};
+use crate::storage::{Error, cas::document::load, key, placement::is_lost};
 use crate::store::{Store, list_all};
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, StreamHash};
@@ -53,6 +53,9 @@ pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verifi
             Err(Error::Damaged { source, .. }) => {
                 let message = format!("manifest `{key}` belongs to no listed stream: {source}");
                 done.report((None, None), Damage::StrayManifest(hash), [message]);
+            }
+            Err(Error::Store(error)) if is_lost(&error) => {
+                done.report((None, None), Damage::StrayManifest(hash), [describe(&error)]);
             }
             Err(error) => done.report((None, None), Damage::Unchecked, [describe(&error)]),
         }

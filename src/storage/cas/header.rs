@@ -186,9 +186,13 @@ impl DocumentHeader {
         Self { lineage, ..self }
     }
 
+    pub(crate) fn has_lineage_of(&self, other: &Self) -> bool {
+        self.lineage == other.lineage
+    }
+
     /// Whether the manifest is known to have been lost since this earlier version of it (I-28).
     pub(crate) fn was_lost_since(&self, earlier: &Self) -> bool {
-        self.lineage.is_some() && self.lineage != earlier.lineage
+        self.lineage.is_some() && !self.has_lineage_of(earlier)
     }
 
     pub(crate) fn feed_role(&self) -> Option<&FeedRole> {

@@ -32,9 +32,14 @@ pub(crate) const PRUNED: &str = "meta/pruned";
 /// Difference up to which two clocks count as right.
 pub(crate) const CLOCK_ERROR_MS_MAX: u64 = 5 * 60 * 1_000;
 
+/// Damaged things that a generation names. One more stands for all from its key on.
+pub(crate) const DAMAGE_MAX: usize = 1_000;
+
 const MAGIC: &[u8; 7] = b"LEATBAK";
 /// Increase it for every change that an older process must not ignore.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
+/// Version of all objects but the generations that keep others, which an older process would prune.
+const VERSION_WITHOUT_KEPT: u8 = 1;
 const COMPRESSION_LEVEL: i32 = 3;
 
 /// What one run of a backup has saved.
@@ -84,6 +89,9 @@ pub(crate) struct Generation {
     /// URL of the store, if known. A plain copy of a store has its id.
     #[prost(string, tag = "15")]
     pub(crate) source_url: String,
+    /// Keys of the other generations that earlier runs were compared with. Those runs may be pruned before them.
+    #[prost(string, repeated, tag = "16")]
+    pub(crate) superseded: Vec<String>,
 }
 
 impl Generation {
@@ -108,6 +116,16 @@ impl Generation {
         self.parent.iter().chain(&self.compared)
     }
 
+    /// Whether its damage may concern the row with this key, or its basin or bucket.
+    pub(crate) fn may_have_damage(&self, key: &str) -> bool {
+        let concerns = |of: &Damage| of.key == key || of.key.ends_with('\0') && key.starts_with(&of.key);
+        self.damage.iter().any(concerns) || self.damage.get(DAMAGE_MAX).is_some_and(|rest| *rest.key <= *key)
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        encode(self, if self.kept.is_empty() { VERSION_WITHOUT_KEPT } else { VERSION })
+    }
+
     pub(crate) fn packs(&self) -> impl Iterator<Item = &PackRef> {
         self.sections.iter().flat_map(|section| &section.packs)
     }
@@ -117,7 +135,7 @@ impl Generation {
 /// that they keep (I-29).
 pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
     let complete = || all.iter().filter(|generation| generation.is_complete());
-    let compared: BTreeSet<_> = complete().flat_map(Generation::predecessors).collect();
+    let compared: BTreeSet<_> = complete().flat_map(|of| of.predecessors().chain(&of.superseded)).collect();
     let newest = complete().filter(|generation| !compared.contains(&generation.key()));
     newest.flat_map(|generation| generation.kept.iter().cloned().chain([generation.key()])).collect()
 }
@@ -171,6 +189,12 @@ pub(crate) struct Pack {
     pub(crate) rows: Vec<Row>,
 }
 
+impl Pack {
+    pub(crate) fn encode(&self) -> Bytes {
+        encode(self, VERSION_WITHOUT_KEPT)
+    }
+}
+
 /// A basin, bucket, stream or token.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Row {
@@ -189,6 +213,9 @@ pub(crate) struct Row {
     /// Documents of the subscriptions of a basin or bucket, by name.
     #[prost(btree_map = "string, bytes", tag = "5")]
     pub(crate) subscriptions: BTreeMap<String, Vec<u8>>,
+    /// A version that the manifest of a stream had in this state; 0 if that is not known. A deletion has a higher one.
+    #[prost(uint64, tag = "6")]
+    pub(crate) version: u64,
 }
 
 impl Row {
@@ -292,11 +319,11 @@ impl fmt::Display for Subject {
 }
 
 /// Stored form of a generation or pack.
-pub(crate) fn encode(message: &impl Message) -> Bytes {
+fn encode(message: &impl Message, version: u8) -> Bytes {
     let compressed = zstd::bulk::compress(&message.encode_to_vec(), COMPRESSION_LEVEL);
     let compressed = compressed.expect("compression into memory does not fail");
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&[VERSION]), &compressed);
-    [&MAGIC[..], &[VERSION], &crc.to_le_bytes(), &compressed].concat().into()
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&[version]), &compressed);
+    [&MAGIC[..], &[version], &crc.to_le_bytes(), &compressed].concat().into()
 }
 
 /// Reads the stored form of a generation or pack.
@@ -335,7 +362,7 @@ mod tests {
     #[test]
     fn every_flipped_bit_and_every_cut_is_noticed_and_the_bit_can_be_corrected() {
         let pack = Pack { key: "objects/a".to_owned(), rows: vec![Row::new("tokens/a".to_owned(), b"b")] };
-        let bytes = encode(&pack);
+        let bytes = Pack::encode(&pack);
         assert_eq!(decode(&bytes).as_ref(), Ok(&pack));
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.to_vec();

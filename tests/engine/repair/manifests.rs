@@ -56,6 +56,8 @@ async fn rebuilt_streams_outlive_the_lifecycle_rule_of_their_former_retention() 
     let cluster = with_chunks(30).await;
     harm_manifest(&cluster, Harm::Removed).await;
     repair(&cluster).await;
+    // After the grace period, the sweep also removes the chunks that the repair has copied.
+    cluster.clock.advance_ms(2 * 3_600_000);
     cluster.process().sweep().await.expect("swept");
     assert_eq!(keys(&cluster, "data/").await, keys(&cluster, "data/inf/").await);
     assert_stream(&cluster.process(), "s", 30, 0..0).await;
@@ -130,6 +132,19 @@ async fn an_express_stream_continues_from_its_pointer_or_from_its_version() {
             let shown = drill(&cluster, async |process| assert_stream(process, "s", count, 0..0).await).await;
             assert_loss(&shown, (how != Harm::FlippedBit).then_some(&format!("records from {count} on")));
         }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_express_stream_that_nothing_lists_returns_to_its_copy() {
+    for prefix in ["catalog/", "basins/"] {
+        let cluster = Cluster::timed().with_express();
+        cluster.process_with_basin().await.append("s", &["0"]).await.expect("appended");
+        for prefix in [prefix, "express/manifest/"] {
+            harm(&cluster, &keys(&cluster, prefix).await[0], Harm::Removed).await;
+        }
+        assert_loss(&repair(&cluster).await, Some("records from 1 on"));
+        assert_stream(&cluster.process(), "s", 1, 0..0).await;
     }
 }
 

@@ -56,12 +56,13 @@ impl Audit {
         })
     }
 
-    /// Whether `leat inspect --verify` fails.
-    pub(super) fn has_problems(&self) -> bool {
+    /// For each problem that `leat inspect --verify` finds, the stream that it names.
+    pub(super) fn problems(&self) -> Vec<Option<String>> {
         simulated_time::run(async {
             let record = StoreRecord::new(Incarnation::fresh(), 0, None);
             let inspector = Inspector::new(Arc::new(Placement::new(self.store.clone())), record);
-            !inspector.verify(None, None).await.is_ok_and(|verified| verified.problems.is_empty())
+            let verified = inspector.verify(None, None).await.expect("in memory");
+            verified.problems.into_iter().map(|problem| problem.stream).collect()
         })
     }
 

@@ -43,6 +43,8 @@ pub(super) struct Scenario {
     backup: Mount,
     /// Keys of the objects that were harmed.
     harmed: Vec<String>,
+    /// Whether the store has lost an object.
+    has_removals: bool,
     /// Whether a running server may still append to a stream whose manifest, basin or bucket was lost.
     has_stale_servers: bool,
     /// Time until which a request of a pruning may arrive.
@@ -81,6 +83,7 @@ impl Scenario {
             express,
             backup,
             harmed,
+            has_removals: false,
             has_stale_servers,
             prunes_until_ms,
         }
@@ -287,10 +290,16 @@ impl Scenario {
         let records =
             |streams: Vec<Option<Serials>>| streams.into_iter().flatten().flatten().collect::<Serials>();
         let lost = &records(before) - &records(after);
-        // Earlier damage may have removed the traces of this one.
-        if !lost.is_empty() && !leaves_no_trace && self.harmed.len() == harm.keys().len() {
-            assert!(self.audit.has_problems(), "a verification misses the loss of {lost:?}");
+        // An earlier removal may have taken the traces of this one.
+        if !lost.is_empty() && !leaves_no_trace && !self.has_removals {
+            let problems = self.audit.problems();
+            let is_found = |serial: &u32| {
+                let stream = stream_name(self.ledger.lock().stream_of(*serial)).to_string();
+                problems.contains(&Some(stream)) || !problems.is_empty() && !harm.removes("journal/")
+            };
+            assert!(lost.iter().all(is_found), "a verification misses the loss of {lost:?}");
         }
+        self.has_removals |= matches!(harm, Harm::Removed(_));
         if one_in(3) && harm.removes("manifest/") {
             self.restore(fastrand::usize(..self.streams));
         }
@@ -301,6 +310,10 @@ impl Scenario {
         let is_pruning = |running: &Running| matches!(running.command, Command::Prune { .. });
         if self.world.now_ms < self.prunes_until_ms || self.running.iter().any(is_pruning) {
             return;
+        }
+        if one_in(2) {
+            // Then there are two copies of each record.
+            self.complete(Command::Backup { copies: Copies::Everything, pack_bytes: 100_000 });
         }
         let Some(harm) = Harm::choose(&*self.world.network.store, true, &self.harmed) else { return };
         self.check_backup();
@@ -398,6 +411,9 @@ impl Scenario {
         self.advance(MINUTE + if self.plan.faults.is_empty() { 0 } else { LATE_MS_MAX });
         self.complete(Command::Repair);
         self.burst();
+        // These appends may have committed a chunk that was damaged after its upload.
+        self.advance(MINUTE);
+        self.complete(Command::Repair);
         self.pause(pick(&[HOUR, 9 * DAY]));
         self.complete(backup());
         self.complete(Command::Prune { keep_ms: 0 });
