@@ -182,6 +182,7 @@
     - file: src/service/durable/buckets.rs
       old: self.replace_bucket(&deleting, State::Tombstone).await?
       new: self.set_bucket_state(name, incarnation, State::Tombstone).await.map(|_| true)?
+    - *unchecked-commits
 
 - name: chunk-key-from-content
   invariant: I-11

@@ -192,8 +192,10 @@ fn large_backlog(plan: Plan) -> Plan {
         streams: vec![KEPT; 2],
         creates_on_use: true,
         actions: vec![Append],
+        // Otherwise a step of a collection has room for a few events only.
+        has_small_manifests: false,
         record_sizes: &[9_900],
-        calls: 70..80,
+        calls: 80..90,
         incidents: Vec::new(),
         ..plan
     }
