@@ -153,8 +153,8 @@ pub(super) struct Plan {
     /// Durations of incidents, if they should not vary from milliseconds to many seconds.
     pub(super) incident_ms: Option<Range<u64>>,
     pub(super) first_pause: FirstPause,
-    /// What happens to one process when the second burst begins. If there are sweeps, that process runs the first.
-    pub(super) opening: Option<Incident>,
+    /// What happens to one process when the second burst begins.
+    pub(super) opening: Vec<Incident>,
     pub(super) faults: Vec<Fault>,
     pub(super) requests_per_fault: u32,
     /// Requests for keys that contain this text have more faults.
@@ -276,7 +276,7 @@ impl Plan {
             calls_per_incident: pick(&[3, 10, 20]),
             incident_ms: None,
             first_pause: FirstPause::Usual,
-            opening: None,
+            opening: Vec::new(),
             faults: if one_in(5) { Vec::new() } else { subset(&faults) },
             requests_per_fault: pick(&[15, 50, 300]),
             weak_keys: pick(&["manifest/", "journal/", "journal/", "data/", "inbox/", "due/", "catalog/"]),

@@ -20,6 +20,7 @@ pub(super) fn random(plan: Plan) -> Plan {
         stale_responses,
         deleted_streams,
         deleted_containers,
+        deleted_sources,
         late_entries,
         late_commits,
         first_uploads,
@@ -80,6 +81,21 @@ fn deleted_containers(plan: Plan) -> Plan {
         faults: pick(&[&[SlowRequest, SlowResponse][..], &[SlowResponse]]).to_vec(),
         requests_per_fault: 15,
         weak_keys: pick(&["catalog/", "catalog/", "manifest/"]),
+        ..plan
+    }
+}
+
+/// A stream is forked while it is being deleted.
+fn deleted_sources(plan: Plan) -> Plan {
+    Plan {
+        streams: vec![DURABLE; 3],
+        actions: vec![Append, ConfigureOrFork, Delete, Delete, CheckTail],
+        record_sizes: &[20],
+        calls: 30..60,
+        gap_ms_max: 150,
+        faults: vec![SlowRequest, SlowResponse],
+        requests_per_fault: 50,
+        weak_keys: "due/",
         ..plan
     }
 }
@@ -146,10 +162,11 @@ fn late_sweep(plan: Plan, incident: Incident) -> Plan {
         creates_on_use: true,
         has_small_manifests: true,
         record_sizes: &[300, 1_200],
+        calls: 20..40,
+        gap_ms_max: 150,
         first_pause: FirstPause::WithoutSweeps,
-        opening: Some(incident),
-        incidents: vec![Sweep],
-        calls_per_incident: 100,
+        opening: vec![incident, Sweep],
+        incidents: Vec::new(),
         // Longer than the repetitions of a request.
         incident_ms: Some(MINUTE..2 * MINUTE),
         ..plan
@@ -162,7 +179,6 @@ fn longer_retention(plan: Plan) -> Plan {
         has_express_store: false,
         actions: [vec![Append; 3], vec![Read; 5], vec![ConfigureOrFork]].concat(),
         calls: 40..60,
-        gap_ms_max: 150,
         incident_ms: Some(2 * SECOND..3 * SECOND),
         weak_keys: "manifest/",
         ..late_sweep(plan, HeldResponses)
@@ -214,7 +230,7 @@ fn expiry(plan: Plan) -> Plan {
         incidents: Vec::new(),
         incident_ms: Some(300..SECOND),
         first_pause: FirstPause::UntilExpiry,
-        opening: Some(HeldResponses),
+        opening: vec![HeldResponses],
         weak_keys: "manifest/",
         ..plan
     }

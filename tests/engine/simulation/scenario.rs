@@ -49,7 +49,13 @@ impl Scenario {
         for round in 0..fastrand::u32(2..4) {
             let pause_ms = fastrand::u64(..pick(&[20 * SECOND, 5 * MINUTE, 5 * HOUR, 5 * DAY, 100 * DAY]));
             let pause = if round == 0 { self.plan.first_pause } else { FirstPause::Usual };
-            self.burst(self.plan.opening.filter(|_| round == 1), pause_ms);
+            if round == 1 {
+                let process = self.any_process();
+                for incident in self.plan.opening.clone() {
+                    self.inject(process, incident, pause_ms);
+                }
+            }
+            self.burst(pause_ms);
             bucket::check_sizes(&self.world.network.store, &self.plan);
             match pause {
                 FirstPause::Usual => self.pause(pause_ms),
@@ -136,14 +142,10 @@ impl Scenario {
     }
 
     /// Starts overlapping calls. A process that freezes meanwhile may miss the following pause.
-    fn burst(&mut self, opening: Option<Incident>, pause_ms: u64) {
-        let first = self.any_process();
-        if let Some(incident) = opening {
-            self.inject(first, incident, pause_ms);
-        }
+    fn burst(&mut self, pause_ms: u64) {
         // Sweeps meet calls only if they begin when something is due.
         if self.plan.incidents.contains(&Incident::Sweep) {
-            self.inject(first, Incident::Sweep, pause_ms);
+            self.inject(self.any_process(), Incident::Sweep, pause_ms);
         }
         for _ in 0..fastrand::u32(self.plan.calls.clone()) {
             let busy = self.start_job();
