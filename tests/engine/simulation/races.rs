@@ -27,10 +27,10 @@ pub(super) fn random(plan: Plan) -> Plan {
         expiry,
         overlapping_backups,
     ];
-    match plan.feed {
-        Some(_) => races.extend([uncollected_records, missing_checkpoint, large_backlog] as [fn(_) -> _; _]),
-        None => races.extend([longer_retention, longer_retention, deleted_containers] as [fn(_) -> _; _]),
-    }
+    races.extend::<[fn(Plan) -> Plan; 3]>(match plan.feed {
+        Some(_) => [uncollected_records, missing_checkpoint, large_backlog],
+        None => [longer_retention, longer_retention, deleted_containers],
+    });
     pick(&races)(plan)
 }
 
@@ -38,7 +38,7 @@ pub(super) fn random(plan: Plan) -> Plan {
 fn stale_responses(plan: Plan) -> Plan {
     Plan {
         streams: vec![plan.streams[0]],
-        journal: plan.journal.clone().filter(|_| one_in(4)),
+        journal: plan.journal.filter(|_| one_in(4)),
         actions: vec![Append, CheckTail, CheckTail],
         record_sizes: &[0, 20],
         appends_per_stray: 1,
