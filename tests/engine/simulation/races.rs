@@ -20,16 +20,17 @@ pub(super) fn random(plan: Plan) -> Plan {
         stale_responses,
         deleted_streams,
         deleted_containers,
+        deleted_sources,
         late_entries,
         late_commits,
         first_uploads,
         expiry,
         overlapping_backups,
     ];
-    match plan.feed {
-        Some(_) => races.extend([uncollected_records, missing_checkpoint, large_backlog] as [fn(_) -> _; _]),
-        None => races.extend([longer_retention, longer_retention, deleted_containers] as [fn(_) -> _; _]),
-    }
+    races.extend::<[fn(Plan) -> Plan; 3]>(match plan.feed {
+        Some(_) => [uncollected_records, missing_checkpoint, large_backlog],
+        None => [longer_retention, longer_retention, deleted_containers],
+    });
     pick(&races)(plan)
 }
 
@@ -37,7 +38,7 @@ pub(super) fn random(plan: Plan) -> Plan {
 fn stale_responses(plan: Plan) -> Plan {
     Plan {
         streams: vec![plan.streams[0]],
-        journal: plan.journal.clone().filter(|_| one_in(4)),
+        journal: plan.journal.filter(|_| one_in(4)),
         actions: vec![Append, CheckTail, CheckTail],
         record_sizes: &[0, 20],
         appends_per_stray: 1,
@@ -80,6 +81,21 @@ fn deleted_containers(plan: Plan) -> Plan {
         faults: pick(&[&[SlowRequest, SlowResponse][..], &[SlowResponse]]).to_vec(),
         requests_per_fault: 15,
         weak_keys: pick(&["catalog/", "catalog/", "manifest/"]),
+        ..plan
+    }
+}
+
+/// A stream is forked while it is being deleted.
+fn deleted_sources(plan: Plan) -> Plan {
+    Plan {
+        streams: vec![DURABLE; 3],
+        actions: vec![Append, ConfigureOrFork, Delete, Delete, CheckTail],
+        record_sizes: &[20],
+        calls: 30..60,
+        gap_ms_max: 150,
+        faults: vec![SlowRequest, SlowResponse],
+        requests_per_fault: 50,
+        weak_keys: "due/",
         ..plan
     }
 }
@@ -146,10 +162,11 @@ fn late_sweep(plan: Plan, incident: Incident) -> Plan {
         creates_on_use: true,
         has_small_manifests: true,
         record_sizes: &[300, 1_200],
+        calls: 20..40,
+        gap_ms_max: 150,
         first_pause: FirstPause::WithoutSweeps,
-        opening: Some(incident),
-        incidents: vec![Sweep],
-        calls_per_incident: 100,
+        opening: vec![incident, Sweep],
+        incidents: Vec::new(),
         // Longer than the repetitions of a request.
         incident_ms: Some(MINUTE..2 * MINUTE),
         ..plan
@@ -162,7 +179,6 @@ fn longer_retention(plan: Plan) -> Plan {
         has_express_store: false,
         actions: [vec![Append; 3], vec![Read; 5], vec![ConfigureOrFork]].concat(),
         calls: 40..60,
-        gap_ms_max: 150,
         incident_ms: Some(2 * SECOND..3 * SECOND),
         weak_keys: "manifest/",
         ..late_sweep(plan, HeldResponses)
@@ -192,8 +208,10 @@ fn large_backlog(plan: Plan) -> Plan {
         streams: vec![KEPT; 2],
         creates_on_use: true,
         actions: vec![Append],
+        // Otherwise a step of a collection has room for a few events only.
+        has_small_manifests: false,
         record_sizes: &[9_900],
-        calls: 70..80,
+        calls: 80..90,
         incidents: Vec::new(),
         ..plan
     }
@@ -212,7 +230,7 @@ fn expiry(plan: Plan) -> Plan {
         incidents: Vec::new(),
         incident_ms: Some(300..SECOND),
         first_pause: FirstPause::UntilExpiry,
-        opening: Some(HeldResponses),
+        opening: vec![HeldResponses],
         weak_keys: "manifest/",
         ..plan
     }
