@@ -26,6 +26,8 @@ pub(super) struct Pass {
     container: Option<(ContainerName, Option<Container>)>,
     /// Whether this pass has created it.
     is_new_container: bool,
+    /// Incarnation of the record or tombstone that its name had before this pass.
+    found_container: Option<Incarnation>,
     running: FuturesUnordered<BoxFuture<'static, (Job, Result<Outcome>)>>,
     /// Forks, which wait for their sources, with the saved incarnations of these.
     forks: Vec<(Incarnation, Job)>,
@@ -39,9 +41,21 @@ pub(super) struct Pass {
 
 impl Pass {
     pub(super) fn new(restorer: Restorer, report: Restored) -> Self {
-        let (container, is_new_container, running, forks, sources, deleted, feeds) = Default::default();
+        let (container, is_new_container, found_container, running, forks, sources, deleted, feeds) =
+            Default::default();
         let restorer = Arc::new(restorer);
-        Self { restorer, report, container, is_new_container, running, forks, sources, deleted, feeds }
+        Self {
+            restorer,
+            report,
+            container,
+            is_new_container,
+            found_container,
+            running,
+            forks,
+            sources,
+            deleted,
+            feeds,
+        }
     }
 
     pub(super) fn problem(&mut self, key: &str, why: &str) {
@@ -64,6 +78,10 @@ impl Pass {
             identity: self.container.as_ref().and_then(|(_, record)| Some(record.as_ref()?.identity(&name))),
             container,
             is_in_new_container: self.is_new_container,
+            former: saved
+                .identity
+                .clone()
+                .filter(|of| self.restorer.is_saved_store && Some(of.container) != self.found_container),
             chunks: row.chunks(&saved).into_iter().map(|(chunk, key)| (chunk.id, key)).collect(),
             key: row.key,
             saved,
@@ -99,8 +117,9 @@ impl Pass {
         let saved = row.as_ref().map(decode).transpose()?;
         let current = Container::load(&**target.engine().store(), name).await?;
         if let Some(saved) = &saved {
-            takeover.check_container(target.engine(), saved, current.as_ref(), *mode).await?;
+            takeover.check_container(target.engine(), saved, current.as_ref()).await?;
         }
+        self.found_container = current.as_ref().map(|found| found.header().incarnation);
         self.is_new_container = !current.as_ref().is_some_and(Container::is_open);
         let record = match (current, saved) {
             (Some(found), _) if found.is_open() => Some(found),

@@ -2,6 +2,7 @@
 
 use crate::backup::marker::{Begun, Marker};
 use crate::backup::restorer::{Expired, Restorer};
+use crate::backup::save::{load_record, source_id};
 use crate::backup::table::{load_row, load_section, section_of};
 use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
 use crate::progress::Progress;
@@ -93,6 +94,7 @@ impl Restore {
             archive: archive.clone(),
             generation: generation.key(),
             target: target.clone(),
+            is_saved_store: source_id(load_record(target.engine()).await?.as_ref()) == generation.source,
             expired,
             mode,
             takeover: Default::default(),

@@ -42,6 +42,8 @@ pub(super) struct Job {
     pub(super) identity: Option<Identity>,
     /// Whether this restore has created its basin or bucket, which therefore has lost nothing.
     pub(super) is_in_new_container: bool,
+    /// The saved stream, if it was in this store, in another basin or bucket than the last one of that name.
+    pub(super) former: Option<Identity>,
     pub(super) saved: Manifest,
     /// Keys of its chunks in the backup.
     pub(super) chunks: HashMap<ObjectId, String>,
@@ -78,6 +80,8 @@ pub(super) struct Restorer {
     /// Key of the generation.
     pub(super) generation: String,
     pub(super) target: Service,
+    /// Whether the generation was made of the target.
+    pub(super) is_saved_store: bool,
     pub(super) expired: Expired,
     pub(super) mode: Mode,
     pub(super) takeover: Takeover,
@@ -148,6 +152,9 @@ impl Restorer {
             return restored(None, Vec::new(), has_remains);
         }
 
+        if let Some(former) = &job.former {
+            Box::pin(self.takeover.stop_former(self.target.engine(), former, &job.saved)).await?;
+        }
         let content = content(job.saved.clone(), expired.as_ref().map(|_| self.expired), now_ms);
         let begun = Restoration::begin(&self.target, &job.container, &stream, found, &content).await;
         let Some(mut restoration) = begun.map_err(Error::Creation)? else { return Ok(None) };

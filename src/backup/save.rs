@@ -43,6 +43,16 @@ pub(super) async fn save(
     Ok(Saved { written_bytes, ..saved })
 }
 
+pub(super) async fn load_record(store: &Engine) -> Result<Option<StoreRecord>> {
+    let record = store.store().get(key::STORE).await?.map(|object| StoreRecord::decode(&object.bytes));
+    record.transpose().map_err(|why| Error::damaged(key::STORE, why))
+}
+
+/// The id of a store, as its generations have it.
+pub(super) fn source_id(record: Option<&StoreRecord>) -> String {
+    record.map(|record| record.id.to_string()).unwrap_or_default()
+}
+
 /// The newest generations of one scope.
 pub(super) struct Series<'a> {
     backup: &'a Backup,
@@ -60,8 +70,7 @@ impl<'a> Series<'a> {
         source: &'a Engine,
         scope: Option<&'a ContainerName>,
     ) -> Result<Self> {
-        let record = source.store().get(key::STORE).await?.map(|object| StoreRecord::decode(&object.bytes));
-        let record = record.transpose().map_err(|why| Error::damaged(key::STORE, why))?;
+        let record = load_record(source).await?;
         let mut series = Self { backup, source, record, scope, complete: None, unfinished: None };
         for key in backup.archive.generations().await?.iter().rev() {
             match backup.archive.load_readable(key).await? {
@@ -84,7 +93,7 @@ impl<'a> Series<'a> {
     }
 
     fn source_id(&self) -> String {
-        self.record.as_ref().map(|record| record.id.to_string()).unwrap_or_default()
+        source_id(self.record.as_ref())
     }
 
     fn scope_key(&self) -> Option<String> {

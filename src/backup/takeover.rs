@@ -5,7 +5,6 @@
 //! restore (I-30).
 
 use std::collections::{BTreeMap, HashMap};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -55,7 +54,6 @@ impl Takeover {
         target: &Engine,
         saved: &Container,
         current: Option<&Container>,
-        mode: Mode,
     ) -> Result<()> {
         let (store, id) = (&**target.store(), saved.header().incarnation);
         if current.is_some_and(|current| current.header().incarnation == id) {
@@ -71,23 +69,27 @@ impl Takeover {
                 saved.name()
             )));
         }
-        // Its streams may have lost their manifests, too. Otherwise a repair has given them another basin or bucket.
-        let mut entries = walk::objects(store, &key::catalog(id), None).peekable();
-        if mode == Mode::DryRun
-            || Pin::new(&mut entries).peek().await.is_none()
-            || walk::has_streams(store, kind, id).await?
-        {
+        Ok(())
+    }
+
+    /// Stops all appends to a saved stream in an earlier basin or bucket of its name, if it has lost its manifest there. A server may
+    /// not know that the name has a new record.
+    pub(super) async fn stop_former(
+        &self,
+        target: &Engine,
+        former: &Identity,
+        saved: &Manifest,
+    ) -> Result<()> {
+        let store = &**target.store();
+        let found = UnusableManifest::load(store, former).await?;
+        if found.intact.is_some_and(|of| of.header.is_live() || !of.header.was_lost_since(&saved.header)) {
             return Ok(());
         }
-        self.end_journals(target, mode).await?;
-        while let Some(listed) = entries.try_next().await? {
-            let Some(entry) = key::parse_catalog_entry(id, &listed.key) else { continue };
-            let identity = saved.identity(&entry.name);
-            for key in UnusableManifest::load(store, &identity).await?.in_express {
-                if let Some(object) = store.get(&key).await? {
-                    set_aside(store, &key, object.bytes).await?;
-                    store.delete(&key).await?;
-                }
+        self.end_journals(target, Mode::Apply).await?;
+        for key in found.in_express {
+            if let Some(object) = store.get(&key).await? {
+                set_aside(store, &key, object.bytes).await?;
+                store.delete(&key).await?;
             }
         }
         Ok(())

@@ -178,12 +178,35 @@ pub(super) async fn replace_lost(
         Some((true, _)) => work.does("complete the deletion of the stream"),
         Some((false, _)) => {
             work.loses("its name: a newer stream has it, and uses its sequence numbers again");
+            stop_appends(work, journals, identity, entry.incarnation).await?;
             copy_to_free_name(work, identity, entry, &format!("lost-{}", entry.incarnation)).await?;
         }
     }
     if work.may_commit()? {
         found.schedule_visit(entry.incarnation, work.now_ms()).await?;
         found.unlist(entry).await?;
+    }
+    Ok(())
+}
+
+/// Stops a server that still appends to a lost incarnation, in its journal or in the express store.
+async fn stop_appends(
+    work: &Work<'_>,
+    journals: &Journals,
+    identity: &Identity,
+    lost: Incarnation,
+) -> Result<()> {
+    if !work.may_commit()? {
+        return Ok(());
+    }
+    journals.search(work, &identity.hash()).await?;
+    for listed in list_all(work.store(), key::all_in_express(&Manifest::key(identity))).await? {
+        let version =
+            work.store().get(&listed.key).await?.and_then(|of| Manifest::decode_any(&of.bytes).ok());
+        if version.is_some_and(|version| version.header.incarnation == lost) {
+            work.set_aside(&listed.key).await?;
+            work.store().delete(&listed.key).await?;
+        }
     }
     Ok(())
 }

@@ -47,11 +47,12 @@ async fn appends_after_a_restore_reach_the_restored_stream() {
 }
 
 #[apply(simulated_test!)]
-async fn appends_reach_a_restored_basin_that_had_lost_its_record_and_its_manifests() {
+async fn appends_reach_a_restored_basin_that_had_lost_all_but_its_newest_records() {
     for is_express in [false, true] {
         let (cluster, server) = busy_server(is_express).await;
-        lose(&cluster, "manifest/").await;
-        lose(&cluster, "basins/").await;
+        for prefix in ["manifest/", "catalog/", "basins/"] {
+            lose(&cluster, prefix).await;
+        }
         assert_eq!(
             restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("restored").streams,
             1
@@ -138,6 +139,18 @@ async fn a_repair_stops_a_server_whose_stream_has_lost_its_manifest_and_more() {
             assert_eq!(cluster.process().bodies(&stream).await.pop().as_deref(), Some("after"), "{lost}");
         }
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_stops_a_server_whose_lost_stream_was_created_again() {
+    let cluster = small().with_express();
+    let server = keeping(&cluster).await;
+    server.append_chunks("s", 2).await;
+    lose(&cluster, "manifest/").await;
+    cluster.process().append("s", &["new"]).await.expect("created");
+    repair(&cluster).await;
+    server.append("s", &["after"]).await.expect("appended");
+    assert_eq!(cluster.process().bodies("s").await, ["new", "after"]);
 }
 
 #[apply(simulated_test!)]

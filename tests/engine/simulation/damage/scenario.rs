@@ -427,12 +427,15 @@ fn backup() -> Command {
     Command::Backup { copies, pack_bytes: pick(&[200, 100_000]) }
 }
 
-/// Names of the streams for which the plans of a repair write a new manifest.
+/// Names of the streams for which a repair has written a new manifest.
 fn rebuilt_streams(plans: &str) -> BTreeSet<&str> {
-    let (mut stream, mut rebuilt) = (None, BTreeSet::new());
+    let (mut stream, mut planned, mut rebuilt) = (None, Vec::new(), BTreeSet::new());
     for line in plans.lines() {
         if line.starts_with("  repair: write a new manifest") {
-            rebuilt.extend(stream);
+            planned.extend(stream);
+        } else if line.starts_with('[') {
+            // The steps that have failed.
+            rebuilt.extend(planned.drain(..).filter(|_| line == "[]"));
         } else if !line.starts_with(' ') {
             stream = line.split_once(", stream ").and_then(|(_, rest)| Some(rest.split_once(':')?.0));
         }
