@@ -78,6 +78,7 @@ fn every_seed_passes_all_checks() {
 }
 
 /// Runs a scenario with all seeds. `command` replays one.
+#[allow(clippy::print_stderr, reason = "names the seeds that fail")]
 fn check_seeds(run: fn(u64, Trace), command: &str) {
     let seeds = seeds();
     let count = seeds.end - seeds.start;
