@@ -101,6 +101,8 @@ async fn contents(s3: &S3, url: &str, folder: &Path) -> Contents {
 
 fn files(path: &Path) -> Vec<PathBuf> {
     match path.is_dir() {
+        // Random bytes that only hold space.
+        true if path.ends_with(".leat/reserve") => Vec::new(),
         true => path.read_dir().unwrap().flat_map(|entry| files(&entry.unwrap().path())).collect(),
         false => vec![path.to_owned()],
     }

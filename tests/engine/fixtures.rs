@@ -24,7 +24,7 @@ use leat::storage::format::record::RunWriter;
 use leat::storage::format::store_record::{ProbeRecord, StoreRecord};
 use leat::storage::format::tail::{InlineCommit, Tail};
 use leat::storage::format::usage::{ContainerUsage, Contents, Intervals, Usage, UsageRecord, UsageStream};
-use leat::storage::frame::Place;
+use leat::storage::frame::{self, Kind, Place};
 use leat::storage::key::{DataClass, StreamKind};
 use leat::storage::placement::Pointer;
 use leat::types::access::{AccessToken, Group, Groups, IssuedToken, Mode, Names, Operation, Scope};
@@ -480,6 +480,16 @@ fn small_documents_of_format_1_are_read() {
         assert_eq!(read.min_writer, 1);
         assert_eq!(StoreRecord { min_writer: wanted.min_writer, ..read }, wanted);
     }
+}
+
+#[test]
+fn the_record_of_a_folder_with_a_journal_is_read() {
+    let wanted = StoreRecord::new(incarnation(INCARNATION), 1_800_000_000_000, None);
+    let payload = frame::open(Kind::Store, "store", &wanted.encode()).expect("intact").payload;
+    let current =
+        frame::build((Kind::Store, 5, Place::Main), payload.len(), |out| out.extend_from_slice(&payload));
+    let read = StoreRecord::decode(&frozen("store-5.bin", &current)).expect("readable");
+    assert_eq!(StoreRecord { min_writer: wanted.min_writer, ..read }, wanted);
 }
 
 #[test]

@@ -323,7 +323,7 @@ async fn a_backup_that_keeps_a_lost_stream_is_read_by_every_later_version() {
     cluster.process().append("s", &["new"]).await.expect("created");
     process.save().await;
     process.save().await;
-    let frozen = frozen_backup("backup-with-loss-1.json", &process).await;
+    let frozen = frozen_backup("backup-2-kept.json", &process).await;
     assert_eq!(frozen.process().backup().prune(u64::MAX, Mode::Apply).await.expect("pruned").generations, 1);
     assert_eq!(saved_states(&frozen).await, [["old"], ["new"]]);
 }
