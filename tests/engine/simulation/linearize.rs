@@ -92,8 +92,10 @@ impl Search<'_> {
             let (next, rest) =
                 (self.model.step(state, call, &outlook), [&left[..at], &left[at + 1..]].concat());
             // Nothing is gained by postponing a call that never changes anything.
-            let is_passive =
-                call.request == Request::CheckTail || !matches!(call.response, Response::Done(_));
+            let is_s2_read = matches!(call.request, Request::Read { .. }) && !self.model.is_durable;
+            let is_passive = call.request == Request::CheckTail
+                || is_s2_read
+                || !matches!(call.response, Response::Done(_));
             if is_passive && next.contains(state) {
                 return self.completes(state, &rest, used);
             }
