@@ -117,13 +117,7 @@ pub(crate) async fn unowned_catalogs(
         query.start_after = id.map(|id| key::catalog(id) + "z").max(Some(first.key));
         catalogs.extend(id);
     }
-    let (mut owned, mut damaged) = (HashSet::new(), 0);
-    for name in Container::names(store).await? {
-        match Container::load(store, &name).await {
-            Err(error) if error.is_damaged() => damaged += 1,
-            found => owned.extend(found?.map(|found| found.header().incarnation)),
-        }
-    }
+    let (mut owned, damaged) = incarnations(store).await?;
     let mut unowned = Vec::new();
     for id in catalogs.into_iter().filter(|id| owned.insert(*id)) {
         if has_streams(store, kind, id).await? {
@@ -131,6 +125,18 @@ pub(crate) async fn unowned_catalogs(
         }
     }
     Ok((unowned, damaged))
+}
+
+/// Incarnations of all basins and buckets with a readable record, and the number of damaged records.
+pub(crate) async fn incarnations(store: &dyn Store) -> Result<(HashSet<Incarnation>, usize), Error> {
+    let (mut owned, mut damaged) = (HashSet::new(), 0);
+    for name in Container::names(store).await? {
+        match Container::load(store, &name).await {
+            Err(error) if error.is_damaged() => damaged += 1,
+            found => owned.extend(found?.map(|found| found.header().incarnation)),
+        }
+    }
+    Ok((owned, damaged))
 }
 
 /// Whether one of the first names in the catalog of a basin or bucket has a manifest that is no tombstone.

@@ -10,7 +10,7 @@ use crate::backup::feed::SavedFeed;
 use crate::backup::restorer::{Job, Outcome, Restorer};
 use crate::backup::{Error, Mode, Restored, Result};
 use crate::storage::cas::header::State;
-use crate::storage::format::backup::{Row, Subject};
+use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::durable_state::{Stage, StreamId};
 use crate::storage::format::identity::Identity;
 use crate::types::{error::describe, id::Incarnation, name::ContainerName};
@@ -62,7 +62,7 @@ impl Pass {
         self.report.problems.add(format!("{}: {why}", Subject::describe(key)));
     }
 
-    pub(super) async fn row(&mut self, row: Row) -> Result<()> {
+    pub(super) async fn row(&mut self, generation: &Generation, row: Row) -> Result<()> {
         let (container, name) = match Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))? {
             Subject::Container(name) => return self.open(&name, Some(row)).await,
             Subject::Token(_) => return Ok(()),
@@ -78,6 +78,7 @@ impl Pass {
             identity: self.container.as_ref().and_then(|(_, record)| Some(record.as_ref()?.identity(&name))),
             container,
             is_in_new_container: self.is_new_container,
+            has_damage: generation.may_have_damage(&row.key),
             former: saved
                 .identity
                 .clone()

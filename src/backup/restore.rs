@@ -132,7 +132,7 @@ impl Restore {
                     let mut rows = rows?;
                     rows.retain(|key, _| selection.contains(generation, key));
                     for row in rows.into_values() {
-                        pass.row(row).await?;
+                        pass.row(generation, row).await?;
                     }
                 }
             }

@@ -44,6 +44,8 @@ pub(super) struct Job {
     pub(super) is_in_new_container: bool,
     /// The saved stream, if it was in this store, in another basin or bucket than the last one of that name.
     pub(super) former: Option<Identity>,
+    /// Whether the generation reports a problem with it.
+    pub(super) has_damage: bool,
     pub(super) saved: Manifest,
     /// Keys of its chunks in the backup.
     pub(super) chunks: HashMap<ObjectId, String>,
@@ -134,27 +136,27 @@ impl Restorer {
             self.target.settle_in_feed(&stream).await.map_err(|error| Error::Creation(error.into()))?;
             found = stream.known();
         }
-        let (current, mut has_remains) = (found.as_ref().map(|found| &found.doc), false);
-        if !job.is_in_new_container && current.is_none_or(|of| of.header.state == State::Tombstone) {
-            let vacated =
-                self.takeover.vacate(self.target.engine(), (identity, current), &job.saved, self.mode);
-            match Box::pin(vacated).await? {
-                Vacancy::Free { has_remains: remains } => has_remains = remains,
-                Vacancy::Changed => return Ok(None),
-                Vacancy::HasNewerRecords => {
-                    let why =
-                        "the store still has newer records of the lost stream: `leat repair` saves them";
-                    return Ok(Some(Outcome::Blocked(why.to_owned())));
-                }
+        let blocked = |why: &str| Ok(Some(Outcome::Blocked(why.to_owned())));
+        let has_remains = match Box::pin(self.vacate(job, identity, found.as_ref().map(|found| &found.doc)))
+            .await?
+        {
+            Vacancy::Free { has_remains } => has_remains,
+            Vacancy::Changed => return Ok(None),
+            Vacancy::HasNewerRecords => {
+                return blocked(
+                    "the store still has newer records of the lost stream: `leat repair` saves them",
+                );
             }
-        }
+            Vacancy::HasLostContainer => {
+                return blocked(
+                    "the store still has it, in a basin or bucket without a record: run `leat repair` first",
+                );
+            }
+        };
         if self.mode == Mode::DryRun {
             return restored(None, Vec::new(), has_remains);
         }
 
-        if let Some(former) = &job.former {
-            Box::pin(self.takeover.stop_former(self.target.engine(), former, &job.saved)).await?;
-        }
         let content = content(job.saved.clone(), expired.as_ref().map(|_| self.expired), now_ms);
         let begun = Restoration::begin(&self.target, &job.container, &stream, found, &content).await;
         let Some(mut restoration) = begun.map_err(Error::Creation)? else { return Ok(None) };
@@ -172,6 +174,24 @@ impl Restorer {
         let Some(manifest) = restoration.commit().await? else { return Ok(None) };
         let losses = mended.into_iter().flat_map(|mended| mended.losses).collect();
         restored(Some(self.link(job, &stream, &manifest).await?), losses, has_remains)
+    }
+
+    /// Stops the appends to the stream that the store may have lost. `current` is the manifest of its name, which is not live.
+    async fn vacate(&self, job: &Job, identity: &Identity, current: Option<&Manifest>) -> Result<Vacancy> {
+        let (target, mut vacancy) = (self.target.engine(), Vacancy::Free { has_remains: false });
+        if let Some(former) = &job.former {
+            vacancy = self.takeover.vacate_former(target, former, &job.saved, self.mode).await?;
+        }
+        if matches!(vacancy, Vacancy::Free { .. })
+            && !job.is_in_new_container
+            && current.is_none_or(|of| of.header.state == State::Tombstone)
+        {
+            return self
+                .takeover
+                .vacate(target, (identity, current), (&job.saved, job.has_damage), self.mode)
+                .await;
+        }
+        Ok(vacancy)
     }
 
     /// Decides whether a live stream is a substitute for the saved one. Yields `None` if a sweeper may have disturbed that.

@@ -4,7 +4,7 @@
 //! a basin whose stream it finds. So it would go on acknowledging appends to the lost stream, which no reader sees after the
 //! restore (I-30).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -31,6 +31,8 @@ pub(super) struct Takeover {
     /// What [`walk::unowned_catalogs`] has found.
     unowned_basins: OnceCell<(Vec<Incarnation>, usize)>,
     unowned_buckets: OnceCell<(Vec<Incarnation>, usize)>,
+    /// What [`walk::incarnations`] has found.
+    containers: OnceCell<(HashSet<Incarnation>, usize)>,
     /// Number of the searches for journals that have begun.
     searches: AtomicU64,
     /// Number of the last complete search, and the journals that were ended. Those without records have no streams here.
@@ -43,6 +45,8 @@ pub(super) enum Vacancy {
     Free { has_remains: bool },
     /// The lost stream has newer records than the backup, and the restore would destroy them.
     HasNewerRecords,
+    /// The stream is still there, in a basin or bucket that has lost its record.
+    HasLostContainer,
     /// Its manifest must be loaded again.
     Changed,
 }
@@ -74,16 +78,22 @@ impl Takeover {
 
     /// Stops all appends to a saved stream in an earlier basin or bucket of its name, if it has lost its manifest there. A server may
     /// not know that the name has a new record.
-    pub(super) async fn stop_former(
+    pub(super) async fn vacate_former(
         &self,
         target: &Engine,
         former: &Identity,
         saved: &Manifest,
-    ) -> Result<()> {
-        let store = &**target.store();
+        mode: Mode,
+    ) -> Result<Vacancy> {
+        let (store, free) = (&**target.store(), Ok(Vacancy::Free { has_remains: false }));
         let found = UnusableManifest::load(store, former).await?;
-        if found.intact.is_some_and(|of| of.header.is_live() || !of.header.was_lost_since(&saved.header)) {
-            return Ok(());
+        let is_tombstone = found.intact.as_ref().is_some_and(|of| !of.header.is_live());
+        if found.object.is_some() && !is_tombstone {
+            let owned = self.containers.get_or_try_init(|| Box::pin(walk::incarnations(store))).await?;
+            return if owned.0.contains(&former.container) { free } else { Ok(Vacancy::HasLostContainer) };
+        }
+        if mode == Mode::DryRun || found.intact.is_some_and(|of| !of.header.was_lost_since(&saved.header)) {
+            return free;
         }
         self.end_journals(target, Mode::Apply).await?;
         for key in found.in_express {
@@ -92,20 +102,22 @@ impl Takeover {
                 store.delete(&key).await?;
             }
         }
-        Ok(())
+        free
     }
 
     /// Stops all appends to an earlier stream of a name, if its manifest may have been lost. `current` is the tombstone of the
-    /// name, which this may replace.
+    /// name, which this may replace. `has_damage` says that the generation reports a problem with the stream.
     pub(super) async fn vacate(
         &self,
         target: &Engine,
         (identity, current): (&Identity, Option<&Manifest>),
-        saved: &Manifest,
+        (saved, has_damage): (&Manifest, bool),
         mode: Mode,
     ) -> Result<Vacancy> {
         let (store, hash) = (&**target.store(), identity.hash());
         let may_be_lost = match current {
+            // The saved stream may itself have taken the place of a lost one.
+            _ if has_damage => true,
             Some(tombstone) => tombstone.header.was_lost_since(&saved.header),
             None if saved.hash == hash => true,
             None => {

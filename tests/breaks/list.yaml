@@ -494,6 +494,9 @@
     - file: src/backup/takeover.rs
       old: unowned.contains(&id) || current.is_none() && unowned.len() > *damaged
       new: 'false'
+    - file: src/backup/takeover.rs
+      old: owned.0.contains(&former.container)
+      new: 'true'
 
 - name: vanished-journal-passes-for-empty
   invariant: I-31

@@ -174,6 +174,21 @@ async fn a_deletion_that_makes_room_for_a_restore_gives_up_no_reported_loss() {
 }
 
 #[apply(simulated_test!)]
+async fn an_earlier_generation_takes_the_place_of_a_kept_one_that_is_gone() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.append("s", &["old"]).await.expect("appended");
+    process.save().await;
+    process.save().await;
+    lose(&cluster, "manifest/").await;
+    cluster.process().append("s", &["new"]).await.expect("created");
+    process.save().await;
+    lose(&cluster, &process.service_list("generations/").await[1].key).await;
+    assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 1);
+    assert_eq!(saved_states(&cluster).await, [["old"], ["new"]]);
+}
+
+#[apply(simulated_test!)]
 async fn an_old_tombstone_is_no_deletion_of_a_later_stream() {
     let cluster = small();
     let process = keeping(&cluster).await;

@@ -66,6 +66,33 @@ async fn appends_reach_a_restored_basin_that_had_lost_all_but_its_newest_records
 }
 
 #[apply(simulated_test!)]
+async fn appends_reach_a_restored_stream_that_had_taken_the_place_of_a_lost_one() {
+    let (cluster, server) = busy_server(true).await;
+    lose(&cluster, "manifest/").await;
+    let operator = cluster.process();
+    operator.append("s", &["new"]).await.expect("created");
+    operator.save().await;
+    operator.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    assert_eq!(restore(&operator, whole_basin(), Expired::Remove).await.expect("restored").streams, 1);
+    server.append("s", &["after"]).await.expect("appended");
+    assert_eq!(cluster.process().bodies("s").await, ["new", "after"]);
+}
+
+#[apply(simulated_test!)]
+async fn a_stream_is_not_restored_while_it_exists_without_its_basin_and_its_name() {
+    let (cluster, _server) = busy_server(false).await;
+    lose(&cluster, "catalog/").await;
+    lose(&cluster, "basins/").await;
+    let restored = restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("done");
+    assert!(restored.streams == 0 && restored.to_string().contains("run `leat repair` first"), "{restored}");
+    repair(&cluster).await;
+    assert_eq!(
+        restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("restored").streams,
+        1
+    );
+}
+
+#[apply(simulated_test!)]
 async fn a_restore_does_not_destroy_newer_records_that_a_repair_can_save() {
     for is_express in [false, true] {
         let (cluster, server) = busy_server(is_express).await;

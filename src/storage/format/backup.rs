@@ -137,7 +137,17 @@ pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
     let complete = || all.iter().filter(|generation| generation.is_complete());
     let compared: BTreeSet<_> = complete().flat_map(|of| of.predecessors().chain(&of.superseded)).collect();
     let newest = complete().filter(|generation| !compared.contains(&generation.key()));
-    newest.flat_map(|generation| generation.kept.iter().cloned().chain([generation.key()])).collect()
+    // If a kept one is gone, the one before it may have its records.
+    let or_earlier = |of: &Generation, kept: &String| {
+        complete()
+            .filter(|other| other.scope == of.scope)
+            .map(Generation::key)
+            .filter(|key| key <= kept)
+            .max()
+    };
+    newest
+        .flat_map(|of| of.kept.iter().filter_map(move |kept| or_earlier(of, kept)).chain([of.key()]))
+        .collect()
 }
 
 /// Something that a run could not read.
