@@ -28,51 +28,32 @@
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod api;
 #[cfg_attr(not(clippy), doc(hidden))]
-pub mod backup;
-#[cfg_attr(not(clippy), doc(hidden))]
 pub mod commands;
+mod compat;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod config;
-mod cpu;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod engine;
-mod freeze;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod inspect;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod lambda;
 mod library;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod memory;
-mod progress;
-mod question;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod recover;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod repair;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod root_token;
+mod runtime;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod serve;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod service;
 #[cfg_attr(not(clippy), doc(hidden))]
-pub mod setup;
-#[cfg_attr(not(clippy), doc(hidden))]
 pub mod storage;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod store;
-mod stores;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod sweeper;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod telemetry;
-mod timeout;
-mod transfer;
+mod tools;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod types;
-mod walk;
 
+#[doc(hidden)]
+pub use compat::root::*;
 pub use library::{Basin, Builder, Event, Events, Feed, FeedError, Leat, OpenError, Records, Stream};
 #[doc(inline)]
 pub use service::{Error, Result};

@@ -226,7 +226,7 @@ fn use_trees_and_relative_paths_are_resolved() {
 fn imports_of_higher_layers_and_forbidden_imports_are_violations() {
     for (path, code, place, why) in [
         ("src/store/mod.rs", "\nuse crate::engine::Engine;\n", "src/store/mod.rs:3", "not a lower layer"),
-        ("src/types/x.rs", "fn f() { crate::telemetry::g(); }\n", "src/types/x.rs:2", "not a lower layer"),
+        ("src/types/x.rs", "fn f() { crate::runtime::g(); }\n", "src/types/x.rs:2", "not a lower layer"),
         (
             "src/store/s3.rs",
             "use super::super::service::S;\n",

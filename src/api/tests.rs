@@ -10,7 +10,7 @@ use tower::ServiceExt;
 
 use super::*;
 use crate::engine;
-use crate::memory::{Budget, Share};
+use crate::runtime::memory::{Budget, Share};
 use crate::service::Options;
 use crate::types::time::{Clock, monotonic};
 

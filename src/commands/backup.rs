@@ -3,21 +3,22 @@
 use std::io::{self, Write};
 use std::{process::ExitCode, sync::Arc};
 
-use crate::backup::{Backup, Expired, Mode};
 use crate::commands::{Stdout, report};
 use crate::config::Stores;
+use crate::config::stores::{self, BoxError, for_stores};
 use crate::config::tools::backup::{Action, BackupConfig, RestoreConfig};
+use crate::lambda;
 use crate::library::USAGE_TIMEOUT;
-use crate::question::confirm;
+use crate::runtime::telemetry::OutputFormat;
 use crate::service::{Options, Service};
 use crate::storage::format::backup::{GENERATIONS, OBJECTS};
 use crate::storage::key;
 use crate::storage::startup::OpenMode;
 use crate::store::{self, ListQuery, Metered, Retrying, S3Options, Store, StoreUrl};
-use crate::stores::{self, BoxError, for_stores};
-use crate::telemetry::OutputFormat;
+use crate::tools::backup::{Backup, Expired, Mode};
+use crate::tools::question::confirm;
+use crate::tools::setup;
 use crate::types::{error::ErrorWithCause, time::Clock};
-use crate::{lambda, setup};
 
 /// Memory for the caches of the engine. Each stream is used once.
 const CACHES_BYTES: usize = 64 * 1024 * 1024;

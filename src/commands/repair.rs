@@ -3,10 +3,13 @@
 use std::{io::Write, sync::Arc};
 
 use crate::commands::Stdout;
+use crate::config::stores::{BoxError, open};
 use crate::config::{Stores, tools::repair::RepairConfig};
 use crate::storage::{damaged::SET_ASIDE, startup::OpenMode};
-use crate::stores::{BoxError, open};
-use crate::{engine, inspect, question::confirm, repair::Repairer, store::Retrying, types::time::Clock};
+use crate::tools::inspect;
+use crate::tools::question::confirm;
+use crate::tools::repair::Repairer;
+use crate::{engine, store::Retrying, types::time::Clock};
 
 /// Plans after which a repair gives up. Each can uncover damage behind what it repairs.
 const PLANS_MAX: usize = 12;

@@ -6,14 +6,14 @@ use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use crate::commands::Stdout;
 use crate::config::Stores;
+use crate::config::stores::{BoxError, for_stores, open};
 use crate::config::tools::transfer::{ExportConfig, ImportConfig};
 use crate::library::USAGE_TIMEOUT;
-use crate::progress::Progress;
 use crate::service::{Options, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::Retrying;
-use crate::stores::{BoxError, for_stores, open};
-use crate::transfer::{export::Export, import, output::Output};
+use crate::tools::progress::Progress;
+use crate::tools::transfer::{export::Export, import, output::Output};
 use crate::types::time::Clock;
 
 /// No client waits for an import, so that it can be patient with a slow store.

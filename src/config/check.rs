@@ -5,14 +5,15 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use crate::api::{Allowed, Receivers, RootToken};
 use crate::config::args::{CommonArgs, ServiceArgs};
+use crate::config::root_token::AuthConfig;
 use crate::config::{ExpressStore, LogConfig, Lookup, Responses, ServiceConfig, Stores, TlsFiles};
 use crate::engine::JournalOptions;
-use crate::root_token::AuthConfig;
+use crate::runtime::memory;
+use crate::runtime::telemetry::{self, OutputFormat};
 use crate::store::StoreUrl;
-use crate::telemetry::{self, OutputFormat};
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 use crate::types::{config::StorageClass, error::Invalid, limits::LOCATION_BYTES_MAX};
-use crate::{engine, memory, service};
+use crate::{engine, service};
 
 const STORE_FOLDER_DEFAULT: &str = "leat-data";
 

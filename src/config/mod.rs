@@ -14,6 +14,8 @@ mod check;
 mod command_line;
 pub(crate) mod environment;
 pub(crate) mod library;
+pub mod root_token;
+pub(crate) mod stores;
 pub(crate) mod subscriptions;
 pub(crate) mod tools;
 
@@ -21,12 +23,12 @@ use crate::api::Allowed;
 use crate::config::args::{InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs};
 use crate::config::check::Checker;
 use crate::config::command_line::{CommandLine, RoleArgs};
+use crate::config::root_token::AuthConfig;
 use crate::config::subscriptions::SubscriptionConfig;
 use crate::config::tools::{Tool, ToolArgs};
-use crate::root_token::AuthConfig;
+use crate::runtime::telemetry::OutputFormat;
 use crate::service;
 use crate::store::StoreUrl;
-use crate::telemetry::OutputFormat;
 use crate::types::name::{ContainerName, StreamName};
 
 /// Configuration of a process. All values are valid.
@@ -204,7 +206,7 @@ pub struct TlsFiles {
 pub struct LogConfig {
     /// `LEAT_LOG_FORMAT`; default `text`.
     pub format: OutputFormat,
-    /// `LEAT_LOG`; default `info`. Accepted by [`crate::telemetry::start_log`].
+    /// `LEAT_LOG`; default `info`. Accepted by [`crate::runtime::telemetry::start_log`].
     pub filter: String,
     /// `LEAT_OTLP_ENDPOINT`: URL of the collector for traces.
     pub otlp_endpoint: Option<String>,

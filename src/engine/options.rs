@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::engine::JournalOptions;
-use crate::memory::Budget;
+use crate::runtime::memory::Budget;
 use crate::storage::format::manifest_limits::ManifestLimits;
 use crate::types::config::StorageClass;
 

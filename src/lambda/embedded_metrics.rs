@@ -24,9 +24,9 @@ use metrics::{
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
+use crate::runtime::telemetry::{COMMITS, STORE_REQUEST_DURATION, STORE_REQUESTS};
 use crate::service::usage::Prices;
 use crate::store::Operation;
-use crate::telemetry::{COMMITS, STORE_REQUEST_DURATION, STORE_REQUESTS};
 use crate::types::sample::Sample;
 
 /// Shortest time between two entries.

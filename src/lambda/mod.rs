@@ -42,8 +42,8 @@ use crate::lambda::event::{Gateway, Incoming};
 use crate::lambda::runtime::{Chunks, Output, diagnostic};
 pub(crate) use crate::lambda::scheduled::run_backups;
 pub use crate::lambda::scheduled::run_sweeps;
+use crate::runtime::telemetry::traces::Traces;
 use crate::service::Service;
-use crate::telemetry::traces::Traces;
 use crate::types::time::{Clock, Deadline};
 
 /// Longest time reserved for finishing a response before the deadline.

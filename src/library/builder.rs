@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::config::library::LibraryConfig;
+use crate::config::stores::{self, BoxError};
 use crate::engine::{self, JournalOptions};
 use crate::library::{Leat, Process};
 use crate::service::Options;
-use crate::stores::{self, BoxError};
 use crate::{serve, types::time::Clock};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);

@@ -24,11 +24,11 @@ use crate::api::{
     self, Allowed, ApiOptions, Auth, BrowserAccess, HttpWebhooks, Loopback, Receivers, RootToken,
 };
 use crate::config::Stores;
+use crate::config::stores::for_stores;
 use crate::engine::JournalOptions;
 use crate::service::{Error, Options, Result, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::{Retrying, Store};
-use crate::stores::for_stores;
 use crate::sweeper::{self, Sweeper};
 use crate::types::{error::Invalid, name::BasinName, time::Clock};
 

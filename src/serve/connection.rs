@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 
-use crate::memory::{Budget, Share};
+use crate::runtime::memory::{Budget, Share};
 use crate::serve::activity::{Activity, Connections};
 use crate::serve::limits::Limits;
 use crate::serve::observed::{ObservedBody, ObservedSocket};

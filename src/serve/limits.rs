@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::memory::Budget;
+use crate::runtime::memory::Budget;
 
 /// Largest number of open connections, if the process may open enough files.
 const CONNECTIONS_MAX: usize = 10_000;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use quick_cache::sync::Cache;
 
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::service::{Error, Result, Service};
 use crate::storage::{self, key};
 use crate::store::{self, ETag, Fetched, ListQuery};

@@ -31,7 +31,7 @@ pub(crate) use lifecycle::restore::Restoration;
 pub(crate) use transfer::EmptyStream;
 
 use crate::engine::{self, Engine, Stream};
-use crate::memory::{Budget, Share};
+use crate::runtime::memory::{Budget, Share};
 use crate::service::readiness::Readiness;
 use crate::service::usage::{Prices, UsageWriter};
 use crate::storage::basin_catalog::BasinCatalog;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Mutex;
 
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::service::Service;
 use crate::service::error::{Error, Result};
 use crate::storage::key;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tracing::Span;
 
+use crate::runtime::telemetry::{self, traces};
 use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
-use crate::telemetry::{self, traces};
 use crate::types::time::monotonic;
 
 /// Number of requests by operation.

@@ -10,7 +10,7 @@ use object_store::client::{
     ReqwestConnector,
 };
 
-use crate::freeze::Renewed;
+use crate::runtime::freeze::Renewed;
 use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, Deadline};

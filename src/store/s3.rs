@@ -10,7 +10,7 @@ use http::StatusCode;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Builder};
 
-use crate::freeze::Renewed;
+use crate::runtime::freeze::Renewed;
 use crate::store::adapter::{Adapter, ResponseDate, StoreClock};
 use crate::store::aws::{DEFAULT_REGION, endpoint};
 use crate::store::partition::Partition;

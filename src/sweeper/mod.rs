@@ -30,6 +30,7 @@ use tokio::sync::Semaphore;
 pub use report::Report;
 
 use crate::engine::Settled;
+use crate::runtime::telemetry::{SWEEP_FAILURES, SWEEP_LAG, SWEEP_OBJECTS_REMOVED};
 use crate::service::{Service, s2::DeletionProgress};
 use crate::storage;
 use crate::storage::format::{
@@ -38,7 +39,6 @@ use crate::storage::format::{
 use crate::storage::key;
 use crate::store::{ListQuery, Listed, Purpose, Store};
 use crate::sweeper::{garbage::GRACE_MS, visit::DueStream};
-use crate::telemetry::{SWEEP_FAILURES, SWEEP_LAG, SWEEP_OBJECTS_REMOVED};
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::id::random_below;
 use crate::types::time::{Clock, Deadline, monotonic};

@@ -357,7 +357,7 @@
   invariant: I-23
   description: Pruning removes the objects of an unfinished generation.
   edits:
-    - file: src/backup/prune.rs
+    - file: src/tools/backup/prune.rs
       old: Some(*run) != own
       new: 'true'
 
@@ -454,7 +454,7 @@
   description: A backup gives up a stream whose lost manifest the sweeper or a repair has replaced by a tombstone.
   test: &damage simulation::damage::every_seed_passes_all_checks
   edits:
-    - file: src/backup/copier.rs
+    - file: src/tools/backup/copier.rs
       old: now.doc.header.was_lost_since(header)
       new: now.doc.header.is_live() && now.doc.header.was_lost_since(header)
 
@@ -463,7 +463,7 @@
   description: A backup gives up a stream with a lost manifest once an append has created it again.
   test: *damage
   edits:
-    - file: src/backup/copier.rs
+    - file: src/tools/backup/copier.rs
       old: now.doc.header.incarnation != header.incarnation
       new: now.doc.header.incarnation != header.incarnation && if now.doc.header.is_live() { return true } else { true }
 
@@ -472,7 +472,7 @@
   description: A run names a loss, but does not keep the generation that has the records.
   test: *damage
   edits:
-    - file: src/backup/run.rs
+    - file: src/tools/backup/run.rs
       old: kept.contains(&generation)
       new: 'true'
 
@@ -481,7 +481,7 @@
   description: Pruning removes a generation without reading the one that takes its place.
   test: *damage
   edits:
-    - file: src/backup/prune.rs
+    - file: src/tools/backup/prune.rs
       old: check_successors(archive, all, &old).await?
       new: ()
 
@@ -490,7 +490,7 @@
   description: A restore leaves the lost stream in the journal of a running server.
   test: *damage
   edits:
-    - file: src/backup/takeover.rs
+    - file: src/tools/backup/takeover.rs
       old: '!may_be_lost'
       new: 'true'
 
@@ -499,10 +499,10 @@
   description: A restore creates a basin or bucket anew that has lost only its record.
   test: *damage
   edits:
-    - file: src/backup/takeover.rs
+    - file: src/tools/backup/takeover.rs
       old: unowned.contains(&id) || current.is_none() && unowned.len() > *damaged
       new: 'false'
-    - file: src/backup/takeover.rs
+    - file: src/tools/backup/takeover.rs
       old: owned.0.contains(&former.container)
       new: 'true'
 

@@ -7,24 +7,23 @@ use crate::source::{Named, Source};
 /// Maximum lines of code in a file, without blank lines, comments and tests.
 const FILE_LINES_MAX: usize = 400;
 
-/// The layers from top to bottom. A module may import modules of lower layers only.
-const LAYERS: [&[&str]; 17] = [
+/// The layers from top to bottom. A module may import modules of lower layers only. A file belongs to the longest of these
+/// paths that contains it.
+const LAYERS: &[&[&str]] = &[
     &["main", "lib"],
+    &["compat"],
     &["commands"],
-    &["library", "repair", "transfer"],
-    &["serve", "lambda", "setup", "inspect", "recover", "stores"],
+    &["library", "tools", "tools::repair", "tools::transfer"],
+    &["serve", "lambda", "tools::setup", "tools::inspect", "tools::recover"],
     &["config"],
-    &["backup"],
-    &["root_token"],
+    &["tools::backup"],
     &["api"],
-    &["sweeper", "walk"],
+    &["sweeper", "tools::walk"],
     &["service"],
     &["engine"],
     &["storage"],
     &["store"],
-    &["memory", "cpu", "progress", "question"],
-    &["telemetry"],
-    &["freeze", "timeout"],
+    &["runtime", "tools::progress", "tools::question"],
     &["types"],
 ];
 
@@ -73,10 +72,10 @@ const IMPURE: [(&str, &str); 11] = [
 /// Third-party crates and parts of `std`, and the only files that may use them.
 const CONFINED: [(&str, &[&str]); 40] = [
     ("axum", &["src/api/*", "src/serve*", "src/library/mod.rs", "src/lambda*"]),
-    ("http", &["src/api/*", "src/serve*", "src/commands.rs", "src/lambda*", "src/store/*"]),
+    ("http", &["src/api/*", "src/serve*", "src/commands/mod.rs", "src/lambda*", "src/store/*"]),
     ("http_body", &["src/api/*", "src/serve*", "src/lambda*"]),
     ("http_body_util", &["src/api/*", "src/serve*", "src/lambda*"]),
-    ("tower", &["src/api/*", "src/serve*", "src/commands.rs", "src/lambda*"]),
+    ("tower", &["src/api/*", "src/serve*", "src/commands/mod.rs", "src/lambda*"]),
     ("hyper", &["src/serve*"]),
     ("socket2", &["src/serve*"]),
     ("hyper_util", &["src/serve*", "src/lambda/runtime.rs"]),
@@ -89,31 +88,31 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/api/http/forward/*",
             "src/api/http/webhooks/*",
             "src/serve/mod.rs",
-            "src/telemetry/traces.rs",
+            "src/runtime/telemetry/traces.rs",
         ],
     ),
-    ("opentelemetry", &["src/telemetry/traces.rs"]),
-    ("opentelemetry_http", &["src/telemetry/traces.rs"]),
-    ("opentelemetry_otlp", &["src/telemetry/traces.rs"]),
-    ("opentelemetry_sdk", &["src/telemetry/traces.rs"]),
-    ("tracing_opentelemetry", &["src/telemetry/traces.rs"]),
+    ("opentelemetry", &["src/runtime/telemetry/traces.rs"]),
+    ("opentelemetry_http", &["src/runtime/telemetry/traces.rs"]),
+    ("opentelemetry_otlp", &["src/runtime/telemetry/traces.rs"]),
+    ("opentelemetry_sdk", &["src/runtime/telemetry/traces.rs"]),
+    ("tracing_opentelemetry", &["src/runtime/telemetry/traces.rs"]),
     ("object_store", &["src/store/*"]),
     ("lambda_runtime", &["src/lambda*"]),
     ("aws_config", &["src/store/aws.rs"]),
     ("aws_credential_types", &["src/store/*"]),
     ("aws_smithy_http_client", &["src/store/aws.rs"]),
     ("aws_types", &["src/store/*"]),
-    ("aws_sdk_s3", &["src/setup/*", "src/store/*"]),
+    ("aws_sdk_s3", &["src/tools/setup/*", "src/store/*"]),
     ("aws_sdk_sqs", &["src/store/queue.rs"]),
     ("subtle", &["src/api/http/root_token.rs"]),
-    ("md5", &["src/setup/*"]),
+    ("md5", &["src/tools/setup/*"]),
     ("prost", &["src/api/s2/wire/proto.rs", "src/storage/*", "src/types/record.rs"]),
     ("clap", &["src/config/*"]),
     // A program that uses the library chooses its own allocator.
     ("mimalloc", &["src/main.rs"]),
     ("rlimit", &["src/serve/limits.rs"]),
-    ("tracing_subscriber", &["src/telemetry*"]),
-    ("metrics_exporter_prometheus", &["src/telemetry.rs", "src/commands.rs", "src/api/*"]),
+    ("tracing_subscriber", &["src/runtime/telemetry*"]),
+    ("metrics_exporter_prometheus", &["src/runtime/telemetry/mod.rs", "src/commands/mod.rs", "src/api/*"]),
     // The local folder backend needs hashes for its locks, and servers need them to distribute streams.
     (
         "blake3",
@@ -150,8 +149,11 @@ fn names(segments: &[String], what: &str) -> bool {
     what.split("::").all(|part| segments.next().is_some_and(|segment| segment == part))
 }
 
-fn layer(top: &str) -> Option<usize> {
-    LAYERS.iter().position(|modules| modules.contains(&top))
+/// The layer of a module or item: its position from the top, and its name.
+fn layer(path: &[String]) -> Option<(usize, &'static str)> {
+    let layers =
+        LAYERS.iter().enumerate().flat_map(|(level, all)| all.iter().map(move |name| (level, *name)));
+    layers.filter(|(_, name)| names(path, name)).max_by_key(|(_, name)| name.len())
 }
 
 /// The paths to items of this crate, without the leading `crate`.
@@ -218,20 +220,19 @@ pub fn check_shape(source: &Source) -> Vec<String> {
 pub fn check_layers(source: &Source) -> Vec<String> {
     let mut broken = Vec::new();
     let path = &source.path;
-    let top = source.top();
-    let Some(own) = layer(top) else {
-        return vec![format!("{path}:1: add the module `{top}` to LAYERS in tests/tidy/rules.rs")];
+    let module = if source.module.is_empty() { vec![source.top().to_owned()] } else { source.module.clone() };
+    let Some((level, own)) = layer(&module) else {
+        return vec![format!("{path}:1: add the module `{}` to LAYERS in tests/tidy/rules.rs", source.top())];
     };
     for named in own_paths(source) {
-        let Some(target) = named.segments.first() else { continue };
         let line = named.line;
-        match layer(target) {
-            Some(layer) if target != top && layer <= own => {
-                broken.push(format!(
-                    "{path}:{line}: `{top}` may not import `{target}`, which is not a lower layer"
-                ));
-            }
-            _ => {}
+        if let Some((target_level, target)) = layer(&named.segments)
+            && target != own
+            && target_level <= level
+        {
+            broken.push(format!(
+                "{path}:{line}: `{own}` may not import `{target}`, which is not a lower layer"
+            ));
         }
         for (importer, imported, reason) in FORBIDDEN {
             if names(&source.module, importer) && names(&named.segments, imported) {

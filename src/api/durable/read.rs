@@ -11,7 +11,7 @@ use crate::api::durable::{header_names, headers, precondition, sse::EventsReques
 use crate::api::http::uri::{Query, echo};
 use crate::api::http::{access::Access, auth::Auth, gateway::GatewayLimits};
 use crate::api::state::Api;
-use crate::memory::keep_until_sent;
+use crate::runtime::memory::keep_until_sent;
 use crate::service::durable::{ReadFrom, StreamProperties, StreamReader};
 use crate::types::{access::Operation, record::SequencedRecord, time::Deadline};
 

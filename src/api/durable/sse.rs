@@ -22,7 +22,7 @@ use crate::api::http::shared_events::{Encoding, EventKey, SHARED_BYTES_MIN};
 use crate::api::http::{gateway::GatewayLimits, respond::to_json, streamed::StreamedBody};
 use crate::api::outage::{self, COMMENT, Opened};
 use crate::api::state::Api;
-use crate::memory::Share;
+use crate::runtime::memory::Share;
 use crate::service::Service;
 use crate::service::durable::{self, DurableRef, Precondition, ReadFrom, StreamReader};
 use crate::types::{record::SequencedRecord, time::Deadline};

@@ -8,7 +8,7 @@ use http::{HeaderValue, Uri, request::Parts};
 
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::{feed_filter, link::Claims, respond::REQUEST_ID, uri::Query};
-use crate::memory::Budget;
+use crate::runtime::memory::Budget;
 use crate::service::subscriptions::{self, Keys, Report, Subscription};
 use crate::service::{self, Selection, Service, View, Writers};
 use crate::types::access::{IssuedToken, Names, Operation, Resource, Scope};

@@ -3,8 +3,8 @@
 use http::HeaderValue;
 
 use crate::api::http::access::Access;
+use crate::runtime::telemetry::AUDIT;
 use crate::service::{self, durable};
-use crate::telemetry::AUDIT;
 use crate::types::access::Operation;
 use crate::types::name::{ContainerName, StreamName, TokenId};
 

@@ -11,9 +11,9 @@ use http_body_util::BodyExt;
 
 use crate::api::http::compression::{self, Coding, DecompressError};
 use crate::api::http::uri::echo;
-use crate::cpu;
-use crate::memory::OutOfMemory;
-use crate::timeout::within;
+use crate::runtime::cpu;
+use crate::runtime::memory::OutOfMemory;
+use crate::runtime::timeout::within;
 
 /// A body that could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

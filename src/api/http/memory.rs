@@ -16,7 +16,7 @@ use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 
 use crate::api::http::next::Next;
-use crate::memory::{Budget, Held, OutOfMemory, Share};
+use crate::runtime::memory::{Budget, Held, OutOfMemory, Share};
 use crate::types::limits::DURABLE_APPEND_BYTES_MAX;
 
 /// Longest time for which a body waits for memory.

@@ -15,8 +15,8 @@ use tracing::{Instrument, Span};
 
 use crate::api::http::next::Next;
 use crate::api::http::{auth::IsPublic, error::HttpError, respond::REQUEST_ID};
-use crate::telemetry::traces::{self, Parent};
-use crate::telemetry::{HTTP_REQUEST_DURATION, HTTP_REQUESTS};
+use crate::runtime::telemetry::traces::{self, Parent};
+use crate::runtime::telemetry::{HTTP_REQUEST_DURATION, HTTP_REQUESTS};
 use crate::types::time::monotonic;
 
 /// Longest request id that is accepted from a client.

@@ -12,7 +12,7 @@ use http_body::Body as _;
 use crate::api::http::compression::{Coding, accepted_coding, compress};
 use crate::api::http::next::{Next, answer};
 use crate::api::http::{accept::without_parameters, error::HttpError};
-use crate::cpu;
+use crate::runtime::cpu;
 
 /// Smallest response that is compressed.
 const BYTES_MIN: u64 = 1024;

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use subtle::ConstantTimeEq;
 use tokio::sync::Mutex;
 
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::{secret::SigningKey, time::Clock};
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::memory::{Budget, Held, Share};
+use crate::runtime::memory::{Budget, Held, Share};
 use crate::types::id::Incarnation;
 
 /// Smaller events are not shared, because it costs more than to encode them.

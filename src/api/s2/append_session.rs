@@ -20,7 +20,7 @@ use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::{frame, proto};
 use crate::api::state::{Api, drained};
-use crate::memory::{Held, Share};
+use crate::runtime::memory::{Held, Share};
 use crate::service;
 use crate::service::s2::{AppendSession, PreparedBatch};
 use crate::types::record::{AppendAck, AppendInput, Header, Record};

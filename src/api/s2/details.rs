@@ -14,7 +14,7 @@ use crate::api::s2::wire::details::{Details, ListBuckets};
 use crate::api::s2::wire::records::ReadBatch;
 use crate::api::s2::{headers, read_params::ReadParams, records::first_batch};
 use crate::api::state::Api;
-use crate::memory::keep_until_sent;
+use crate::runtime::memory::keep_until_sent;
 use crate::service::durable::{self, DurableRef, MissingBucket};
 use crate::types::access::Operation;
 use crate::types::error::Invalid;

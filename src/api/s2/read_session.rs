@@ -22,7 +22,7 @@ use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::events::{EventId, EventWriter};
 use crate::api::s2::wire::{Format, frame, proto};
 use crate::api::state::{Api, drained};
-use crate::memory::{Held, Share};
+use crate::runtime::memory::{Held, Share};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{self, Notice, Service};
 use crate::types::id::Incarnation;

@@ -13,7 +13,7 @@ use crate::engine::append::roll::Roller;
 use crate::engine::append::turns::Turns;
 use crate::engine::error::{Error, Result};
 use crate::engine::versions::hint::HintReader;
-use crate::memory::Held;
+use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
 use crate::types::id::{Incarnation, SessionId};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::{UploadContext, put_chunk};
 use crate::engine::versions::{Purpose, Start, Updated, Versions};
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::storage::format::chunk::ChunkWriter;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;

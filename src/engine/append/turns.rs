@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::engine::versions::Versions;
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::storage::format::manifest::Manifest;
 use crate::types::time::{Clock, monotonic};
 

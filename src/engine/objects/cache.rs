@@ -8,10 +8,10 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
 use crate::engine::error::{Error, Result};
+use crate::runtime::telemetry::count_cache;
 use crate::storage;
 use crate::storage::format::chunk::{Encoded, Footer, open_block};
 use crate::storage::format::index::Page;
-use crate::telemetry::count_cache;
 use crate::types::id::{Incarnation, ObjectId};
 
 /// Index pages, chunk footers and chunk blocks by object id. Ids are never used twice, so no entry is ever stale.

@@ -21,7 +21,7 @@ use crate::engine::versions::{
     Attempt, Change, ManifestVersion, OnResize, Purpose, Start, Updated, Versions,
 };
 use crate::engine::writer_task::WriterTask;
-use crate::memory::{Held, Share};
+use crate::runtime::memory::{Held, Share};
 use crate::storage::feed_role::{FeedRole, Membership};
 use crate::storage::format::due_marker::DueMarker;
 use crate::storage::format::identity::Identity;

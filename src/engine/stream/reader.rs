@@ -8,7 +8,7 @@ use crate::engine::read::records::Batch;
 use crate::engine::stream::Stream;
 use crate::engine::stream::follow::Follow;
 use crate::engine::versions::ManifestVersion;
-use crate::memory::{Held, Share};
+use crate::runtime::memory::{Held, Share};
 use crate::storage::format::manifest::Manifest;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::record::{ReadLimits, SequencedRecord};

@@ -9,9 +9,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use crate::runtime::timeout::until;
 use crate::storage::key;
 use crate::store::{self, Operation, Store};
-use crate::timeout::until;
 use crate::types::id::StreamHash;
 use crate::types::time::{Clock, Deadline, UNCERTAIN_MS_MAX};
 

@@ -56,6 +56,8 @@ use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::places::CopySaver;
 use crate::engine::versions::spare::SpareTail;
+use crate::runtime::telemetry::{COMMITS, count_cache, frequent};
+use crate::runtime::timeout::until;
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::{Reloaded, Versioned, load, reload};
@@ -63,8 +65,6 @@ use crate::storage::format::identity::Identity;
 use crate::storage::format::{manifest::Manifest, tail::Tail};
 use crate::storage::key;
 use crate::store::{self, OUTAGE_WAIT, Operation};
-use crate::telemetry::{COMMITS, count_cache, frequent};
-use crate::timeout::until;
 use crate::types::id::StreamHash;
 use crate::types::time::Deadline;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::cpu;
 use crate::engine::{self, Stream};
+use crate::runtime::cpu;
 use crate::service::Service;
 use crate::service::durable::error::{Error, Result, stream_error};
 use crate::service::durable::{DurableRef, messages::messages};

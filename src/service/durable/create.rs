@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::cpu;
 use crate::engine::{self, ManifestVersion, Stream};
+use crate::runtime::cpu;
 use crate::service::durable::create_request::{Creation, Expected};
 use crate::service::durable::error::{Error, Result, stream_error};
 use crate::service::durable::{

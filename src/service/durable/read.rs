@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::engine::{self, Reader};
-use crate::memory::{Held, Share};
+use crate::runtime::memory::{Held, Share};
 use crate::service::durable::error::{Error, Result, stream_error};
 use crate::service::durable::{DurableRef, Precondition, StreamProperties, durable_state, state_tag};
 use crate::service::{self, Service};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 
 use crate::engine::{self, JournalChanges};
+use crate::runtime::telemetry::{FEED_DELAY, FEED_EVENTS};
 use crate::service::feed::Feed;
 use crate::service::feed::cleanup::Chores;
 use crate::service::feed::journals::{self, Journaled};
@@ -19,7 +20,6 @@ use crate::service::feed::step::Step;
 use crate::service::{Error, Result};
 use crate::storage::format::{feed_marker::Marked, manifest::Manifest};
 use crate::store::{ListQuery, Listed};
-use crate::telemetry::{FEED_DELAY, FEED_EVENTS};
 use crate::types::id::StreamHash;
 use crate::types::record::{AppendInput, Rejection};
 

@@ -43,7 +43,7 @@ pub(crate) use reading::FeedReading;
 pub(crate) use view::View;
 
 use crate::engine::{self, Engine, ManifestVersion, Stream};
-use crate::memory::Share;
+use crate::runtime::memory::Share;
 use crate::service::error::Unfinished;
 use crate::service::feed::{
     collector::Collector,

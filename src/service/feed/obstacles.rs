@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::runtime::telemetry::FEED_OBSTACLES;
 use crate::service::Error;
 use crate::service::feed::Feed;
 use crate::service::feed::leads::NewestLead;
@@ -16,7 +17,6 @@ use crate::storage::frame::Place;
 use crate::storage::placement::is_lost;
 use crate::storage::{self, key};
 use crate::store;
-use crate::telemetry::FEED_OBSTACLES;
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::StreamName;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::{FutureExt, StreamExt};
 
 use crate::engine::{Stream, Wanted};
-use crate::memory::Held;
+use crate::runtime::memory::Held;
 use crate::service::feed::changes::Backlog;
 use crate::service::feed::leads::Leads;
 use crate::service::feed::merge::{Change, Changes, Merge};

@@ -8,6 +8,7 @@ use futures::future::{FutureExt, try_join};
 use quick_cache::sync::Cache;
 
 use crate::engine::{self, Stream};
+use crate::runtime::telemetry::count_cache;
 use crate::service::{self, Service};
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
@@ -15,7 +16,6 @@ use crate::storage::cas::document::load;
 use crate::storage::cas::header::{Document, DocumentHeader};
 use crate::storage::format::identity::Identity;
 use crate::storage::key::StreamKind;
-use crate::telemetry::count_cache;
 use crate::types::id::Incarnation;
 use crate::types::name::StreamName;
 use crate::types::usage::Counter;

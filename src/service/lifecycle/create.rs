@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join;
 
 use crate::engine::{Attempt, ManifestVersion, Stream};
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::service::Service;
 use crate::service::lifecycle::container::Container;
 use crate::storage::cas::header::State;

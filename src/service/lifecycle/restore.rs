@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::engine::{self, Attempt, ManifestVersion, Stream};
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::service::{Error, Service, lifecycle::container::Container};
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::FeedRole;

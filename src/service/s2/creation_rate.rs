@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::types::{name::BasinName, time::Clock};
 
 /// Streams that can be created at once.

@@ -5,7 +5,7 @@
 
 use futures::{StreamExt, TryStreamExt};
 
-use crate::freeze::Stopwatch;
+use crate::runtime::freeze::Stopwatch;
 use crate::service::Service;
 use crate::service::error::{Error, Result};
 use crate::service::lifecycle::end::EntryState;

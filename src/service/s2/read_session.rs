@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cpu;
 use crate::engine::{self, Batch, Reader};
-use crate::memory::{Held, Share};
+use crate::runtime::cpu;
+use crate::runtime::memory::{Held, Share};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::s2::encryption::{BatchPlace, RecordCipher, work_bytes};
 use crate::service::{FeedReading, Notice, Scanned};

@@ -3,9 +3,9 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use crate::cpu;
 use crate::engine::{self, ManifestVersion, Reader, Session, Stream};
-use crate::memory::{Held, Share};
+use crate::runtime::cpu;
+use crate::runtime::memory::{Held, Share};
 use crate::service::FeedReading;
 use crate::service::Service;
 use crate::service::error::{Error, Result, stream_error};

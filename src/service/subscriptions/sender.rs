@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::SemaphorePermit;
 
+use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
 use crate::service::durable::{Append, DurableRef};
 use crate::service::subscriptions::documents::{Documents, Stored};
 use crate::service::subscriptions::error::{Error, Result};
@@ -13,7 +14,6 @@ use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
     Delivery, Entry, Phase, Subscription, retry_pause_ms, wake_stream_key,
 };
-use crate::telemetry::SUBSCRIPTION_DELIVERIES;
 use crate::types::{error::describe, id::Incarnation, limits::BATCH_METERED_BYTES_MAX, time::Deadline};
 
 /// Time for the two commits of an attempt, after which other processes may repeat it.

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 
+use crate::runtime::telemetry::SUBSCRIPTION_LAG;
 use crate::service::Service;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::{documents::Documents, source::Source};
 use crate::storage::format::subscription::{ENTRIES, Entry, Phase};
 use crate::storage::key;
 use crate::store::list_all;
-use crate::telemetry::SUBSCRIPTION_LAG;
 use crate::types::{error::describe, name::ContainerName, time::Deadline};
 
 /// Time for the subscriptions, however close the deadline of the sweep is.

@@ -21,8 +21,8 @@ pub(crate) use relay::Transfer;
 use crate::api::http::forward::relay::{FORWARDED, Outcome, Relay};
 use crate::api::http::forward::{peer::Peer, signer::Signer};
 use crate::api::http::{access::Access, auth::Auth, error::HttpError};
+use crate::runtime::telemetry::FORWARDED_REQUESTS;
 use crate::service::{Service, Writers};
-use crate::telemetry::FORWARDED_REQUESTS;
 use crate::types::access::Operation;
 use crate::types::name::{ContainerName, StreamName};
 

@@ -16,7 +16,7 @@ pub(crate) use address::{Loopback, Receivers};
 
 use crate::api::http::webhooks::address::Reach;
 use crate::api::http::{auth::Auth, root_token::TokenText};
-use crate::freeze::Renewed;
+use crate::runtime::freeze::Renewed;
 use crate::service::subscriptions::Webhooks;
 use crate::types::{error::root_cause, secret::SigningKey, time::Clock};
 

@@ -1,0 +1,365 @@
+//! The commands of the `leat` program: connects the parts that a command needs, and runs it.
+//!
+//! `main.rs` only calls [`main`], because async code would be compiled again for the program.
+//!
+//! Exit codes: 0 success, 1 the command failed, found a problem or was interrupted, 2 wrong usage.
+
+mod backup;
+mod repair;
+mod transfer;
+
+use std::io::{self, Write};
+use std::{net::SocketAddr, process::ExitCode, sync::Arc, time::Duration};
+
+use metrics_exporter_prometheus::PrometheusHandle;
+use tokio::task::JoinHandle;
+
+use crate::api::{self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder, Loopback};
+use crate::config::root_token;
+use crate::config::stores::{self, Both, BoxError, check_is_lost, for_stores, open, open_both};
+use crate::config::{
+    Command, InspectConfig, Invocation, LambdaConfig, LogConfig, RecoverConfig, Role, ServeConfig,
+    SetupConfig, Stores, SweepConfig, UsageError, environment, subscriptions::SubscriptionConfig,
+    tools::Tool,
+};
+use crate::lambda;
+use crate::library::{Leat, Process};
+use crate::runtime::telemetry::{self, OutputFormat, traces::Traces};
+use crate::serve::{self, Certificate, Ended, Shutdown};
+use crate::service::{Options, Service};
+use crate::storage::placement::Placement;
+use crate::storage::startup::{self, OpenMode};
+use crate::sweeper::{self, Sweeper};
+use crate::tools::inspect::Inspector;
+use crate::tools::recover;
+use crate::tools::setup::Setup;
+use crate::types::{error::describe, time::Clock};
+
+/// How often the metrics recorder moves its samples into histogram buckets.
+const METRICS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs the command that the arguments and variables of this process select.
+#[must_use]
+pub fn main() -> ExitCode {
+    if let Err(why) = environment::trim_line_ends() {
+        return usage(&UsageError::Values(vec![why]));
+    }
+    let config = match Invocation::from_process() {
+        Ok(config) => config,
+        Err(error) => return usage(&error),
+    };
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let outcome = match runtime {
+        Ok(runtime) => runtime.block_on(run(config)),
+        Err(error) => Err(error.into()),
+    };
+    outcome.unwrap_or_else(|error| fail(&describe(&*error)))
+}
+
+async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
+    serve::install_crypto();
+    let LogConfig { format, filter, otlp_endpoint } = &config.log;
+    let traces = telemetry::start_log(*format, filter, otlp_endpoint.as_deref())?;
+    for line in environment::misspelled_variables() {
+        tracing::warn!("{line}");
+    }
+    let outcome = match config.command {
+        Command::Role(role) => {
+            Box::pin(run_role(*role, &config.stores, config.subscriptions, traces.clone())).await
+        }
+        Command::Tool(tool) => Box::pin(run_tool(*tool, &config.stores)).await,
+    };
+    if let Some(traces) = traces {
+        traces.flush().await;
+    }
+    outcome
+}
+
+async fn run_role(
+    role: Role,
+    stores: &Stores,
+    subscriptions: SubscriptionConfig,
+    traces: Option<Traces>,
+) -> Result<ExitCode, BoxError> {
+    match role {
+        Role::Serve(serve) => {
+            run_server(serve, stores, subscriptions.webhook_hosts).await.map(|ended| match ended {
+                Ended::Drained => ExitCode::SUCCESS,
+                Ended::TimedOut(connections) => {
+                    fail(&format!("the requests of {connections} connections did not finish in time"))
+                }
+                Ended::Interrupted(connections) => {
+                    fail(&format!("stopped by a second signal, with {connections} open connections"))
+                }
+            })
+        }
+        Role::Lambda(lambda) => Box::pin(run_lambda(lambda, stores, subscriptions, traces)).await,
+        Role::Health(address) => {
+            serve::check_health(&address).await?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Role::Setup(setup) => run_setup(setup, stores).await,
+        Role::Sweep(sweep) => run_sweep(sweep, stores).await,
+        Role::Recover(recover) => run_recover(recover, stores).await,
+        Role::Inspect(inspect) => run_inspect(&inspect, stores).await,
+        Role::SweepFunction(sweep) => run_sweep_function(sweep, stores, subscriptions.queue).await,
+    }
+}
+
+async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
+    match tool {
+        Tool::Backup(config) => Box::pin(backup::run(config, stores)).await,
+        Tool::Completions(script) => Ok(Stdout.write_all(&script).map(|()| ExitCode::SUCCESS)?),
+        Tool::Export(config) => Box::pin(transfer::export(config, stores)).await,
+        Tool::Import(config) => Box::pin(transfer::import(config, stores)).await,
+        Tool::Repair(config) => Box::pin(repair::run(config, stores)).await.map(|()| ExitCode::SUCCESS),
+    }
+}
+
+async fn run_server(
+    config: ServeConfig,
+    stores: &Stores,
+    webhook_hosts: Vec<String>,
+) -> Result<Ended, BoxError> {
+    let mut limits = serve::Limits::of_process();
+    let metrics = telemetry::start_metrics()?;
+    let signals = serve::signals()?;
+    let token = config.service.auth.in_shell();
+    let auth = root_token::load(config.service.auth).await?;
+
+    let clock = Clock::system();
+    let certificate = config.tls.map(|files| Certificate::load(files.cert, files.key, clock.clone()));
+    let certificate = certificate.transpose()?;
+    let tls = certificate.as_ref().map(Certificate::acceptor).transpose()?;
+    let process = Process::Server { sweep_interval: config.sweep_interval };
+    let (store, opened) = open(stores, process.open_mode(), &clock).await?;
+    let listener = serve::listen(&config.listen).await?;
+    let own_address = listener.local_addr()?;
+    let mut options = config.service.options;
+    if let Some(journal) = options.engine.journal.as_mut().filter(|_| stores.main.bucket().is_some()) {
+        journal.address = journal.address.take().or_else(|| address_for_others(own_address, tls.is_some()));
+    }
+    let leat = Leat::start(store, stores, clock, options, process);
+    let is_local = matches!(auth, Auth::Open) && own_address.ip().is_loopback();
+    leat.allow_receivers(&auth, webhook_hosts, if is_local { Loopback::Allowed } else { Loopback::IfNamed });
+    let (service, engine) = (leat.service(), leat.service().engine().options());
+    let address = engine.journal.as_ref().and_then(|journal| journal.address.clone());
+    let forwarder = address
+        .map(|address| Forwarder::new(address, opened.record.id.to_string(), &auth, engine.write_timeout));
+    let forwarder = forwarder.transpose()?;
+    let others = forwarder.clone().map(|forwarder| tokio::spawn(forwarder.find_others(service.clone())));
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let options = ApiOptions {
+        metrics: Some(metrics.clone()),
+        location: config.service.location,
+        auth: auth.clone(),
+        browsers: browser_access(&auth, own_address, config.hosts, config.origins),
+        scheme,
+        long_poll: config.service.long_poll,
+        forwarder,
+        ..leat.api_options()
+    };
+    let app = api::router(service.clone(), options);
+    let url = format!("{scheme}://{own_address}");
+    let data = stores::describe(stores, opened.is_new());
+    // A server without a working stdout still serves requests.
+    drop(Stdout.write_all(serve::banner(&url, &data, &auth, &token).as_bytes()));
+
+    let metrics_task = tokio::spawn(maintain_metrics(metrics));
+    let certificate_task = certificate.map(|certificate| tokio::spawn(certificate.maintain()));
+    let token_task = tokio::spawn(root_token::maintain(auth));
+    let shutdown =
+        Shutdown { signals, draining: leat.draining().clone(), drain_timeout: config.drain_timeout };
+    limits.memory = service.memory().clone();
+    let ended = serve::run(listener, app, tls, limits, shutdown).await;
+    others.iter().for_each(JoinHandle::abort);
+    leat.stop(config.drain_timeout).await;
+    if !matches!(ended, Ended::Interrupted(_)) {
+        leat.hand_over().await;
+    }
+    [metrics_task, token_task].iter().chain(&certificate_task).for_each(JoinHandle::abort);
+    Ok(ended)
+}
+
+/// The URL at which other servers reach this one. With a certificate, they need the name in it, so it must be configured.
+fn address_for_others(own: SocketAddr, has_certificate: bool) -> Option<String> {
+    let address = serve::reachable_address(own).filter(|_| !has_certificate)?;
+    Some(format!("http://{address}"))
+}
+
+/// Web pages must not use a server that everybody on the machine may use.
+fn browser_access(auth: &Auth, address: SocketAddr, hosts: Vec<String>, origins: Allowed) -> BrowserAccess {
+    match auth {
+        Auth::Token(_) => BrowserAccess::default(),
+        Auth::Open if address.ip().is_loopback() => {
+            BrowserAccess { hosts: Allowed::LocalAnd(hosts), origins }
+        }
+        // The names of a server in a network are not known.
+        Auth::Open => BrowserAccess { hosts: Allowed::All, origins },
+    }
+}
+
+/// Runs without listener and banner: AWS Lambda passes the requests.
+async fn run_lambda(
+    config: LambdaConfig,
+    stores: &Stores,
+    subscriptions: SubscriptionConfig,
+    traces: Option<Traces>,
+) -> Result<ExitCode, BoxError> {
+    let metrics = lambda::EmbeddedMetrics::start(config.name)?;
+    let clock = Clock::system();
+    let auth = async { root_token::load(config.service.auth).await.map_err(BoxError::from) };
+    let open = Box::pin(open(stores, Process::Function.open_mode(), &clock));
+    let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
+    let leat = Leat::start(store, stores, clock.clone(), config.service.options, Process::Function);
+    leat.allow_receivers(&auth, subscriptions.webhook_hosts, Loopback::Never);
+    let service = leat.service().clone();
+    service.set_delivery_queue(Arc::new(lambda::Queue(subscriptions.queue.clone())));
+    if let Some(queue) = subscriptions.queue.filter(|_| subscriptions.is_delivery_function) {
+        Box::pin(lambda::run_deliveries(service, queue, clock, &metrics)).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let options = ApiOptions {
+        location: config.service.location,
+        auth,
+        long_poll: config.service.long_poll,
+        ..leat.api_options()
+    };
+    let app = api::router(service.clone(), options);
+    let LambdaConfig { responses, concurrency_max, .. } = config;
+    lambda::run(app, service, clock, lambda::Options { responses, concurrency_max, metrics, traces }).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_sweep_function(
+    config: SweepConfig,
+    stores: &Stores,
+    queue: Option<String>,
+) -> Result<ExitCode, BoxError> {
+    // The sweep can run before the first request creates the store.
+    lambda::run_sweeps(sweeper(config, stores, OpenMode::ReuseProbe, Some(lambda::Queue(queue))).await?)
+        .await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_setup(config: SetupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let mut setup = Setup::new(&stores.main, config, Box::new(Stdout)).await;
+    setup.bucket().await?;
+    if let Some(express) = stores.separate_express() {
+        setup.express_bucket(express).await?;
+    }
+    if setup.should_probe()? {
+        let modes = [OpenMode::Probe; 2];
+        let opened = open_both(stores, modes, &Clock::system()).await;
+        match opened.and_then(|both| Ok((both.express.transpose()?, both.main, both.opened))) {
+            Ok((express, main, opened)) => {
+                let known = startup::check_express(&main, express.as_ref(), modes[0]).await;
+                setup.probed(Ok(opened))?;
+                setup.express_store(known)?;
+            }
+            Err(error) => setup.probed(Err(error))?,
+        }
+    }
+    Ok(if setup.end()? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn run_sweep(config: SweepConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let mode = if config.dry_run { OpenMode::ReadOnly } else { OpenMode::Existing };
+    let done = sweeper(config, stores, mode, None).await?.sweep_once(None).await?;
+    report(config.format, &done)?;
+    Ok(if done.is_successful() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn run_recover(config: RecoverConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let Both { store, main, express, .. } =
+        open_both(stores, [OpenMode::ReuseProbe; 2], &Clock::system()).await?;
+    let express = express.transpose()?;
+    if let Some(express) = &express {
+        main.claim(express, &express.record)?;
+        check_is_lost(&main, express).await?;
+    }
+    let is_dry_run = config.dry_run;
+    let outcome = recover::run(store, config, &mut Stdout).await?;
+    if outcome == recover::Outcome::Cancelled {
+        return Ok(ExitCode::FAILURE);
+    }
+    if let Some(express) = express.filter(|_| !is_dry_run) {
+        // It may be a new one.
+        startup::join_express(&main, &express).await?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let (container, stream) = (config.container.as_ref(), config.stream.as_ref());
+    let (store, opened) = open(stores, OpenMode::ReadOnly, &Clock::system()).await?;
+    let inspector = Inspector::new(Arc::new(Placement::new(store)), opened.record);
+    if config.verify {
+        let verification = inspector.verify_with_progress(container, stream).await?;
+        report(config.format, &verification)?;
+        return Ok(if verification.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+    }
+    report(config.format, &inspector.overview(container, stream).await?)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes a report to stdout.
+fn report<R: std::fmt::Display + serde::Serialize>(format: OutputFormat, report: &R) -> io::Result<()> {
+    let text = match format {
+        OutputFormat::Text => report.to_string(),
+        OutputFormat::Json => serde_json::to_string(report)? + "\n",
+    };
+    Stdout.write_all(text.as_bytes())
+}
+
+/// Standard output. Ignores that the reader has closed the pipe, as `leat inspect | head` does.
+struct Stdout;
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()) {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
+            _ => Ok(bytes.len()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+async fn sweeper(
+    config: SweepConfig,
+    stores: &Stores,
+    mode: OpenMode,
+    queue: Option<lambda::Queue>,
+) -> Result<Sweeper, BoxError> {
+    let clock = Clock::system();
+    let (store, _) = open(stores, mode, &clock).await?;
+    let service = Service::new(store, clock, for_stores(Options::default(), stores));
+    if let Some(queue) = queue {
+        service.set_delivery_queue(Arc::new(queue));
+    }
+    let SweepConfig { dry_run, visits_max, .. } = config;
+    let options = sweeper::Options { dry_run, visits_max, ..sweeper::Options::default() };
+    Ok(Sweeper::new(service, options))
+}
+
+async fn maintain_metrics(metrics: PrometheusHandle) {
+    let mut ticks = tokio::time::interval(METRICS_INTERVAL);
+    loop {
+        ticks.tick().await;
+        metrics.run_upkeep();
+    }
+}
+
+fn usage(error: &UsageError) -> ExitCode {
+    // An error of stdout or stderr cannot be reported.
+    drop(error.print());
+    ExitCode::from(error.exit_code())
+}
+
+fn fail(line: &str) -> ExitCode {
+    drop(writeln!(io::stderr(), "error: {line}"));
+    ExitCode::FAILURE
+}

@@ -1,0 +1,249 @@
+//! Memory budget: what clients can make the process hold, such as request bodies, queued appends and responses.
+//!
+//! Each consumer, for example a connection or a stream, may hold as much as is still free. So one that is stuck holds at
+//! most half of the budget, two hold a third each, and there is always some left for others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::runtime::telemetry::frequent::HELD_MEMORY;
+
+/// Budget of the process. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Budget(Arc<Pool>);
+
+#[derive(Debug)]
+struct Pool {
+    bytes_max: usize,
+    held: Mutex<usize>,
+    released: Notify,
+}
+
+/// Part of the budget that one consumer may use. Clones belong to the same consumer.
+#[derive(Clone, Debug)]
+pub struct Share(Arc<Consumer>);
+
+#[derive(Debug)]
+struct Consumer {
+    budget: Budget,
+    held: Mutex<usize>,
+}
+
+// Part of the public API. The locks of `parking_lot` do not have this trait.
+impl std::panic::RefUnwindSafe for Pool {}
+impl std::panic::RefUnwindSafe for Consumer {}
+
+/// Memory that counts against the budget until this is dropped.
+#[derive(Debug)]
+#[must_use = "the memory is released when this is dropped"]
+pub struct Held {
+    share: Share,
+    bytes: usize,
+}
+
+/// The budget was used up for too long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the server has no memory left for this request; try again later, or set a higher --memory-mib")]
+pub struct OutOfMemory;
+
+impl Budget {
+    /// Creates a budget of this size.
+    #[must_use]
+    pub fn new(bytes_max: usize) -> Self {
+        Self(Arc::new(Pool { bytes_max, held: Mutex::default(), released: Notify::new() }))
+    }
+
+    /// Size in bytes.
+    #[must_use]
+    pub fn bytes_max(&self) -> usize {
+        self.0.bytes_max
+    }
+
+    /// Whether less than a quarter is free.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        *self.0.held.lock() > self.0.bytes_max / 4 * 3
+    }
+
+    /// Creates the share of a new consumer.
+    #[must_use]
+    pub fn share(&self) -> Share {
+        Share(Arc::new(Consumer { budget: self.clone(), held: Mutex::default() }))
+    }
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(256 * 1024 * 1024)
+    }
+}
+
+impl Share {
+    /// Number of bytes that the consumer holds.
+    #[must_use]
+    pub fn held(&self) -> usize {
+        *self.0.held.lock()
+    }
+
+    /// Takes memory if the consumer may have it now.
+    pub fn try_take(&self, bytes: usize) -> Option<Held> {
+        let pool = &self.0.budget.0;
+        // A request that needs more than everything waits until it is alone.
+        let bytes = bytes.min(pool.bytes_max);
+        let (mut held, mut own) = (pool.held.lock(), self.0.held.lock());
+        let free = pool.bytes_max.saturating_sub(*held);
+        let is_allowed = bytes <= free && (*own == 0 || *own + bytes <= free);
+        is_allowed.then(|| {
+            *held += bytes;
+            *own += bytes;
+            if bytes > 0 {
+                HELD_MEMORY.with(|gauge| gauge.set(*held as f64));
+            }
+            Held { share: self.clone(), bytes }
+        })
+    }
+
+    /// Takes memory as soon as the consumer may have it.
+    pub async fn take(&self, bytes: usize) -> Held {
+        loop {
+            let mut released = std::pin::pin!(self.0.budget.0.released.notified());
+            released.as_mut().enable();
+            if let Some(held) = self.try_take(bytes) {
+                return held;
+            }
+            released.await;
+        }
+    }
+
+    /// The same, with a time limit.
+    pub async fn take_within(&self, bytes: usize, longest: Duration) -> Result<Held, OutOfMemory> {
+        tokio::time::timeout(longest, self.take(bytes)).await.map_err(|_elapsed| OutOfMemory)
+    }
+}
+
+impl Held {
+    /// Adds more memory of the same consumer.
+    pub fn add(&mut self, mut more: Self) {
+        self.bytes += std::mem::take(&mut more.bytes);
+    }
+
+    /// Number of bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Holds this data. The memory is released when the last copy of the data is dropped.
+    #[must_use]
+    pub fn keep(mut self, data: Bytes) -> Bytes {
+        self.shrink(data.len());
+        Bytes::from_owner(HeldBytes { data, _held: self })
+    }
+
+    /// Releases what is not needed.
+    pub fn shrink(&mut self, bytes: usize) {
+        if let Some(unused) = self.bytes.checked_sub(bytes) {
+            self.release(unused);
+        }
+    }
+
+    fn release(&mut self, bytes: usize) {
+        if bytes == 0 {
+            return;
+        }
+        self.bytes -= bytes;
+        let pool = &self.share.0.budget.0;
+        let mut held = pool.held.lock();
+        *held -= bytes;
+        *self.share.0.held.lock() -= bytes;
+        HELD_MEMORY.with(|gauge| gauge.set(*held as f64));
+        drop(held);
+        pool.released.notify_waiters();
+    }
+}
+
+/// Holds the data of a response, if it needs memory: see [`Held::keep`].
+#[must_use]
+pub fn keep_until_sent(held: Option<Held>, data: impl Into<Bytes>) -> Bytes {
+    match held {
+        Some(held) => held.keep(data.into()),
+        None => data.into(),
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.release(self.bytes);
+    }
+}
+
+struct HeldBytes {
+    data: Bytes,
+    _held: Held,
+}
+
+impl AsRef<[u8]> for HeldBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+/// Memory that this process may use, in bytes: that of its container, or of the machine.
+#[must_use]
+pub fn of_machine() -> Option<usize> {
+    let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
+    let limit = limits.into_iter().filter_map(|file| number(&std::fs::read_to_string(file).ok()?)).min();
+    let machine = std::fs::read_to_string("/proc/meminfo").ok();
+    let machine = machine.and_then(|text| number(text.strip_prefix("MemTotal:")?)?.checked_mul(1_024));
+    [limit, machine].into_iter().flatten().min()
+}
+
+fn number(text: &str) -> Option<usize> {
+    text.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    const MIB: usize = 1024 * 1024;
+
+    #[test]
+    fn stuck_consumers_leave_memory_for_others() {
+        let budget = Budget::new(64 * MIB);
+        let fill = |share: &Share| std::iter::from_fn(|| share.try_take(MIB)).collect::<Vec<_>>();
+        let (first, second, third) = (budget.share(), budget.share(), budget.share());
+        let held = fill(&first);
+        assert_eq!(held.len(), 32);
+        let others = fill(&second);
+        assert_eq!(others.len(), 16);
+        assert_eq!(fill(&third).len(), 8);
+        drop((held, others));
+        assert_eq!((first.held(), *budget.0.held.lock()), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn a_consumer_waits_until_memory_is_released() {
+        let budget = Budget::new(64 * MIB);
+        let (one, other) = (budget.share(), budget.share());
+        let all = one.take(1_000 * MIB).await;
+        assert_eq!(all.bytes(), 64 * MIB);
+        let mut waiting = Box::pin(other.take(MIB));
+        assert!((&mut waiting).now_or_never().is_none());
+        let soon = Duration::from_millis(5);
+        assert_eq!(other.take_within(MIB, soon).await.err(), Some(OutOfMemory));
+        let data = all.keep(Bytes::from_static(b"abc"));
+        let copy = data.clone();
+        assert_eq!((waiting.await.bytes(), one.held()), (MIB, 3));
+        drop(data);
+        assert_eq!((one.held(), &*copy), (3, &b"abc"[..]));
+        drop(copy);
+        assert_eq!(one.held(), 0);
+    }
+}

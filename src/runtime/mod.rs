@@ -1,0 +1,7 @@
+//! Services of the process: memory budget, timeouts, freezes, long computations, telemetry.
+
+pub(crate) mod cpu;
+pub(crate) mod freeze;
+pub mod memory;
+pub mod telemetry;
+pub(crate) mod timeout;

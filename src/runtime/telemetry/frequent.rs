@@ -1,0 +1,44 @@
+//! Metrics that each append changes. Looking them up each time would take longer than changing them.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+
+use crate::runtime::telemetry::{CACHE_REQUESTS, COMMIT_BATCHES, COMMIT_RECORDS, COMMITS, MEMORY_HELD};
+
+pub(crate) static CONTAINER_HITS: Frequent<Counter> =
+    Frequent::new(|| counter!(CACHE_REQUESTS, "cache" => "container", "result" => "hit"));
+pub(crate) static JOURNALED_COMMITS: Frequent<Counter> =
+    Frequent::new(|| counter!(COMMITS, "outcome" => "journaled"));
+pub(crate) static BATCHES_OF_COMMITS: Frequent<Histogram> = Frequent::new(|| histogram!(COMMIT_BATCHES));
+pub(crate) static RECORDS_OF_COMMITS: Frequent<Histogram> = Frequent::new(|| histogram!(COMMIT_RECORDS));
+pub(crate) static HELD_MEMORY: Frequent<Gauge> = Frequent::new(|| gauge!(MEMORY_HELD));
+
+/// Whether Leat has installed the recorder. A program that uses the library may install one at any time.
+static HAS_RECORDER: AtomicBool = AtomicBool::new(false);
+
+/// Declares that the recorder will not change any more.
+pub(super) fn keep_handles() {
+    HAS_RECORDER.store(true, Ordering::Release);
+}
+
+/// A metric, and its handle once that stays valid.
+pub(crate) struct Frequent<T> {
+    find: fn() -> T,
+    kept: OnceLock<T>,
+}
+
+impl<T> Frequent<T> {
+    const fn new(find: fn() -> T) -> Self {
+        Self { find, kept: OnceLock::new() }
+    }
+
+    /// Changes the metric.
+    pub(crate) fn with(&self, change: impl FnOnce(&T)) {
+        match HAS_RECORDER.load(Ordering::Acquire) {
+            true => change(self.kept.get_or_init(self.find)),
+            false => change(&(self.find)()),
+        }
+    }
+}

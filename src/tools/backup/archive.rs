@@ -1,0 +1,193 @@
+//! Reads and writes the objects of a backup.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, future::ready, stream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::runtime::cpu;
+use crate::storage;
+use crate::storage::format::backup::{self, GENERATIONS, Generation, Pack, PackRef, Row};
+use crate::storage::format::salvage::{self, Slot};
+use crate::storage::format::{chunk::read_records, index::Ref};
+use crate::storage::{cas::document::Versioned, frame::Damaged};
+use crate::store::{self, ETag, Store};
+use crate::tools::backup::{Error, Result};
+use crate::tools::progress::Progress;
+use crate::tools::walk;
+use crate::types::error::describe;
+use crate::types::id::{Incarnation, ObjectId};
+
+/// Chunks of one stream that are copied at the same time.
+pub(super) const CHUNKS_AT_ONCE: usize = 32;
+const PACK_BYTES: u64 = 4 * 1024 * 1024;
+/// Memory for the chunks of all streams.
+const CHUNKS_BYTES_MAX: u32 = 48 * 1024 * 1024;
+/// Memory that a small chunk counts for, which limits the number of connections.
+const CHUNK_BYTES_MIN: u32 = CHUNKS_BYTES_MAX / 64;
+/// Times that a version of a generation is sent, and the pause between two.
+const SENDS_MAX: usize = 6;
+const SEND_PAUSE: Duration = Duration::from_millis(500);
+
+/// The object store of a backup.
+#[derive(Clone, Debug)]
+pub(super) struct Archive {
+    pub(super) store: Arc<dyn Store>,
+    pub(super) pack_bytes: u64,
+    pub(super) shows_progress: bool,
+    corrects_bits: bool,
+    memory: Arc<Semaphore>,
+}
+
+/// An intact chunk in memory.
+pub(super) struct Chunk {
+    pub(super) bytes: Bytes,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl Archive {
+    pub(super) fn new(store: Arc<dyn Store>) -> Self {
+        let memory = Arc::new(Semaphore::new(CHUNKS_BYTES_MAX as usize));
+        Self { store, pack_bytes: PACK_BYTES, shows_progress: false, corrects_bits: true, memory }
+    }
+
+    /// The same backup, for a reader to which a flipped bit in a generation or pack is damage.
+    pub(super) fn strict(&self) -> Self {
+        Self { corrects_bits: false, ..self.clone() }
+    }
+
+    pub(super) fn progress(&self, show: impl FnOnce() -> Progress) -> Progress {
+        if self.shows_progress { show() } else { Progress::default() }
+    }
+
+    /// Keys of all generations, oldest first.
+    pub(super) async fn generations(&self) -> Result<Vec<String>> {
+        let keys = walk::objects(&*self.store, GENERATIONS, None).map_ok(|listed| listed.key);
+        Ok(keys.try_filter(|key| ready(backup::started_ms(key).is_some())).try_collect().await?)
+    }
+
+    /// Loads a generation; `None` if it was pruned.
+    pub(super) async fn load(&self, key: &str) -> Result<Option<Versioned<Generation>>> {
+        let Some(object) = self.store.get(key).await? else { return Ok(None) };
+        let decode = if self.corrects_bits { backup::decode_corrected } else { backup::decode };
+        let doc: Generation = decode(&object.bytes).map_err(|why| Error::damaged(key, why))?;
+        check_key(key, &doc.key())?;
+        Ok(Some(Versioned { doc, etag: object.etag }))
+    }
+
+    /// Loads a generation; `None` if it was pruned or is damaged.
+    pub(super) async fn load_readable(&self, key: &str) -> Result<Option<Versioned<Generation>>> {
+        match self.load(key).await {
+            Err(error) if error.is_damage() => {
+                tracing::warn!(error = describe(&error), "skipping a generation");
+                Ok(None)
+            }
+            loaded => loaded,
+        }
+    }
+
+    /// All generations that can be read, oldest first.
+    pub(super) async fn load_all(&self) -> Result<Vec<Generation>> {
+        let load = |key: String| async move { self.load_readable(&key).await };
+        let loads = stream::iter(self.generations().await?).map(load).buffered(CHUNKS_AT_ONCE).boxed();
+        loads.try_filter_map(|found| ready(Ok(found.map(|found| found.doc)))).try_collect().await
+    }
+
+    /// Writes the version of a generation that follows `base`.
+    pub(super) async fn commit(&self, generation: &Generation, base: Option<&ETag>) -> Result<ETag> {
+        let (key, bytes, mut last) = (generation.key(), generation.encode(), None);
+        for _ in 0..SENDS_MAX {
+            let sent = match base {
+                None => self.store.create(&key, bytes.clone()).await,
+                Some(base) => self.store.replace(&key, bytes.clone(), base).await,
+            };
+            match sent {
+                Ok(_) | Err(store::Error::Refused { .. }) => return Ok(sent?),
+                Err(error) => last = Some(Box::new(error)),
+            }
+            match self.store.get(&key).await {
+                Ok(Some(found)) if found.bytes == bytes => return Ok(found.etag),
+                Ok(found) if found.as_ref().map(|found| &found.etag) != base => {
+                    let why = "another process has continued or pruned this generation: run the backup again";
+                    return Err(Error::Refused(why.to_owned()));
+                }
+                Ok(_) | Err(_) => tokio::time::sleep(SEND_PAUSE).await,
+            }
+        }
+        Err(storage::Error::Indefinite { key, why: "the store gave no clear answer", source: last }.into())
+    }
+
+    pub(super) async fn load_pack(&self, pack: &PackRef) -> Result<Vec<Row>> {
+        let bytes = read(&*self.store, &pack.key, pack.bytes).await?;
+        let decode = if self.corrects_bits { backup::decode_corrected::<Pack> } else { backup::decode };
+        let found = cpu::run(bytes.len(), move || decode(&bytes)).await;
+        let found = found.map_err(|why| Error::damaged(&pack.key, why))?;
+        check_key(&pack.key, &found.key)?;
+        Ok(found.rows)
+    }
+
+    pub(super) async fn put_pack(&self, generation: &Generation, rows: Vec<Row>) -> Result<PackRef> {
+        let key = backup::object_key(&generation.run, ObjectId::fresh());
+        let row_bytes = rows.iter().map(Row::bytes).sum();
+        let names_chunks = rows.iter().any(|row| !row.runs.is_empty());
+        let pack = Pack { key: key.clone(), rows };
+        let encoded = cpu::run(usize::MAX, move || pack.encode()).await;
+        let bytes = encoded.len() as u64;
+        self.store.put(&key, encoded).await?;
+        Ok(PackRef { key, bytes, row_bytes, written_ms: generation.began_ms(), names_chunks })
+    }
+
+    pub(super) async fn has_chunk(&self, key: &str) -> Result<bool> {
+        let _connection = self.memory.acquire_many(CHUNK_BYTES_MIN).await;
+        Ok(self.store.get_range(key, 0..1).await?.is_some())
+    }
+
+    /// Loads a chunk of an incarnation from the backup or from its store, and checks all its records.
+    pub(super) async fn load_chunk(
+        &self,
+        from: &dyn Store,
+        key: &str,
+        r: Ref,
+        of: Incarnation,
+    ) -> Result<Chunk> {
+        let memory = self.reserve(&r).await;
+        let bytes = read(from, key, r.chunk_bytes()).await?;
+        let checked = cpu::run(bytes.len(), move || read_records(&bytes, &r, of, |_, _| ()).map(|()| bytes));
+        Ok(Chunk { bytes: checked.await.map_err(|why| Error::damaged(key, why))?, _memory: memory })
+    }
+
+    /// Loads the records of a chunk from the backup or a store, or what is left of them. They count as memory until the permit is dropped.
+    pub(super) async fn salvage_chunk(
+        &self,
+        from: &dyn Store,
+        key: &str,
+        (r, of): (Ref, Incarnation),
+    ) -> Result<(Vec<Slot>, OwnedSemaphorePermit)> {
+        let memory = self.reserve(&r).await;
+        let bytes = match read(from, key, r.chunk_bytes()).await {
+            Err(error) if error.is_damage() => Bytes::new(),
+            bytes => bytes?,
+        };
+        Ok((cpu::run(bytes.len(), move || salvage::records(&bytes, &r, of)).await, memory))
+    }
+
+    async fn reserve(&self, chunk: &Ref) -> OwnedSemaphorePermit {
+        let size = u32::try_from(chunk.chunk_bytes()).unwrap_or(u32::MAX);
+        let memory = self.memory.clone().acquire_many_owned(size.clamp(CHUNK_BYTES_MIN, CHUNKS_BYTES_MAX));
+        memory.await.expect("the semaphore is never closed")
+    }
+}
+
+/// Reads an object as a range, whose time limit grows with its size.
+async fn read(store: &dyn Store, key: &str, bytes: u64) -> Result<Bytes> {
+    store.get_range(key, 0..bytes).await?.ok_or_else(|| missing(key))
+}
+
+pub(super) fn missing(key: &str) -> Error {
+    Error::damaged(key, Damaged::new("object", "it is missing"))
+}
+
+fn check_key(key: &str, own: &str) -> Result<()> {
+    if key == own { Ok(()) } else { Err(Error::damaged(key, Damaged::new("backup", "it is another object"))) }
+}

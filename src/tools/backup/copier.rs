@@ -1,0 +1,197 @@
+//! Copies one consistent version of a stream into a backup, and compares it with earlier ones.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::engine::{Engine, ManifestVersion};
+use crate::storage::cas::header::Document;
+use crate::storage::format::backup::{self, Row};
+use crate::storage::format::{identity::Identity, index::Ref, manifest::Manifest};
+use crate::storage::{self, lost_stream::LostStream};
+use crate::tools::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
+use crate::tools::backup::loss::{StreamState, flatten};
+use crate::tools::backup::{Error, Result, earlier::EarlierRow, feed::without_progress};
+use crate::tools::progress::Progress;
+use crate::tools::walk::{self, FoundStream};
+use crate::types::{durable::Unusable, id::ObjectId};
+
+/// Versions that are tried while the sweeper replaces the chunks of a stream.
+const VERSIONS_MAX: usize = 64;
+
+/// For each chunk that the backup has, the run that has copied it.
+type Copied = HashMap<ObjectId, String>;
+
+/// Copies the streams of one run.
+pub(super) struct Copier {
+    pub(super) archive: Archive,
+    pub(super) source: Engine,
+    pub(super) run: String,
+    pub(super) started_ms: u64,
+    /// Time by which lost records count as expired. It is the start of the previous run, so that one wrong clock gives up nothing.
+    pub(super) expired_ms: u64,
+    /// Whether an interrupted process may have copied chunks for this run.
+    pub(super) is_resumed: bool,
+    /// Whether the chunks that the parent has are copied again.
+    pub(super) is_full: bool,
+    pub(super) written_bytes: AtomicU64,
+    pub(super) progress: Progress,
+}
+
+/// What a run has found under the name of a stream.
+pub(super) struct CopiedStream {
+    /// `None` if the stream does not exist.
+    pub(super) row: Option<Row>,
+    /// For each earlier row, the first record that the store has lost.
+    pub(super) lost_from: Vec<Option<u64>>,
+    /// An earlier stream of that name whose manifest was lost.
+    pub(super) former: Option<LostStream>,
+}
+
+impl Copier {
+    /// Copies a stream, and compares it with its earlier rows.
+    pub(super) async fn copy(
+        &self,
+        key: &str,
+        found: FoundStream,
+        earlier: &[EarlierRow],
+    ) -> Result<CopiedStream> {
+        let FoundStream { identity, entries, version } = found;
+        let mut version = version?;
+        let (store, current) = (&**self.source.store(), version.as_ref().map(|version| &version.doc));
+        let former = LostStream::find_among(store, &identity, &entries, current).await?;
+        if former.is_some() && version.is_none() {
+            return Err(missing(&Manifest::key(&identity)));
+        }
+        let previous = earlier.iter().find(|of| of.is_of_parent && !self.is_full).map(|of| &of.row);
+        let row = self.copy_newest(key, &identity, &mut version, previous).await?;
+        let mut lost_from = Vec::new();
+        for earlier in earlier {
+            lost_from.push(match row.as_ref() == Some(&earlier.row) {
+                true => None,
+                false => {
+                    Box::pin(self.first_lost(earlier, (&identity, version.clone()), row.as_ref())).await?
+                }
+            });
+        }
+        Ok(CopiedStream { row, lost_from, former })
+    }
+
+    /// The first record of an earlier row that the new one lacks, although no user has removed it.
+    async fn first_lost(
+        &self,
+        earlier: &EarlierRow,
+        (identity, mut version): (&Identity, Option<Arc<ManifestVersion>>),
+        row: Option<&Row>,
+    ) -> Result<Option<u64>> {
+        let mut saved = StreamState::of_row(&self.archive, &earlier.row)?;
+        // Its basin or bucket was deleted and created again, or has lost its record.
+        if let Some(former) = saved.manifest.identity.as_ref().filter(|former| *former != identity) {
+            version = match walk::load_stream(&self.source, former).await.map_err(Error::from) {
+                Err(error) if error.is_damage() => None,
+                loaded => loaded?,
+            };
+        }
+        let (header, now_ms) = (&saved.manifest.header, self.source.clock().now_ms());
+        let is_deleted = version.is_some_and(|now| {
+            let has_ended = now.doc.header.incarnation != header.incarnation
+                || !now.doc.header.is_live()
+                || row.is_none() && !exists(&now, now_ms);
+            // An old copy of the manifest has the same lineage.
+            let is_earlier =
+                now.doc.header.has_lineage_of(header) && now.doc.header.version < earlier.row.version;
+            has_ended && !is_earlier && !now.doc.header.was_lost_since(header)
+        });
+        match row {
+            // The operator may delete what is left of a stream to make room for its restore.
+            _ if is_deleted && !earlier.is_reported => Ok(None),
+            Some(row) => {
+                saved.first_lost(&mut StreamState::of_row(&self.archive, row)?, self.expired_ms).await
+            }
+            None => Ok((!saved.has_expired(self.expired_ms)).then(|| saved.manifest.log.last_trim())),
+        }
+    }
+
+    /// Copies the chunks that the `previous` row does not have, and yields the new row; `None` if the stream does not exist. Leaves
+    /// the version that it has copied in `version`.
+    async fn copy_newest(
+        &self,
+        key: &str,
+        identity: &Identity,
+        version: &mut Option<Arc<ManifestVersion>>,
+        previous: Option<&Row>,
+    ) -> Result<Option<Row>> {
+        let mut copied = Copied::new();
+        if let Some(row) = previous {
+            let saved = row.manifest().map_err(|why| Error::damaged(key, why))?;
+            copied.extend(backup::chunks(&saved).map(|chunk| chunk.id).zip(row.runs.iter().cloned()));
+        }
+        // A time before the version was loaded. Later, its retention may have been extended.
+        let (mut at_ms, mut last_damage) = (self.started_ms, String::new());
+        for _ in 0..VERSIONS_MAX {
+            let Some(current) = version.as_ref().filter(|version| exists(version, at_ms)) else {
+                return Ok(None);
+            };
+            match self.copy_version(key, &without_progress(&current.doc), at_ms, &mut copied).await {
+                // An object that the next version still names was not removed by the sweeper.
+                Err(error) if error.is_damage() && error.to_string() != last_damage => {
+                    last_damage = error.to_string();
+                }
+                // Visits of the sweeper are no changes.
+                row => {
+                    let row = row?;
+                    let same = previous.filter(|of| (&of.document, &of.runs) == (&row.document, &row.runs));
+                    return Ok(Some(same.cloned().unwrap_or(row)));
+                }
+            }
+            at_ms = self.source.clock().now_ms();
+            *version = walk::load_stream(&self.source, identity).await?;
+        }
+        let stream = backup::Subject::describe(key);
+        Err(Error::Refused(format!("{stream} changes faster than it can be copied: run the backup again")))
+    }
+
+    async fn copy_version(
+        &self,
+        key: &str,
+        version: &Manifest,
+        at_ms: u64,
+        copied: &mut Copied,
+    ) -> Result<Row> {
+        if version.header.min_writer > version.header.writer() {
+            let (key, min_writer) = (storage::key::manifest(&version.hash), version.header.min_writer);
+            return Err(storage::Error::NewerFormat { key, min_writer }.into());
+        }
+        let saved = flatten(&**self.source.store(), version, at_ms).await?;
+        let new: Vec<_> = backup::chunks(&saved).filter(|chunk| !copied.contains_key(&chunk.id)).collect();
+        let mut copies =
+            stream::iter(new).map(|chunk| self.copy_chunk(version, chunk)).buffered(CHUNKS_AT_ONCE);
+        while let Some(id) = copies.try_next().await? {
+            copied.insert(id, self.run.clone());
+        }
+        let runs = backup::chunks(&saved).map(|chunk| copied.get(&chunk.id).unwrap_or(&self.run).clone());
+        let metered_bytes = Some(saved.metered_bytes());
+        let version = version.header.version;
+        Ok(Row { runs: runs.collect(), metered_bytes, version, ..Row::new(key.to_owned(), &saved.encode()) })
+    }
+
+    async fn copy_chunk(&self, version: &Manifest, r: Ref) -> Result<ObjectId> {
+        let (incarnation, to) = (version.header.incarnation, backup::object_key(&self.run, r.id));
+        if self.is_resumed && self.archive.has_chunk(&to).await? {
+            return Ok(r.id);
+        }
+        let from = r.key(&version.hash, incarnation);
+        let chunk = self.archive.load_chunk(&**self.source.store(), &from, r, incarnation).await?;
+        self.archive.store.put(&to, chunk.bytes.clone()).await?;
+        self.written_bytes.fetch_add(r.chunk_bytes(), Ordering::Relaxed);
+        self.progress.add_bytes(r.chunk_bytes());
+        Ok(r.id)
+    }
+}
+
+fn exists(version: &Arc<ManifestVersion>, at_ms: u64) -> bool {
+    let usable = version.doc.log.durable.as_deref().map(|durable| durable.check_usable(at_ms));
+    version.doc.header.is_live() && !matches!(usable, Some(Err(Unusable::BeingCreated | Unusable::Expired)))
+}

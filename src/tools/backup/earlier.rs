@@ -1,0 +1,123 @@
+//! The earlier generations with which a run compares the store.
+//!
+//! Usually that is its parent alone. Others have records that the parent lacks, or may have them because they were made at the
+//! same time. Where one cannot be read, the generations before it take its place.
+
+use crate::storage::format::backup::{Generation, Row, Section};
+use crate::tools::backup::{Result, archive::Archive, table::Parent};
+
+/// A row of an earlier generation.
+pub(super) struct EarlierRow {
+    pub(super) row: Row,
+    /// Key of the generation.
+    pub(super) generation: String,
+    pub(super) began_ms: u64,
+    /// Whether a new generation may name its objects (I-23).
+    pub(super) is_of_parent: bool,
+    /// Whether a later generation keeps its generation, perhaps because of this row.
+    pub(super) is_reported: bool,
+}
+
+/// Reads the rows of some generations in the order of their keys.
+pub(super) struct Earlier {
+    archive: Archive,
+    parent: Option<String>,
+    /// The parent comes first. The sections of each are in its reader.
+    tables: Vec<(Generation, Parent)>,
+    /// Keys of all generations that were requested.
+    requested: Vec<String>,
+    pub(super) sections_of_parent: Vec<Section>,
+}
+
+impl Earlier {
+    /// Loads the predecessors of a generation.
+    pub(super) async fn of(archive: &Archive, generation: &Generation) -> Result<Self> {
+        let (tables, requested, sections_of_parent) = Default::default();
+        let (archive, parent) = (archive.clone(), generation.parent.clone());
+        let mut earlier = Self { archive, parent, tables, requested, sections_of_parent };
+        earlier.add(generation.predecessors().cloned().collect()).await?;
+        Ok(earlier)
+    }
+
+    async fn add(&mut self, keys: Vec<String>) -> Result<()> {
+        for key in keys {
+            if self.requested.contains(&key) {
+                continue;
+            }
+            if let Some(mut generation) = self.archive.load_readable(&key).await?.map(|found| found.doc) {
+                let sections = std::mem::take(&mut generation.sections);
+                if self.parent.as_ref() == Some(&key) {
+                    self.sections_of_parent.clone_from(&sections);
+                }
+                self.tables.push((generation, Parent::new(&self.archive, sections)));
+            }
+            self.requested.push(key);
+        }
+        Ok(())
+    }
+
+    /// Row keys of their basins and buckets.
+    pub(super) fn containers(&self) -> impl Iterator<Item = &String> {
+        self.tables.iter().flat_map(|(generation, _)| &generation.containers)
+    }
+
+    /// Whether the newest of them reports damage in a basin or bucket, or may do so.
+    pub(super) fn has_damage_in(&self, container: &str) -> bool {
+        let is_in = |of: &Generation| of.damage.iter().any(|damage| damage.key.starts_with(container));
+        self.tables.first().is_some_and(|(of, _)| is_in(of) || of.may_have_damage(container))
+    }
+
+    /// Time at which the newest of them began.
+    pub(super) fn began_ms(&self) -> Option<u64> {
+        self.tables.first().map(|(generation, _)| generation.began_ms())
+    }
+
+    /// The different rows with this key, beginning with that of the parent.
+    pub(super) async fn rows(&mut self, key: &str) -> Result<Vec<EarlierRow>> {
+        let mut rows = Vec::<EarlierRow>::new();
+        for found in self.all_rows(key).await? {
+            match rows.iter_mut().find(|other| other.row == found.row) {
+                Some(same) => same.is_reported |= found.is_reported && !same.is_of_parent,
+                None => rows.push(found),
+            }
+        }
+        Ok(rows)
+    }
+
+    /// The row with this key in each of them.
+    pub(super) async fn all_rows(&mut self, key: &str) -> Result<Vec<EarlierRow>> {
+        let (mut rows, mut index) = (Vec::new(), 0);
+        while let Some((generation, table)) = self.tables.get_mut(index) {
+            if let Some(row) = table.row(key).await? {
+                let (began_ms, generation) = (generation.began_ms(), generation.key());
+                let is_of_parent = self.parent.as_ref() == Some(&generation);
+                let keeps =
+                    |(of, _): &(Generation, _)| of.kept.contains(&generation) && of.may_have_damage(key);
+                let is_reported = self.tables.iter().any(keeps);
+                rows.push(EarlierRow { row, generation, began_ms, is_of_parent, is_reported });
+            }
+            self.replace_if_damaged(index).await?;
+            index += 1;
+        }
+        Ok(rows)
+    }
+
+    /// The first key after this one that any of them has.
+    pub(super) async fn key_after(&mut self, key: &str) -> Result<Option<String>> {
+        let (mut first, mut index) = (None, 0);
+        while let Some((_, table)) = self.tables.get_mut(index) {
+            first = table.key_after(key).await?.into_iter().chain(first).min();
+            self.replace_if_damaged(index).await?;
+            index += 1;
+        }
+        Ok(first)
+    }
+
+    /// Adds the predecessors of a generation that has turned out to be damaged.
+    async fn replace_if_damaged(&mut self, index: usize) -> Result<()> {
+        let Some((generation, _)) = self.tables.get(index).filter(|(_, table)| table.has_damage) else {
+            return Ok(());
+        };
+        self.add(generation.predecessors().cloned().collect()).await
+    }
+}

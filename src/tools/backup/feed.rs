@@ -1,0 +1,169 @@
+//! The feed of a basin or bucket in a backup.
+//!
+//! Its events and its streams are saved at different times, so they do not agree. A restore therefore builds a new feed from the
+//! streams, and keeps the saved events as an ordinary stream.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::service::{self, durable};
+use crate::storage::feed_role::{FeedLink, FeedRole, former_feed_name};
+use crate::storage::format::{backup::Row, manifest::Manifest};
+use crate::storage::subscriptions;
+use crate::tools::backup::restorer::{Job, Restorer};
+use crate::tools::backup::{Error, Mode, Restored, Result};
+use crate::tools::walk::Container;
+use crate::types::{feed::FeedState, name::ContainerName};
+
+/// A stream without the progress of its feed, which would change its row and keep its trimmed records.
+pub(super) fn without_progress(version: &Manifest) -> Cow<'_, Manifest> {
+    let role = match version.header.feed_role() {
+        None => return Cow::Borrowed(version),
+        Some(FeedRole::Events { feed, .. }) => {
+            Some(FeedRole::Events { feed: feed.clone(), kept_from: u64::MAX })
+        }
+        Some(_) => None,
+    };
+    let mut plain = version.clone();
+    plain.header.set_feed_role(role);
+    Cow::Owned(plain)
+}
+
+/// A feed that is restored after all streams.
+pub(super) struct SavedFeed {
+    link: FeedLink,
+    /// The feed that its basin or bucket had in the store before the restore.
+    current: Option<FeedLink>,
+    /// Whether the store gets a feed if it has none.
+    pub(super) is_wanted: bool,
+    has_events: bool,
+    subscriptions: BTreeMap<String, Vec<u8>>,
+}
+
+impl SavedFeed {
+    /// The feed in the row of a basin or bucket. `current` is its record in the store.
+    pub(super) fn of(name: &ContainerName, row: &Row, current: Option<&Container>) -> Result<Option<Self>> {
+        let link_of = |of: &Container| {
+            of.header().feed_link().filter(|link| link.state != FeedState::Removing).cloned()
+        };
+        let saved = Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why))?;
+        let current = current.and_then(link_of);
+        Ok(link_of(&saved).map(|link| Self {
+            link,
+            current,
+            is_wanted: true,
+            has_events: false,
+            subscriptions: row.subscriptions.clone(),
+        }))
+    }
+
+    /// Makes an ordinary stream of saved events. `None` if there is nothing to restore.
+    pub(super) fn keep_events(&mut self, mut job: Job) -> Option<Job> {
+        job.saved.header.feed_role().filter(|role| *role.feed() == self.link.feed)?;
+        self.is_wanted = true;
+        self.link.config.retention_policy = Some(job.saved.config.retention_policy);
+        self.has_events = !self.exists() && job.saved.first_held() < job.saved.log.next_seq_num;
+        job.saved.header.set_feed_role(None);
+        if let Some(identity) = &mut job.identity {
+            identity.name = former_feed_name(self.link.feed.id);
+        }
+        self.has_events.then_some(job)
+    }
+
+    fn exists(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.feed == self.link.feed)
+    }
+
+    /// Builds the feed, unless the store has one, and then its subscriptions.
+    pub(super) async fn restore(&self, restorer: &Restorer, report: &mut Restored) -> Result<()> {
+        let (container, mut current) = (&self.link.feed.container, self.current.clone());
+        if !self.is_wanted {
+            if current.is_none() {
+                let name = &self.link.config.name;
+                report
+                    .changed_feeds
+                    .add(format!("{container}: it has no feed; restore the stream {name:?} to get one"));
+            }
+            return Ok(());
+        }
+        if restorer.mode == Mode::Apply {
+            match Box::pin(restorer.target.rebuild_feed(container, &self.link.config, None)).await {
+                Err(durable::Error::Other(
+                    why @ (service::Error::AlreadyExists { .. } | service::Error::Storage { .. }),
+                )) => {
+                    let why = why.to_string().escape_debug().to_string();
+                    report.problems.add(format!("{container}: its feed is not restored, because {why}"));
+                    return Ok(());
+                }
+                rebuilt => current = Some(rebuilt.map_err(|error| Error::Creation(error.into()))?),
+            }
+        }
+        report.feeds += u64::from(self.current.is_none());
+        if !self.exists() {
+            report.changed_feeds.add(self.describe(current.as_ref()));
+        }
+        self.restore_subscriptions(restorer, current.as_ref(), report).await
+    }
+
+    /// Creates the subscriptions that the feed lacks, paused. In another feed than the saved one, they are at its start.
+    async fn restore_subscriptions(
+        &self,
+        restorer: &Restorer,
+        feed: Option<&FeedLink>,
+        report: &mut Restored,
+    ) -> Result<()> {
+        let (container, store) = (&self.link.feed.container, restorer.target.engine().store());
+        let mut existing = BTreeSet::new();
+        if let Some(link) = feed {
+            for entry in subscriptions::entries(&**store, container).await? {
+                let name = entry.name.to_string();
+                match subscriptions::load_listed(&**store, &entry, link.feed.id).await {
+                    Err(error) if error.is_damaged() => {
+                        report
+                            .problems
+                            .add(format!("{container}: subscription {name:?} is damaged in the store"));
+                        existing.insert(name);
+                    }
+                    found => existing.extend(found?.map(|_| name)),
+                }
+            }
+        }
+        let position = feed.filter(|link| link.feed != self.link.feed).map(|link| link.first_seq_num);
+        for (name, saved) in &self.subscriptions {
+            if existing.contains(name) {
+                continue;
+            }
+            let saved = Bytes::copy_from_slice(saved);
+            let created = Box::pin(restorer.target.restore_subscription(container, &saved, position));
+            if restorer.mode == Mode::DryRun
+                || created.await.map_err(|error| Error::Creation(error.into()))?
+            {
+                report.subscriptions += 1;
+            } else {
+                report
+                    .problems
+                    .add(format!("{container}: another bucket has the name of its subscription {name:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn describe(&self, current: Option<&FeedLink>) -> String {
+        let how = match current {
+            None => "its feed is built again from the streams".to_owned(),
+            Some(link) if link.is_rebuilt() => {
+                format!("its feed is built again from the streams, and begins at {}", link.first_seq_num)
+            }
+            Some(_) => "it has got another feed, in which earlier positions mean other events".to_owned(),
+        };
+        let name = former_feed_name(self.link.feed.id);
+        let events = if self.has_events {
+            format!("; the stream {name:?} has the saved events")
+        } else {
+            String::new()
+        };
+        format!("{}: {how}{events}", self.link.feed.container)
+    }
+}

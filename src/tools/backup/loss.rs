@@ -1,0 +1,209 @@
+//! Decides whether a later state of a stream lacks records of a saved one.
+//!
+//! The records themselves are compared, so it does not matter what has replaced them: a new stream of that name, a repair, or an old
+//! copy of the manifest. Chunks that both states share are not read, nor saved chunks whose size and times are found in the later state.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
+
+use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
+use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::placeholder::{metered_bytes, placeholder};
+use crate::storage::format::record::{StampedRecord, decode_run};
+use crate::storage::format::{backup::Row, manifest::Manifest};
+use crate::store::Store;
+use crate::tools::backup::{Error, Result, archive::Archive, archive::missing};
+use crate::types::id::ObjectId;
+
+/// What a comparison needs of a record.
+#[derive(Clone, Copy)]
+struct Summary {
+    /// Of its headers and body. A repair may have to estimate timestamps.
+    digest: u64,
+    metered_bytes: u64,
+    arrival_ms: u64,
+}
+
+/// A state of a stream, in a generation or in a store.
+pub(super) struct StreamState<'a> {
+    archive: &'a Archive,
+    /// Where its chunks are.
+    store: &'a dyn Store,
+    /// It names all chunks in level 0.
+    pub(super) manifest: Manifest,
+    /// Its chunks with records, oldest first, and their keys.
+    chunks: Vec<(Ref, String)>,
+    /// The records that were read last; `None` for damaged ones.
+    read: (Range<u64>, Vec<Option<Summary>>),
+}
+
+impl<'a> StreamState<'a> {
+    pub(super) fn of_row(archive: &'a Archive, row: &Row) -> Result<Self> {
+        let manifest = row.manifest().map_err(|why| Error::damaged(&row.key, why))?;
+        let keys = row.chunks(&manifest).into_iter().map(|(chunk, key)| (chunk.id, key)).collect();
+        Ok(Self::saved(archive, manifest, &keys))
+    }
+
+    /// `keys` are those of its chunks in the backup.
+    pub(super) fn saved(archive: &'a Archive, manifest: Manifest, keys: &HashMap<ObjectId, String>) -> Self {
+        let chunks =
+            manifest.levels.iter().flatten().filter_map(|r| Some((*r, keys.get(&r.id)?.clone()))).collect();
+        Self { archive, store: &*archive.store, manifest, chunks, read: Default::default() }
+    }
+
+    /// A version in a store, without what is trimmed or expired at this time.
+    pub(super) async fn live(
+        archive: &'a Archive,
+        store: &'a dyn Store,
+        version: &Manifest,
+        at_ms: u64,
+    ) -> Result<Self> {
+        let manifest = flatten(store, version, at_ms).await?;
+        let with_key = |r: &Ref| (*r, r.key(&version.hash, version.header.incarnation));
+        let chunks = manifest.levels.iter().flatten().map(with_key).collect();
+        Ok(Self { archive, store, manifest, chunks, read: Default::default() })
+    }
+
+    /// Whether its time limits have removed all of it.
+    pub(super) fn has_expired(&self, at_ms: u64) -> bool {
+        let saved = &self.manifest;
+        saved.log.durable.as_deref().is_some_and(|durable| durable.has_expired(at_ms))
+            || is_empty_for_too_long(saved, at_ms)
+            || saved.log.next_seq_num > 0 && Removable::new(saved, at_ms).is_all_of(saved)
+    }
+
+    /// The first record that has not expired at this time, and that a later state of the name lacks.
+    pub(super) async fn first_lost(&mut self, later: &mut Self, at_ms: u64) -> Result<Option<u64>> {
+        let mut left = self.manifest.clone();
+        if later.manifest.created_at_ms == left.created_at_ms {
+            left.config.retention_policy = later.manifest.config.retention_policy;
+        } else if self.has_expired(at_ms) {
+            return Ok(None);
+        }
+        Removable::new(&left, at_ms).remove_saved(&mut left);
+        let mut seq_num = left.log.last_trim();
+        let held = later.manifest.log.last_trim()..later.manifest.log.next_seq_num;
+        if has_own_trim_point(&later.manifest, &self.manifest) {
+            seq_num = seq_num.max(held.start);
+        }
+        let shared: HashMap<_, _> = later.chunks.iter().map(|(r, _)| (position(r), r.end_seq())).collect();
+        let placeholder = digest(&placeholder(&later.manifest, 0));
+        while seq_num < self.manifest.log.next_seq_num {
+            if !held.contains(&seq_num) {
+                return Ok(Some(seq_num));
+            }
+            if let Some(&(chunk, _)) = self.chunk_of(seq_num)
+                && (shared.get(&position(&chunk)).is_some_and(|end| *end >= chunk.end_seq())
+                    || chunk.base_seq == seq_num && later.has_merged(&chunk, placeholder).await?)
+            {
+                seq_num = chunk.end_seq();
+                continue;
+            }
+            let found = later.record(seq_num).await?.map(|record| record.digest);
+            let is_kept = match self.record(seq_num).await? {
+                Some(saved) => found == Some(saved.digest) || saved.digest == placeholder,
+                // An even earlier generation may have what this one has lost.
+                None => {
+                    found.is_some_and(|found| found != placeholder)
+                        && !later.manifest.header.was_lost_since(&self.manifest.header)
+                }
+            };
+            if !is_kept {
+                return Ok(Some(seq_num));
+            }
+            seq_num += 1;
+        }
+        Ok(None)
+    }
+
+    /// Whether the records in the place of a chunk have its size and its last arrival time, and none is a placeholder.
+    async fn has_merged(&mut self, chunk: &Ref, placeholder: u64) -> Result<bool> {
+        let (mut metered_bytes, mut arrival_ms) = (0, 0);
+        for seq_num in chunk.base_seq..chunk.end_seq() {
+            let Some(record) = self.record(seq_num).await?.filter(|of| of.digest != placeholder) else {
+                return Ok(false);
+            };
+            (metered_bytes, arrival_ms) = (metered_bytes + record.metered_bytes, record.arrival_ms);
+        }
+        Ok((metered_bytes, arrival_ms) == (chunk.metered_bytes, chunk.last_arrival_ms))
+    }
+
+    fn chunk_of(&self, seq_num: u64) -> Option<&(Ref, String)> {
+        self.chunks.get(self.chunks.partition_point(|(r, _)| r.end_seq() <= seq_num))
+    }
+
+    /// One of its records; `None` if that is damaged, or beyond its tail.
+    async fn record(&mut self, seq_num: u64) -> Result<Option<Summary>> {
+        let Manifest { header, tail, log, .. } = &self.manifest;
+        let summary = |arrival_ms, record: &StampedRecord| Summary {
+            digest: digest(record),
+            metered_bytes: metered_bytes(&self.manifest, record),
+            arrival_ms,
+        };
+        if !self.read.0.contains(&seq_num) {
+            self.read = match self.chunk_of(seq_num) {
+                Some((r, key)) => {
+                    let (slots, _memory) =
+                        self.archive.salvage_chunk(self.store, key, (*r, header.incarnation)).await?;
+                    let records =
+                        slots.iter().map(|slot| slot.as_ref().map(|(at_ms, record)| summary(*at_ms, record)));
+                    (r.base_seq..r.end_seq(), records.collect())
+                }
+                None => {
+                    let runs = tail
+                        .0
+                        .iter()
+                        .map_while(|of| Some((of.arrival_ms, decode_run(&of.run, of.count).ok()?)));
+                    let records = runs
+                        .flat_map(|(at_ms, run)| run.into_iter().map(move |of| Some(summary(at_ms, &of))));
+                    (self.manifest.tail_base()..log.next_seq_num, records.collect())
+                }
+            };
+        }
+        let index = seq_num.checked_sub(self.read.0.start).and_then(|index| usize::try_from(index).ok());
+        Ok(index.and_then(|index| *self.read.1.get(index)?))
+    }
+}
+
+/// A version as a backup keeps it: without index pages, and without what is trimmed or expired at this time.
+pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -> Result<Manifest> {
+    let (incarnation, removable) = (version.header.incarnation, Removable::new(version, at_ms));
+    let mut newest_first: Vec<_> = version.levels.iter().rev().flatten().rev().copied().collect();
+    let mut chunks = Vec::new();
+    while let Some(r) = newest_first.pop() {
+        match r.target {
+            _ if chunks.is_empty() && removable.contains_all(&r) => {}
+            Target::Chunk { .. } => chunks.push(r),
+            Target::Page { .. } => {
+                let key = r.key(&version.hash, incarnation);
+                let object = store.get(&key).await?.ok_or_else(|| missing(&key))?;
+                let page = Page::decode_named(&object.bytes, incarnation, &r);
+                newest_first.extend(page.map_err(|why| Error::damaged(&key, why))?.refs.iter().rev());
+            }
+        }
+    }
+    let mut saved = version.for_backup(chunks);
+    removable.remove_inline(&mut saved);
+    Ok(saved)
+}
+
+/// Whether the trim point of a later state is the work of users and of the retention. That of a rebuilt manifest is a guess.
+fn has_own_trim_point(later: &Manifest, saved: &Manifest) -> bool {
+    let is_rebuilt =
+        later.header.incarnation == saved.header.incarnation && later.header.was_lost_since(&saved.header);
+    later.created_at_ms == saved.created_at_ms && !is_rebuilt
+}
+
+/// A chunk, and the sequence number that its first record has or had.
+fn position(r: &Ref) -> (ObjectId, u64) {
+    let skipped = if let Target::Chunk { first, .. } = r.target { first } else { 0 };
+    (r.id, r.base_seq.wrapping_sub(skipped))
+}
+
+fn digest(record: &StampedRecord) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    record.headers.iter().for_each(|header| (&header.name, &header.value).hash(&mut hasher));
+    record.body.hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,229 @@
+//! One pass of a restore over the rows of a generation.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+
+use crate::storage::cas::header::State;
+use crate::storage::format::backup::{Generation, Row, Subject};
+use crate::storage::format::durable_state::{Stage, StreamId};
+use crate::storage::format::identity::Identity;
+use crate::tools::backup::feed::SavedFeed;
+use crate::tools::backup::restorer::{Job, Outcome, Restorer};
+use crate::tools::backup::{Error, Mode, Restored, Result};
+use crate::tools::walk::{self, Container};
+use crate::types::{error::describe, id::Incarnation, name::ContainerName};
+
+/// Streams that are restored at the same time.
+const STREAMS_AT_ONCE: usize = 64;
+
+pub(super) struct Pass {
+    restorer: Arc<Restorer>,
+    report: Restored,
+    /// Basin or bucket of the last row, and its record in the store. A dry run has no record of one that it would create.
+    container: Option<(ContainerName, Option<Container>)>,
+    /// Whether this pass has created it.
+    is_new_container: bool,
+    /// Incarnation of the record or tombstone that its name had before this pass.
+    found_container: Option<Incarnation>,
+    running: FuturesUnordered<BoxFuture<'static, (Job, Result<Outcome>)>>,
+    /// Forks, which wait for their sources, with the saved incarnations of these.
+    forks: Vec<(Incarnation, Job)>,
+    /// The streams in the store for the saved incarnations that have forks.
+    sources: HashMap<Incarnation, StreamId>,
+    /// Deleted streams that are kept for their forks, with the keys of their rows.
+    deleted: Vec<(String, Identity)>,
+    /// Feeds, which wait for all streams, so that they get the records in the order of their arrival.
+    feeds: Vec<SavedFeed>,
+}
+
+impl Pass {
+    pub(super) fn new(restorer: Restorer, report: Restored) -> Self {
+        let (container, is_new_container, found_container, running, forks, sources, deleted, feeds) =
+            Default::default();
+        let restorer = Arc::new(restorer);
+        Self {
+            restorer,
+            report,
+            container,
+            is_new_container,
+            found_container,
+            running,
+            forks,
+            sources,
+            deleted,
+            feeds,
+        }
+    }
+
+    pub(super) fn problem(&mut self, key: &str, why: &str) {
+        self.report.problems.add(format!("{}: {why}", Subject::describe(key)));
+    }
+
+    pub(super) async fn row(&mut self, generation: &Generation, row: Row) -> Result<()> {
+        let (container, name) = match Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))? {
+            Subject::Container(name) => return self.open(&name, Some(row)).await,
+            Subject::Token(_) => return Ok(()),
+            Subject::Stream(container, name) => (container, name),
+        };
+        if self.container.as_ref().is_none_or(|(open, _)| *open != container) {
+            self.open(&container, None).await?;
+        }
+        let saved = row.manifest().map_err(|why| Error::damaged(&row.key, why))?;
+        let source =
+            saved.log.durable.as_deref().and_then(|it| Some(it.fork_source.as_ref()?.stream.incarnation));
+        let job = Job {
+            identity: self.container.as_ref().and_then(|(_, record)| Some(record.as_ref()?.identity(&name))),
+            container,
+            is_in_new_container: self.is_new_container,
+            has_damage: generation.may_have_damage(&row.key),
+            former: saved
+                .identity
+                .clone()
+                .filter(|of| self.restorer.is_saved_store && Some(of.container) != self.found_container),
+            chunks: row.chunks(&saved).into_iter().map(|(chunk, key)| (chunk.id, key)).collect(),
+            key: row.key,
+            saved,
+        };
+        match source {
+            Some(source) => self.forks.push((source, job)),
+            None if job.saved.is_feed() => {
+                if let Some(job) = self.feeds.last_mut().and_then(|feed| feed.keep_events(job)) {
+                    self.start(job).await?;
+                }
+            }
+            None => self.start(job).await?,
+        }
+        Ok(())
+    }
+
+    /// Opens the basin or bucket of the only stream. That does not bring back a feed that was removed.
+    pub(super) async fn open_for_one_stream(
+        &mut self,
+        name: &ContainerName,
+        saved: Option<Row>,
+    ) -> Result<()> {
+        self.open(name, saved).await?;
+        self.feeds.iter_mut().for_each(|feed| feed.is_wanted = self.is_new_container);
+        Ok(())
+    }
+
+    /// Finds a basin or bucket in the store, or creates it.
+    async fn open(&mut self, name: &ContainerName, row: Option<Row>) -> Result<()> {
+        let Restorer { target, mode, takeover, .. } = &*self.restorer;
+        let decode =
+            |row: &Row| Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why));
+        let saved = row.as_ref().map(decode).transpose()?;
+        let current = Container::load(&**target.engine().store(), name).await?;
+        if let Some(saved) = &saved {
+            takeover.check_container(target.engine(), saved, current.as_ref()).await?;
+        }
+        self.found_container = current.as_ref().map(|found| found.header().incarnation);
+        self.is_new_container = !current.as_ref().is_some_and(Container::is_open);
+        let record = match (current, saved) {
+            (Some(found), _) if found.is_open() => Some(found),
+            (Some(found), _) if found.header().state == State::Deleting => {
+                return Err(Error::Refused(format!("{name} is still being deleted: run `leat sweep` first")));
+            }
+            (_, None) => {
+                return Err(Error::Refused(format!(
+                    "the backup has lost the configuration of {name}: create it first, or use --at for an earlier generation"
+                )));
+            }
+            (_, Some(saved)) => {
+                self.report.containers += 1;
+                let created = match saved {
+                    _ if *mode == Mode::DryRun => None,
+                    Container::Basin(saved) => Some(target.restore_basin(&saved).await.map(Container::Basin)),
+                    Container::Bucket(saved) => {
+                        Some(target.restore_bucket(&saved).await.map(Container::Bucket))
+                    }
+                };
+                created.transpose().map_err(Error::Creation)?
+            }
+        };
+        if let Some(row) = &row {
+            self.feeds.extend(SavedFeed::of(name, row, record.as_ref())?);
+        }
+        self.container = Some((name.clone(), record));
+        Ok(())
+    }
+
+    async fn start(&mut self, job: Job) -> Result<()> {
+        let restorer = self.restorer.clone();
+        let task = walk::spawned(async move {
+            let outcome = restorer.restore(&job).await;
+            restorer.progress.add(1);
+            (job, outcome)
+        });
+        self.running.push(task.boxed());
+        self.wait_until_fewer_than(STREAMS_AT_ONCE).await
+    }
+
+    async fn wait_until_fewer_than(&mut self, running: usize) -> Result<()> {
+        while self.running.len() >= running
+            && let Some((Job { key, saved, identity, .. }, outcome)) = self.running.next().await
+        {
+            let mut stream = None;
+            match outcome {
+                Ok(Outcome::Restored { id, expired, losses, has_remains }) => {
+                    stream = id;
+                    self.report.streams += 1;
+                    self.report.bytes += saved.metered_bytes();
+                    if let Some(what) = expired {
+                        self.report.expired.add(format!("{}: {what}", Subject::describe(&key)));
+                    }
+                    losses.iter().for_each(|loss| self.problem(&key, loss));
+                    if has_remains {
+                        self.report.remains.add(Subject::describe(&key));
+                    }
+                }
+                Ok(Outcome::Exists(id)) => {
+                    stream = Some(id);
+                    self.report.existing += 1;
+                }
+                Ok(Outcome::Blocked(why)) => self.problem(&key, &format!("not restored, because {why}")),
+                Err(error) if error.is_damage() => {
+                    self.problem(&key, &format!("not restored: {}", describe(&error)));
+                }
+                Err(error) => return Err(error),
+            }
+            if stream.is_some()
+                && saved.log.durable.as_ref().is_some_and(|it| it.stage == Stage::DeletedWithForks)
+            {
+                self.deleted.extend(identity.map(|identity| (key, identity)));
+            }
+            let has_forks = saved.log.durable.is_some_and(|durable| !durable.forks.is_empty());
+            self.sources.extend(stream.filter(|_| has_forks).map(|id| (saved.header.incarnation, id)));
+        }
+        Ok(())
+    }
+
+    /// Restores the forks, each after its source, and then the feeds.
+    pub(super) async fn finish(mut self) -> Result<Restored> {
+        loop {
+            self.wait_until_fewer_than(1).await?;
+            let waiting: BTreeSet<_> =
+                self.forks.iter().map(|(_, job)| job.saved.header.incarnation).collect();
+            let ready: Vec<_> = self.forks.extract_if(.., |(source, _)| !waiting.contains(source)).collect();
+            if ready.is_empty() {
+                for (key, identity) in &self.deleted {
+                    self.restorer.check_is_kept(key, identity).await?;
+                }
+                for feed in &self.feeds {
+                    feed.restore(&self.restorer, &mut self.report).await?;
+                }
+                return Ok(self.report);
+            }
+            for (source, mut job) in ready {
+                let fork = job.saved.log.durable.as_mut().and_then(|durable| durable.fork_source.as_mut());
+                if let Some((fork, restored)) = fork.zip(self.sources.get(&source)) {
+                    fork.stream = restored.clone();
+                }
+                self.start(job).await?;
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Removes old generations, and the objects that no other one needs.
+//!
+//! The order is: remove generations, list objects, *then* load the remaining generations. So the run of every listed object is
+//! known, and whatever a later run can use again is named by one of them (I-23).
+//!
+//! A generation goes only if a later one was compared with it and does not keep it, and only after that one was found to be
+//! readable (I-29).
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use futures::{StreamExt, TryStreamExt, future::ready, stream};
+
+use crate::storage::format::backup::{self, Generation, OBJECTS, object_key, parse_object_key};
+use crate::tools::backup::archive::{Archive, CHUNKS_AT_ONCE};
+use crate::tools::backup::{Error, Mode, Pruned, Result, verify::Check};
+use crate::tools::progress::Progress;
+use crate::tools::walk;
+use crate::types::{error::describe, id::ObjectId, time::rfc3339};
+
+/// The stored objects by run and id, with their sizes as long as they seem unused.
+type Objects = BTreeMap<(ObjectId, ObjectId), Option<u64>>;
+
+/// Prunes by age. If that would leave only the newest generation, the clock may be wrong. Then the age counts from the one before.
+pub(super) async fn prune_older_than(
+    archive: &Archive,
+    age_ms: u64,
+    now_ms: u64,
+    mode: Mode,
+) -> Result<Pruned> {
+    let (all, before_ms) = (load_all(archive).await?, now_ms.saturating_sub(age_ms));
+    let previous_ms = |of: &Generation| {
+        let mut complete = all.iter().rev().filter(|other| other.is_complete() && other.scope == of.scope);
+        complete.nth(1).map(Generation::began_ms).filter(|previous_ms| age_ms > 0 && *previous_ms < before_ms)
+    };
+    let cutoff_ms =
+        |of: &Generation| previous_ms(of).map_or(before_ms, |from_ms| from_ms.saturating_sub(age_ms));
+    let pruned = remove(archive, &all, old_generations(&all, cutoff_ms), mode).await?;
+    Ok(Pruned { age_counted_from: all.iter().rev().find_map(previous_ms).map(rfc3339), ..pruned })
+}
+
+pub(super) async fn prune(archive: &Archive, before_ms: u64, mode: Mode) -> Result<Pruned> {
+    let all = load_all(archive).await?;
+    remove(archive, &all, old_generations(&all, |_| before_ms), mode).await
+}
+
+/// Removes the `old` ones of `all` generations, and then the unused objects.
+async fn remove(
+    archive: &Archive,
+    all: &[Generation],
+    mut old: Vec<&Generation>,
+    mode: Mode,
+) -> Result<Pruned> {
+    check_successors(archive, all, &old).await?;
+    // After an interruption, no unfinished generation lacks its parent, and each complete one still has its successor.
+    old.sort_by_key(|generation| generation.is_complete());
+    let old: Vec<_> = old.into_iter().map(Generation::key).collect();
+    let newest = all.iter().rfind(|generation| generation.is_complete()).map(Generation::key);
+    if mode == Mode::Apply {
+        for key in &old {
+            archive.store.delete(key).await?;
+        }
+    }
+    let progress = archive.progress(|| Progress::show("Looking for unused objects", "generations"));
+    let listed = walk::objects(&*archive.store, OBJECTS, None);
+    let listed =
+        listed.try_filter_map(|it| ready(Ok(parse_object_key(&it.key).map(|id| (id, Some(it.size))))));
+    let mut unused: Objects = listed.try_collect().await?;
+    let mut kept = archive.generations().await?;
+    kept.retain(|key| mode == Mode::Apply || !old.contains(key));
+    // A folder that is not mounted for a moment must not make all objects look unused.
+    if kept.last() < newest.as_ref() {
+        return Err(overlaps());
+    }
+    let (mut packs, mut lost) = (HashSet::new(), None);
+    for key in kept.iter().rev() {
+        let absent =
+            keep_used(archive, key, &kept, &mut packs, &mut unused).await.map_err(|error| at(key, error))?;
+        // A generation that was completed later has objects that were not listed.
+        lost = lost.or(absent.filter(|_| Some(key) == newest.as_ref()));
+        progress.add(1);
+    }
+    drop(progress);
+    unused.retain(|_, size| size.is_some());
+
+    let (objects, bytes) = (unused.len() as u64, unused.values().flatten().sum());
+    if mode == Mode::Apply {
+        let progress = &archive.progress(|| Progress::show_of("Removing", objects, "objects"));
+        let remove = |(run, id): (ObjectId, ObjectId)| async move {
+            archive.store.delete(&object_key(&run.to_string(), id)).await.map(|()| progress.add(1))
+        };
+        stream::iter(unused.into_keys()).map(Ok).try_for_each_concurrent(CHUNKS_AT_ONCE, remove).await?;
+    }
+    if let Some(key) = lost {
+        return Err(Error::Refused(format!(
+            "the newest generation needs `{key}`, which is missing: run `leat backup --full`"
+        )));
+    }
+    let (generations, kept) = (old.len() as u64, kept.len() as u64);
+    Ok(Pruned { generations, kept, objects, bytes, age_counted_from: None, dry_run: mode == Mode::DryRun })
+}
+
+/// Says what to do about damage in a generation.
+fn at(key: &str, error: Error) -> Error {
+    let advice = format!("to prune, run `leat backup --full`, and delete the object `{key}` of the backup");
+    if error.is_damage() { Error::Refused(format!("{}; {advice}", describe(&error))) } else { error }
+}
+
+fn overlaps() -> Error {
+    Error::Refused("another process is changing the backup: prune again after the next run".to_owned())
+}
+
+/// All generations, oldest first. One that cannot be read may need any other.
+async fn load_all(archive: &Archive) -> Result<Vec<Generation>> {
+    let mut all = Vec::new();
+    for key in archive.generations().await?.iter().rev() {
+        all.extend(archive.load(key).await.map_err(|error| at(key, error))?.map(|found| found.doc));
+    }
+    all.reverse();
+    Ok(all)
+}
+
+/// The generations that began before their cutoff and may be removed, oldest first.
+fn old_generations(all: &[Generation], cutoff_ms: impl Fn(&Generation) -> u64) -> Vec<&Generation> {
+    // Scopes that have a newer generation which is complete, or complete and without damage.
+    let (mut complete, mut intact) = (HashSet::new(), HashSet::new());
+    let (mut needed, mut old, mut dates_ms) = (backup::needed(all), Vec::new(), HashMap::new());
+    for generation in all.iter().rev() {
+        // One with a date in the future is at least as old as those after it.
+        let date_ms = dates_ms.entry(&generation.scope).or_insert(u64::MAX);
+        *date_ms = generation.began_ms().min(*date_ms);
+        let is_intact = generation.is_complete() && generation.damage.is_empty();
+        let is_replaced = if is_intact { &intact } else { &complete }.contains(&generation.scope);
+        if is_replaced && *date_ms < cutoff_ms(generation) && !needed.contains(&generation.key()) {
+            old.push(generation);
+        } else if generation.is_complete() {
+            intact.extend(is_intact.then_some(&generation.scope));
+            complete.insert(&generation.scope);
+        } else {
+            needed.extend(generation.predecessors().cloned());
+        }
+    }
+    old.reverse();
+    old
+}
+
+/// Fails unless the generations that take the place of the `old` ones can be read: those that follow them, or else the newest.
+///
+/// A chunk that they share with the oldest is as good in one as in the other, so each is usually read once in its life. A shared pack
+/// may be needed for more rows than before.
+async fn check_successors(archive: &Archive, all: &[Generation], old: &[&Generation]) -> Result<()> {
+    let needed = backup::needed(all);
+    let mut old: Vec<_> = old.iter().filter(|generation| generation.is_complete()).collect();
+    while let Some(&oldest) = old.first() {
+        let keys: HashSet<_> = old.extract_if(.., |of| of.scope == oldest.scope).map(|of| of.key()).collect();
+        let stays =
+            |of: &&Generation| of.scope == oldest.scope && of.is_complete() && !keys.contains(&of.key());
+        let next = all.iter().filter(stays).filter(|of| of.predecessors().any(|key| keys.contains(key)));
+        let next: Vec<_> = next.collect();
+        let newest = all.iter().filter(stays).filter(|of| needed.contains(&of.key()));
+        let mut check = Check::new(archive);
+        check.skip_chunks_of(oldest).await?;
+        if (next.is_empty() || first_problem(&mut check, next).await?.is_some())
+            && let Some(problem) = first_problem(&mut check, newest.collect()).await?
+        {
+            return Err(Error::Refused(format!(
+                "nothing was pruned, because older generations may have what {problem}. Run `leat backup --full`. If the store \
+                 has lost that, too, restore it from an older generation first, or add --accept-losses"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn first_problem(check: &mut Check, generations: Vec<&Generation>) -> Result<Option<String>> {
+    for generation in generations {
+        if let Some(problem) = check.generation(generation).await?.first() {
+            return Ok(Some(format!("generation {} has lost: {problem}", rfc3339(generation.began_ms()))));
+        }
+    }
+    Ok(None)
+}
+
+/// Marks what one of the `kept` generations needs, or may need when it is complete, apart from the `packs` of earlier calls.
+/// Returns the key of such an object that is not stored.
+async fn keep_used(
+    archive: &Archive,
+    key: &str,
+    kept: &[String],
+    packs: &mut HashSet<String>,
+    objects: &mut Objects,
+) -> Result<Option<String>> {
+    let generation = archive.load(key).await?.ok_or_else(overlaps)?.doc;
+    if !generation.is_complete() {
+        if generation.parent.as_ref().is_some_and(|parent| !kept.contains(parent)) {
+            return Err(overlaps());
+        }
+        let own = ObjectId::parse(&generation.run);
+        objects.retain(|(run, _), _| Some(*run) != own);
+    }
+    let mut absent = None;
+    let mut keep = |key: &str| match parse_object_key(key).and_then(|id| objects.get_mut(&id)) {
+        Some(size) => *size = None,
+        None => absent = Some(key.to_owned()),
+    };
+    for pack in generation.packs() {
+        keep(&pack.key);
+        if !pack.names_chunks || !packs.insert(pack.key.clone()) {
+            continue;
+        }
+        for row in archive.load_pack(pack).await?.iter().filter(|row| !row.runs.is_empty()) {
+            let manifest = row.manifest().map_err(|why| Error::damaged(&pack.key, why))?;
+            row.chunks(&manifest).iter().for_each(|(_, key)| keep(key));
+        }
+    }
+    Ok(absent)
+}

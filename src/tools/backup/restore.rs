@@ -1,0 +1,220 @@
+//! A restore: chooses a generation, and creates its basins, buckets, streams and tokens in a store.
+
+use crate::service::Service;
+use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
+use crate::storage::key;
+use crate::tools::backup::marker::{Begun, Marker};
+use crate::tools::backup::restorer::{Expired, Restorer};
+use crate::tools::backup::save::{load_record, source_id};
+use crate::tools::backup::table::{load_row, load_section, section_of};
+use crate::tools::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
+use crate::tools::progress::Progress;
+use crate::tools::walk::Container;
+use crate::types::{error::describe, time::rfc3339};
+
+/// A restore that is ready to run. It never changes what exists, so it can be repeated.
+#[derive(Debug)]
+pub struct Restore {
+    archive: Archive,
+    target: Service,
+    selection: Selection,
+    generation: Generation,
+    /// Whether an interrupted restore has chosen the generation.
+    is_continued: bool,
+}
+
+impl Restore {
+    pub(super) async fn find(
+        archive: &Archive,
+        target: &Service,
+        selection: Selection,
+        at_ms: Option<u64>,
+    ) -> Result<Self> {
+        let mut keys = archive.generations().await?;
+        let begun = Marker::of(target, &selection).load().await?;
+        let begun = begun.filter(|begun| at_ms.is_none() && keys.contains(&begun.generation));
+        // A newer generation may have only what the interrupted restore has brought back.
+        let is_continued = begun.as_ref().is_some_and(|begun| begun.is_recent);
+        keys.retain(|key| begun.iter().all(|begun| !is_continued || begun.generation == *key));
+        let generation = newest(archive, &keys, &selection, at_ms).await?;
+        if let Some(Begun { generation: key, .. }) = begun.filter(|of| of.generation != generation.key())
+            && selection != Selection::Store
+            && let Some(earlier) = archive.load_readable(&key).await?
+        {
+            let (earlier, newest) = (rfc3339(earlier.doc.began_ms()), rfc3339(generation.began_ms()));
+            return Err(Error::Refused(format!(
+                "a restore was interrupted more than a day ago, so later generations may lack streams: add --at {earlier} to \
+                 complete it, or --at {newest} for the newest generation"
+            )));
+        }
+        Ok(Self { archive: archive.clone(), target: target.clone(), selection, generation, is_continued })
+    }
+
+    /// The same restore through another connection to its store.
+    pub(crate) fn through(self, target: &Service) -> Self {
+        Self { target: target.clone(), ..self }
+    }
+
+    /// Restores what the store lacks.
+    pub async fn run(&self, expired: Expired, mode: Mode) -> Result<Restored> {
+        let marker = Marker::of(&self.target, &self.selection);
+        let is_new = self.selection == Selection::Store
+            && Container::names(&**self.target.engine().store()).await?.is_empty();
+        let (begun, generations) = (marker.load().await?, self.archive.generations().await?);
+        let is_begun = begun.is_some_and(|begun| begun.is_recent && generations.contains(&begun.generation));
+        if self.selection == Selection::Store && !is_new && !is_begun {
+            // It would bring back every deleted stream.
+            let mut report = self.pass(expired, Mode::DryRun, Tokens::Restored).await?;
+            report.dry_run = mode == Mode::DryRun;
+            let why =
+                "the store is not empty: restore into a new one, or name the basin or bucket to restore";
+            return if report.is_empty() { Ok(report) } else { Err(Error::Refused(why.to_owned())) };
+        }
+        let report = self.pass(expired, mode, if is_new { Tokens::Restored } else { Tokens::Named }).await?;
+        if mode == Mode::Apply {
+            marker.remove().await?;
+        }
+        Ok(report)
+    }
+
+    async fn pass(&self, expired: Expired, mode: Mode, tokens: Tokens) -> Result<Restored> {
+        let Self { archive, target, selection, generation, .. } = self;
+        let mut report = Restored {
+            generation: rfc3339(generation.began_ms()),
+            is_continued: self.is_continued,
+            keeps_expired: expired == Expired::Keep,
+            dry_run: mode == Mode::DryRun,
+            ..Restored::default()
+        };
+        if *selection == Selection::Store {
+            self.restore_tokens(mode, tokens, &mut report).await?;
+        }
+        let activity = if mode == Mode::DryRun { "Comparing" } else { "Restoring" };
+        let restorer = Restorer {
+            archive: archive.clone(),
+            generation: generation.key(),
+            target: target.clone(),
+            is_saved_store: source_id(load_record(target.engine()).await?.as_ref()) == generation.source,
+            expired,
+            mode,
+            takeover: Default::default(),
+            progress: archive.progress(|| Progress::show(activity, "streams")),
+        };
+        let (mut pass, mut marker) = (Pass::new(restorer, report), Marker::of(target, selection));
+        for damage in generation.damage.iter().filter(|damage| selection.contains(generation, &damage.key)) {
+            pass.problem(
+                &damage.key,
+                &format!("it was damaged at the time of the backup: {}", damage.message),
+            );
+        }
+        if generation.damage.get(DAMAGE_MAX).is_some_and(|rest| rest.key < selection.key()) {
+            pass.problem(
+                &selection.key(),
+                "it may have been damaged at the time of the backup, like many others",
+            );
+        }
+        if let Selection::Stream(name, _) = selection {
+            let row = load_row(archive, generation, &Subject::Container(name.clone()).key()).await?;
+            pass.open_for_one_stream(name, row).await?;
+        }
+        for section in generation.sections.iter().skip(section_of(&generation.sections, &selection.key())) {
+            if mode == Mode::Apply {
+                marker.renew(generation).await?;
+            }
+            match load_section(archive, section).await {
+                Err(error) if error.is_damage() => {
+                    pass.problem(
+                        &section.last_key,
+                        &format!("this and what comes before it: {}", describe(&error)),
+                    );
+                }
+                rows => {
+                    let mut rows = rows?;
+                    rows.retain(|key, _| selection.contains(generation, key));
+                    for row in rows.into_values() {
+                        pass.row(generation, row).await?;
+                    }
+                }
+            }
+            if matches!(selection, Selection::Stream(..)) || !section.last_key.starts_with(&selection.key()) {
+                break;
+            }
+        }
+        pass.finish().await
+    }
+
+    /// Tokens come before the first basin or bucket. A revoked token leaves no trace, so a store that has one gets none.
+    async fn restore_tokens(&self, mode: Mode, tokens: Tokens, report: &mut Restored) -> Result<()> {
+        let (store, sections) = (self.target.engine().store(), &self.generation.sections);
+        for section in sections.iter().skip(section_of(sections, key::TOKENS)) {
+            let rows = match load_section(&self.archive, section).await {
+                // The pass over all rows reports it.
+                Err(error) if error.is_damage() => continue,
+                rows => rows?,
+            };
+            for row in rows.values().filter(|row| row.key.starts_with(key::TOKENS)) {
+                if store.get(&row.key).await?.is_some() {
+                    continue;
+                }
+                if tokens == Tokens::Named {
+                    let token = Subject::describe(&row.key);
+                    report.problems.add(format!("{token}: not restored, because it may have been revoked"));
+                    continue;
+                }
+                if mode == Mode::Apply {
+                    store.create(&row.key, row.document()).await?;
+                }
+                report.tokens += 1;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What happens to the access tokens that a store lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tokens {
+    Restored,
+    Named,
+}
+
+/// The newest of some generations that has the selection, and shows no state after `at_ms`, unless that time is its name.
+async fn newest(
+    archive: &Archive,
+    keys: &[String],
+    selection: &Selection,
+    at_ms: Option<u64>,
+) -> Result<Generation> {
+    let is_in_time = |of: &Generation| {
+        let ended_ms = of.finished_ms.unwrap_or(u64::MAX).max(of.began_ms());
+        at_ms.is_none_or(|at_ms| ended_ms <= at_ms || of.began_ms() == at_ms)
+    };
+    for key in keys.iter().rev() {
+        let mut began_ms = backup::started_ms(key).unwrap_or_default();
+        let load = async {
+            let Some(found) = archive.load(key).await?.filter(|found| is_in_time(&found.doc)) else {
+                return Ok(None);
+            };
+            began_ms = found.doc.began_ms();
+            Ok::<_, Error>(selection.is_in(archive, &found.doc).await?.then_some(found.doc))
+        };
+        match load.await {
+            Ok(Some(generation)) => return Ok(generation),
+            Ok(None) => {}
+            Err(error) if !error.is_damage() => return Err(error),
+            Err(_) if at_ms.is_some_and(|at_ms| at_ms < began_ms) => {}
+            Err(error) => {
+                let (error, before) = (describe(&error), rfc3339(began_ms.saturating_sub(1)));
+                return Err(Error::Refused(format!(
+                    "{error}; for the generation before it, add --at {before}"
+                )));
+            }
+        }
+    }
+    let what = match selection {
+        Selection::Store => "the whole store".to_owned(),
+        _ => Subject::describe(&selection.key()),
+    };
+    let when = at_ms.map(|at_ms| format!(" up to {}", rfc3339(at_ms))).unwrap_or_default();
+    Err(Error::Refused(format!("no complete generation{when} has {what}; `leat generations` lists them")))
+}

@@ -1,0 +1,319 @@
+//! A run of a backup: walks over the store and writes the rows of a generation.
+//!
+//! What the store has lost stays in the backup (I-29). If nothing has taken its place, the new generation gets the row of its parent.
+//! Otherwise it gets the current state, and keeps the generation with the earlier one.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream::FuturesOrdered};
+
+use crate::engine::Engine;
+use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subject};
+use crate::storage::{cas::header::Document, key, subscriptions};
+use crate::tools::backup::copier::{CopiedStream, Copier};
+use crate::tools::backup::earlier::{Earlier, EarlierRow};
+use crate::tools::backup::table::{self, TableWriter};
+use crate::tools::backup::{Error, Findings, Result, archive::missing};
+use crate::tools::walk::{self, Container, Found, FoundStream, Names, STREAMS_AT_ONCE};
+use crate::types::name::{ContainerName, StreamName};
+use crate::types::{access::IssuedToken, error::describe, time::rfc3339};
+
+fn container_key(name: &ContainerName) -> String {
+    Subject::Container(name.clone()).key()
+}
+
+/// The row of something, or `None` if it does not exist.
+type Copied = Result<Option<Row>>;
+
+/// The copy of a stream, with the key of its row and its earlier rows.
+type Copy = BoxFuture<'static, (String, Vec<EarlierRow>, Result<CopiedStream>)>;
+
+pub(super) struct Run {
+    source: Engine,
+    pub(super) copier: Arc<Copier>,
+    earlier: Earlier,
+    pub(super) table: TableWriter,
+    /// The losses that leave the backup; `None` unless the operator accepts losses.
+    pub(super) given_up: Option<Findings>,
+    copies: FuturesOrdered<Copy>,
+}
+
+impl Run {
+    pub(super) fn new(
+        copier: Copier,
+        earlier: Earlier,
+        table: TableWriter,
+        given_up: Option<Findings>,
+    ) -> Self {
+        let (source, copier) = (copier.source.clone(), Arc::new(copier));
+        Self { source, copier, earlier, table, given_up, copies: FuturesOrdered::new() }
+    }
+
+    /// Saves everything after the last row.
+    pub(super) async fn save(&mut self, scope: Option<&ContainerName>) -> Result<()> {
+        let done = self.table.last_key().to_owned();
+        let Generation { damage, deleted, containers, .. } = &mut self.table.generation;
+        damage.retain(|damage| damage.key <= done);
+        deleted.retain(|key| *key <= done);
+        containers.retain(|key| !done.starts_with(key) && *key < done);
+        let names = match scope {
+            Some(name) => vec![name.clone()],
+            None => Container::names(&**self.source.store()).await?,
+        };
+        let keys: BTreeSet<_> =
+            names.iter().map(container_key).chain(self.earlier.containers().cloned()).collect();
+        for key in keys {
+            let Ok(Subject::Container(name)) = Subject::parse(&key) else { continue };
+            let row = if key > done {
+                let row = match Container::load(&**self.source.store(), &name).await {
+                    Ok(Some(found)) if found.is_open() => self.container_row(&key, &found).await.map(Some),
+                    Ok(Some(deleted)) => self.check_deleted(&key, &deleted).await.map(|()| None),
+                    Ok(None) if self.gives_up(&key, "its record is missing") => Ok(None),
+                    // A deletion would have left a tombstone.
+                    Ok(None) => Err(missing(&format!("{}s/{}", name.kind(), name.as_str()))),
+                    Err(error) => Err(error.into()),
+                };
+                self.add(&key, row).await?
+            } else if done.starts_with(&key) {
+                table::load_row(&self.copier.archive, &self.table.generation, &key).await?
+            } else {
+                None
+            };
+            if let Some(row) = row {
+                let container =
+                    Container::decode(&row.document(), &name).map_err(|e| Error::damaged(&key, e))?;
+                self.table.generation.containers.push(key);
+                self.save_streams(&container).await?;
+            }
+        }
+        if scope.is_none() {
+            self.save_tokens(Some(done).filter(|done| done.starts_with(key::TOKENS))).await?;
+        }
+        self.table.finish(self.source.clock().now_ms()).await
+    }
+
+    /// Keeps the generations with a basin or bucket that is deleted, if it had lost records before, or was another one of that name.
+    async fn check_deleted(&mut self, key: &str, deleted: &Container) -> Result<()> {
+        let (store, earlier) = (self.source.store().clone(), self.earlier.all_rows(key).await?);
+        let mut has_losses = self.earlier.has_damage_in(key);
+        for EarlierRow { row, .. } in &earlier {
+            let saved = Container::decode(&row.document(), &deleted.name())
+                .map_err(|why| Error::damaged(key, why))?;
+            let id = saved.header().incarnation;
+            has_losses |=
+                id != deleted.header().incarnation && walk::has_streams(&*store, saved.kind(), id).await?;
+        }
+        let loss = "it is deleted, but had lost records before";
+        if has_losses && !earlier.is_empty() && !self.gives_up(key, loss) {
+            let kept: Vec<_> = earlier.into_iter().map(|earlier| self.keep_generation(earlier)).collect();
+            self.note_damage(key, format!("{loss}; {}", kept.join("; ")));
+        }
+        Ok(())
+    }
+
+    /// The row of a basin or bucket with its subscriptions. One that is damaged keeps its document of the parent.
+    async fn container_row(&mut self, key: &str, container: &Container) -> Result<Row> {
+        let mut row = Row::new(key.to_owned(), &container.encode());
+        let Some(feed) = container.header().feed_link().map(|link| link.feed.id) else { return Ok(row) };
+        let store = self.source.store().clone();
+        for entry in subscriptions::entries(&*store, &container.name()).await? {
+            let name = entry.name.to_string();
+            let document = match subscriptions::load_listed(&*store, &entry, feed).await {
+                Err(error) if error.is_damaged() => {
+                    self.note_damage(key, format!("subscription {name:?}: {}", describe(&error)));
+                    self.earlier
+                        .rows(key)
+                        .await?
+                        .into_iter()
+                        .find_map(|mut of| of.row.subscriptions.remove(&name))
+                }
+                found => found?.map(|mut doc| {
+                    doc.header = doc.header.without_history();
+                    doc.encode().to_vec()
+                }),
+            };
+            row.subscriptions.extend(document.map(|document| (name, document)));
+        }
+        Ok(row)
+    }
+
+    /// Saves the streams after the last row that the catalog or an earlier generation has. So a stream leaves the backup only by its deletion.
+    async fn save_streams(&mut self, container: &Container) -> Result<()> {
+        let (name, last) = (container.name(), self.table.last_key().to_owned());
+        let prefix = container_key(&name);
+        let name_in = |key: &str| StreamName::try_from(key.strip_prefix(&prefix)?).ok();
+        let source = self.source.clone();
+        let mut streams = walk::streams(&source, container, name_in(&last).map_or(Names::All, Names::After));
+        let (mut listed, mut known) = (streams.try_next().await?, self.earlier.key_after(&last).await?);
+        loop {
+            let unlisted = known.as_deref().and_then(name_in).filter(|known| match &listed {
+                Some(Found::Stream(found)) => *known < found.identity.name,
+                other => other.is_none(),
+            });
+            let found = match (unlisted, listed.take()) {
+                (Some(name), later) => {
+                    listed = later;
+                    FoundStream {
+                        identity: container.identity(&name),
+                        entries: Vec::new(),
+                        version: Ok(None),
+                    }
+                }
+                (None, Some(Found::Stream(found))) => {
+                    listed = streams.try_next().await?;
+                    found
+                }
+                (None, Some(Found::DamagedEntry(entry))) => {
+                    self.note_damage(&prefix, format!("catalog entry `{entry}` names no stream"));
+                    listed = streams.try_next().await?;
+                    continue;
+                }
+                (None, None) => break,
+            };
+            let (key, mut earlier) = (format!("{prefix}{}", found.identity.name), Vec::new());
+            if known.as_ref() == Some(&key) {
+                (earlier, known) = (self.earlier.rows(&key).await?, self.earlier.key_after(&key).await?);
+            }
+            self.start_copy(key, found, earlier);
+            self.wait_until_fewer_than(STREAMS_AT_ONCE).await?;
+        }
+        self.wait_until_fewer_than(1).await?;
+        // What a deletion has left must not pass for the whole basin.
+        match Container::load(&**self.source.store(), &name).await.map_err(Error::from) {
+            Ok(Some(now)) if !now.is_open() || now.header().incarnation != container.header().incarnation => {
+                self.table.generation.deleted.push(container_key(&name));
+            }
+            Err(error) if !error.is_damage() => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+        Ok(())
+    }
+
+    fn start_copy(&mut self, key: String, mut found: FoundStream, earlier: Vec<EarlierRow>) {
+        let copier = self.copier.clone();
+        let copy = walk::spawned(async move {
+            if found.entries.is_empty() {
+                found.version = walk::load_stream(&copier.source, &found.identity).await;
+            }
+            let copied = copier.copy(&key, found, &earlier).await;
+            copier.progress.add(1);
+            (key, earlier, copied)
+        });
+        self.copies.push_back(copy.boxed());
+    }
+
+    async fn wait_until_fewer_than(&mut self, copies: usize) -> Result<()> {
+        while self.copies.len() >= copies
+            && let Some((key, earlier, copied)) = self.copies.next().await
+        {
+            let row = match copied {
+                Err(error) if error.is_damage() => self.keep_earlier(&key, &error, earlier),
+                copied => self.keep_lost(&key, copied?, earlier),
+            };
+            if let Some(row) = row {
+                self.table.push(row).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Names and keeps what a stream has lost. Returns its row.
+    fn keep_lost(&mut self, key: &str, copied: CopiedStream, earlier: Vec<EarlierRow>) -> Option<Row> {
+        let CopiedStream { mut row, lost_from, former } = copied;
+        let exists = row.is_some();
+        if let Some(former) = former {
+            self.note_damage(key, former.to_string());
+        }
+        for (earlier, from) in earlier.into_iter().zip(lost_from) {
+            let loss = match from {
+                None => continue,
+                Some(from) if exists => format!("record {from} is lost or replaced, and perhaps later ones"),
+                Some(_) => "it is gone, although nobody has deleted it".to_owned(),
+            };
+            if self.gives_up(key, &loss) {
+                continue;
+            }
+            if row.is_none() && earlier.is_of_parent {
+                self.note_damage(key, format!("{loss}; an earlier state is kept"));
+                row = Some(earlier.row);
+            } else {
+                let kept = self.keep_generation(earlier);
+                self.note_damage(key, format!("{loss}; {kept}"));
+            }
+        }
+        row
+    }
+
+    /// Names something that cannot be read in the store, and keeps its earlier states. Returns its row of the parent.
+    fn keep_earlier(&mut self, key: &str, error: &Error, earlier: Vec<EarlierRow>) -> Option<Row> {
+        let (mut row, mut kept) = (None, Vec::new());
+        for earlier in earlier {
+            if earlier.is_of_parent {
+                row = Some(earlier.row);
+                kept.push("an earlier state is kept".to_owned());
+            } else {
+                kept.push(self.keep_generation(earlier));
+            }
+        }
+        let outcome = if kept.is_empty() { "it is left out".to_owned() } else { kept.join("; ") };
+        self.note_damage(key, format!("{}; {outcome}", describe(error)));
+        row
+    }
+
+    /// Keeps the generation of a row from being pruned, and describes that.
+    fn keep_generation(&mut self, EarlierRow { generation, began_ms, .. }: EarlierRow) -> String {
+        let kept = &mut self.table.generation.kept;
+        if !kept.contains(&generation) {
+            kept.push(generation);
+        }
+        format!("an earlier state is kept in generation {}", rfc3339(began_ms))
+    }
+
+    /// Reports a loss as given up, if the operator accepts losses. Returns whether that is so.
+    fn gives_up(&mut self, key: &str, loss: &str) -> bool {
+        let given_up = self.given_up.as_mut();
+        given_up.map(|given_up| given_up.add(format!("{}: {loss}", Subject::describe(key)))).is_some()
+    }
+
+    async fn save_tokens(&mut self, after: Option<String>) -> Result<()> {
+        let store = self.source.store().clone();
+        let loads = walk::objects(&*store, key::TOKENS, after).map_ok(|listed| {
+            let store = store.clone();
+            walk::spawned(async move { Ok((store.get(&listed.key).await, listed.key)) })
+        });
+        let mut tokens = loads.try_buffered(STREAMS_AT_ONCE);
+        while let Some((found, key)) = tokens.try_next().await? {
+            let row = found.map_err(Error::from).and_then(|found| {
+                let Some(object) = found else { return Ok(None) };
+                IssuedToken::decode(&object.bytes).map_err(|why| Error::damaged(&key, why))?;
+                Ok(Some(Row::new(key.clone(), &object.bytes)))
+            });
+            self.add(&key, row).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds the row of a basin, bucket or token, and returns it. What is damaged in the store keeps its row of the parent.
+    async fn add(&mut self, key: &str, row: Copied) -> Copied {
+        let row = match row {
+            Err(error) if error.is_damage() => {
+                let earlier = self.earlier.rows(key).await?;
+                self.keep_earlier(key, &error, earlier)
+            }
+            row => row?,
+        };
+        if let Some(row) = &row {
+            self.table.push(row.clone()).await?;
+        }
+        Ok(row)
+    }
+
+    fn note_damage(&mut self, key: &str, message: String) {
+        let damage = &mut self.table.generation.damage;
+        if damage.len() <= DAMAGE_MAX {
+            let rest = "; more is damaged from here on than a generation can name";
+            let message = if damage.len() == DAMAGE_MAX { message + rest } else { message };
+            damage.push(Damage { key: key.to_owned(), message });
+        }
+    }
+}

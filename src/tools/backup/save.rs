@@ -1,0 +1,198 @@
+//! Begins or continues the next generation of a backup.
+//!
+//! A run uses only its own objects and those of its parent. It loads the parent *after* its own generation was stored, and
+//! `prune.rs` removes no object while an unfinished generation lacks its parent (I-23).
+
+use std::sync::atomic::Ordering;
+
+use crate::engine::Engine;
+use crate::storage::format::backup::{self, CLOCK_ERROR_MS_MAX, Generation, Subject};
+use crate::storage::{cas::document::Versioned, format::store_record::StoreRecord, key};
+use crate::tools::backup::table::{Parent, TableWriter};
+use crate::tools::backup::{
+    Backup, Error, Findings, Result, Saved, copier::Copier, earlier::Earlier, run::Run,
+};
+use crate::tools::progress::Progress;
+use crate::tools::walk::Container;
+use crate::types::{id::ObjectId, name::ContainerName, time::rfc3339};
+
+/// What a run copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Copies {
+    /// What has changed since the last generation.
+    Changes,
+    /// Everything, so that the generation shares no object with earlier ones.
+    Everything,
+}
+
+pub(super) async fn save(
+    backup: &Backup,
+    source: &Engine,
+    scope: Option<&ContainerName>,
+    copies: Copies,
+) -> Result<Saved> {
+    if let Some(name) = scope
+        && let Ok(found) = Container::load(&**source.store(), name).await
+        && !found.is_some_and(|found| found.is_open())
+    {
+        return Err(Error::Refused(format!("there is no {name}")));
+    }
+    let mut series = Series::find(backup, source, scope).await?;
+    // The interrupted run lacks what was appended since it began, so another one follows. It would be of no use to a full one.
+    let resumed = if copies == Copies::Changes { series.resume().await? } else { None };
+    let saved = series.start(copies).await?;
+    let written_bytes = saved.written_bytes + resumed.map_or(0, |resumed| resumed.written_bytes);
+    Ok(Saved { written_bytes, ..saved })
+}
+
+pub(super) async fn load_record(store: &Engine) -> Result<Option<StoreRecord>> {
+    let record = store.store().get(key::STORE).await?.map(|object| StoreRecord::decode(&object.bytes));
+    record.transpose().map_err(|why| Error::damaged(key::STORE, why))
+}
+
+/// The id of a store, as its generations have it.
+pub(super) fn source_id(record: Option<&StoreRecord>) -> String {
+    record.map(|record| record.id.to_string()).unwrap_or_default()
+}
+
+/// The newest generations of one scope.
+pub(super) struct Series<'a> {
+    backup: &'a Backup,
+    source: &'a Engine,
+    record: Option<StoreRecord>,
+    scope: Option<&'a ContainerName>,
+    pub(super) complete: Option<Generation>,
+    /// It began after the complete one.
+    pub(super) unfinished: Option<Versioned<Generation>>,
+}
+
+impl<'a> Series<'a> {
+    pub(super) async fn find(
+        backup: &'a Backup,
+        source: &'a Engine,
+        scope: Option<&'a ContainerName>,
+    ) -> Result<Self> {
+        let record = load_record(source).await?;
+        let mut series = Self { backup, source, record, scope, complete: None, unfinished: None };
+        for key in backup.archive.generations().await?.iter().rev() {
+            match backup.archive.load_readable(key).await? {
+                // The generations of a new, empty store would push out those of the lost one.
+                Some(found) if found.doc.source != series.source_id() => {
+                    return Err(Error::Refused(format!(
+                        "this is the backup of the store with the id {}, not of {}: use another folder or prefix",
+                        found.doc.source,
+                        series.source_id()
+                    )));
+                }
+                Some(found) if found.doc.scope != series.scope_key() => {}
+                Some(found) if found.doc.is_complete() => {
+                    return Ok(Self { complete: Some(found.doc), ..series });
+                }
+                found => series.unfinished = series.unfinished.or(found),
+            }
+        }
+        Ok(series)
+    }
+
+    /// Continues with another handle of the same backup.
+    pub(super) fn through(self, backup: &'a Backup) -> Self {
+        Self { backup, ..self }
+    }
+
+    fn source_id(&self) -> String {
+        source_id(self.record.as_ref())
+    }
+
+    fn scope_key(&self) -> Option<String> {
+        self.scope.map(|name| Subject::Container(name.clone()).key())
+    }
+
+    /// Completes the unfinished generation, if there is one.
+    pub(super) async fn resume(&mut self) -> Result<Option<Saved>> {
+        let Some(generation) = self.unfinished.take() else { return Ok(None) };
+        let copier = Copier { is_resumed: true, ..self.copier(&generation.doc) };
+        // Losses are given up by the run that reports them to the operator.
+        self.run(generation, copier, None).await.map(Some)
+    }
+
+    /// Writes a new generation.
+    pub(super) async fn start(&mut self, copies: Copies) -> Result<Saved> {
+        let mut complete = self.backup.archive.load_all().await?;
+        complete.retain(|generation| generation.is_complete() && generation.scope == self.scope_key());
+        let (now_ms, last) = (self.source.clock().now_ms(), complete.last());
+        self.check_clock(now_ms, &complete)?;
+        let started_ms = now_ms.max(last.map_or(0, |last| last.started_ms + 1));
+        let (parent, needed) = (last.map(Generation::key), backup::needed(&complete));
+        let doc = Generation {
+            run: ObjectId::fresh().to_string(),
+            started_ms,
+            clock_ms: (now_ms + CLOCK_ERROR_MS_MAX < started_ms).then_some(now_ms),
+            source: self.source_id(),
+            source_url: self.backup.source_url.clone(),
+            scope: self.scope_key(),
+            compared: needed.iter().filter(|key| Some(*key) != parent.as_ref()).cloned().collect(),
+            superseded: complete.iter().map(Generation::key).filter(|key| !needed.contains(key)).collect(),
+            parent,
+            is_full: copies == Copies::Everything,
+            ..Generation::default()
+        };
+        drop(complete);
+        let (etag, copier) = (self.backup.archive.commit(&doc, None).await?, self.copier(&doc));
+        self.run(Versioned { doc, etag }, copier, self.backup.accepts_losses.then(Findings::default)).await
+    }
+
+    /// Fails if the clock is behind the last generation and one earlier date. If it is behind only one, that may be the wrong one.
+    fn check_clock(&self, now_ms: u64, complete: &[Generation]) -> Result<()> {
+        let mut dates = complete.iter().rev().map(Generation::began_ms);
+        let created_ms = self.record.as_ref().map(|record| record.created_at_ms);
+        let (Some(last_ms), Some(earlier_ms)) = (dates.next(), dates.next().or(created_ms)) else {
+            return Ok(());
+        };
+        if now_ms + CLOCK_ERROR_MS_MAX >= last_ms.min(earlier_ms) {
+            return Ok(());
+        }
+        Err(Error::Refused(format!(
+            "the clock shows {}, but the backup has a generation of {}: set the clock. If it is right, use another folder or prefix",
+            rfc3339(now_ms),
+            rfc3339(last_ms)
+        )))
+    }
+
+    fn copier(&self, generation: &Generation) -> Copier {
+        Copier {
+            archive: self.backup.archive.clone(),
+            source: self.source.clone(),
+            run: generation.run.clone(),
+            started_ms: generation.began_ms().min(self.source.clock().now_ms()),
+            expired_ms: 0,
+            is_resumed: false,
+            is_full: generation.is_full,
+            written_bytes: 0.into(),
+            progress: self.backup.archive.progress(|| Progress::show("Saving", "streams")),
+        }
+    }
+
+    /// `given_up` is `None` unless the operator accepts losses.
+    async fn run(
+        &mut self,
+        generation: Versioned<Generation>,
+        copier: Copier,
+        given_up: Option<Findings>,
+    ) -> Result<Saved> {
+        let archive = &self.backup.archive;
+        let mut earlier = Earlier::of(archive, &generation.doc).await?;
+        let shared =
+            if copier.is_full { Vec::new() } else { std::mem::take(&mut earlier.sections_of_parent) };
+        let table = TableWriter::new(generation, Parent::new(&archive.strict(), shared));
+        let copier = Copier { expired_ms: earlier.began_ms().unwrap_or(0).min(copier.started_ms), ..copier };
+        let mut run = Run::new(copier, earlier, table, given_up);
+        run.save(self.scope).await?;
+        let written_bytes = run.table.written_bytes + run.copier.written_bytes.load(Ordering::Relaxed);
+        let generation = self.complete.insert(run.table.generation);
+        Ok(Saved {
+            generation: (&*generation).into(),
+            written_bytes,
+            given_up: run.given_up.unwrap_or_default(),
+        })
+    }
+}

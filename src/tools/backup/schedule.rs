@@ -1,0 +1,86 @@
+//! Backups at an interval, in steps that each fit into an invocation of a function.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::service::Service;
+use crate::storage::format::backup::{Generation, PRUNED};
+use crate::tools::backup::{
+    Backup, Copies, Error, Mode, Result, Summary, report::DAMAGE_ADVICE, save::Series,
+};
+use crate::types::error::describe;
+use crate::types::time::{Deadline, rfc3339};
+
+/// A step that comes this much too early begins the next generation. Otherwise each would be one step later than the last.
+const EARLY_MS: u128 = 5 * 60 * 1_000;
+
+/// When generations are made and removed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Schedule {
+    pub(crate) interval: Duration,
+    /// Age at which generations are pruned.
+    pub(crate) keep_ms: Option<u64>,
+}
+
+impl Schedule {
+    /// Works on the generation that is due, or prunes after the last one, and yields the newest complete one. Fails for as long as
+    /// an operator is needed. Most steps have no work, so only the others run the consistency probe.
+    pub(crate) async fn step(
+        &self,
+        backup: &Backup,
+        source: &Service,
+        deadline: Deadline,
+    ) -> Result<Option<Summary>> {
+        let now_ms = source.engine().clock().now_ms();
+        // A generation with a date in the future must not keep the next one waiting.
+        let age_ms = |began_ms: u64| u128::from(now_ms.abs_diff(began_ms));
+        let writable;
+        let mut series = Series::find(backup, source.engine(), None).await?;
+        let last_ms = series.complete.as_ref().map_or(0, Generation::began_ms);
+        let begun_ms = series.unfinished.as_ref().map(|run| run.doc.began_ms());
+        if begun_ms.is_some() || age_ms(last_ms) + EARLY_MS >= self.interval.as_millis() {
+            writable = probed(backup).await?;
+            series = series.through(&writable);
+            let run = async {
+                match series.resume().await? {
+                    Some(saved) => Ok(saved),
+                    None => series.start(Copies::Changes).await,
+                }
+            };
+            let late = begun_ms.filter(|begun_ms| age_ms(*begun_ms) > self.interval.as_millis());
+            match (timeout(deadline.remaining(), Box::pin(run)).await, late.map(rfc3339)) {
+                (Ok(saved), _) => saved.map(|saved| tracing::info!("{}", saved.to_string().trim_end()))?,
+                (Err(_elapsed), None) => tracing::info!("the time is over; the next invocation continues"),
+                (Err(_elapsed), Some(begun)) => {
+                    return Err(Error::Refused(format!(
+                        "the generation of {begun} takes longer than the interval"
+                    )));
+                }
+            }
+        } else if let Some((keep_ms, newest)) =
+            self.keep_ms.zip(series.complete.as_ref().map(Generation::key))
+            && backup.archive.store.get(PRUNED).await?.is_none_or(|pruned| pruned.bytes != newest)
+        {
+            let backup = probed(backup).await?;
+            let prune = Box::pin(backup.prune_older_than(keep_ms, now_ms, Mode::Apply));
+            let slow = "pruning takes longer than an invocation: run `leat generations --keep-days`";
+            let pruned = timeout(deadline.remaining(), prune)
+                .await
+                .map_err(|_elapsed| Error::Refused(slow.to_owned()))??;
+            tracing::info!("{}", pruned.to_string().trim_end());
+            backup.archive.store.put(PRUNED, newest.into()).await?;
+        }
+        match series.complete.as_ref().map(Summary::from) {
+            Some(newest) if newest.damage.count > 0 => {
+                Err(Error::Refused(format!("{DAMAGE_ADVICE}:\n{}", newest.damage)))
+            }
+            newest => Ok(newest),
+        }
+    }
+}
+
+async fn probed(backup: &Backup) -> Result<Backup> {
+    let probed = Box::pin(backup.probed()).await;
+    probed.map_err(|error| Error::Refused(format!("cannot write to the backup: {}", describe(&error))))
+}

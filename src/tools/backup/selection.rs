@@ -1,0 +1,49 @@
+//! The part of a generation that is restored.
+
+use crate::storage::format::backup::{Generation, Row, Subject};
+use crate::storage::format::durable_state::Stage;
+use crate::tools::backup::{Result, archive::Archive, table::load_row};
+use crate::types::name::{ContainerName, StreamName};
+
+/// What is restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Selection {
+    /// Everything, into an empty store.
+    Store,
+    /// A basin or bucket with its streams.
+    Container(ContainerName),
+    /// One stream, and its basin or bucket if that does not exist.
+    Stream(ContainerName, StreamName),
+}
+
+impl Selection {
+    /// Key of its first row, and prefix of the others.
+    pub(super) fn key(&self) -> String {
+        match self.clone() {
+            Self::Store => String::new(),
+            Self::Container(name) => Subject::Container(name).key(),
+            Self::Stream(container, name) => Subject::Stream(container, name).key(),
+        }
+    }
+
+    pub(super) fn contains(&self, generation: &Generation, key: &str) -> bool {
+        let is_named =
+            if let Self::Stream(..) = self { key == self.key() } else { key.starts_with(&self.key()) };
+        is_named && !generation.deleted.iter().any(|container| key.starts_with(container))
+    }
+
+    /// Whether a generation has the selection.
+    pub(super) async fn is_in(&self, archive: &Archive, generation: &Generation) -> Result<bool> {
+        let key = self.key();
+        let is_covered = generation.scope.as_ref().is_none_or(|scope| key.starts_with(scope));
+        if !generation.is_complete() || !is_covered || !self.contains(generation, &key) {
+            return Ok(false);
+        }
+        let is_deleted = |row: &Row| {
+            row.manifest().is_ok_and(|saved| saved.log.durable.is_some_and(|it| it.stage != Stage::Ready))
+        };
+        Ok(*self == Self::Store
+            || load_row(archive, generation, &key).await?.is_some_and(|row| !is_deleted(&row)))
+    }
+}

@@ -1,0 +1,219 @@
+//! Reads and writes the rows of a generation, one section at a time.
+
+use std::collections::BTreeMap;
+use std::{ops::Bound, time::Duration};
+
+use futures::future::try_join_all;
+
+use crate::storage::format::backup::{Generation, PackRef, Row, Section};
+use crate::storage::{self, cas::document::Versioned};
+use crate::store::ETag;
+use crate::tools::backup::{Result, archive::Archive};
+use crate::types::{error::describe, time::Deadline};
+
+/// Packs of one section.
+const PACKS_MAX: usize = 32;
+/// Time for which new generations use a pack whose rows were replaced or removed. It limits how long deleted data stays.
+const REPLACED_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
+/// Time after which a run saves how far it is, even if it had little to write.
+const CHECKPOINT_EVERY: Duration = Duration::from_secs(10);
+/// Time after which a section ends, however small it is. Otherwise a function might never get to a checkpoint.
+const SECTION_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// Rows by key.
+pub(super) type Rows = BTreeMap<String, Row>;
+
+/// Loads the rows of a section.
+pub(super) async fn load_section(archive: &Archive, section: &Section) -> Result<Rows> {
+    let packs = try_join_all(section.packs.iter().map(|pack| archive.load_pack(pack))).await?;
+    let mut rows = Rows::new();
+    for row in packs.into_iter().flatten() {
+        if row.document.is_empty() {
+            rows.remove(&row.key);
+        } else {
+            rows.insert(row.key.clone(), row);
+        }
+    }
+    Ok(rows)
+}
+
+/// Index of the section in which a key belongs.
+pub(super) fn section_of(sections: &[Section], key: &str) -> usize {
+    sections.partition_point(|section| *section.last_key < *key).min(sections.len().saturating_sub(1))
+}
+
+/// Loads one row of a generation.
+pub(super) async fn load_row(archive: &Archive, generation: &Generation, key: &str) -> Result<Option<Row>> {
+    let Some(section) = generation.sections.get(section_of(&generation.sections, key)) else {
+        return Ok(None);
+    };
+    Ok(load_section(archive, section).await?.remove(key))
+}
+
+/// The rows of an earlier generation. Keeps the last section that was needed in memory.
+pub(super) struct Parent {
+    archive: Archive,
+    sections: Vec<Section>,
+    loaded: Option<usize>,
+    rows: Rows,
+    /// Whether a section could not be read.
+    pub(super) has_damage: bool,
+}
+
+impl Parent {
+    pub(super) fn new(archive: &Archive, sections: Vec<Section>) -> Self {
+        Self { archive: archive.clone(), sections, loaded: None, rows: Rows::new(), has_damage: false }
+    }
+
+    pub(super) async fn row(&mut self, key: &str) -> Result<Option<Row>> {
+        Ok(self.section(section_of(&self.sections, key)).await?.1.get(key).cloned())
+    }
+
+    /// The first key after this one.
+    pub(super) async fn key_after(&mut self, key: &str) -> Result<Option<String>> {
+        for index in self.sections.partition_point(|section| *section.last_key <= *key)..self.sections.len() {
+            let (_, rows) = self.section(index).await?;
+            if let Some((next, _)) = rows.range::<str, _>((Bound::Excluded(key), Bound::Unbounded)).next() {
+                return Ok(Some(next.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Packs and rows of a section. A damaged one has none, so that the run writes it again.
+    async fn section(&mut self, index: usize) -> Result<(&[PackRef], &Rows)> {
+        let Some(section) = self.sections.get(index) else { return Ok((&[], &self.rows)) };
+        if self.loaded.replace(index) != Some(index) {
+            self.rows.clear();
+            match load_section(&self.archive, section).await {
+                Err(error) if error.is_damage() => {
+                    self.has_damage = true;
+                    tracing::warn!(
+                        error = describe(&error),
+                        "an earlier generation is damaged; copying that part again"
+                    );
+                }
+                rows => self.rows = rows?,
+            }
+        }
+        Ok((if self.rows.is_empty() { &[] } else { &section.packs }, &self.rows))
+    }
+}
+
+/// Writes a generation.
+pub(super) struct TableWriter {
+    pub(super) generation: Generation,
+    /// Size of the packs that this writer has stored.
+    pub(super) written_bytes: u64,
+    etag: ETag,
+    parent: Parent,
+    /// Rows after the last section, and their size.
+    rows: Vec<Row>,
+    row_bytes: u64,
+    checkpoint: Deadline,
+    section_end: Deadline,
+}
+
+impl TableWriter {
+    /// Continues a generation after its last section.
+    pub(super) fn new(Versioned { doc: generation, etag }: Versioned<Generation>, parent: Parent) -> Self {
+        let (checkpoint, section_end) =
+            (Deadline::after(CHECKPOINT_EVERY), Deadline::after(SECTION_TIME_MAX));
+        Self {
+            generation,
+            written_bytes: 0,
+            etag,
+            parent,
+            rows: Vec::new(),
+            row_bytes: 0,
+            checkpoint,
+            section_end,
+        }
+    }
+
+    /// Key of the last row; empty if there is none.
+    pub(super) fn last_key(&self) -> &str {
+        let stored = self.generation.sections.last().map(|section| &section.last_key);
+        self.rows.last().map(|row| &row.key).or(stored).map_or("", String::as_str)
+    }
+
+    /// Adds the next row.
+    pub(super) async fn push(&mut self, row: Row) -> Result<()> {
+        if *row.key <= *self.last_key() {
+            let why = format!("row {:?} cannot follow {:?}", row.key, self.last_key());
+            return Err(storage::Error::Invariant { key: self.generation.key(), why }.into());
+        }
+        let (sections, target) = (&self.parent.sections, self.parent.archive.pack_bytes);
+        // Sections end where those of the parent do, unless they have become too small or too large.
+        if section_of(sections, &row.key) != section_of(sections, self.last_key())
+            && self.row_bytes > target / 4
+        {
+            self.close_section(self.rows.len()).await?;
+        } else if self.row_bytes > 2 * target {
+            let mut bytes = 0;
+            let fitting = self.rows.iter().take_while(|row| {
+                bytes += row.bytes();
+                bytes < target
+            });
+            self.close_section(fitting.count() + 1).await?;
+        }
+        self.row_bytes += row.bytes();
+        self.rows.push(row);
+        if self.section_end.has_passed() { self.close_section(self.rows.len()).await } else { Ok(()) }
+    }
+
+    /// Completes the generation.
+    pub(super) async fn finish(&mut self, now_ms: u64) -> Result<()> {
+        self.write_section(self.rows.len()).await?;
+        self.generation.finished_ms = Some(now_ms);
+        self.commit().await
+    }
+
+    /// Writes the first rows, and from time to time saves that they need not be written again.
+    async fn close_section(&mut self, count: usize) -> Result<()> {
+        let before = self.written_bytes;
+        self.write_section(count).await?;
+        self.section_end = Deadline::after(SECTION_TIME_MAX);
+        let was_much = self.written_bytes - before > self.parent.archive.pack_bytes / 4;
+        if was_much || self.checkpoint.has_passed() { self.commit().await } else { Ok(()) }
+    }
+
+    async fn commit(&mut self) -> Result<()> {
+        self.etag = self.parent.archive.commit(&self.generation, Some(&self.etag)).await?;
+        self.checkpoint = Deadline::after(CHECKPOINT_EVERY);
+        Ok(())
+    }
+
+    /// Writes the first rows as changes to a section of the parent, or whole if that has too much that is out of date.
+    async fn write_section(&mut self, count: usize) -> Result<()> {
+        let rows: Vec<_> = self.rows.drain(..count).collect();
+        let Some(last_key) = rows.last().map(|row| row.key.clone()) else { return Ok(()) };
+        let bytes: u64 = rows.iter().map(Row::bytes).sum();
+        self.row_bytes -= bytes;
+        let sizes: Vec<_> = rows.iter().filter_map(|row| row.metered_bytes).collect();
+
+        let (packs, old) = self.parent.section(section_of(&self.parent.sections, &last_key)).await?;
+        let changes = changes(old, &rows);
+        let stored: u64 = packs.iter().map(|pack| pack.row_bytes).chain(changes.iter().map(Row::bytes)).sum();
+        let is_old =
+            |changes: &PackRef| changes.written_ms.abs_diff(self.generation.began_ms()) >= REPLACED_MS_MAX;
+        let is_outdated =
+            packs.len() >= PACKS_MAX || stored > bytes * 3 / 2 || packs.get(1).is_some_and(is_old);
+        let (mut packs, new) = if is_outdated { (Vec::new(), rows) } else { (packs.to_vec(), changes) };
+        if !new.is_empty() {
+            let pack = self.parent.archive.put_pack(&self.generation, new).await?;
+            self.written_bytes += pack.bytes;
+            packs.push(pack);
+        }
+        let (streams, metered_bytes) = (sizes.len() as u64, sizes.iter().sum());
+        self.generation.sections.push(Section { last_key, packs, streams, metered_bytes });
+        Ok(())
+    }
+}
+
+/// The rows that turn `old` into `new`, which is sorted.
+fn changes(old: &Rows, new: &[Row]) -> Vec<Row> {
+    let removed = old.keys().filter(|key| new.binary_search_by(|row| row.key.cmp(key)).is_err());
+    let changed = new.iter().filter(|row| old.get(&row.key) != Some(row));
+    removed.map(|key| Row::new(key.clone(), &[])).chain(changed.cloned()).collect()
+}

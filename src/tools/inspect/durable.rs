@@ -1,0 +1,204 @@
+//! Report about the properties that only Durable Streams have (*pure*).
+
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
+use crate::tools::inspect::text::{quoted, write_property};
+use crate::types::display::{duration, size};
+use crate::types::{durable::Lifetime, time::rfc3339};
+
+/// Properties that only Durable Streams have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct DurableReport {
+    /// Content type of all messages.
+    pub content_type: String,
+    /// `creating` until the initial content is complete, then `ready`. `deleted` if the stream is kept only because it
+    /// has forks.
+    pub stage: &'static str,
+    /// Whether the stream is closed.
+    pub is_closed: bool,
+    /// The stream expires this long after its last use.
+    pub ttl_secs: Option<u64>,
+    /// Time at which the stream expires if it is not used again.
+    pub expires_at: Option<String>,
+    /// Last value of the header `stream-seq`.
+    pub writer_seq: Option<String>,
+    /// Producers that appended recently; the latest is the last.
+    pub producers: Vec<ProducerReport>,
+    /// Object with further producers.
+    pub producer_page: Option<ProducerPageReport>,
+    /// Source of a fork.
+    pub forked_from: Option<ForkSourceReport>,
+    /// Forks of this stream.
+    pub forks: Vec<StreamIdReport>,
+    /// Snapshot that replaces the first messages.
+    pub snapshot: Option<SnapshotReport>,
+}
+
+/// Producer of a stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ProducerReport {
+    /// Producer id.
+    pub id: String,
+    /// Current epoch.
+    pub epoch: u64,
+    /// Number of the last append in this epoch.
+    pub seq: u64,
+    /// Time of the last append.
+    pub last_append_at: String,
+}
+
+/// Object that contains producers which have not appended recently.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ProducerPageReport {
+    /// Object id.
+    pub id: String,
+    /// Size.
+    pub bytes: u64,
+    /// Time of the oldest last append of a producer in it.
+    pub oldest_append_at: String,
+}
+
+/// Identity of a stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct StreamIdReport {
+    /// Incarnation of the bucket.
+    pub bucket: String,
+    /// Stream name.
+    pub stream: String,
+    /// Incarnation of the stream.
+    pub incarnation: String,
+}
+
+/// Source of a fork.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ForkSourceReport {
+    /// Source stream.
+    #[serde(flatten)]
+    pub source: StreamIdReport,
+    /// Offset of the fork. The fork contains the messages of the source before it.
+    pub at: u64,
+    /// Sub-offset: number of bytes or JSON messages that the fork contains beyond `at`.
+    pub sub_offset: u64,
+}
+
+/// Snapshot of a stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct SnapshotReport {
+    /// Offset of the snapshot. It replaces the messages before it.
+    pub at: u64,
+    /// Content type.
+    pub content_type: String,
+    /// Size.
+    pub bytes: u64,
+    /// Object id.
+    pub id: String,
+}
+
+impl DurableReport {
+    pub(crate) fn new(durable: &DurableState) -> Self {
+        let producers = durable.producers.newest.iter().map(|known| ProducerReport {
+            id: known.last.id().to_owned(),
+            epoch: known.last.epoch,
+            seq: known.last.seq,
+            last_append_at: rfc3339(known.at_ms),
+        });
+        let writer_seq = durable.writer_seq.as_ref();
+        Self {
+            content_type: durable.content_type.as_str().to_owned(),
+            stage: match durable.stage {
+                Stage::Creating => "creating",
+                Stage::Ready => "ready",
+                Stage::DeletedWithForks => "deleted",
+            },
+            is_closed: durable.is_closed,
+            ttl_secs: match durable.lifetime {
+                Lifetime::IdleSecs(secs) => Some(secs),
+                Lifetime::Unlimited | Lifetime::UntilMs(_) => None,
+            },
+            expires_at: durable.lifetime.ends_ms(durable.last_used_ms).map(rfc3339),
+            writer_seq: writer_seq.map(|seq| String::from_utf8_lossy(seq.as_bytes()).into_owned()),
+            producers: producers.collect(),
+            producer_page: durable.producers.page.map(|page| ProducerPageReport {
+                id: page.object.id.to_string(),
+                bytes: page.object.metered_bytes,
+                oldest_append_at: rfc3339(page.oldest_ms),
+            }),
+            forked_from: durable.fork_source.as_ref().map(|fork_source| ForkSourceReport {
+                source: StreamIdReport::new(&fork_source.stream),
+                at: fork_source.at,
+                sub_offset: fork_source.beyond,
+            }),
+            forks: durable.forks.iter().map(StreamIdReport::new).collect(),
+            snapshot: durable.snapshot_ref.as_ref().map(|snapshot| SnapshotReport {
+                at: snapshot.at,
+                content_type: snapshot.content_type.as_str().to_owned(),
+                bytes: snapshot.object.metered_bytes,
+                id: snapshot.object.id.to_string(),
+            }),
+        }
+    }
+
+    /// State in the list of streams of a bucket.
+    pub(crate) fn state(&self) -> &'static str {
+        if self.is_closed && self.stage == "ready" { "closed" } else { self.stage }
+    }
+}
+
+impl StreamIdReport {
+    fn new(stream_id: &StreamId) -> Self {
+        let StreamId { bucket, name, incarnation } = stream_id;
+        Self { bucket: bucket.to_string(), stream: name.to_string(), incarnation: incarnation.to_string() }
+    }
+}
+
+impl fmt::Display for StreamIdReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (incarnation {})", quoted(&self.stream), self.incarnation)
+    }
+}
+
+impl fmt::Display for DurableReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_property(f, "state", self.state())?;
+        write_property(f, "content type", &self.content_type)?;
+        match (&self.expires_at, self.ttl_secs) {
+            (Some(at), Some(secs)) => {
+                write_property(f, "expires", format_args!("{at}, {} after the last use", duration(secs)))?;
+            }
+            (Some(at), None) => write_property(f, "expires", at)?,
+            (None, _) => write_property(f, "expires", "never")?,
+        }
+        if let Some(seq) = &self.writer_seq {
+            write_property(f, "stream-seq", format_args!("{seq:?}"))?;
+        }
+        if let Some(SnapshotReport { at, content_type, bytes, id: _ }) = &self.snapshot {
+            let bytes = size(*bytes);
+            write_property(f, "snapshot", format_args!("at offset {at:016x}, {bytes} of {content_type}"))?;
+        }
+        if let Some(ForkSourceReport { source, at, sub_offset }) = &self.forked_from {
+            write_property(
+                f,
+                "forked from",
+                format_args!("{source} at offset {at:016x}, sub-offset {sub_offset}"),
+            )?;
+        }
+        for fork in &self.forks {
+            write_property(f, "fork", fork)?;
+        }
+        for ProducerReport { id, epoch, seq, last_append_at } in &self.producers {
+            write_property(
+                f,
+                "producer",
+                format_args!("{id:?}, epoch {epoch}, seq {seq}, last append {last_append_at}"),
+            )?;
+        }
+        if let Some(ProducerPageReport { bytes, oldest_append_at, id: _ }) = &self.producer_page {
+            let bytes = size(*bytes);
+            write_property(f, "more producers", format_args!("{bytes}, oldest append {oldest_append_at}"))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,301 @@
+//! `leat inspect`: shows the content of a store and checks it for damage.
+//!
+//! It only reads. A report about a stream describes one version of its manifest.
+
+mod durable;
+mod show;
+mod text;
+mod verify;
+
+use std::{fmt, sync::Arc};
+
+use serde::Serialize;
+
+pub use durable::{
+    DurableReport, ForkSourceReport, ProducerPageReport, ProducerReport, SnapshotReport, StreamIdReport,
+};
+pub use show::{ContainerReport, ContainerSummary, JournalReport, ObjectReport, StoreReport, StreamReport};
+pub(crate) use verify::{Damage, Finding, verify};
+pub use verify::{Problem, Verification};
+
+use crate::engine::{self, Engine, JournalSummary};
+use crate::storage;
+use crate::storage::cas::{document::load, header::State};
+use crate::storage::format::{
+    basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
+    store_record::StoreRecord,
+};
+use crate::storage::key::{self, CatalogEntry, StreamKind};
+use crate::store::{Store, list_all};
+use crate::tools::inspect::show::Settings;
+use crate::types::id::Incarnation;
+use crate::types::name::{BucketName, ContainerName, StreamName};
+use crate::types::time::{Clock, rfc3339};
+
+/// Error of an inspection.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// There is no such basin or bucket.
+    #[error("there is no {name}; {advice}", name = .0, advice = other_kind(.0))]
+    ContainerNotFound(ContainerName),
+    /// There is no such stream.
+    #[error("there is no stream `{1}` in {0}")]
+    StreamNotFound(ContainerName, StreamName),
+    /// The store failed, or an object cannot be read.
+    #[error(transparent)]
+    Storage(#[from] storage::Error),
+    /// A stream or a journal cannot be read.
+    #[error(transparent)]
+    Engine(#[from] engine::Error),
+}
+
+impl Error {
+    /// Whether an object is damaged or missing, so that only a part of the store cannot be read.
+    fn is_damage(&self) -> bool {
+        match self {
+            Self::Storage(error) => error.is_damaged(),
+            Self::Engine(error) => error.is_damage(),
+            Self::ContainerNotFound(_) | Self::StreamNotFound(..) => false,
+        }
+    }
+}
+
+/// How to inspect a container of the other kind, which may be what the user meant.
+fn other_kind(name: &ContainerName) -> &'static str {
+    match name {
+        ContainerName::Basin(_) => "to inspect a bucket of Durable Streams, add `--bucket`",
+        ContainerName::Bucket(_) => "to inspect a basin, leave out `--bucket`",
+    }
+}
+
+/// Result of an inspection.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// Report of [`Inspector::inspect`].
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum Report {
+    /// Store with its basins and buckets.
+    Store(StoreReport),
+    /// Basin or bucket with its streams.
+    Container(ContainerReport),
+    /// Stream.
+    Stream(Box<StreamReport>),
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Store(store) => store.fmt(f),
+            Self::Container(container) => container.fmt(f),
+            Self::Stream(stream) => stream.fmt(f),
+        }
+    }
+}
+
+/// A report with the settings of its basins and buckets.
+#[derive(Debug, Serialize)]
+pub(crate) struct Overview {
+    #[serde(flatten)]
+    report: Report,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    settings: Vec<Settings>,
+}
+
+impl fmt::Display for Overview {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.report {
+            Report::Store(store) => store.write(f, &self.settings),
+            Report::Container(container) => container.write(f, &self.settings),
+            Report::Stream(stream) => stream.fmt(f),
+        }
+    }
+}
+
+/// Reads a store and reports on its content.
+#[derive(Debug)]
+pub struct Inspector {
+    store: Arc<dyn Store>,
+    record: StoreRecord,
+    /// Reads the records that are in journals.
+    engine: Engine,
+}
+
+/// Basin or bucket document.
+#[derive(PartialEq, Eq)]
+struct Container {
+    incarnation: Incarnation,
+    state: State,
+    created_at_ms: u64,
+    settings: Settings,
+}
+
+impl Inspector {
+    /// Creates an inspector for a store and its store record, as returned by [`storage::startup::open`].
+    #[must_use]
+    pub fn new(store: Arc<dyn Store>, record: StoreRecord) -> Self {
+        let engine = Engine::new(store.clone(), Clock::system(), engine::Options::default());
+        Self { store, record, engine }
+    }
+
+    /// Reports on a stream, on a container if `stream` is `None`, or on the store if both are `None`.
+    pub async fn inspect(
+        &self,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Report> {
+        Ok(self.overview(container, stream).await?.report)
+    }
+
+    /// The same, with retention and protection.
+    pub(crate) async fn overview(
+        &self,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Overview> {
+        Ok(match (container, stream) {
+            (None, _) => self.inspect_store().await?,
+            (Some(container), None) => self.inspect_container(container).await?,
+            (Some(container), Some(stream)) => {
+                let manifest = self.load_live_stream(container, stream).await?;
+                let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
+                Overview { report, settings: Vec::new() }
+            }
+        })
+    }
+
+    async fn inspect_store(&self) -> Result<Overview> {
+        let (mut basins, mut buckets, mut settings) = (Vec::new(), Vec::new(), Vec::new());
+        for name in self.container_names().await? {
+            let summary = match self.load_container(&name).await {
+                Ok(Some(found)) => {
+                    settings.extend((found.state != State::Tombstone).then_some(found.settings));
+                    ContainerSummary::new(&name, found.state, found.created_at_ms)
+                }
+                Ok(None) => continue,
+                Err(error) if error.is_damage() => ContainerSummary::damaged(&name),
+                Err(error) => return Err(error),
+            };
+            match name {
+                ContainerName::Basin(_) => basins.push(summary),
+                ContainerName::Bucket(_) => buckets.push(summary),
+            }
+        }
+        let journals = self.engine.list_journals().await?.into_iter().map(JournalReport::from).collect();
+        let report = StoreReport { journals, ..StoreReport::new(&self.record, basins, buckets) };
+        Ok(Overview { report: Report::Store(report), settings })
+    }
+
+    async fn inspect_container(&self, name: &ContainerName) -> Result<Overview> {
+        let Container { incarnation, state, created_at_ms, settings } =
+            self.load_existing_container(name).await?;
+        let (mut streams, mut damaged_streams) = (Vec::new(), Vec::new());
+        for entry in self.catalog(incarnation).await?.into_iter().flatten() {
+            match self.load_stream(&identity(name, incarnation, &entry.name)).await {
+                Ok(Some(manifest)) => {
+                    let report = StreamReport::new(&entry.name, &manifest);
+                    streams.push(StreamReport { objects: Vec::new(), ..report });
+                }
+                Ok(None) => {}
+                Err(error) if error.is_damage() => {
+                    damaged_streams.push(entry.name.to_string());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let summary = ContainerSummary::new(name, state, created_at_ms);
+        let report = ContainerReport { kind: name.kind(), summary, streams, damaged_streams };
+        Ok(Overview { report: Report::Container(report), settings: vec![settings] })
+    }
+
+    /// Loads a basin or bucket. It may be deleted.
+    async fn load_container(&self, name: &ContainerName) -> Result<Option<Container>> {
+        let found = match name {
+            ContainerName::Basin(name) => {
+                let found = load::<BasinRecord>(&*self.store, name).await?;
+                found.map(|found| {
+                    let retention = found.doc.config.default_stream_config.retention_policy;
+                    (found.doc.header, found.doc.created_at_ms, retention.unwrap_or_default().age_secs())
+                })
+            }
+            ContainerName::Bucket(name) => {
+                let found = load::<BucketRecord>(&*self.store, name).await?;
+                found.map(|found| (found.doc.header, found.doc.created_at_ms, None))
+            }
+        };
+        Ok(found.map(|(header, created_at_ms, retention_secs)| Container {
+            incarnation: header.incarnation,
+            state: header.state,
+            created_at_ms,
+            settings: Settings {
+                kind: name.kind(),
+                name: name.as_str().to_owned(),
+                protected: header.is_protected(),
+                retention_secs,
+            },
+        }))
+    }
+
+    async fn load_existing_container(&self, name: &ContainerName) -> Result<Container> {
+        let found = self.load_container(name).await?.filter(|found| found.state != State::Tombstone);
+        found.ok_or_else(|| Error::ContainerNotFound(name.clone()))
+    }
+
+    async fn load_live_stream(&self, container: &ContainerName, stream: &StreamName) -> Result<Manifest> {
+        let incarnation = self.load_existing_container(container).await?.incarnation;
+        let found = self.load_stream(&identity(container, incarnation, stream)).await?;
+        let found = found.filter(|manifest| manifest.header.is_live());
+        found.ok_or_else(|| Error::StreamNotFound(container.clone(), stream.clone()))
+    }
+
+    async fn load_stream(&self, identity: &Identity) -> Result<Option<Manifest>> {
+        Ok(self.engine.load_stream(identity).await?.map(|found| found.doc.clone()))
+    }
+
+    /// Names of all basins, then of all buckets.
+    async fn container_names(&self) -> Result<Vec<ContainerName>> {
+        let mut names = Vec::new();
+        for key in self.keys(key::BASINS.to_owned()).await? {
+            names.extend(key::parse_basin(&key).map(ContainerName::Basin));
+        }
+        for key in self.keys(key::BUCKETS.to_owned()).await? {
+            let name = key.strip_prefix(key::BUCKETS).and_then(|name| BucketName::try_from(name).ok());
+            names.extend(name.map(ContainerName::Bucket));
+        }
+        Ok(names)
+    }
+
+    /// Entries of the catalog, or the key of an entry that cannot be parsed.
+    async fn catalog(
+        &self,
+        container: Incarnation,
+    ) -> Result<Vec<std::result::Result<CatalogEntry, String>>> {
+        let keys = self.keys(key::catalog(container)).await?.into_iter();
+        Ok(keys.map(|key| key::parse_catalog_entry(container, &key).ok_or(key)).collect())
+    }
+
+    async fn keys(&self, prefix: String) -> Result<Vec<String>> {
+        let listed = list_all(&*self.store, prefix).await.map_err(storage::Error::Store)?;
+        Ok(listed.into_iter().map(|listed| listed.key).collect())
+    }
+}
+
+impl From<JournalSummary> for JournalReport {
+    fn from(journal: JournalSummary) -> Self {
+        Self {
+            id: journal.id.to_string(),
+            state: if journal.has_ended { "ended" } else { "open" },
+            entries: journal.entries,
+            last_entry_at: rfc3339(journal.written_ms),
+            address: journal.address,
+        }
+    }
+}
+
+fn identity(container: &ContainerName, incarnation: Incarnation, stream: &StreamName) -> Identity {
+    let kind = match container {
+        ContainerName::Basin(_) => StreamKind::S2,
+        ContainerName::Bucket(_) => StreamKind::Durable,
+    };
+    Identity { kind, container: incarnation, name: stream.clone() }
+}

@@ -1,0 +1,101 @@
+//! Verifies that a feed can go on, and that it finds the changes of each stream.
+
+use crate::storage::cas::{document::load, header::Document};
+use crate::storage::feed_role::FeedLink;
+use crate::storage::format::{feed_checkpoint::Checkpoint, feed_marker::Marked};
+use crate::storage::format::{identity::Identity, manifest::Manifest};
+use crate::storage::{Error, key};
+use crate::store::{Store, list_all};
+use crate::tools::inspect::verify::finding::Damage;
+use crate::tools::walk::Container;
+use crate::types::{error::describe, feed::FeedState};
+
+type Checked = Result<Option<(Damage, String)>, Error>;
+
+/// A feed that was active before any of its streams was loaded.
+#[derive(Clone)]
+pub(super) struct FeedCheck {
+    link: Box<FeedLink>,
+    /// The stream with the events.
+    pub(super) events: Identity,
+}
+
+impl FeedCheck {
+    pub(super) fn of(container: &Container) -> Option<Self> {
+        let link = container
+            .header()
+            .feed_link()
+            .filter(|link| link.state == FeedState::Active && container.is_open())?;
+        Some(Self { link: Box::new(link.clone()), events: container.identity(&link.config.name) })
+    }
+
+    /// Checks that the stream with the events exists. As long as it is listed, it is checked like any other.
+    pub(super) async fn check_exists(&self, store: &dyn Store) -> Checked {
+        let entries = key::catalog_name(self.events.container, &self.events.name);
+        if !list_all(store, entries).await.map_err(Error::Store)?.is_empty() {
+            return Ok(None);
+        }
+        match load::<Manifest>(store, &self.events).await {
+            Ok(Some(found)) if found.doc.header.is_live() => Ok(None),
+            Ok(_) => {
+                let message = "the feed has lost its events".to_owned();
+                self.if_still_active(store, Damage::Feed(self.link.clone()), message).await
+            }
+            Err(error) if error.is_damaged() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Checks the part of a live stream in the feed.
+    pub(super) async fn check_stream(
+        &self,
+        store: &dyn Store,
+        identity: &Identity,
+        live: &Manifest,
+    ) -> Checked {
+        let feed = &self.link.feed;
+        if live.is_feed() {
+            return self.check_checkpoint(store, live).await;
+        }
+        let damage = Damage::Member(identity.clone(), feed.clone());
+        let Some(member) = live.header.membership().filter(|member| member.feed == *feed) else {
+            return self.if_still_active(store, damage, "the stream is not in the feed".to_owned()).await;
+        };
+        let Some(marker) = member.marker else { return Ok(None) };
+        let key = Marked::Stream(live.hash, marker).key(feed.id);
+        if store.get(&key).await.map_err(Error::Store)?.is_some()
+            || load::<Manifest>(store, identity).await?.and_then(|now| now.doc.header.membership()?.marker)
+                != Some(marker)
+        {
+            return Ok(None);
+        }
+        self.if_still_active(store, damage, format!("object `{key}` is missing, so the feed lacks changes"))
+            .await
+    }
+
+    /// The events after the checkpoint must be there. It is loaded after them, and never goes back.
+    async fn check_checkpoint(&self, store: &dyn Store, events: &Manifest) -> Checked {
+        let id = &self.link.feed.id;
+        let end =
+            load::<Checkpoint>(store, id).await.map(|found| found.map_or(0, |found| found.doc.collected.end));
+        let message = match end {
+            Ok(end) if end.max(self.link.first_seq_num) >= events.first_held() => return Ok(None),
+            Ok(_) => {
+                format!("object `{}` is missing or outdated, so the feed cannot go on", Checkpoint::key(id))
+            }
+            Err(error) if error.is_damaged() => describe(&error),
+            Err(error) => return Err(error),
+        };
+        self.if_still_active(store, Damage::Checkpoint(self.events.clone(), self.link.clone()), message).await
+    }
+
+    /// The removal of a feed looks like each of these problems.
+    async fn if_still_active(&self, store: &dyn Store, damage: Damage, message: String) -> Checked {
+        let now = Container::load(store, &self.link.feed.container).await?;
+        Ok(now
+            .as_ref()
+            .and_then(Self::of)
+            .filter(|now| now.link.feed == self.link.feed)
+            .map(|_| (damage, message)))
+    }
+}

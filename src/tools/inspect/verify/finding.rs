@@ -1,0 +1,160 @@
+//! Results of a verification (*pure*).
+
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::storage::feed_role::{FeedLink, FeedRef};
+use crate::storage::format::{identity::Identity, manifest::Attachment};
+use crate::storage::key::{CatalogEntry, StreamKind};
+use crate::tools::inspect::text::quoted;
+use crate::types::display::count;
+use crate::types::id::{Incarnation, ObjectId, StreamHash};
+use crate::types::name::{BasinName, ContainerName, StreamName};
+
+/// Cause of problems. A repair loads the objects again, and decides whether they are damaged or only of a newer format.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Damage {
+    /// The record of a basin or bucket cannot be read.
+    Container(ContainerName),
+    /// Streams belong to a basin or bucket that has no record.
+    LostContainer(StreamKind, Incarnation),
+    /// A basin has no entry in the list of basins.
+    UnlistedBasin(BasinName, Incarnation),
+    /// A key in a catalog cannot be parsed.
+    CatalogKey(String),
+    /// A stream has no catalog entry.
+    UnlistedStream(Identity),
+    /// A manifest cannot be read, or the express store has lost it.
+    Manifest(Identity),
+    /// A manifest is missing or cannot be read, and no catalog entry leads to it.
+    StrayManifest(StreamHash),
+    /// A catalog entry has no live manifest.
+    LostManifest(Identity, CatalogEntry),
+    /// The newest records of a stream are in a damaged journal.
+    Attached(Identity, Attachment),
+    /// Chunks, index pages or side objects of a stream are damaged or missing.
+    Objects(Identity, Vec<ObjectId>),
+    /// The due marker of a stream is missing.
+    Marker(Identity),
+    /// Entries or the index of a journal are damaged or missing.
+    Journal(Incarnation),
+    /// An active feed has no stream with events.
+    Feed(Box<FeedLink>),
+    /// The checkpoint of the feed with these events is damaged, or they do not continue it.
+    Checkpoint(Identity, Box<FeedLink>),
+    /// A stream is not in its feed, or its feed marker is missing.
+    Member(Identity, FeedRef),
+    /// Objects with valid checksums contradict each other.
+    Inconsistent,
+    /// A request has failed, so the state is unknown.
+    Unchecked,
+}
+
+/// Problems with one cause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) damage: Damage,
+    pub(crate) problems: Vec<Problem>,
+}
+
+/// The basin or bucket and the stream that a problem affects, as far as known.
+pub(super) type Subject<'a> = (Option<&'a ContainerName>, Option<&'a StreamName>);
+
+/// Missing, damaged or inconsistent data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    /// Basin of the stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub basin: Option<String>,
+    /// Bucket of the stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<String>,
+    /// Stream; `None` if the basin or bucket itself is affected.
+    pub stream: Option<String>,
+    /// Description.
+    pub message: String,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.basin, &self.bucket) {
+            (Some(basin), _) => write!(f, "basin {basin}")?,
+            (None, Some(bucket)) => write!(f, "bucket {bucket}")?,
+            (None, None) => f.write_str("store")?,
+        }
+        if let Some(stream) = &self.stream {
+            write!(f, ", stream {}", quoted(stream))?;
+        }
+        write!(f, ": {}", self.message)
+    }
+}
+
+impl Problem {
+    fn new(container: Option<&ContainerName>, stream: Option<String>, message: String) -> Self {
+        let (basin, bucket) = match container {
+            Some(ContainerName::Basin(name)) => (Some(name.to_string()), None),
+            Some(ContainerName::Bucket(name)) => (None, Some(name.to_string())),
+            None => (None, None),
+        };
+        Self { basin, bucket, stream, message }
+    }
+}
+
+/// Result of a verification.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Verification {
+    /// Number of streams read.
+    pub streams: u64,
+    /// Number of chunks, index pages and other objects read.
+    pub objects: u64,
+    /// Number of records read.
+    pub records: u64,
+    /// Problems found.
+    pub problems: Vec<Problem>,
+    /// The same problems, with their causes.
+    #[serde(skip)]
+    pub(crate) findings: Vec<Finding>,
+}
+
+impl fmt::Display for Verification {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for problem in &self.problems {
+            writeln!(f, "{problem}")?;
+        }
+        let streams = count(self.streams, "stream");
+        let objects = count(self.objects, "object");
+        let records = count(self.records, "record");
+        let problems = match self.problems.len() {
+            0 => "no problems".to_owned(),
+            number => count(number as u64, "problem"),
+        };
+        writeln!(f, "Checked {streams} with {objects} and {records}: found {problems}.")
+    }
+}
+
+impl Verification {
+    /// Adds problems with one cause, if there are any.
+    pub(super) fn report(
+        &mut self,
+        (container, stream): Subject<'_>,
+        damage: Damage,
+        messages: impl IntoIterator<Item = String>,
+    ) {
+        let problem = |message| Problem::new(container, stream.map(ToString::to_string), message);
+        let problems: Vec<_> = messages.into_iter().map(problem).collect();
+        if !problems.is_empty() {
+            self.problems.extend_from_slice(&problems);
+            self.findings.push(Finding { damage, problems });
+        }
+    }
+
+    /// Adds the result for another part of the store.
+    pub(super) fn add(&mut self, other: Self) {
+        self.streams += other.streams;
+        self.objects += other.objects;
+        self.records += other.records;
+        self.problems.extend(other.problems);
+        self.findings.extend(other.findings);
+    }
+}

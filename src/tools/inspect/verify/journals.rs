@@ -1,0 +1,99 @@
+//! Verifies journals.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
+use crate::storage::{Error, format::manifest::Attachment, key};
+use crate::store::Store;
+use crate::tools::inspect::verify::Keys;
+use crate::tools::inspect::verify::finding::{Damage, Verification};
+use crate::tools::walk::STREAMS_AT_ONCE;
+use crate::types::{error::describe, id::Incarnation};
+
+/// The journals that were checked for their streams.
+#[derive(Default)]
+pub(super) struct Journals(Mutex<HashMap<Incarnation, Arc<OnceCell<Checked>>>>);
+
+/// Numbers of entries.
+struct Checked {
+    first_lost: Option<u64>,
+    end: Option<u64>,
+}
+
+/// Verifies all journals and, if the keys of all manifests are known, that each of their streams has one.
+pub(super) async fn check_all(store: &dyn Store, manifests: Option<&Keys>) -> Result<Verification, Error> {
+    let read = move |id| async move { (id, survey(store, id).await) };
+    let mut surveys =
+        stream::iter(journal_survey::ids(store).await?).map(read).buffered(READS_AT_ONCE).boxed();
+    let (mut done, mut unknown) = (Verification::default(), BTreeSet::new());
+    while let Some((id, survey)) = surveys.next().await {
+        match survey {
+            Ok(survey) => {
+                done.report((None, None), Damage::Journal(id), problems(id, &survey));
+                let is_unknown = |hash: &_| manifests.is_some_and(|all| !all.contains(&key::manifest(hash)));
+                unknown.extend(survey.newest.into_keys().filter(is_unknown));
+            }
+            Err(error) => done.report((None, None), Damage::Unchecked, [describe(&error)]),
+        }
+    }
+    // They may have been created meanwhile.
+    let load = move |hash| async move { (hash, store.get(&key::manifest(&hash)).await) };
+    let mut loads = stream::iter(unknown).map(load).buffered(STREAMS_AT_ONCE).boxed();
+    while let Some((hash, found)) = loads.next().await {
+        if found.map_err(Error::Store)?.is_none() {
+            let message =
+                format!("manifest `{}` is missing, although a journal names it", key::manifest(&hash));
+            done.report((None, None), Damage::StrayManifest(hash), [message]);
+        }
+    }
+    Ok(done)
+}
+
+impl Journals {
+    /// Why a stream in a journal may lack records. Readers look for that only now and then.
+    pub(super) async fn loss(&self, store: &dyn Store, at: Attachment) -> Result<Option<String>, Error> {
+        let cell = self.0.lock().entry(at.journal).or_default().clone();
+        let check = move || async move {
+            survey(store, at.journal)
+                .await
+                .map(|of| Checked { first_lost: of.lost.first().map(|lost| lost.start), end: of.end })
+        };
+        let Checked { first_lost, end } = cell.get_or_try_init(check).await?;
+        Ok(first_lost
+            .or(end.map(|end| end + 1).filter(|after| at.from > *after))
+            .map(|number| lost(at.journal, number)))
+    }
+}
+
+async fn survey(store: &dyn Store, id: Incarnation) -> Result<Survey, Error> {
+    let mut survey = Survey::of(store, id).await?;
+    if !survey.lost.is_empty() {
+        // A listing may miss entries that are written or removed meanwhile.
+        let reach = survey.reach;
+        survey = Survey::of(store, id).await?;
+        survey.lost.retain(|lost| lost.start < reach);
+    }
+    Ok(survey)
+}
+
+fn problems(id: Incarnation, survey: &Survey) -> Vec<String> {
+    let flipped =
+        survey.damaged.iter().filter(|number| !survey.lost.iter().any(|lost| lost.contains(number)));
+    let flipped = flipped
+        .map(|number| format!("journal entry `{}` has a flipped bit", key::journal_entry(id, *number)));
+    let index = (!survey.has_index)
+        .then(|| format!("journal index `{}` is damaged or missing", key::journal_index(id)));
+    let loss = survey.lost.first().map(|first| lost(id, first.start));
+    loss.into_iter().chain(flipped).chain(index).collect()
+}
+
+fn lost(id: Incarnation, number: u64) -> String {
+    format!("journal entry `{}` is damaged or missing", key::journal_entry(id, number))
+}

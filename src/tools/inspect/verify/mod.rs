@@ -1,0 +1,242 @@
+//! `leat inspect --verify`: reads all records and reports missing or damaged objects.
+//!
+//! Writers and sweepers may run meanwhile. So an object counts as missing only if a later request shows that it is still needed.
+//!
+//! | file | content |
+//! |---|---|
+//! | `finding` | results |
+//! | `stream`, `objects` | one stream, and its chunks and index pages |
+//! | `feed` | the feed of a basin or bucket |
+//! | `journals` | journals |
+//! | `unlisted` | manifests to which no catalog entry leads |
+
+mod feed;
+mod finding;
+mod journals;
+mod objects;
+mod stream;
+mod unlisted;
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture};
+use tokio::sync::Semaphore;
+
+pub(crate) use finding::{Damage, Finding};
+pub use finding::{Problem, Verification};
+
+use crate::engine::Engine;
+use crate::storage::{self, cas::header::State, format::usage::UsageStream, key};
+use crate::store::Store;
+use crate::tools::inspect::verify::{feed::FeedCheck, journals::Journals, stream::StreamCheck};
+use crate::tools::inspect::{Error, Inspector, Result};
+use crate::tools::progress::Progress;
+use crate::tools::walk::{self, Container, Found, FoundStream, Names, STREAMS_AT_ONCE};
+use crate::types::error::describe;
+use crate::types::name::{ContainerName, StreamName};
+
+impl Inspector {
+    /// Reads all records of a stream, of a container if `stream` is `None`, or of the store if both are `None`.
+    pub async fn verify(
+        &self,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Verification> {
+        verify(&self.engine, container, stream, Progress::default()).await
+    }
+
+    /// The same, with its progress on the terminal.
+    pub(crate) async fn verify_with_progress(
+        &self,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Verification> {
+        verify(&self.engine, container, stream, Progress::show("Verifying", "streams")).await
+    }
+}
+
+/// What the checks of all streams share.
+struct Shared {
+    engine: Engine,
+    journals: Journals,
+    /// Due markers that existed at the start, and need no request.
+    markers: Keys,
+    /// Bytes of the objects that are being read.
+    memory: Semaphore,
+    progress: Progress,
+}
+
+impl Shared {
+    fn store(&self) -> &dyn Store {
+        &**self.engine.store()
+    }
+}
+
+/// A set of keys with 8 bytes for each.
+#[derive(Default)]
+struct Keys(RandomState, Vec<u64>);
+
+impl Keys {
+    fn push(&mut self, key: &str) {
+        self.1.push(self.0.hash_one(key));
+    }
+
+    /// Must come between the last `push` and the first `contains`.
+    fn sort(&mut self) {
+        self.1.sort_unstable();
+    }
+
+    fn contains(&self, key: &str) -> bool {
+        self.1.binary_search(&self.0.hash_one(key)).is_ok()
+    }
+}
+
+/// Verifies a stream, a container or the store.
+pub(crate) fn verify<'a>(
+    engine: &'a Engine,
+    container: Option<&'a ContainerName>,
+    stream: Option<&'a StreamName>,
+    progress: Progress,
+) -> BoxFuture<'a, Result<Verification>> {
+    Box::pin(async move {
+        let mut markers = Keys::default();
+        if container.is_none() {
+            let mut listed = walk::objects(&**engine.store(), key::DUE, None);
+            while let Some(marker) = listed.try_next().await? {
+                markers.push(&marker.key);
+            }
+            markers.sort();
+        }
+        let (journals, memory) = (Journals::default(), Semaphore::new(objects::READ_BYTES_MAX as usize));
+        let shared = Arc::new(Shared { engine: engine.clone(), journals, markers, memory, progress });
+        let mut run = Run { shared, manifests: Keys::default(), done: Verification::default() };
+        match container {
+            Some(container) => run.check_container(container, stream).await?,
+            None => run.check_store().await?,
+        }
+        Ok(run.done)
+    })
+}
+
+/// A verification under way.
+struct Run {
+    shared: Arc<Shared>,
+    /// Manifests that were checked.
+    manifests: Keys,
+    done: Verification,
+}
+
+impl Run {
+    async fn check_store(&mut self) -> Result<()> {
+        let shared = self.shared.clone();
+        for name in Container::names(shared.store()).await? {
+            match self.check_container(&name, None).await {
+                Err(Error::ContainerNotFound(_)) => {}
+                checked => checked?,
+            }
+        }
+        // Otherwise a manifest without a known entry may be that of any stream.
+        let has_read_catalogs = self.done.findings.iter().all(|finding| {
+            matches!(finding.damage, Damage::UnlistedBasin(..))
+                || finding.problems.iter().all(|of| of.stream.is_some())
+        });
+        for stream in UsageStream::ALL {
+            let identity = stream.identity();
+            self.manifests.push(&key::manifest(&identity.hash()));
+            let version = walk::load_stream(&shared.engine, &identity).await;
+            let found = FoundStream { identity, entries: Vec::new(), version };
+            // They do not count as streams of the store.
+            let checked = StreamCheck::run(shared.clone(), None, None, found).await;
+            self.done.add(Verification { streams: 0, objects: 0, records: 0, ..checked });
+        }
+        if has_read_catalogs {
+            self.done.add(unlisted::find(shared.store(), &mut self.manifests).await?);
+        }
+        self.done
+            .add(journals::check_all(shared.store(), has_read_catalogs.then_some(&self.manifests)).await?);
+        Ok(())
+    }
+
+    async fn check_container(&mut self, name: &ContainerName, stream: Option<&StreamName>) -> Result<()> {
+        let container = match Container::load(self.shared.store(), name).await {
+            Ok(Some(found)) if found.header().state != State::Tombstone => found,
+            Ok(_) => return Err(Error::ContainerNotFound(name.clone())),
+            Err(error) => {
+                let damage =
+                    if error.is_damaged() { Damage::Container(name.clone()) } else { Damage::Unchecked };
+                self.done.report((Some(name), None), damage, [describe(&error)]);
+                return Ok(());
+            }
+        };
+        if let Some(feed) =
+            FeedCheck::of(&container).filter(|feed| stream.is_none_or(|only| *only == feed.events.name))
+            && let Some((damage, message)) = feed.check_exists(self.shared.store()).await?
+        {
+            self.done.report((Some(name), Some(&feed.events.name)), damage, [message]);
+            if stream.is_some() {
+                return Ok(());
+            }
+        }
+        match stream {
+            Some(stream) => self.check_streams(&container, Names::Only(stream.clone())).await,
+            None if container.is_open() => {
+                self.check_basin_entry(&container).await?;
+                self.check_streams(&container, Names::All).await
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn check_basin_entry(&mut self, container: &Container) -> std::result::Result<(), storage::Error> {
+        let Container::Basin(basin) = container else { return Ok(()) };
+        let (store, name) = (self.shared.store(), container.name());
+        if walk::objects(store, &key::basin_entries(&basin.name), None).try_next().await?.is_none()
+            && Container::load(store, &name).await?.as_ref() == Some(container)
+        {
+            let damage = Damage::UnlistedBasin(basin.name.clone(), basin.header.incarnation);
+            let message = "it has no entry in the list of basins; the sweeper adds one within a day";
+            self.done.report((Some(&name), None), damage, [message.to_owned()]);
+        }
+        Ok(())
+    }
+
+    async fn check_streams(&mut self, container: &Container, names: Names) -> Result<()> {
+        let (Self { shared, manifests, done }, name) = (self, container.name());
+        let check = |found: Found| match found {
+            Found::Stream(found) => {
+                manifests.push(&key::manifest(&found.identity.hash()));
+                let is_absent =
+                    matches!(&found.version, Ok(of) if of.iter().all(|of| !of.doc.header.is_live()));
+                if is_absent && found.entries.is_empty() {
+                    return std::future::ready(Err(Error::StreamNotFound(name.clone(), found.identity.name)))
+                        .boxed();
+                }
+                walk::spawned(StreamCheck::run(
+                    shared.clone(),
+                    Some(name.clone()),
+                    FeedCheck::of(container),
+                    found,
+                ))
+                .map(Ok)
+                .boxed()
+            }
+            Found::DamagedEntry(key) => {
+                let message = format!(
+                    "catalog entry `{}` is damaged, so a stream may not be listed",
+                    key.escape_debug()
+                );
+                let mut checked = Verification::default();
+                checked.report((Some(&name), None), Damage::CatalogKey(key), [message]);
+                std::future::ready(Ok(checked)).boxed()
+            }
+        };
+        let found = walk::streams(&shared.engine, container, names).err_into();
+        let mut checks = found.map_ok(check).try_buffered(STREAMS_AT_ONCE).boxed();
+        while let Some(checked) = checks.try_next().await? {
+            shared.progress.add(checked.streams);
+            done.add(checked);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,20 @@
+//! The commands for operators, and the code that they share.
+//!
+//! | Module | Commands |
+//! |---|---|
+//! | `setup` | `leat setup` prepares a bucket |
+//! | `inspect` | `leat inspect` shows and verifies a store |
+//! | `backup` | `leat backup` and `leat restore` |
+//! | `repair` | `leat repair` rebuilds what is damaged |
+//! | `recover` | `leat recover` continues after the loss of the express store |
+//! | `transfer` | `leat export` and `leat import` |
+
+pub mod backup;
+pub mod inspect;
+pub(crate) mod progress;
+pub(crate) mod question;
+pub mod recover;
+pub mod repair;
+pub mod setup;
+pub(crate) mod transfer;
+mod walk;

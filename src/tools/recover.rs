@@ -1,0 +1,86 @@
+//! `leat recover`: restores streams whose newest records were lost with the express store.
+//!
+//! The main store has an earlier version of each manifest. It becomes the newest one.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, future::ready, stream};
+
+use crate::config::RecoverConfig;
+use crate::storage;
+use crate::storage::frame::Damaged;
+use crate::storage::key::MANIFESTS;
+use crate::storage::placement::{Lost, Placement};
+use crate::store::{Error, Store};
+use crate::tools::progress::Progress;
+use crate::tools::question::confirm;
+use crate::tools::walk::{self, STREAMS_AT_ONCE};
+
+const QUESTION: &str =
+    "Newer records are lost for good after this, even if the express store comes back. Continue?";
+/// Streams that are printed.
+const PRINTED_MAX: usize = 20;
+
+/// Outcome of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Everything is restored, or nothing was lost.
+    Restored,
+    /// The user does not want it.
+    Cancelled,
+}
+
+/// Finds lost streams, asks, and restores them.
+pub async fn run(store: Arc<dyn Store>, config: RecoverConfig, out: &mut impl Write) -> io::Result<Outcome> {
+    let placement = Placement::new(store.clone());
+    let lost = find(&*store, &placement).await.map_err(io::Error::other)?;
+    if lost.is_empty() {
+        writeln!(out, "The express store has all streams.")?;
+        return Ok(Outcome::Restored);
+    }
+    writeln!(
+        out,
+        "Streams that the express store has lost: {}. Each would continue with this sequence number:",
+        lost.len()
+    )?;
+    for Lost { copy, .. } in lost.iter().take(PRINTED_MAX) {
+        let name = copy.identity.as_ref().map(|identity| identity.name.to_string()).unwrap_or_default();
+        writeln!(out, "{:>12}  {name}", copy.log.next_seq_num)?;
+    }
+    if lost.len() > PRINTED_MAX {
+        writeln!(out, "  and {} more", lost.len() - PRINTED_MAX)?;
+    }
+    if lost.iter().any(|lost| lost.copy.header.membership().is_some()) {
+        writeln!(out, "Their feeds would show them again from the start, each under a new incarnation.")?;
+    }
+    if config.dry_run {
+        return Ok(Outcome::Restored);
+    }
+    if !config.yes && !confirm(out, QUESTION)? {
+        writeln!(out, "Nothing was changed.")?;
+        return Ok(Outcome::Cancelled);
+    }
+    let restored = stream::iter(&lost).map(|lost| placement.restore(lost)).buffer_unordered(STREAMS_AT_ONCE);
+    let restored: Vec<bool> = restored.try_collect().await.map_err(io::Error::other)?;
+    let restored = restored.into_iter().filter(|restored| *restored).count();
+    writeln!(out, "Restored streams: {restored}.")?;
+    Ok(Outcome::Restored)
+}
+
+async fn find(store: &dyn Store, placement: &Placement) -> Result<Vec<Lost>, storage::Error> {
+    let progress = &Progress::show("Checking", "streams");
+    // Manifests instead of catalogs, which lack the streams of Leat itself.
+    let found = walk::objects(store, MANIFESTS, None).map_ok(|listed| async move {
+        progress.add(1);
+        match placement.find_lost(&listed.key).await {
+            // It must not keep the others from being restored.
+            Err(Error::Refused { key, source, .. }) if source.is::<Damaged>() => {
+                tracing::error!(key, %source, "a stream is damaged, and stays as it is");
+                Ok(None)
+            }
+            found => found.map_err(storage::Error::Store),
+        }
+    });
+    found.try_buffered(STREAMS_AT_ONCE).try_filter_map(|lost| ready(Ok(lost))).try_collect().await
+}

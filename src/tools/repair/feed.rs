@@ -1,0 +1,156 @@
+//! Repairs feeds. In doubt, a feed shows a change a second time; it never leaves one out.
+
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+
+use crate::engine::Updated;
+use crate::service::{Options, Service, durable};
+use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole};
+use crate::storage::format::feed_checkpoint::{Checkpoint, Collected};
+use crate::storage::format::feed_marker::{FeedMarker, Marked};
+use crate::storage::format::{feed_position::show_again, identity::Identity, manifest::Manifest};
+use crate::storage::{damaged::salvage, format::salvage::Salvaged, subscriptions};
+use crate::tools::repair::work::{Error, Result, Work};
+use crate::tools::walk::{self, Container, Found, Names};
+use crate::types::feed::{EventKind, FeedConfig, FeedEvent, FeedState};
+use crate::types::{error::describe, limits::BATCH_METERED_BYTES_MAX, record::ReadLimits};
+
+/// Builds a feed again whose events are gone.
+pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> {
+    let (container, mut documents) = (&lost.feed.container, Vec::new());
+    work.does("build the feed again from the streams");
+    work.loses("the positions of its readers, which must start over, and changes of its retention");
+    for entry in subscriptions::entries(work.store(), container).await? {
+        let name = entry.name.to_string();
+        match subscriptions::load_listed(work.store(), &entry, lost.feed.id).await {
+            Ok(Some(found)) => {
+                work.does(format!(
+                    "pause the subscription {name:?} at its start; if this step fails, create it again"
+                ));
+                documents.push(found.encode());
+            }
+            Ok(None) => {}
+            Err(error) if error.is_damaged() => work.loses(format!("the damaged subscription {name:?}")),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if !work.may_commit()? {
+        return Ok(());
+    }
+    let options = Options { engine: work.engine.options().clone(), ..Options::default() };
+    let service = Service::new(Arc::new(work.placement.clone()), work.engine.clock().clone(), options);
+    let failed = |error: durable::Error| Error::Impossible(describe(&error));
+    let rebuilt = service.rebuild_feed(container, &lost.config, Some(lost.feed.id)).await.map_err(failed)?;
+    for document in &documents {
+        Box::pin(service.restore_subscription(container, document, Some(rebuilt.first_seq_num)))
+            .await
+            .map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Writes a checkpoint before the oldest event. Collectors then find the positions in the events.
+pub(super) async fn replace_checkpoint(
+    work: &mut Work<'_>,
+    events: &Identity,
+    link: &FeedLink,
+) -> Result<()> {
+    let (id, key) = (link.feed.id, Checkpoint::key(&link.feed.id));
+    let end = work.engine.stream(events).refresh_live().await?.doc.first_held();
+    let base = match salvage::<Checkpoint>(work.store(), &id).await? {
+        Some((Salvaged::Corrected(_, original), object)) => {
+            return work.correct(&key, original, &object).await;
+        }
+        Some((Salvaged::Intact(found), _)) if found.collected.end >= end => return Err(Error::Changed),
+        found => found.map(|(_, object)| object),
+    };
+    work.does("write a new checkpoint");
+    if end > link.first_seq_num {
+        work.loses("what its expired events were: the feed may repeat some of them");
+    }
+    let header = DocumentHeader::first(id, State::Live).restored();
+    let checkpoint = Checkpoint { header, collected: Collected { end, ..Collected::default() } };
+    work.overwrite(&key, checkpoint.encode(), base.as_ref()).await
+}
+
+/// Writes the marker of a stream again, or adds the stream to its feed.
+pub(super) async fn add_member(work: &mut Work<'_>, identity: &Identity, feed: &FeedRef) -> Result<()> {
+    let stream = work.engine.stream(identity);
+    let base = &stream.refresh_live().await?.doc;
+    match base.header.membership() {
+        Some(member) if member.feed == *feed => {
+            work.does("write the feed marker again");
+            let key = Marked::Stream(base.hash, member.marker.ok_or(Error::Changed)?).key(feed.id);
+            return work.put(&key, FeedMarker::encode(feed, Some(identity))).await;
+        }
+        Some(member) if member.feed.since_version > feed.since_version => return Err(Error::Changed),
+        _ => work.does("let the feed show the stream from its start, under a new incarnation"),
+    }
+    let now_ms = work.now_ms();
+    let join = |now: &Manifest| {
+        let mut next = (now.header.feed_role() == base.header.feed_role()).then(|| now.next())?;
+        show_again(&mut next, feed.clone(), now_ms);
+        Some(next)
+    };
+    if work.may_commit()? && matches!(stream.update(join).await?, Updated::Unchanged(_)) {
+        return Err(Error::Changed);
+    }
+    Ok(())
+}
+
+/// The feed whose events belong under this name.
+pub(super) async fn feed_at(work: &Work<'_>, identity: &Identity) -> Result<Option<FeedRef>> {
+    for name in Container::names(work.store()).await? {
+        match Container::load(work.store(), &name).await {
+            Ok(Some(found)) if found.header().incarnation == identity.container => {
+                let link = found.header().feed_link().filter(|link| link.config.name == identity.name);
+                return Ok(link.map(|link| link.feed.clone()));
+            }
+            Err(error) if !error.is_damaged() => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+/// The header for the new record of a basin or bucket, with the feed that is among its streams.
+pub(super) async fn header_with_feed(work: &mut Work<'_>, record: &Container) -> Result<DocumentHeader> {
+    let (mut header, mut streams) = (record.header().clone(), walk::streams(work.engine, record, Names::All));
+    while let Some(found) = streams.try_next().await? {
+        let Found::Stream(found) = found else { continue };
+        let version = found.version.or_else(|error| if error.is_damage() { Ok(None) } else { Err(error) })?;
+        let Some(version) = version else { continue };
+        let Some(FeedRole::Events { feed, .. }) = version.doc.header.feed_role() else { continue };
+        if feed.container != record.name() {
+            work.loses("its feed, which needs the former name: `leat export` still reads the events");
+            break;
+        }
+        let stream = work.engine.stream(&found.identity);
+        let from = version.doc.log.next_seq_num.saturating_sub(1_000);
+        let newest =
+            match stream.read_batch(&version, from, ReadLimits::default(), BATCH_METERED_BYTES_MAX).await {
+                Err(crate::engine::Error::Unreadable { .. }) => Vec::new(),
+                batch => batch?.records,
+            };
+        // Copies that nobody wanted could not be taken back.
+        let bodies = newest.iter().filter_map(FeedEvent::parse).any(|event| event.kind == EventKind::Record);
+        work.loses(format!(
+            "the settings of its feed, which goes on with `bodies` {bodies} and `history` false"
+        ));
+        let retention_policy = Some(version.doc.config.retention_policy);
+        let config = FeedConfig { name: found.identity.name, bodies, history: false, retention_policy };
+        let link = FeedLink {
+            feed: feed.clone(),
+            config,
+            state: FeedState::Active,
+            done_to: None,
+            first_seq_num: 0,
+        };
+        header.version = header.version.max(feed.since_version);
+        header.set_feed_role(Some(FeedRole::Container(link)));
+        break;
+    }
+    Ok(header)
+}

@@ -1,0 +1,268 @@
+//! Repairs journals, and moves what is left of their records into manifests.
+//!
+//! A damaged journal is ended first, so that its server adds nothing. Then each of its streams gets a manifest that needs no
+//! journal. At last the index moves beyond the lost entries.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::OnceCell;
+
+use crate::storage::cas::commit::{Commit, Outcome, check_writer};
+use crate::storage::feed_marking::{mark_repaired, mark_shortened};
+use crate::storage::format::journal::{Content, Entry, EntryId, Index, Portion};
+use crate::storage::format::manifest::{Attachment, LogState, Manifest};
+use crate::storage::format::{identity::Identity, salvage::Salvaged, tail::InlineCommit};
+use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
+use crate::storage::{cas::document::load, damaged::salvage, key};
+use crate::tools::inspect::Damage;
+use crate::tools::repair::work::{Error, Result, Work};
+use crate::tools::repair::writer::Writer;
+use crate::types::id::{Incarnation, StreamHash};
+use crate::types::{display::count, time::Deadline};
+
+type ByStream = HashMap<StreamHash, Pending>;
+
+/// Reads each journal once for all steps of a plan.
+#[derive(Default)]
+pub(super) struct Journals {
+    damaged: HashMap<Incarnation, DamagedJournal>,
+    /// Streams without a manifest, and what any journal has of them.
+    searched: HashSet<StreamHash>,
+    found: OnceCell<ByStream>,
+}
+
+#[derive(Default)]
+struct DamagedJournal {
+    /// Its streams, and the entries since which they are attached.
+    streams: HashMap<StreamHash, u64>,
+    read: OnceCell<(Survey, ByStream)>,
+}
+
+/// What a journal still has of a stream.
+#[derive(Default)]
+pub(super) struct Pending {
+    /// By their first sequence number.
+    commits: BTreeMap<u64, InlineCommit>,
+    /// State after the last of them.
+    pub(super) log: LogState,
+    /// Entry with that state.
+    newest: Option<u64>,
+    /// Entry from which on the journal has nothing of this attachment.
+    left_at: Option<u64>,
+}
+
+impl Pending {
+    fn add(&mut self, number: u64, portion: &Portion) {
+        if portion.log.next_seq_num <= self.log.next_seq_num {
+            // The stream was deleted and created again.
+            self.left_at.get_or_insert(number);
+        }
+        if self.left_at.is_some() {
+            return;
+        }
+        let mut commits = portion.commits.clone();
+        commits.detach();
+        let mut seq_num = portion.log.next_seq_num.saturating_sub(commits.count());
+        for commit in commits.0 {
+            seq_num += self.commits.entry(seq_num).or_insert(commit).count;
+        }
+        (self.log, self.newest) = (portion.log.clone(), Some(number));
+    }
+
+    /// Sequence number and arrival time of the first record.
+    pub(super) fn first(&self) -> Option<(u64, u64)> {
+        self.commits.first_key_value().map(|(seq_num, commit)| (*seq_num, commit.arrival_ms))
+    }
+
+    /// Adds the records to a manifest, with placeholders for those between them.
+    pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) {
+        let (mut end, mut timestamp) = (next.log.next_seq_num, next.log.last_timestamp);
+        for (seq_num, commit) in
+            self.commits.range(end..).filter(|(_, of)| of.arrival_ms >= next.log.last_arrival_ms)
+        {
+            if *seq_num > end {
+                next.tail.0.push(writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms));
+            }
+            if *seq_num >= end {
+                next.tail.0.push(commit.clone());
+                (end, timestamp) = (seq_num + commit.count, commit.last_timestamp);
+            }
+        }
+        if end > next.log.next_seq_num {
+            let trim_point = self.log.trim_point.max(next.log.trim_point);
+            next.log = LogState { next_seq_num: end, trim_point, ..self.log.clone() };
+        }
+    }
+}
+
+impl Journals {
+    pub(super) fn new<'a>(all: impl Iterator<Item = &'a Damage>) -> Self {
+        let mut journals = Self::default();
+        for damage in all {
+            if let Damage::Attached(identity, at) = damage {
+                journals.damaged.entry(at.journal).or_default().streams.insert(identity.hash(), at.from);
+            } else if let Damage::Manifest(identity) | Damage::LostManifest(identity, _) = damage {
+                journals.searched.insert(identity.hash());
+            }
+        }
+        journals
+    }
+
+    /// The newest records of a stream without a manifest. Ends all journals, unless the step is being planned.
+    pub(super) async fn search(&self, work: &Work<'_>, hash: &StreamHash) -> Result<Option<&Pending>> {
+        Ok(self.found.get_or_try_init(|| Box::pin(self.search_all(work))).await?.get(hash))
+    }
+
+    async fn search_all(&self, work: &Work<'_>) -> Result<ByStream> {
+        let (store, mut found) = (work.store(), ByStream::new());
+        if work.accepted.is_some() {
+            journal_survey::end_all(store, work.now_ms()).await?;
+        }
+        let search = |id| async move {
+            let mut found = Vec::new();
+            for (hash, newest) in
+                Survey::of(store, id).await?.newest.into_iter().filter(|(of, _)| self.searched.contains(of))
+            {
+                let portion = async |number| {
+                    journal_survey::entry(store, id, number).await.map(|entry| entry?.portion(&hash).cloned())
+                };
+                let Some(last) = portion(newest).await? else { continue };
+                let mut pending = Pending::default();
+                for number in &last.earlier {
+                    portion(*number).await?.iter().for_each(|earlier| pending.add(*number, earlier));
+                }
+                pending.add(newest, &last);
+                found.push((hash, pending));
+            }
+            Ok::<_, Error>(found)
+        };
+        let mut searches =
+            stream::iter(journal_survey::ids(store).await?).map(search).buffered(READS_AT_ONCE);
+        let age = |of: &Pending| (of.log.last_arrival_ms, of.log.next_seq_num);
+        while let Some(mut more) = searches.try_next().await? {
+            more.retain(|(hash, pending)| found.get(hash).is_none_or(|known| age(known) < age(pending)));
+            found.extend(more);
+        }
+        Ok(found)
+    }
+}
+
+impl DamagedJournal {
+    async fn read(&self, work: &Work<'_>, id: Incarnation) -> Result<(Survey, ByStream)> {
+        if work.accepted.is_some() {
+            journal_survey::end(work.store(), id, work.now_ms()).await?;
+        }
+        let mut found: ByStream = self.streams.keys().map(|hash| (*hash, Pending::default())).collect();
+        let streams = &self.streams;
+        let each = |Entry { number, content, .. }: &Entry| {
+            let counts = |hash: &StreamHash| streams.get(hash).is_some_and(|from| from <= number);
+            match content {
+                Content::Append(portions) => {
+                    for portion in portions.iter().filter(|portion| counts(&portion.hash)) {
+                        found.entry(portion.hash).or_default().add(*number, portion);
+                    }
+                }
+                Content::Release(hashes) => {
+                    for hash in hashes.iter().filter(|hash| counts(hash)) {
+                        found.entry(*hash).or_default().left_at.get_or_insert(*number);
+                    }
+                }
+                Content::End => {}
+            }
+        };
+        let from = streams.values().min().copied().unwrap_or_default();
+        let survey = Survey::with_entries(work.store(), id, from, each).await?;
+        for number in &survey.damaged {
+            work.set_aside(&key::journal_entry(id, *number)).await?;
+        }
+        Ok((survey, found))
+    }
+}
+
+/// Commits what a damaged journal has of a stream to its manifest.
+pub(super) async fn detach(
+    work: &mut Work<'_>,
+    journals: &Journals,
+    identity: &Identity,
+    at: Attachment,
+) -> Result<()> {
+    let journal = journals.damaged.get(&at.journal).ok_or(Error::Changed)?;
+    let (survey, found) = journal.read.get_or_try_init(|| Box::pin(journal.read(work, at.journal))).await?;
+    let base = load::<Manifest>(work.store(), identity).await?;
+    let base = base
+        .filter(|base| base.doc.journal == Some(Attachment { included: at.from, ..at }))
+        .ok_or(Error::Changed)?;
+    check_writer(&base.doc, identity)?;
+    let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
+    let (mut next, mut writer) = (base.doc.next(), Writer::new(work, &base.doc));
+    pending.append_to(&mut next, &mut writer);
+    writer.shrink(&mut next).await?;
+    let saved = next.log.next_seq_num - base.doc.log.next_seq_num - writer.finish();
+    work.does(format!("take the stream out of the journal, with {} from there", count(saved, "record")));
+    // Entries that may have had later records.
+    let later = pending.newest.map_or(at.from, |newest| newest + 1)..pending.left_at.unwrap_or(u64::MAX);
+    let is_cut_off = survey.is_empty() || at.from > survey.end.unwrap_or(survey.reach);
+    let may_be_shorter = is_cut_off
+        || survey.newest.get(&next.hash).is_some_and(|newest| *newest >= later.start)
+        || survey.lost.iter().any(|lost| lost.start < later.end && lost.end > later.start);
+    if may_be_shorter {
+        work.loses_from(next.log.next_seq_num);
+    }
+    if is_cut_off {
+        work.loses("the end of the journal: its other streams may lack their newest records, too");
+    }
+    if !work.may_commit()? {
+        return Ok(());
+    }
+    if next.levels != base.doc.levels || next.log.last_trim() > base.doc.log.last_trim() {
+        // The sweeper has new work (I-13).
+        next.due =
+            work.engine.stream(identity).schedule_visit(next.header.incarnation, work.now_ms()).await?;
+    }
+    if may_be_shorter {
+        mark_shortened(work.store(), &mut next).await?;
+    } else {
+        mark_repaired(work.store(), &mut next).await?;
+    }
+    let options = work.engine.options();
+    let (limits, deadline) = (&options.manifest_limits, Deadline::after(options.write_timeout));
+    let commit = Commit { id: identity, base: Some(&base), next: &next, limits, deadline };
+    match commit.send(work.store(), work.engine.latency()).await? {
+        Outcome::Committed(_) => Ok(()),
+        Outcome::Conflict(_) => Err(Error::Changed),
+    }
+}
+
+/// Corrects the entries of a journal, and writes an index that leads readers past the lost ones.
+pub(super) async fn repair(work: &mut Work<'_>, id: Incarnation) -> Result<()> {
+    let store = work.store();
+    let mut survey = Survey::of(store, id).await?;
+    if !survey.lost.is_empty() && work.accepted.is_some() {
+        journal_survey::end(store, id, work.now_ms()).await?;
+        survey = Survey::of(store, id).await?;
+    }
+    for number in survey.damaged {
+        let key = key::journal_entry(id, number);
+        match salvage::<Entry>(store, &EntryId { journal: id, number }).await? {
+            Some((Salvaged::Corrected(_, original), object)) => work.correct(&key, original, &object).await?,
+            _ => work.set_aside(&key).await?,
+        }
+    }
+    match survey.lost.iter().map(|lost| lost.end - lost.start).sum::<u64>() {
+        0 if survey.has_index => return Ok(()),
+        0 => work.does("rebuild the index from the entries"),
+        lost => {
+            work.does("end the journal, and skip what it has lost");
+            work.loses(format!(
+                "{lost} of its entries; each stream that may need them is named in a repair of its own"
+            ));
+        }
+    }
+    if work.may_commit()? {
+        let index =
+            Index { next: survey.reach, newest: survey.newest, ..Index::first(id, work.now_ms(), None) };
+        journal_survey::replace_index(store, index).await?;
+    }
+    Ok(())
+}

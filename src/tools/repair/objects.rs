@@ -1,0 +1,147 @@
+//! Replaces damaged or missing chunks, index pages, snapshots and producer pages.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::engine::Updated;
+use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::salvage::{self, Salvaged, Slot};
+use crate::storage::format::{identity::Identity, manifest::Manifest, placeholder::replace_objects};
+use crate::storage::{self, cas::commit::check_writer};
+use crate::tools::repair::work::{Error, Result, Work};
+use crate::tools::repair::{loose::Loose, writer::Writer};
+use crate::types::{display::count, id::ObjectId};
+
+/// Commits a version of a stream that names none of these objects. Appends may go on meanwhile.
+pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &[ObjectId]) -> Result<()> {
+    let stream = work.engine.stream(identity);
+    let base = &stream.refresh_live().await?.doc;
+    check_writer(base, identity)?;
+    let mut index = Rewrite::load(Writer::new(work, base), damaged.iter().copied().collect()).await?;
+    let mut replaced = HashMap::new();
+    for r in base.levels.iter().rev().flatten() {
+        let new = index.rewrite(*r).await?;
+        replaced.extend((new != *r).then_some((r.id, Some(new))));
+    }
+    if let Some(durable) = &base.log.durable {
+        let snapshot = durable
+            .snapshot_ref
+            .as_ref()
+            .map(|of| (of.object, format!("the snapshot at offset {:016x}", of.at)));
+        let producers = "the state of older producers: their repeated appends are not recognised";
+        let producers = durable.producers.page.map(|of| (of.object, producers.to_owned()));
+        for (r, loss) in snapshot.into_iter().chain(producers).filter(|(r, _)| damaged.contains(&r.id)) {
+            replaced.insert(r.id, index.rewrite_side_object(r, loss).await?);
+        }
+    }
+    let Rewrite { writer, loose, .. } = index;
+    let all = base.log.next_seq_num - base.log.trim_point;
+    let kept = all - writer.finish();
+    work.does(format!(
+        "replace {}, and keep {kept} of {}",
+        count(damaged.len() as u64, "object"),
+        count(all, "record")
+    ));
+    loose.set_aside(work).await?;
+    if work.may_commit()?
+        && matches!(stream.update(|now| edit(base, now, &replaced)).await?, Updated::Unchanged(_))
+    {
+        return Err(Error::Changed);
+    }
+    Ok(())
+}
+
+/// The version after `now` with other refs, if it still has all that they replace and may name the new objects (I-8).
+fn edit(base: &Manifest, now: &Manifest, replaced: &HashMap<ObjectId, Option<Ref>>) -> Option<Manifest> {
+    let mut next = now.next();
+    let found = replace_objects(&mut next, replaced);
+    next.classes_used |= base.data_class().bit();
+    let context = |of: &Manifest| (of.header.incarnation, of.collection_epoch);
+    (context(now) == context(base) && found == replaced.len()).then_some(next)
+}
+
+/// Rewrites the index of one version.
+struct Rewrite<'a, 'w> {
+    writer: Writer<'a, 'w>,
+    damaged: HashSet<ObjectId>,
+    /// Content of the index pages that can be read.
+    pages: HashMap<ObjectId, Vec<Ref>>,
+    loose: Loose,
+}
+
+impl<'a, 'w> Rewrite<'a, 'w> {
+    async fn load(writer: Writer<'a, 'w>, damaged: HashSet<ObjectId>) -> Result<Self> {
+        let (store, stream) = (writer.work.store(), writer.stream);
+        let mut open = stream.levels.concat();
+        open.extend(stream.log.durable.iter().flat_map(|durable| durable.objects()));
+        let (mut used, mut pages) = (HashSet::new(), HashMap::new());
+        while let Some(r) = open.pop() {
+            // An intact object may lie under the key of another one.
+            used.extend(Some(r.id).filter(|id| !damaged.contains(id)));
+            let Target::Page { .. } = r.target else { continue };
+            let key = writer.key(&r);
+            let bytes = store.get(&key).await?.map(|object| object.bytes).unwrap_or_default();
+            let page =
+                Salvaged::read(&bytes, |bytes| Page::decode_named(bytes, stream.header.incarnation, &r));
+            match page.map_err(|why| storage::Error::damaged(key, why))?.into_doc() {
+                Some(page) => {
+                    open.extend(&page.refs);
+                    pages.insert(r.id, page.refs);
+                }
+                None if damaged.contains(&r.id) => {}
+                None => return Err(Error::Changed),
+            }
+        }
+        Ok(Self { loose: Loose::load(store, stream, &used).await?, writer, damaged, pages })
+    }
+
+    /// A ref to the same records that leads to no damaged object.
+    async fn rewrite(&mut self, r: Ref) -> Result<Ref> {
+        let is_damaged = self.damaged.contains(&r.id);
+        let Target::Page { level, .. } = r.target else {
+            return if is_damaged { self.rewrite_chunk(r).await } else { Ok(r) };
+        };
+        let mut refs = Vec::new();
+        if let Some(old) = self.pages.remove(&r.id) {
+            for r in &old {
+                refs.push(Box::pin(self.rewrite(*r)).await?);
+            }
+            if refs == old && !is_damaged {
+                return Ok(r);
+            }
+        } else {
+            refs = self.loose.cover(&mut self.writer, r).await?;
+            for below in 0..level {
+                refs = self.writer.pages(below, &refs).await?;
+            }
+        }
+        if is_damaged {
+            self.writer.work.set_aside(&self.writer.key(&r)).await?;
+        }
+        self.writer.page(level, refs).await
+    }
+
+    async fn rewrite_chunk(&mut self, r: Ref) -> Result<Ref> {
+        let mut slots = self.salvage(&r).await?;
+        if slots.contains(&None) {
+            slots = self.loose.copy_of(&self.writer, &r).await?.unwrap_or(slots);
+        }
+        self.writer.chunk(r, slots).await
+    }
+
+    async fn rewrite_side_object(&mut self, r: Ref, loss: String) -> Result<Option<Ref>> {
+        let slots = self.salvage(&r).await?;
+        if slots.contains(&None) {
+            self.writer.work.loses(loss);
+            return Ok(None);
+        }
+        Ok(Some(Ref { metered_bytes: r.metered_bytes, ..self.writer.chunk(r, slots).await? }))
+    }
+
+    /// Sets a chunk aside, and reads what is left of it.
+    async fn salvage(&self, r: &Ref) -> Result<Vec<Slot>> {
+        let (work, key) = (&self.writer.work, self.writer.key(r));
+        work.set_aside(&key).await?;
+        let object = work.store().get(&key).await?.map(|object| object.bytes).unwrap_or_default();
+        Ok(salvage::records(&object, r, self.writer.stream.header.incarnation))
+    }
+}

@@ -1,0 +1,149 @@
+//! Writes the chunks and index pages of a repaired stream.
+
+use std::ops::Range;
+
+use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::placeholder::{Rebuilt, add_range, metered_bytes, placeholder, rebuild};
+use crate::storage::format::record::RunWriter;
+use crate::storage::format::{chunk::ChunkWriter, manifest::Manifest, salvage::Slot, tail::InlineCommit};
+use crate::storage::{self, key};
+use crate::tools::repair::work::{Result, Work};
+use crate::types::{display::records, id::ObjectId};
+
+/// Placeholders in one chunk.
+const PLACEHOLDERS_MAX: u32 = 100_000;
+
+pub(super) struct Writer<'a, 'w> {
+    pub(super) work: &'a mut Work<'w>,
+    /// The stream, for its keys and settings.
+    pub(super) stream: &'a Manifest,
+    /// Records that have got placeholders, in order.
+    lost: Vec<Range<u64>>,
+}
+
+/// Numbers and times of some records, as a ref without an object.
+pub(super) fn span(seq_nums: Range<u64>, timestamps: (u64, u64), arrivals_ms: (u64, u64)) -> Ref {
+    Ref {
+        id: ObjectId::fresh(),
+        target: Target::Page { level: 0, refs: 0 },
+        base_seq: seq_nums.start,
+        count: seq_nums.end - seq_nums.start,
+        timestamp_floor: timestamps.0,
+        last_timestamp: timestamps.1.max(timestamps.0),
+        first_arrival_ms: arrivals_ms.0,
+        last_arrival_ms: arrivals_ms.1.max(arrivals_ms.0),
+        metered_bytes: 0,
+    }
+}
+
+impl<'a, 'w> Writer<'a, 'w> {
+    pub(super) fn new(work: &'a mut Work<'w>, stream: &'a Manifest) -> Self {
+        Self { work, stream, lost: Vec::new() }
+    }
+
+    pub(super) fn key(&self, r: &Ref) -> String {
+        r.key(&self.stream.hash, self.stream.header.incarnation)
+    }
+
+    /// Reports the lost records, apart from trimmed ones. Returns their number.
+    pub(super) fn finish(self) -> u64 {
+        let readable = self.lost.iter().map(|lost| lost.start.max(self.stream.log.trim_point)..lost.end);
+        let mut count = 0;
+        for lost in readable.filter(|lost| !lost.is_empty()) {
+            self.work.loses(format!("{}: each lost record becomes a placeholder", records(&lost)));
+            count += lost.end - lost.start;
+        }
+        count
+    }
+
+    /// Writes a chunk with the numbers and times of `span`. Records beyond the slots are lost.
+    pub(super) async fn chunk(&mut self, span: Ref, slots: Vec<Slot>) -> Result<Ref> {
+        let Rebuilt { chunk, bytes, lost } = rebuild(self.stream, span, slots);
+        lost.into_iter().for_each(|lost| add_range(&mut self.lost, lost));
+        self.work.put(&self.key(&chunk), bytes).await?;
+        Ok(chunk)
+    }
+
+    async fn put_chunk(&self, chunk: ChunkWriter, span: Ref) -> Result<Ref> {
+        let encoded = chunk.finish();
+        let r = Ref { id: ObjectId::fresh(), target: encoded.target(self.stream.data_class()), ..span };
+        self.work.put(&self.key(&r), encoded.bytes).await?;
+        Ok(r)
+    }
+
+    /// Writes chunks with placeholders only.
+    pub(super) async fn lost_chunks(&mut self, mut rest: Ref) -> Result<Vec<Ref>> {
+        let mut chunks = Vec::new();
+        while rest.count > 0 {
+            let chunk = self
+                .chunk(Ref { count: rest.count.min(PLACEHOLDERS_MAX.into()), ..rest }, Vec::new())
+                .await?;
+            rest = span(chunk.end_seq()..rest.end_seq(), (rest.last_timestamp, 0), (rest.last_arrival_ms, 0));
+            chunks.push(chunk);
+        }
+        Ok(chunks)
+    }
+
+    /// A commit with placeholders only.
+    pub(super) fn lost_commit(
+        &mut self,
+        lost: Range<u64>,
+        last_timestamp: u64,
+        arrival_ms: u64,
+    ) -> InlineCommit {
+        add_range(&mut self.lost, lost.clone());
+        let (record, mut run) = (placeholder(self.stream, last_timestamp), RunWriter::default());
+        lost.for_each(|_| run.push(last_timestamp, &record.headers, &record.body));
+        let (count, metered_bytes) = (run.count(), run.count() * metered_bytes(self.stream, &record));
+        InlineCommit { arrival_ms, last_timestamp, count, metered_bytes, run: run.finish() }
+    }
+
+    /// Writes one index page with refs of this level.
+    pub(super) async fn page(&self, level: u8, refs: Vec<Ref>) -> Result<Ref> {
+        let r =
+            Ref::over(ObjectId::fresh(), level, &refs).expect("a ref has records, so something replaces it");
+        let page = Page { incarnation: self.stream.header.incarnation, level, refs };
+        self.work.put(&self.key(&r), page.encode()).await?;
+        Ok(r)
+    }
+
+    /// Writes as many index pages as refs of this level need.
+    pub(super) async fn pages(&self, level: u8, refs: &[Ref]) -> Result<Vec<Ref>> {
+        let mut pages = Vec::new();
+        for refs in refs.chunks(self.work.engine.options().manifest_limits.page_refs_max) {
+            pages.push(self.page(level, refs.to_vec()).await?);
+        }
+        Ok(pages)
+    }
+
+    /// Moves records and refs into objects, until the manifest is within its limits (I-6).
+    pub(super) async fn shrink(&self, next: &mut Manifest) -> Result<()> {
+        let limits = self.work.engine.options().manifest_limits;
+        if next.tail.bytes() > limits.inline_bytes_max {
+            let floor = next.levels.iter().find_map(|refs| refs.last()).map_or(0, |r| r.last_timestamp);
+            let first_ms = next.tail.0.first().map_or(0, |first| first.arrival_ms);
+            let (log, mut chunk) = (&next.log, ChunkWriter::new(next.header.incarnation));
+            let mut all = span(
+                next.tail_base()..log.next_seq_num,
+                (floor, log.last_timestamp),
+                (first_ms, log.last_arrival_ms),
+            );
+            for commit in std::mem::take(&mut next.tail.0) {
+                chunk
+                    .push_commit(&commit)
+                    .map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
+                all.metered_bytes += commit.metered_bytes;
+            }
+            next.push_chunk(self.put_chunk(chunk, all).await?);
+        }
+        let mut level = 0u8;
+        while let Some(refs) =
+            next.levels.get_mut(usize::from(level)).filter(|refs| refs.len() > limits.refs_max)
+        {
+            let pages = self.pages(level, &std::mem::take(refs)).await?;
+            level += 1;
+            pages.into_iter().for_each(|page| next.push_ref(level.into(), page));
+        }
+        Ok(())
+    }
+}

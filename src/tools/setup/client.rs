@@ -1,0 +1,268 @@
+//! Reads and writes the settings of a bucket with the AWS SDK.
+
+use std::sync::Arc;
+
+use aws_sdk_s3::config::endpoint::{Endpoint, EndpointFuture, Params, ResolveEndpoint};
+use aws_sdk_s3::config::interceptors::{
+    AfterDeserializationInterceptorContextRef, BeforeTransmitInterceptorContextMut,
+};
+use aws_sdk_s3::config::{self, ConfigBag, Intercept, RuntimeComponents};
+use aws_sdk_s3::error::{BoxError, ProvideErrorMetadata, SdkError};
+use aws_sdk_s3::types::{
+    BucketInfo, BucketLifecycleConfiguration, BucketType, CreateBucketConfiguration, DataRedundancy,
+    LocationInfo, LocationType, ObjectLockEnabled, PublicAccessBlockConfiguration,
+    TransitionDefaultMinimumObjectSize,
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
+
+use crate::store::{DEFAULT_REGION, Source, check_endpoint, explain_sdk_error, root_element, service_config};
+use crate::tools::setup::plan::{Encryption, Target, Versioning};
+use crate::tools::setup::rule::{Rule, unknown_element};
+
+/// Reason why a request did not succeed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// The bucket does not exist, or the setting is not set.
+    NotFound,
+    /// The bucket to create exists in this account.
+    Exists,
+    /// The store does not support the setting.
+    Unsupported,
+    /// The store does not accept the content of the request, for this reason.
+    Invalid(String),
+    /// Another reason, with a description.
+    Other(String),
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Failure>;
+
+/// Lifecycle configuration of a bucket.
+#[derive(Debug, Default)]
+pub(crate) struct Lifecycle {
+    pub(crate) rules: Vec<Rule>,
+    /// An extension of the store that the rules use. The SDK drops it, so writing the rules back would change them.
+    pub(crate) extension: Option<String>,
+    /// S3 replaces this setting together with the rules.
+    minimum_size: Option<TransitionDefaultMinimumObjectSize>,
+}
+
+/// Client for the settings of one bucket.
+pub(crate) struct Client {
+    s3: aws_sdk_s3::Client,
+    pub(crate) target: Target,
+}
+
+impl Client {
+    pub(crate) async fn new(target: Target, profile: Option<&str>) -> std::result::Result<Self, Source> {
+        let mut config = config::Builder::from(&service_config(profile).await?);
+        config.set_endpoint_url(None);
+        if let Some(endpoint) = &target.endpoint {
+            check_endpoint(endpoint)?;
+            let url = format!("{}/{}", endpoint.trim_end_matches('/'), target.bucket);
+            config = config.endpoint_resolver(BucketUrl(url)).interceptor(ContentMd5);
+        }
+        Ok(Self { s3: aws_sdk_s3::Client::from_conf(config.build()), target })
+    }
+
+    pub(crate) async fn head(&self) -> Result<()> {
+        let request = self.s3.head_bucket().bucket(&self.target.bucket);
+        self.call("ListBucket", || request.send()).await.map(drop)
+    }
+
+    pub(crate) async fn create(&self) -> Result<()> {
+        let Target { bucket, region, .. } = &self.target;
+        let settings = CreateBucketConfiguration::builder();
+        let settings = match self.target.zone() {
+            Some(zone) => {
+                let location = LocationInfo::builder().r#type(LocationType::AvailabilityZone).name(zone);
+                let kind = BucketInfo::builder().r#type(BucketType::Directory);
+                let kind = kind.data_redundancy(DataRedundancy::SingleAvailabilityZone);
+                Some(settings.location(location.build()).bucket(kind.build()).build())
+            }
+            // S3 does not accept the name of this region here.
+            None if region == DEFAULT_REGION => None,
+            None => Some(settings.location_constraint(region.as_str().into()).build()),
+        };
+        let request = self.s3.create_bucket().bucket(bucket).set_create_bucket_configuration(settings);
+        self.call("CreateBucket", || request.send()).await.map(drop)
+    }
+
+    pub(crate) async fn is_public_access_blocked(&self) -> Result<bool> {
+        let request = self.s3.get_public_access_block().bucket(&self.target.bucket);
+        let found = optional(self.call("GetBucketPublicAccessBlock", || request.send()).await)?;
+        Ok(found.and_then(|found| found.public_access_block_configuration) == Some(all_blocks()))
+    }
+
+    pub(crate) async fn block_public_access(&self) -> Result<()> {
+        let request = self.s3.put_public_access_block().bucket(&self.target.bucket);
+        let request = request.public_access_block_configuration(all_blocks());
+        self.call("PutBucketPublicAccessBlock", || request.send()).await.map(drop)
+    }
+
+    pub(crate) async fn lifecycle(&self) -> Result<Lifecycle> {
+        let text = ResponseText::default();
+        let request = self.s3.get_bucket_lifecycle_configuration().bucket(&self.target.bucket);
+        let request = request.customize().interceptor(text.clone());
+        let found = optional(self.call("GetLifecycleConfiguration", || request.send()).await)?;
+        let Some(found) = found else { return Ok(Lifecycle::default()) };
+        let text = text.0.lock();
+        // The SDK accepts a document that is cut off. Its missing rules would be deleted.
+        if root_element(text.trim()).is_none_or(|root| !root.contains("Lifecycle")) {
+            return Err(Failure::Other("the store did not send its complete rules: try again".to_owned()));
+        }
+        Ok(Lifecycle {
+            rules: found.rules.into_iter().flatten().map(Rule).collect(),
+            extension: unknown_element(&text).map(str::to_owned),
+            minimum_size: found.transition_default_minimum_object_size,
+        })
+    }
+
+    pub(crate) async fn replace_rules(&self, current: &Lifecycle, rules: Vec<Rule>) -> Result<()> {
+        let rules = rules.into_iter().map(|rule| rule.0).collect();
+        let rules = BucketLifecycleConfiguration::builder().set_rules(Some(rules));
+        let request = self
+            .s3
+            .put_bucket_lifecycle_configuration()
+            .bucket(&self.target.bucket)
+            .lifecycle_configuration(rules.build().expect("the rules are set"))
+            .set_transition_default_minimum_object_size(current.minimum_size.clone());
+        self.call("PutLifecycleConfiguration", || request.send()).await.map(drop)
+    }
+
+    pub(crate) async fn versioning(&self) -> Result<Versioning> {
+        let request = self.s3.get_bucket_versioning().bucket(&self.target.bucket);
+        let found = self.call("GetBucketVersioning", || request.send()).await?;
+        Ok(match found.status().map(|status| status.as_str()) {
+            Some("Enabled") => Versioning::Enabled,
+            Some("Suspended") => Versioning::Suspended,
+            _ => Versioning::Off,
+        })
+    }
+
+    pub(crate) async fn has_object_lock(&self) -> Result<bool> {
+        let request = self.s3.get_object_lock_configuration().bucket(&self.target.bucket);
+        let found = optional(self.call("GetBucketObjectLockConfiguration", || request.send()).await)?;
+        let enabled = found.and_then(|found| found.object_lock_configuration?.object_lock_enabled);
+        Ok(enabled == Some(ObjectLockEnabled::Enabled))
+    }
+
+    pub(crate) async fn encryption(&self) -> Result<Option<Encryption>> {
+        let request = self.s3.get_bucket_encryption().bucket(&self.target.bucket);
+        let found = optional(self.call("GetEncryptionConfiguration", || request.send()).await)?;
+        let settings = found.and_then(|found| found.server_side_encryption_configuration);
+        Ok(settings.into_iter().flat_map(|settings| settings.rules).find_map(|rule| {
+            let algorithm = rule.apply_server_side_encryption_by_default?.sse_algorithm.to_string();
+            Some(Encryption { algorithm, bucket_key: rule.bucket_key_enabled == Some(true) })
+        }))
+    }
+
+    /// Sends a request that needs the permission for this action.
+    async fn call<T, E, F>(&self, action: &str, send: impl FnOnce() -> F) -> Result<T>
+    where
+        E: ProvideErrorMetadata + std::error::Error + 'static,
+        F: Future<Output = std::result::Result<T, SdkError<E>>>,
+    {
+        // The futures of the SDK are large.
+        let error = match Box::pin(send()).await {
+            Ok(output) => return Ok(output),
+            Err(error) => error,
+        };
+        let Target { bucket, region, endpoint, .. } = &self.target;
+        let reason = explain_sdk_error(endpoint.as_deref().unwrap_or("S3"), &error);
+        let Some(response) = error.raw_response() else { return Err(Failure::Other(reason)) };
+        let actual_region = response.headers().get("x-amz-bucket-region").unwrap_or(region);
+        Err(match (error.code().unwrap_or_default(), response.status().as_u16()) {
+            ("NotImplemented" | "MethodNotAllowed", _) | (_, 405 | 501) => Failure::Unsupported,
+            // The response to a HEAD request has no error code.
+            ("AccessDenied" | "", 403) => Failure::Other(format!(
+                "access denied: this step needs valid credentials with the permission {}",
+                self.target.permission(action)
+            )),
+            ("NoSuchBucket", _) => Failure::Other(format!("`{bucket}` does not exist")),
+            ("BucketAlreadyOwnedByYou", _) => Failure::Exists,
+            ("BucketAlreadyExists", _) => {
+                Failure::Other(format!("`{bucket}` belongs to another AWS account: choose another name"))
+            }
+            (_, 404) => Failure::NotFound,
+            (_, 301 | 400) if actual_region != region => Failure::Other(format!(
+                "`{bucket}` is in the region {actual_region}, not in {region}: set AWS_REGION={actual_region}"
+            )),
+            ("InvalidArgument" | "InvalidRequest" | "MalformedXML", _) => Failure::Invalid(reason),
+            _ => Failure::Other(reason),
+        })
+    }
+}
+
+/// Returns `None` for a setting that the bucket does not have.
+fn optional<T>(answer: Result<T>) -> Result<Option<T>> {
+    match answer {
+        Err(Failure::NotFound) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+fn all_blocks() -> PublicAccessBlockConfiguration {
+    PublicAccessBlockConfiguration::builder()
+        .block_public_acls(true)
+        .ignore_public_acls(true)
+        .block_public_policy(true)
+        .restrict_public_buckets(true)
+        .build()
+}
+
+/// URL of a bucket on an S3-compatible server, the same as for its objects. The SDK would put the name of a directory bucket
+/// into the host, even with `force_path_style`.
+#[derive(Debug)]
+struct BucketUrl(String);
+
+impl ResolveEndpoint for BucketUrl {
+    fn resolve_endpoint<'a>(&'a self, _: &'a Params) -> EndpointFuture<'a> {
+        EndpointFuture::ready(Ok(Endpoint::builder().url(self.0.clone()).build()))
+    }
+}
+
+/// Adds `Content-MD5`. Older S3-compatible servers require it, and do not know the checksums of the SDK.
+#[derive(Debug)]
+struct ContentMd5;
+
+impl Intercept for ContentMd5 {
+    fn name(&self) -> &'static str {
+        "ContentMd5"
+    }
+
+    fn modify_before_signing(
+        &self,
+        context: &mut BeforeTransmitInterceptorContextMut<'_>,
+        _: &RuntimeComponents,
+        _: &mut ConfigBag,
+    ) -> std::result::Result<(), BoxError> {
+        let request = context.request_mut();
+        if let Some(digest) = request.body().bytes().filter(|body| !body.is_empty()).map(Md5::digest) {
+            request.headers_mut().insert("content-md5", BASE64_STANDARD.encode(digest));
+        }
+        Ok(())
+    }
+}
+
+/// Keeps the body of the last response.
+#[derive(Clone, Debug, Default)]
+struct ResponseText(Arc<Mutex<String>>);
+
+impl Intercept for ResponseText {
+    fn name(&self) -> &'static str {
+        "ResponseText"
+    }
+
+    fn read_after_deserialization(
+        &self,
+        context: &AfterDeserializationInterceptorContextRef<'_>,
+        _: &RuntimeComponents,
+        _: &mut ConfigBag,
+    ) -> std::result::Result<(), BoxError> {
+        let body = context.response().body().bytes().unwrap_or_default();
+        *self.0.lock() = String::from_utf8_lossy(body).into_owned();
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! `leat setup`: creates or checks a bucket, installs lifecycle rules and tests the store.
+//!
+//! `bucket.rs` has the steps, `client.rs` sends their requests, `plan.rs` decides what to change, `report.rs` prints the
+//! result. `commands.rs` runs the consistency probe, in the same way as for the other commands.
+
+mod bucket;
+mod client;
+mod plan;
+mod report;
+mod rule;
+
+use std::error::Error;
+use std::io::{self, Write};
+
+use crate::config::SetupConfig;
+use crate::storage::startup::{OpenedStore, StartupError};
+use crate::store::{S3Options, Source, StoreUrl, profile_config};
+use crate::tools::setup::client::{Client, Failure};
+use crate::tools::setup::report::{Outcome, Report};
+use crate::tools::setup::{bucket::Bucket, plan::Target};
+use crate::types::error::describe;
+
+/// A run of `leat setup`.
+pub struct Setup {
+    store_url: String,
+    /// `None` if the store is not in a bucket.
+    target: Option<Target>,
+    dry_run: bool,
+    report: Report,
+}
+
+impl Setup {
+    /// Prepares a run that writes its report to `out`.
+    pub async fn new(url: &StoreUrl, config: SetupConfig, out: Box<dyn Write + Send>) -> Self {
+        let target = target(url, None).await;
+        let report = Report::new(out, config.format);
+        Self { store_url: url.to_string(), target, dry_run: config.dry_run, report }
+    }
+
+    /// Creates or checks the bucket, its access settings and its lifecycle rules.
+    ///
+    /// Failed steps appear in the report. An error means that the report cannot be written.
+    pub async fn bucket(&mut self) -> io::Result<()> {
+        let Some(target) = self.target.clone() else {
+            let what = "the store is not in a bucket";
+            return self.report.step("bucket", Outcome::Skipped, what);
+        };
+        if target.is_directory_bucket() {
+            let what = format!(
+                "`{}` is a directory bucket, which is not meant for a whole store: use it for --express-store, and a general \
+                 purpose bucket for --store",
+                target.bucket,
+            );
+            return self.report.step("bucket", Outcome::Failed, &what);
+        }
+        match Client::new(target, None).await {
+            Ok(client) => Bucket { client, dry_run: self.dry_run }.set_up(&mut self.report).await,
+            Err(error) => self.report.step("bucket", Outcome::Failed, &error.to_string()),
+        }
+    }
+
+    /// Creates the bucket of the express store if it does not exist.
+    pub async fn express_bucket(&mut self, url: &StoreUrl) -> io::Result<()> {
+        let Some(target) = target(url, None).await else { return Ok(()) };
+        match Client::new(target, None).await {
+            Ok(client) => Bucket { client, dry_run: self.dry_run }.set_up_express(&mut self.report).await,
+            Err(error) => self.report.step("express bucket", Outcome::Failed, &error.to_string()),
+        }
+    }
+
+    /// Whether to run the consistency probe now. If not, the report says why.
+    pub fn should_probe(&mut self) -> io::Result<bool> {
+        if !self.report.is_ok() {
+            self.report.step("probe", Outcome::Skipped, "fix the problems above first")?;
+        } else if self.dry_run {
+            let what = format!("test conditional writes with an object in {}", self.store_url);
+            self.report.step("probe", Outcome::Planned, &what)?;
+        } else {
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Reports the result of the consistency probe.
+    pub fn probed(&mut self, opened: Result<OpenedStore, Box<dyn Error + Send + Sync>>) -> io::Result<()> {
+        let (outcome, what) = match opened {
+            Ok(OpenedStore { was_recorded, record, .. }) => (
+                if was_recorded { Outcome::Done } else { Outcome::Ok },
+                format!("the store passed the consistency probe; store id {}", record.id),
+            ),
+            Err(error) => {
+                let needed = self
+                    .target
+                    .as_ref()
+                    .map(|target| format!("; Leat needs the permissions {}", target.object_permissions()));
+                (Outcome::Failed, format!("{}{}", describe(&*error), needed.unwrap_or_default()))
+            }
+        };
+        self.report.step("probe", outcome, &what)
+    }
+
+    /// Reports whether the store uses this express store.
+    pub fn express_store(&mut self, known: Result<(), StartupError>) -> io::Result<()> {
+        match known {
+            Ok(()) => Ok(()),
+            // It is there to replace a lost one.
+            Err(error @ StartupError::OtherExpressStore(_)) => {
+                self.report.step("express store", Outcome::Skipped, &format!("not used yet, because {error}"))
+            }
+            Err(error) => self.report.step("express store", Outcome::Failed, &describe(&error)),
+        }
+    }
+
+    /// Writes the summary and returns whether all steps succeeded.
+    pub fn end(self) -> io::Result<bool> {
+        self.report.end()
+    }
+}
+
+/// Fails if a lifecycle rule deletes or archives objects in these folders of a backup.
+pub(crate) async fn check_kept(
+    url: &StoreUrl,
+    profile: Option<&str>,
+    folders: &[&str],
+) -> Result<(), Source> {
+    let Some(target) = target(url, profile).await else { return Ok(()) };
+    let client = Client::new(target, profile).await?;
+    let rules = match client.lifecycle().await {
+        Ok(found) => found.rules,
+        // A backup that may expire is better than none.
+        Err(Failure::Invalid(why) | Failure::Other(why)) => {
+            tracing::warn!(why, "cannot check that no lifecycle rule removes the backup");
+            return Ok(());
+        }
+        Err(Failure::NotFound | Failure::Exists | Failure::Unsupported) => return Ok(()),
+    };
+    match rules.iter().find_map(|rule| client.target.harm(rule, &[], folders)) {
+        Some(harm) => Err(format!(
+            "{harm}, but new generations need old objects: limit the rule to other prefixes, and use --keep-days"
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
+/// The bucket that [`crate::store::open`] uses for this URL; `None` if the store is not in a bucket.
+async fn target(url: &StoreUrl, profile: Option<&str>) -> Option<Target> {
+    let (bucket, prefix) = url.bucket()?;
+    let S3Options { endpoint, region, .. } = url.options(&S3Options::new(&profile_config(profile).await));
+    Some(Target {
+        bucket: bucket.to_owned(),
+        prefix: prefix.to_owned(),
+        region: region.unwrap_or_default(),
+        endpoint,
+    })
+}

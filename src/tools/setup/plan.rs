@@ -1,0 +1,448 @@
+//! Decides which lifecycle rules to write and finds problems of a bucket (*pure*).
+
+use crate::storage::key::{self, DataClass};
+use crate::store::partition::Partition;
+use crate::tools::setup::rule::{Action, Form, Loss, Rule};
+use crate::types::error::Invalid;
+
+/// Largest number of lifecycle rules in a bucket. AWS does not raise this limit.
+const RULES_MAX: usize = 1_000;
+/// Suffix of the names of directory buckets.
+const DIRECTORY_BUCKET_SUFFIX: &str = "--x-s3";
+/// Days after which unused inbox objects and unfinished uploads are deleted.
+const UNUSED_DAYS: i32 = 1;
+
+/// Bucket and prefix of a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) bucket: String,
+    /// Prefix of all keys: empty, or a text that ends with `/`.
+    pub(crate) prefix: String,
+    pub(crate) region: String,
+    /// URL of the server; `None` for AWS.
+    pub(crate) endpoint: Option<String>,
+}
+
+impl Target {
+    pub(crate) fn is_directory_bucket(&self) -> bool {
+        self.bucket.ends_with(DIRECTORY_BUCKET_SUFFIX)
+    }
+
+    /// Zone in the name of a directory bucket, such as `use1-az4` in `fast--use1-az4--x-s3`.
+    pub(crate) fn zone(&self) -> Option<&str> {
+        let (_, zone) = self.bucket.strip_suffix(DIRECTORY_BUCKET_SUFFIX)?.rsplit_once("--")?;
+        Some(zone)
+    }
+
+    /// ARN of the bucket.
+    pub(crate) fn arn(&self) -> String {
+        format!("arn:{}:s3:::{}", Partition::of(&self.region).name, self.bucket)
+    }
+
+    /// Permission for an action on the bucket, such as `CreateBucket`.
+    pub(crate) fn permission(&self, action: &str) -> String {
+        if self.is_directory_bucket() {
+            format!("s3express:{action} on `{}`", self.bucket)
+        } else {
+            format!("s3:{action} on {}", self.arn())
+        }
+    }
+
+    /// Permissions that a server needs.
+    pub(crate) fn object_permissions(&self) -> String {
+        let arn = self.arn();
+        format!(
+            "s3:GetObject, s3:PutObject and s3:DeleteObject on {arn}/{}*, and s3:ListBucket on {arn}",
+            self.prefix
+        )
+    }
+
+    /// Lifecycle rules that Leat needs.
+    ///
+    /// The rules for `data/` delete what the sweeper has missed. A chunk is in a class that keeps it at least two days
+    /// longer than its retention period, so no rule deletes a chunk that a stream still refers to.
+    fn rules(&self, form: Form, versioning: Versioning, uploads: Uploads) -> Vec<Rule> {
+        let rule = |name: &str, below: &str, action| {
+            // Several stores can share a bucket.
+            let store = self.prefix.trim_end_matches('/');
+            let id = if store.is_empty() { format!("leat-{name}") } else { format!("leat-{name}:{store}") };
+            Rule::new(&id, &format!("{}{below}", self.prefix), action, form)
+        };
+        let mut rules = vec![rule("inbox", "inbox/", Action::Expire { days: UNUSED_DAYS })];
+        if uploads == Uploads::Abort {
+            rules.push(rule("uploads", "", Action::AbortUploads { days: UNUSED_DAYS }));
+        }
+        // Each deletion leaves a marker then, and listings get slower with each.
+        if versioning == Versioning::Suspended {
+            rules.push(rule("delete-markers", "", Action::RemoveDeleteMarkers));
+        }
+        rules.extend(DataClass::ALL.into_iter().filter_map(|class| {
+            let action = Action::Expire { days: i32::try_from(class.days()?).ok()? };
+            Some(rule(&format!("data-{}", class.as_str()), &key::class(class), action))
+        }));
+        rules
+    }
+
+    /// Fails if rules of others would make objects unreadable that Leat still needs.
+    pub(crate) fn check_rules(&self, existing: &[Rule]) -> Result<(), Invalid> {
+        let own = self.rules(Form::Filter, Versioning::Off, Uploads::Abort);
+        // Changed rules of Leat are restored.
+        let foreign = existing.iter().filter(|rule| own.iter().all(|own| own.id() != rule.id()));
+        let harms: Vec<_> = foreign.filter_map(|rule| self.harm(rule, &own, &key::FOLDERS)).collect();
+        if harms.is_empty() {
+            return Ok(());
+        }
+        Err(Invalid(format!(
+            "{}, so streams would lose data: limit such rules to other prefixes, or use another prefix or bucket for Leat",
+            harms.join(", and ")
+        )))
+    }
+
+    /// Describes what a rule does to objects in these folders before the `own` rules of Leat would delete them.
+    pub(crate) fn harm(&self, rule: &Rule, own: &[Rule], folders: &[&str]) -> Option<String> {
+        let (Loss { verb, days }, prefix) = (rule.first_loss()?, rule.prefix());
+        let mut folders = folders.iter().map(|folder| format!("{}{folder}", self.prefix));
+        let applies = folders.any(|folder| folder.starts_with(prefix) || prefix.starts_with(&folder));
+        let is_earlier = |own: &Rule| {
+            prefix.starts_with(own.prefix()) && own.first_loss().is_some_and(|loss| loss.days <= days)
+        };
+        if !applies || own.iter().any(is_earlier) {
+            return None;
+        }
+        let objects =
+            if prefix.is_empty() { "in the whole bucket".to_owned() } else { format!("under `{prefix}`") };
+        let when = match days {
+            Some(1) => "after 1 day".to_owned(),
+            Some(days) => format!("after {days} days"),
+            None => "from a fixed date".to_owned(),
+        };
+        Some(format!("the rule `{}` {verb} objects {objects} {when}", rule.id()))
+    }
+
+    /// Adds the rules of Leat to the existing rules of the bucket.
+    pub(crate) fn merge(
+        &self,
+        existing: &[Rule],
+        versioning: Versioning,
+        uploads: Uploads,
+    ) -> Result<Merge, Invalid> {
+        let mut rules = existing.to_vec();
+        // The rule for delete markers overlaps with other expirations, which the old form does not allow.
+        if versioning == Versioning::Suspended {
+            rules = rules.into_iter().map(Rule::with_filter).collect();
+        }
+        // S3 does not accept both forms in one bucket.
+        let form =
+            if rules.iter().any(|rule| rule.form() == Form::Prefix) { Form::Prefix } else { Form::Filter };
+        let wanted = self.rules(form, versioning, uploads);
+        let mut installed = Vec::new();
+        for rule in &wanted {
+            let current = rules.iter_mut().find(|known| known.id() == rule.id());
+            if current.as_ref().is_some_and(|known| known.has_effect_of(rule)) {
+                continue;
+            }
+            installed.push(rule.id().to_owned());
+            match current {
+                Some(known) => *known = rule.clone(),
+                None => rules.push(rule.clone()),
+            }
+        }
+        let is_ours = |rule: &&Rule| wanted.iter().any(|ours| ours.id() == rule.id());
+        let foreign = existing.len() - existing.iter().filter(is_ours).count();
+        if !installed.is_empty() && rules.len() > RULES_MAX {
+            return Err(Invalid(format!(
+                "the bucket would have {} lifecycle rules, but S3 allows {RULES_MAX}: remove some, or use another bucket",
+                rules.len()
+            )));
+        }
+        Ok(Merge { rules, installed, foreign })
+    }
+
+    /// Problems that the user must fix before Leat uses the bucket.
+    pub(crate) fn problems(&self, state: &State) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        if state.versioning == Versioning::Enabled {
+            let description = format!(
+                "versioning is enabled, so each append would leave an old version of the same object, and S3 answers 503 \
+                 for objects with very many versions: suspend it with `aws s3api put-bucket-versioning --bucket {} \
+                 --versioning-configuration Status=Suspended`",
+                self.bucket
+            );
+            problems.push(Problem { step: "versioning", description });
+        }
+        if state.object_lock {
+            let description = "Object Lock is enabled, which prevents deletions and needs versioning, and cannot be \
+                               disabled: use another bucket";
+            problems.push(Problem { step: "object lock", description: description.to_owned() });
+        }
+        if let Some(Encryption { algorithm, bucket_key: false }) = &state.encryption
+            && algorithm.starts_with("aws:kms")
+        {
+            let description = format!(
+                "new objects are encrypted with {algorithm} without a bucket key, so each request also needs a paid and \
+                 limited request to AWS KMS: enable the bucket key (for aws:kms), or use SSE-S3"
+            );
+            problems.push(Problem { step: "encryption", description });
+        }
+        problems
+    }
+}
+
+/// Result of [`Target::merge`].
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Merge {
+    /// All rules of the bucket, because S3 replaces them together.
+    pub(crate) rules: Vec<Rule>,
+    /// Ids of the rules that are new or changed. If there are none, the rules need not be written.
+    pub(crate) installed: Vec<String>,
+    /// Number of other rules, which are kept.
+    pub(crate) foreign: usize,
+}
+
+/// Settings of a bucket.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct State {
+    pub(crate) versioning: Versioning,
+    pub(crate) object_lock: bool,
+    /// `None` if the store does not report it.
+    pub(crate) encryption: Option<Encryption>,
+}
+
+/// Default encryption of new objects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Encryption {
+    pub(crate) algorithm: String,
+    pub(crate) bucket_key: bool,
+}
+
+/// Setting that the user must change before Leat uses the bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// Step that reports the problem.
+    pub(crate) step: &'static str,
+    /// What is wrong, and what to do.
+    pub(crate) description: String,
+}
+
+/// Whether a bucket keeps old versions of objects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Versioning {
+    /// It was never enabled.
+    #[default]
+    Off,
+    Suspended,
+    Enabled,
+}
+
+impl Versioning {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Suspended => "suspended",
+            Self::Enabled => "enabled",
+        }
+    }
+}
+
+/// What happens to unfinished multipart uploads. Leat makes none, but tools that copy a store do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Uploads {
+    /// A rule aborts them.
+    Abort,
+    /// There is no rule, because the store rejects it, as MinIO does.
+    LeaveToStore,
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_sdk_s3::types::{ExpirationStatus, LifecycleRule, Tag, Transition};
+
+    use super::*;
+
+    fn merge(prefix: &str, existing: &[Rule]) -> Result<Merge, Invalid> {
+        target(prefix).merge(existing, Versioning::Off, Uploads::Abort)
+    }
+
+    fn target(prefix: &str) -> Target {
+        Target {
+            bucket: "logs".to_owned(),
+            prefix: prefix.to_owned(),
+            region: "eu-central-1".to_owned(),
+            endpoint: None,
+        }
+    }
+
+    fn foreign(id: &str) -> Rule {
+        Rule::new(id, "backups/", Action::Expire { days: 30 }, Form::Filter)
+    }
+
+    fn changed(merge: Result<Merge, Invalid>) -> (Vec<Rule>, Vec<String>) {
+        let Merge { rules, installed, .. } = merge.expect("the rules fit");
+        assert!(!installed.is_empty());
+        (rules, installed)
+    }
+
+    /// Checks that all rules of Leat exist beside this number of others.
+    #[track_caller]
+    fn assert_unchanged(merge: Result<Merge, Invalid>, others: usize) {
+        let Merge { installed, foreign, .. } = merge.expect("the rules fit");
+        assert_eq!((installed.len(), foreign), (0, others));
+    }
+
+    #[test]
+    fn an_empty_bucket_gets_rules_for_unused_objects_and_for_each_data_class() {
+        let (rules, installed) = changed(merge("", &[]));
+        assert_eq!(
+            installed,
+            ["leat-inbox", "leat-uploads", "leat-data-4d", "leat-data-32d", "leat-data-400d"]
+        );
+        let prefixes: Vec<_> = rules.iter().map(Rule::prefix).collect();
+        assert_eq!(prefixes, ["inbox/", "", "data/4d/", "data/32d/", "data/400d/"]);
+        let days: Vec<_> = rules.iter().map(|rule| rule.0.expiration()?.days).collect();
+        assert_eq!(days, [Some(1), None, Some(4), Some(32), Some(400)]);
+        assert_eq!(rules[1].0.abort_incomplete_multipart_upload().unwrap().days_after_initiation, Some(1));
+        let (rules, installed) = changed(merge("team/leat/", &[]));
+        assert_eq!(installed[..2], ["leat-inbox:team/leat", "leat-uploads:team/leat"]);
+        let prefixes: Vec<_> = rules.iter().map(Rule::prefix).collect();
+        assert_eq!(prefixes[..3], ["team/leat/inbox/", "team/leat/", "team/leat/data/4d/"]);
+    }
+
+    #[test]
+    fn unchanged_rules_are_not_written_again() {
+        let (rules, _) = changed(merge("p/", &[foreign("a"), foreign("b")]));
+        assert_unchanged(merge("p/", &rules), 2);
+    }
+
+    #[test]
+    fn other_rules_and_their_order_are_kept() {
+        let before = [foreign("leat-inbox:other"), foreign("z"), foreign("a")];
+        let (rules, installed) = changed(merge("p/", &before));
+        assert_eq!(rules[..3], before);
+        assert_eq!((rules.len(), installed.len()), (8, 5));
+        // Two stores in one bucket.
+        let (both, _) = changed(merge("q/", &rules));
+        assert_eq!(both[..8], rules);
+        assert_unchanged(merge("p/", &both), 8);
+    }
+
+    #[test]
+    fn a_changed_rule_of_leat_is_restored() {
+        let (good, _) = changed(merge("p/", &[]));
+        let changes: [fn(&mut LifecycleRule); 5] = [
+            |rule| rule.status = ExpirationStatus::Disabled,
+            |rule| rule.expiration.as_mut().unwrap().days = Some(2),
+            |rule| rule.filter.as_mut().unwrap().prefix = None,
+            |rule| rule.filter.as_mut().unwrap().tag = Tag::builder().key("k").value("v").build().ok(),
+            |rule| {
+                rule.transitions = Some(vec![Transition::builder().storage_class("GLACIER".into()).build()]);
+            },
+        ];
+        for change in changes {
+            let mut bad = good.clone();
+            change(&mut bad[0].0);
+            assert_eq!(target("p/").check_rules(&bad), Ok(()));
+            let (rules, installed) = changed(merge("p/", &bad));
+            assert_eq!((rules, installed), (good.clone(), vec!["leat-inbox:p".to_owned()]), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn rules_use_the_old_form_if_the_bucket_does() {
+        let old = Rule::new("old", "backups/", Action::Expire { days: 30 }, Form::Prefix);
+        let (rules, _) = changed(merge("p/", &[old]));
+        assert!(rules.iter().all(|rule| rule.form() == Form::Prefix));
+        let prefixes: Vec<_> = rules.iter().map(Rule::prefix).collect();
+        assert_eq!(prefixes[..3], ["backups/", "p/inbox/", "p/"]);
+        assert_unchanged(merge("p/", &rules), 1);
+        let (converted, installed) =
+            changed(target("p/").merge(&rules, Versioning::Suspended, Uploads::Abort));
+        assert_eq!(installed, ["leat-delete-markers:p"]);
+        assert_eq!(converted[0], foreign("old"));
+        assert!(converted.iter().all(|rule| rule.form() == Form::Filter));
+    }
+
+    #[test]
+    fn a_foreign_rule_may_expire_only_objects_that_leat_does_not_need() {
+        for (store, prefix, days, is_allowed) in [
+            ("p/", "", 9_999, false),
+            ("prod/", "pro", 30, false),
+            ("p/", "p/data/", 400, false),
+            ("p/", "p/data/32d/", 31, false),
+            ("p/", "p/manifest/a", 30, false),
+            ("", "index", 30, false),
+            ("p/", "p/data/32d/", 32, true),
+            ("p/", "p/inbox/", 7, true),
+            ("p/", "p2/", 1, true),
+            ("", "backups/", 1, true),
+        ] {
+            for form in [Form::Filter, Form::Prefix] {
+                let checked =
+                    target(store).check_rules(&[Rule::new("r", prefix, Action::Expire { days }, form)]);
+                assert_eq!(checked.is_ok(), is_allowed, "`{prefix}` for `{store}`: {checked:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_documented_key_is_protected_from_foreign_rules() {
+        let lines = include_str!("../../storage/key.rs").lines();
+        let keys: Vec<_> = lines.filter_map(|line| line.strip_prefix("//! | `")).collect();
+        assert!(keys.len() >= key::FOLDERS.len());
+        for key in keys {
+            assert!(key::FOLDERS.iter().any(|folder| key.starts_with(folder)), "{key}");
+        }
+    }
+
+    #[test]
+    fn a_bucket_can_have_a_thousand_rules() {
+        let many = |count: usize| (0..count).map(|number| foreign(&number.to_string())).collect::<Vec<_>>();
+        assert_eq!(changed(merge("", &many(995))).0.len(), 1_000);
+        let error = merge("", &many(996)).unwrap_err();
+        assert!(error.to_string().contains("1001 lifecycle rules, but S3 allows 1000"), "{error}");
+    }
+
+    #[test]
+    fn versioning_object_lock_and_encryption_without_a_bucket_key_are_problems() {
+        let encrypted = |algorithm: &str, bucket_key| State {
+            encryption: Some(Encryption { algorithm: algorithm.to_owned(), bucket_key }),
+            ..State::default()
+        };
+        let versioning = |versioning| State { versioning, ..State::default() };
+        let table = [
+            (State::default(), vec![]),
+            (versioning(Versioning::Suspended), vec![]),
+            (versioning(Versioning::Enabled), vec!["versioning"]),
+            (State { object_lock: true, ..State::default() }, vec!["object lock"]),
+            (encrypted("AES256", false), vec![]),
+            (encrypted("aws:kms", true), vec![]),
+            (encrypted("aws:kms", false), vec!["encryption"]),
+            (encrypted("aws:kms:dsse", false), vec!["encryption"]),
+        ];
+        for (state, expected) in table {
+            let problems = target("p/").problems(&state);
+            let steps: Vec<_> = problems.iter().map(|problem| problem.step).collect();
+            assert_eq!(steps, expected, "{state:?}");
+        }
+    }
+
+    #[test]
+    fn the_arn_has_the_partition_of_the_region() {
+        for (region, arn) in [
+            ("eu-central-1", "arn:aws:s3:::logs"),
+            ("cn-north-1", "arn:aws-cn:s3:::logs"),
+            ("eusc-de-east-1", "arn:aws-eusc:s3:::logs"),
+            ("us-gov-west-1", "arn:aws-us-gov:s3:::logs"),
+        ] {
+            assert_eq!(Target { region: region.to_owned(), ..target("p/") }.arn(), arn);
+        }
+        let permissions = target("p/").object_permissions();
+        assert!(
+            permissions.contains("s3:PutObject") && permissions.contains("arn:aws:s3:::logs/p/*"),
+            "{permissions}"
+        );
+        assert!(Target { bucket: "logs--euc1-az1--x-s3".to_owned(), ..target("") }.is_directory_bucket());
+        assert!(!target("").is_directory_bucket());
+        let fast = Target { bucket: "my--fast--use1-az4--x-s3".to_owned(), ..target("") };
+        assert_eq!((fast.zone(), target("").zone()), (Some("use1-az4"), None));
+    }
+}

@@ -1,0 +1,281 @@
+//! The walk over the streams of a store, for all commands that need every stream.
+//!
+//! It only reads, and runs beside writers and sweepers. Its memory does not depend on the number of streams.
+
+use std::panic::resume_unwind;
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::ready};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::engine::{self, Engine, ManifestVersion};
+use crate::storage::cas::document::load;
+use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::format::{
+    basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
+};
+use crate::storage::key::{self, CatalogEntry, StreamKind};
+use crate::storage::{self, Error, frame::Damaged, placement::is_lost};
+use crate::store::{self, ListQuery, Listed, Pages, Store};
+use crate::types::id::{Incarnation, StreamHash};
+use crate::types::limits::LIST_PAGE_NAMES_MAX;
+use crate::types::name::{BucketName, ContainerName, StreamName, StreamNamePart};
+
+/// Streams that are loaded at the same time. With the latency of S3, that is about 2,000 a second.
+pub(crate) const STREAMS_AT_ONCE: usize = 128;
+/// Pauses before a stream is loaded again. One failed request among millions must not end a walk.
+const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(4)];
+
+/// Record of a basin or a bucket, in any state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Container {
+    Basin(BasinRecord),
+    Bucket(BucketRecord),
+}
+
+impl Container {
+    /// Names of all basins, then of all buckets, each in byte order. Deleted ones are among them.
+    pub(crate) async fn names(store: &dyn Store) -> Result<Vec<ContainerName>, Error> {
+        let parse = |key: &str| match key.strip_prefix(key::BUCKETS) {
+            Some(name) => BucketName::try_from(name).ok().map(ContainerName::Bucket),
+            None => key::parse_basin(key).map(ContainerName::Basin),
+        };
+        let records = objects(store, key::BASINS, None).chain(objects(store, key::BUCKETS, None));
+        records.try_filter_map(|listed| ready(Ok(parse(&listed.key)))).try_collect().await
+    }
+
+    /// Loads the record; `None` if the name was never used.
+    pub(crate) async fn load(store: &dyn Store, name: &ContainerName) -> Result<Option<Self>, Error> {
+        Ok(match name {
+            ContainerName::Basin(name) => load(store, name).await?.map(|found| Self::Basin(found.doc)),
+            ContainerName::Bucket(name) => load(store, name).await?.map(|found| Self::Bucket(found.doc)),
+        })
+    }
+
+    pub(crate) fn decode(bytes: &Bytes, name: &ContainerName) -> Result<Self, Damaged> {
+        match name {
+            ContainerName::Basin(name) => BasinRecord::decode(bytes, name).map(Self::Basin),
+            ContainerName::Bucket(name) => BucketRecord::decode(bytes, name).map(Self::Bucket),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        match self {
+            Self::Basin(basin) => basin.encode(),
+            Self::Bucket(bucket) => bucket.encode(),
+        }
+    }
+
+    pub(crate) fn name(&self) -> ContainerName {
+        match self {
+            Self::Basin(basin) => (&basin.name).into(),
+            Self::Bucket(bucket) => (&bucket.name).into(),
+        }
+    }
+
+    pub(crate) fn header(&self) -> &DocumentHeader {
+        match self {
+            Self::Basin(basin) => &basin.header,
+            Self::Bucket(bucket) => &bucket.header,
+        }
+    }
+
+    /// Whether its streams can be used. A bucket in state `Deleting` stays if it has any.
+    pub(crate) fn is_open(&self) -> bool {
+        match self {
+            Self::Basin(basin) => basin.header.is_live(),
+            Self::Bucket(bucket) => bucket.header.state != State::Tombstone,
+        }
+    }
+
+    /// Kind of its streams.
+    pub(crate) fn kind(&self) -> StreamKind {
+        match self {
+            Self::Basin(_) => StreamKind::S2,
+            Self::Bucket(_) => StreamKind::Durable,
+        }
+    }
+
+    /// Identity of a stream in it.
+    pub(crate) fn identity(&self, name: &StreamName) -> Identity {
+        Identity { kind: self.kind(), container: self.header().incarnation, name: name.clone() }
+    }
+}
+
+/// The containers that have streams of this kind but no readable record, and the number of damaged records.
+pub(crate) async fn unowned_catalogs(
+    store: &dyn Store,
+    kind: StreamKind,
+) -> Result<(Vec<Incarnation>, usize), Error> {
+    // Catalogs are listed first, because they are written after their records.
+    let mut catalogs = Vec::new();
+    let mut query = ListQuery { prefix: "catalog/".to_owned(), start_after: None, limit: 1 };
+    while let Some(first) = store.list(query.clone()).await.map_err(Error::Store)?.pop() {
+        let id = first.key.split('/').nth(1).and_then(Incarnation::parse);
+        query.start_after = id.map(|id| key::catalog(id) + "z").max(Some(first.key));
+        catalogs.extend(id);
+    }
+    let (mut owned, damaged) = incarnations(store).await?;
+    let mut unowned = Vec::new();
+    for id in catalogs.into_iter().filter(|id| owned.insert(*id)) {
+        if has_streams(store, kind, id).await? {
+            unowned.push(id);
+        }
+    }
+    Ok((unowned, damaged))
+}
+
+/// Incarnations of all basins and buckets with a readable record, and the number of damaged records.
+pub(crate) async fn incarnations(store: &dyn Store) -> Result<(HashSet<Incarnation>, usize), Error> {
+    let (mut owned, mut damaged) = (HashSet::new(), 0);
+    for name in Container::names(store).await? {
+        match Container::load(store, &name).await {
+            Err(error) if error.is_damaged() => damaged += 1,
+            found => owned.extend(found?.map(|found| found.header().incarnation)),
+        }
+    }
+    Ok((owned, damaged))
+}
+
+/// Whether one of the first names in the catalog of a basin or bucket has a manifest that is no tombstone.
+pub(crate) async fn has_streams(store: &dyn Store, kind: StreamKind, id: Incarnation) -> Result<bool, Error> {
+    let first = ListQuery { prefix: key::catalog(id), start_after: None, limit: 16 };
+    for listed in store.list(first).await.map_err(Error::Store)? {
+        let Some(CatalogEntry { name, .. }) = key::parse_catalog_entry(id, &listed.key) else { continue };
+        let found = match store.get(&key::manifest(&StreamHash::new(kind, id, name.as_str()))).await {
+            Err(error) if is_lost(&error) => return Ok(true),
+            found => found.map_err(Error::Store)?,
+        };
+        let is_tombstone = |manifest: Manifest| manifest.header.state == State::Tombstone;
+        if found.is_some_and(|found| !Manifest::decode_any(&found.bytes).is_ok_and(is_tombstone)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Streams of a basin or bucket that a walk visits.
+#[derive(Clone, Debug)]
+pub(crate) enum Names {
+    All,
+    After(StreamName),
+    WithPrefix(StreamNamePart),
+    /// This stream, even if it is not listed.
+    Only(StreamName),
+}
+
+/// What a walk finds in a catalog.
+#[derive(Debug)]
+pub(crate) enum Found {
+    Stream(FoundStream),
+    /// Key of an entry that cannot be parsed.
+    DamagedEntry(String),
+}
+
+/// A name in a catalog, and its stream.
+#[derive(Debug)]
+pub(crate) struct FoundStream {
+    pub(crate) identity: Identity,
+    /// Entries of the name. An interrupted creation or a lost manifest can leave more than one.
+    pub(crate) entries: Vec<CatalogEntry>,
+    /// What [`load_stream`] has yielded after the entries were listed. A sweeper may have replaced its objects since.
+    pub(crate) version: engine::Result<Option<Arc<ManifestVersion>>>,
+}
+
+/// Lists and loads streams, and yields them in byte order of their names.
+pub(crate) fn streams<'a>(
+    engine: &'a Engine,
+    container: &'a Container,
+    names: Names,
+) -> BoxStream<'a, Result<Found, Error>> {
+    let load = |mut found: Found| {
+        let engine = engine.clone();
+        spawned(async move {
+            if let Found::Stream(stream) = &mut found {
+                stream.version = load_stream(&engine, &stream.identity).await;
+            }
+            Ok(found)
+        })
+    };
+    catalog(&**engine.store(), container, names).map_ok(load).try_buffered(STREAMS_AT_ONCE).boxed()
+}
+
+/// The names in a catalog with their entries, not loaded yet.
+fn catalog<'a>(
+    store: &'a dyn Store,
+    container: &'a Container,
+    names: Names,
+) -> BoxStream<'a, Result<Found, Error>> {
+    let id = container.header().incarnation;
+    let named = |name: &StreamName, entries| FoundStream {
+        identity: container.identity(name),
+        entries,
+        version: Ok(None),
+    };
+    let (prefix, after, mut current) = match &names {
+        Names::All => (key::catalog(id), None, None),
+        Names::After(name) => (key::catalog(id), Some(key::catalog_after(id, name.as_str())), None),
+        Names::WithPrefix(prefix) => (key::catalog_prefix(id, prefix), None, None),
+        Names::Only(name) => (key::catalog_name(id, name), None, Some(named(name, Vec::new()))),
+    };
+    let mut group = move |listed: Option<Listed>| {
+        let Some(Listed { key, .. }) = listed else { return current.take().map(Found::Stream) };
+        let Some(entry) = key::parse_catalog_entry(id, &key) else { return Some(Found::DamagedEntry(key)) };
+        match (&names, &mut current) {
+            (Names::WithPrefix(prefix), _) if !entry.name.as_str().starts_with(prefix.as_str()) => None,
+            (_, Some(same)) if same.identity.name == entry.name => {
+                same.entries.push(entry);
+                None
+            }
+            _ => current.replace(named(&entry.name.clone(), vec![entry])).map(Found::Stream),
+        }
+    };
+    let with_end = objects(store, &prefix, after).map_ok(Some).chain(stream::iter([Ok(None)]));
+    with_end.try_filter_map(move |listed| ready(Ok(group(listed)))).boxed()
+}
+
+/// The current version of a stream with the records in its journal, a tombstone, or `None` if it was never created.
+pub(crate) async fn load_stream(
+    engine: &Engine,
+    identity: &Identity,
+) -> engine::Result<Option<Arc<ManifestVersion>>> {
+    for pause in PAUSES {
+        match engine.load_stream(identity).await {
+            Err(engine::Error::Storage(error))
+                if matches!(*error, storage::Error::Store(store::Error::Indefinite { .. })) =>
+            {
+                tokio::time::sleep(pause).await;
+            }
+            loaded => return loaded,
+        }
+    }
+    engine.load_stream(identity).await
+}
+
+/// Lists the objects with a prefix in byte order, one page at a time.
+pub(crate) fn objects<'a>(
+    store: &'a dyn Store,
+    prefix: &str,
+    start_after: Option<String>,
+) -> BoxStream<'a, Result<Listed, Error>> {
+    let first = ListQuery { prefix: prefix.to_owned(), start_after, limit: LIST_PAGE_NAMES_MAX };
+    let pages = stream::try_unfold(Pages::new(first), move |mut pages| async move {
+        let page = pages.next(store).await.map_err(Error::Store)?;
+        Ok::<_, Error>(page.map(|page| (stream::iter(page).map(Ok), pages)))
+    });
+    pages.try_flatten().boxed()
+}
+
+/// Runs work as a task, which ends when the result is dropped. In a buffered stream, other work would stand still while the
+/// consumer is busy, and its requests would time out.
+pub(crate) fn spawned<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> impl Future<Output = T> + Send + 'static {
+    let task = AbortOnDropHandle::new(tokio::spawn(work));
+    task.map(|done| {
+        // Only the end of the runtime cancels a task that is awaited.
+        done.unwrap_or_else(|error| resume_unwind(error.try_into_panic().unwrap_or_else(|e| Box::new(e))))
+    })
+}
