@@ -9,6 +9,9 @@ use crate::types::record::{Rejection, StreamPosition};
 /// Result of an engine call.
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// Result of a step that can only fail in the storage layer.
+pub(super) type StorageResult<T> = std::result::Result<T, storage::Error>;
+
 /// Why a call failed. Nothing was written, except perhaps with [`Error::Indefinite`].
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {

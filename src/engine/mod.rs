@@ -6,22 +6,31 @@
 //! | Module | Content |
 //! |---|---|
 //! | `stream/` | the handle of a stream, its readers and followers, and the handles in memory |
-//! | `append/` | group commit: queue, admission of batches, the next manifest, the inbox for batches of other processes |
-//! | `writer_task` | the writer of a stream as a future that a caller or a journal polls |
+//! | `append/` | group commit: queue, writer, admission of batches, the next manifest |
+//! | `contention/` | one commit for many processes: the inbox, and when to use it |
 //! | `read/` | the records of a version: locate, fetch, decode |
-//! | `versions/` | the one place that loads and commits a stream, with its journal and in either store |
+//! | `versions/` | the one place that loads and commits a stream |
+//! | `journal/` | one PUT for many streams |
+//! | `places` | the two stores in which a manifest can be |
 //! | `objects/` | chunks and index pages: uploads and cache |
 //! | `usage/` | use of each basin and bucket |
+//! | `freshness` | which request may answer which call |
+//!
+//! Each module uses only those below it in this table.
 
 pub mod append;
+mod contention;
+mod deadline;
 mod error;
+mod freshness;
+mod journal;
 mod objects;
 mod options;
+mod places;
 mod read;
 mod stream;
 mod usage;
 mod versions;
-mod writer_task;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -32,20 +41,25 @@ use tokio_util::task::TaskTracker;
 
 pub use append::{Session, Submitted};
 pub use error::{Error, Result};
+pub(crate) use journal::JournalChanges;
+pub use journal::{JournalOptions, JournalSummary};
 pub use options::Options;
 pub(crate) use read::held::{Arrived, Wanted};
 pub use read::records::Batch;
 pub use stream::Stream;
 pub use stream::reader::Reader;
+pub use stream::settle::Settled;
 pub use usage::meter::Meter;
-pub(crate) use versions::JournalChanges;
-pub use versions::{Attempt, JournalOptions, JournalSummary, ManifestVersion, Settled, Updated};
+pub use versions::{Attempt, ManifestVersion, Updated};
 
+use crate::engine::append::Scheduler;
+use crate::engine::journal::Journals;
 use crate::engine::objects::cache::ObjectCache;
+use crate::engine::places::Places;
 use crate::engine::stream::registry::{InUse, Registry};
 use crate::engine::usage::counted_store::CountedStore;
 use crate::engine::usage::meter::ContainerMeter;
-use crate::engine::versions::{ArrivalClock, Journals, Places, Versions};
+use crate::engine::versions::{ArrivalClock, Versions};
 use crate::storage::cas::commit::PutLatency;
 use crate::storage::format::identity::{INTERNAL, Identity};
 use crate::storage::format::manifest::Manifest;
@@ -72,6 +86,7 @@ pub(crate) struct Shared {
     stale_share: Arc<AtomicU32>,
     objects: Arc<ObjectCache>,
     journals: Arc<Journals>,
+    scheduler: Arc<Scheduler>,
     /// The container of each commit that adds a change to a feed.
     feed_changes: broadcast::Sender<Incarnation>,
     /// Uploads, pollers, and writers that outlived their callers.
@@ -152,6 +167,7 @@ impl Engine {
             stale_share: Arc::default(),
             objects,
             journals,
+            scheduler: Arc::new(Scheduler::new(tasks.clone())),
             feed_changes: broadcast::Sender::new(FEED_CHANGES_MAX),
             tasks,
         });
@@ -234,17 +250,17 @@ impl Engine {
 
     /// URLs of the other servers that are writing a journal.
     pub async fn find_servers(&self) -> store::Result<Vec<String>> {
-        versions::find_servers(self).await
+        journal::find_servers(&self.shared.journals, &*self.store).await
     }
 
     /// The journals of all processes: a few requests for each.
     pub async fn list_journals(&self) -> Result<Vec<JournalSummary>> {
-        versions::list_journals(self).await
+        journal::list_journals(&self.shared.journals, &*self.store).await
     }
 
     /// Ends a journal that is not in use, commits what it has to the manifests of its streams, and removes it later.
     pub async fn settle_journal(&self, id: Incarnation) -> Result<Settled> {
-        versions::settle_journal(self, id).await
+        stream::settle::settle_journal(self, id).await
     }
 
     /// Completes when no upload, poller or writer runs in the background.

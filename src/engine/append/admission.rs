@@ -62,7 +62,7 @@ impl Admission {
         }
     }
 
-    /// The same for a stream with this cipher.
+    /// Sets the cipher of the stream.
     #[must_use]
     pub fn with_cipher(self, cipher: Option<Cipher>) -> Self {
         Self { cipher, ..self }

@@ -121,9 +121,9 @@ impl ChunkCopier<'_> {
             if !context.permits(&base.doc, now_ms) {
                 return Ok(Copied::Invalidated);
             }
-            let mut next = self.with_copies(&base.doc, &copies, now_ms, &mut roller).await?;
+            let mut next = self.with_copies(&base.doc, &copies, now_ms, &mut roller).await?.into();
             let change = Change { purpose: Purpose::Other, base: Some(&base), next: &mut next, deadline };
-            match self.target.commit(&lock, change).await? {
+            match lock.commit(change).await? {
                 Attempt::Committed => return Ok(Copied::Committed),
                 Attempt::Conflict if deadline.has_passed() => {
                     return Err(Error::Overloaded("other writers came first until the deadline"));

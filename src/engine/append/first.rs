@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use crate::engine::Shared;
-use crate::engine::append::commit::{count_commit, outcomes};
+use crate::engine::append::admit::{Facts, admit, outcomes};
+use crate::engine::append::commit::count_commit;
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::queue::QueuedBatch;
-use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Ticket, Versions};
-use crate::storage::{self, format::manifest::Manifest};
+use crate::engine::freshness::Ticket;
+use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions};
+use crate::storage::{self, format::draft::Draft, format::manifest::Manifest};
 use crate::types::record::{AppendAck, AppendInput};
 use crate::types::time::Deadline;
 
@@ -20,7 +22,7 @@ pub(crate) fn add_first_batch(
 ) -> Option<AppendAck> {
     let group =
         BatchGroup::new(vec![QueuedBatch::without_caller(input, None)], first.created_at_ms, Ticket::take());
-    let admission = group.admit(shared, first, first.log.clone());
+    let admission = admit(shared, first, Facts::of_new_stream(first), &group);
     let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max);
     first.tail.0.push(commit.filter(|commit| commit.count > 0)?);
     first.log = admission.log.clone();
@@ -36,10 +38,8 @@ pub(crate) async fn commit_first(
 ) -> Result<Attempt, storage::Error> {
     let has_batch = first.log.durable.is_none() && !first.tail.0.is_empty();
     let purpose = if has_batch { Purpose::Append } else { Purpose::Other };
-    let lock = versions.lock(deadline).await?;
-    let attempt = versions
-        .commit(&lock, Change { purpose, base: tombstone, next: &mut first.clone(), deadline })
-        .await?;
+    let change = Change { purpose, base: tombstone, next: &mut Draft::from(first.clone()), deadline };
+    let attempt = versions.lock(deadline).await?.commit(change).await?;
     if has_batch && attempt == Attempt::Committed {
         count_commit(&versions.shared, first, 1, first.tail.count());
     }

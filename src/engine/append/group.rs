@@ -1,28 +1,32 @@
-//! Batches that are committed together, and the chunk that may hold their records.
+//! Batches that are committed together.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::{BoxFuture, Shared as SharedFuture};
+use bytes::Bytes;
 
 use crate::engine::Shared;
-use crate::engine::append::admission::Admission;
-use crate::engine::append::queue::QueuedBatch;
-use crate::engine::error::Result;
-use crate::engine::objects::upload::{UploadContext, discard, finish, put_chunk, start};
-use crate::engine::versions::Ticket;
-use crate::storage::format::chunk::ChunkWriter;
-use crate::storage::format::inbox::PendingSubmission;
-use crate::storage::format::index::{Ref, Target};
-use crate::storage::format::manifest::{LogState, Manifest};
+use crate::engine::append::admission::{Admission, Admitted};
+use crate::engine::append::group_chunk::GroupChunk;
+use crate::engine::append::queue::{QueuedBatch, Session};
+use crate::engine::contention::{LoadedSubmission, SubmissionId};
+use crate::engine::error::{Error, Result};
+use crate::engine::freshness::Ticket;
+use crate::storage::format::inbox::{BatchOutcome, PendingSubmission};
+use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::{RunWriter, timestamps_len};
+use crate::storage::format::submission::{self, SubmittedBatch};
 use crate::storage::format::tail::InlineCommit;
-use crate::storage::key;
 use crate::types::durable::AppendConditions;
-use crate::types::id::{Incarnation, ObjectId, StreamHash};
-use crate::types::record::{AppendAck, Rejection};
-use crate::types::time::{Deadline, UNCERTAIN_MS_MAX};
+use crate::types::id::{Incarnation, ObjectId};
+use crate::types::record::AppendAck;
+use crate::types::time::Deadline;
+
+/// Batches in one submission.
+const SUBMISSION_BATCHES_MAX: usize = 100;
+/// Encoded size of a submission with several batches.
+const SUBMISSION_BYTES_MAX: usize = 1024 * 1024;
 
 /// Batches that are committed together: those that were taken from the queue of this process and, before them, those of
 /// other processes that the group takes along.
@@ -38,37 +42,28 @@ pub(crate) struct BatchGroup {
     pub(super) arrival_ms: u64,
     /// A ticket of the stream after they have arrived.
     pub(crate) ticket: Ticket,
-    /// Upload of the records, if it has begun. It survives a lost race if it still fits.
-    chunk: Option<SharedFuture<BoxFuture<'static, Result<Arc<GroupChunk>>>>>,
+    /// Upload of the records, if they are too large for the inline tail.
+    pub(super) chunk: GroupChunk,
 }
 
 /// A submission of another process that is committed with a group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TakenSubmission {
-    pub(super) id: ObjectId,
-    /// Epoch in which it was made.
-    pub(super) epoch: u64,
-    /// Incarnation that it is for.
-    pub(super) incarnation: Incarnation,
+    of: SubmissionId,
     pub(super) batches: usize,
-}
-
-/// A chunk with the records of a group, or of some of its batches.
-struct GroupChunk {
-    hash: StreamHash,
-    context: UploadContext,
-    id: ObjectId,
-    target: Target,
-    /// For each batch, the index of its first record in the chunk, if the chunk has it.
-    first_records: Vec<Option<usize>>,
-    /// Timestamps in the chunk, assigned as if the stream were empty.
-    timestamps: Vec<u64>,
-    arrival_ms: u64,
 }
 
 impl BatchGroup {
     pub(crate) fn new(batches: Vec<QueuedBatch>, arrival_ms: u64, ticket: Ticket) -> Self {
-        Self { batches, taken: Vec::new(), listed_in: None, pending: None, arrival_ms, ticket, chunk: None }
+        Self {
+            batches,
+            taken: Vec::new(),
+            listed_in: None,
+            pending: None,
+            arrival_ms,
+            ticket,
+            chunk: GroupChunk::default(),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -85,6 +80,11 @@ impl BatchGroup {
         self.batches.get(self.taken_batches()..).unwrap_or_default()
     }
 
+    /// Encoded size of all records.
+    pub(crate) fn bytes(&self) -> usize {
+        self.batches.iter().map(|batch| batch.encoded_bytes).sum()
+    }
+
     /// Conditions of the batches for Durable Streams.
     pub(crate) fn conditions(&self) -> impl Iterator<Item = &AppendConditions> {
         self.batches.iter().filter_map(|batch| batch.input.conditions.as_deref())
@@ -94,22 +94,6 @@ impl BatchGroup {
     pub(crate) fn deadline(&self) -> Deadline {
         let latest = self.batches.iter().map(|batch| batch.deadline).reduce(Deadline::max);
         latest.unwrap_or_else(|| Deadline::after(Duration::ZERO))
-    }
-
-    /// Decides which batches this version of the stream accepts; `log` is its state.
-    pub(crate) fn admit(&self, shared: &Shared, manifest: &Manifest, log: LogState) -> Admission {
-        let incarnation = manifest.header.incarnation;
-        let admission = Admission::new(log, incarnation, manifest.config.timestamping, self.arrival_ms);
-        let mut admission = admission
-            .with_cipher(manifest.cipher)
-            .with_lifetimes_until(shared.clock.now_ms() + UNCERTAIN_MS_MAX);
-        for batch in &self.batches {
-            match batch.input.is_for_feed() == manifest.is_feed() {
-                true => admission.admit(&batch.input, batch.session(incarnation)),
-                false => admission.outcomes.push(Err(Rejection::OtherKind)),
-            }
-        }
-        admission
     }
 
     /// Answers every caller.
@@ -145,105 +129,189 @@ impl BatchGroup {
         (commit.bytes_max() <= bytes_max).then_some(commit)
     }
 
-    /// Starts to upload the batches that have timestamps.
-    pub(crate) fn start_chunk(
-        &mut self,
-        shared: &Arc<Shared>,
-        hash: StreamHash,
-        context: UploadContext,
-        timestamps: &[Option<&[u64]>],
-    ) {
-        self.discard_chunk(shared, None);
-        let mut writer = ChunkWriter::new(context.incarnation);
-        writer.begin_commit(self.arrival_ms);
-        let mut all = Vec::new();
-        let mut first_records = Vec::with_capacity(self.batches.len());
-        for (batch, timestamps) in self.batches.iter().zip(timestamps) {
-            first_records.push(timestamps.is_some().then_some(all.len()));
-            for (record, timestamp) in batch.input.records().iter().zip(timestamps.unwrap_or_default()) {
-                writer.push(*timestamp, &record.headers, &record.body);
-                all.push(*timestamp);
-            }
-        }
-        let (own, encoded, arrival_ms) = (shared.clone(), writer.finish(), self.arrival_ms);
-        let uploading = start(shared, async move {
-            let (id, target) = put_chunk(&own, &hash, context, &encoded).await?;
-            Ok(Arc::new(GroupChunk { hash, context, id, target, first_records, timestamps: all, arrival_ms }))
-        });
-        self.chunk = Some(finish(uploading).boxed().shared());
+    /// Number of batches of other processes.
+    fn taken_batches(&self) -> usize {
+        self.taken.iter().map(|taken| taken.batches).sum()
     }
 
-    /// Removes the uploaded chunk, unless the manifest that was just committed names it. No commit that names it may be under
-    /// way.
-    pub(crate) fn discard_chunk(&mut self, shared: &Arc<Shared>, committed: Option<&Manifest>) {
-        let Some(chunk) = self.chunk.take() else { return };
-        let newest = committed.and_then(|manifest| manifest.levels.first()?.last()).map(|chunk| chunk.id);
-        if newest.is_some() && chunk.peek().and_then(|chunk| Some(chunk.as_ref().ok()?.id)) == newest {
+    /// Keeps as many batches as one submission may have, and yields the others. A commit must have room for several.
+    pub(super) fn split_for_submission(&mut self) -> Vec<QueuedBatch> {
+        let mut bytes = 0;
+        let fits = |batch: &&QueuedBatch| {
+            bytes += batch.encoded_bytes;
+            bytes <= SUBMISSION_BYTES_MAX
+        };
+        let kept = self.batches.iter().take(SUBMISSION_BATCHES_MAX).take_while(fits).count().max(1);
+        if self.batches.len() > kept { self.batches.split_off(kept) } else { Vec::new() }
+    }
+
+    /// Adds batches that came after those of a submission. If nobody knows what became of it, they must not be committed.
+    pub(super) fn add_later(&mut self, later: Vec<QueuedBatch>, is_decided: bool) {
+        for batch in later {
+            if is_decided {
+                self.batches.push(batch);
+            } else {
+                batch.answer(Err(Error::Overloaded("the outcome of an earlier append is not known yet")));
+            }
+        }
+    }
+
+    /// Answers batches that must not be uploaded for this stream. Other processes do not know whether their sessions have
+    /// ended.
+    pub(super) fn answer_unfit(&mut self, manifest: &Manifest) {
+        for batch in std::mem::take(&mut self.batches) {
+            match batch.check(manifest) {
+                Err(rejection) => batch.answer(Err(rejection.into())),
+                Ok(()) => self.batches.push(batch),
+            }
+        }
+    }
+
+    /// Stored form of the batches, for the inbox of this incarnation.
+    pub(super) fn encode_submission(&self, incarnation: Incarnation) -> Bytes {
+        let mut sessions = HashMap::new();
+        let batches = self.own().iter().map(|batch| {
+            let next = u32::try_from(sessions.len()).unwrap_or(u32::MAX);
+            let session = batch.session(incarnation).map(|(id, _)| *sessions.entry(id).or_insert(next));
+            SubmittedBatch { input: &*batch.input, session }
+        });
+        submission::encode(incarnation, batches)
+    }
+
+    /// Adds submissions of other processes before the batches of this one.
+    pub(super) fn add_taken(&mut self, shared: &Arc<Shared>, taken: Vec<LoadedSubmission>) {
+        self.leave_taken(shared);
+        if taken.is_empty() {
             return;
         }
-        let own = shared.clone();
-        shared.tasks.spawn(async move {
-            if let Ok(GroupChunk { hash, context, id, .. }) = chunk.await.as_deref() {
-                discard(&own, key::chunk(context.class, hash, context.incarnation, *id));
+        self.chunk.discard(shared, None);
+        self.taken = taken
+            .iter()
+            .map(|loaded| TakenSubmission { of: loaded.id, batches: loaded.batches.len() })
+            .collect();
+        self.batches.splice(..0, taken.into_iter().flat_map(as_queued));
+        self.arrival_ms = shared.arrivals.take(None);
+    }
+
+    /// Leaves the submissions of other processes to later commits.
+    pub(super) fn leave_taken(&mut self, shared: &Arc<Shared>) {
+        self.listed_in = None;
+        self.retain_taken(shared, |_| false);
+    }
+
+    fn retain_taken(&mut self, shared: &Arc<Shared>, keeps: impl Fn(&TakenSubmission) -> bool) {
+        if self.taken.iter().all(&keeps) {
+            return;
+        }
+        // The chunk has the batches at other positions.
+        self.chunk.discard(shared, None);
+        let mut first = 0;
+        self.taken.retain(|taken| {
+            let keeps = keeps(taken);
+            if keeps {
+                first += taken.batches;
+            } else {
+                self.batches.drain(first..first + taken.batches);
             }
+            keeps
         });
     }
 
-    /// Leaves the uploaded chunk to the sweeper, because nobody knows whether a commit names it.
-    pub(crate) fn forget_chunk(&mut self) {
-        self.chunk = None;
+    /// Leaves out submissions that a commit on this version must not contain. Returns whether the group itself may be
+    /// committed: not if it lies in the inbox and does not count any more.
+    pub(super) fn keep_open(&mut self, shared: &Arc<Shared>, base: &Manifest) -> bool {
+        let is_open =
+            |of: Incarnation, epoch, id| of == base.header.incarnation && base.inbox.accepts(epoch, id);
+        self.retain_taken(shared, |taken| is_open(taken.of.incarnation, taken.of.epoch, taken.of.id));
+        self.pending.is_none_or(|own| is_open(own.incarnation, own.epoch, own.id))
     }
 
-    /// A ref to the accepted records in the chunk that was uploaded for this group, or `None` if they do not lie there in
-    /// one piece with the same timestamps: then they must be uploaded again.
-    pub(crate) async fn chunk_ref(
-        &self,
-        base: &Manifest,
-        admission: &Admission,
-        now_ms: u64,
-    ) -> Result<Option<Ref>> {
-        let Some(chunk) = self.chunk.clone() else { return Ok(None) };
-        let chunk = chunk.await?;
-        let metered =
-            |(index, _): (usize, _)| self.batches.get(index).map_or(0, |batch| batch.input.metered_bytes());
-        let metered_bytes = admission.accepted().map(metered).sum();
-        Ok(chunk.reference(base, admission, now_ms).map(|r| Ref { metered_bytes, ..r }))
+    /// Outcomes of all submissions in this group, for the manifest.
+    pub(super) fn decided(&self, admission: &Admission) -> Vec<(ObjectId, Vec<BatchOutcome>)> {
+        let own = self.pending.map(|pending| (pending.id, self.own().len()));
+        let submissions = self.taken.iter().map(|taken| (taken.of.id, taken.batches)).chain(own);
+        let mut outcomes = admission.outcomes.iter();
+        let position = |outcome: &std::result::Result<Admitted, _>| {
+            outcome.as_ref().ok().map(|admitted| (admitted.start, admitted.end))
+        };
+        submissions
+            .map(|(id, batches)| (id, outcomes.by_ref().take(batches).map(position).collect()))
+            .collect()
+    }
+
+    /// Answers the callers whose batches another process has committed.
+    pub(super) fn decide(&mut self, outcomes: Vec<BatchOutcome>, manifest: &Manifest) {
+        let (tail, incarnation) = (manifest.tail_position(), manifest.header.incarnation);
+        let own = self.batches.split_off(self.taken_batches());
+        for (batch, outcome) in own.into_iter().zip(outcomes) {
+            match outcome {
+                Some((start, end)) => batch.answer(Ok(AppendAck { start, end, tail, incarnation })),
+                None => self.batches.push(batch),
+            }
+        }
     }
 }
 
-impl GroupChunk {
-    fn reference(&self, base: &Manifest, admission: &Admission, now_ms: u64) -> Option<Ref> {
-        if !self.context.permits(base, now_ms) {
-            return None;
-        }
-        let (mut first, mut count) = (None, 0);
-        let timestamp_floor = base.log.last_timestamp;
-        for (index, admitted) in admission.accepted() {
-            let at = (*self.first_records.get(index)?)?;
-            if at != *first.get_or_insert(at) + count {
-                return None;
-            }
-            let stored = self.timestamps.get(at..at + admitted.timestamps.len())?;
-            let is_same = |(stored, wanted): (&u64, &u64)| (*stored).max(timestamp_floor) == *wanted;
-            if !stored.iter().zip(&admitted.timestamps).all(is_same) {
-                return None;
-            }
-            count += admitted.timestamps.len();
-        }
-        let Target::Chunk { class, footer_at, footer_crc, bytes, writer, .. } = self.target else {
-            return None;
+/// Batches of another process, as if they had come from the queue. Its sessions exist here for one commit only.
+fn as_queued(LoadedSubmission { id, batches }: LoadedSubmission) -> Vec<QueuedBatch> {
+    let mut sessions = HashMap::new();
+    let batch = |SubmittedBatch { input, session }| {
+        let session = session.map(|n: u32| {
+            let session: &mut Arc<Session> =
+                sessions.entry(n).or_insert_with(|| Session::begin(id.incarnation));
+            session.clone()
+        });
+        QueuedBatch::without_caller(Arc::new(input), session)
+    };
+    batches.into_iter().map(batch).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::{Engine, Options};
+    use crate::storage::format::identity::Identity;
+    use crate::storage::format::inbox::SUBMISSION_EPOCHS;
+    use crate::storage::key::{CatalogEntry, StreamKind};
+    use crate::store::memory;
+    use crate::types::name::StreamName;
+    use crate::types::record::Record;
+    use crate::types::time::Clock;
+
+    fn input(body: &'static str) -> AppendInput {
+        AppendInput::new(vec![Record { body: body.into(), ..Record::default() }], None, None).expect("valid")
+    }
+
+    /// The submissions were listed before another process committed some of them.
+    #[test]
+    fn only_submissions_that_are_still_open_are_committed() {
+        let engine = Engine::new(memory(), Clock::system(), Options::default());
+        let (container, incarnation) = (Incarnation::fresh(), Incarnation::fresh());
+        let name = StreamName::try_from("s").expect("valid");
+        let identity = Identity { kind: StreamKind::S2, container, name: name.clone() };
+        let entry = CatalogEntry { name, created_at_ms: 0, incarnation, cipher: None };
+        let mut manifest = Manifest::new(&identity, None, &entry, "due".to_owned());
+        let loaded = |incarnation, bodies: &[&'static str]| LoadedSubmission {
+            id: SubmissionId { id: ObjectId::fresh(), epoch: 0, incarnation },
+            batches: bodies.iter().map(|body| SubmittedBatch { input: input(body), session: None }).collect(),
         };
-        let arrival_ms = self.arrival_ms.max(base.log.last_arrival_ms);
-        Some(Ref {
-            id: self.id,
-            target: Target::Chunk { class, first: first? as u64, footer_at, footer_crc, bytes, writer },
-            base_seq: base.log.next_seq_num,
-            count: count as u64,
-            timestamp_floor,
-            last_timestamp: admission.log.last_timestamp,
-            first_arrival_ms: arrival_ms,
-            last_arrival_ms: arrival_ms,
-            metered_bytes: 0,
-        })
+        let decided = loaded(incarnation, &["b", "c"]);
+        manifest.inbox.close(0, false, vec![(decided.id.id, vec![None, None])]);
+        let own = QueuedBatch::without_caller(input("own").into(), None);
+        let mut group = BatchGroup::new(vec![own], 0, Ticket::take());
+        let of_other_incarnation = loaded(Incarnation::fresh(), &["d"]);
+        let submissions =
+            vec![loaded(incarnation, &["a"]), decided, of_other_incarnation, loaded(incarnation, &["e"])];
+        group.add_taken(&engine.shared, submissions);
+        assert!(group.keep_open(&engine.shared, &manifest));
+        let bodies = group.batches.iter().map(|batch| batch.input.records()[0].body.clone());
+        assert_eq!(bodies.collect::<Vec<_>>(), ["a", "e", "own"]);
+        group.pending = Some(PendingSubmission::new(incarnation, &manifest.inbox));
+        assert!(group.keep_open(&engine.shared, &manifest));
+        for _ in 0..SUBMISSION_EPOCHS {
+            manifest.inbox.close(0, false, vec![]);
+        }
+        assert!(!group.keep_open(&engine.shared, &manifest), "its epochs have passed");
+        assert_eq!(group.batches.len(), 1);
     }
 }

@@ -1,33 +1,42 @@
-//! Appends: a batch waits in the queue of its stream until the stream's writer admits and commits it.
+//! Appends: queued batches are admitted and committed in groups.
 //!
-//! `writer` takes what is queued, `group` holds the batches of one commit, `admission` and `conditions` decide which of
-//! them are accepted, `commit` makes and commits the next manifest. `first` commits a batch with the creation of its stream.
+//! `docs/design/requests.md` follows one append through these files. Each uses only those below it.
 //!
-//! If processes collide, `contention` decides whether a group goes into the inbox of the stream, `inbox` waits
-//! there, and `combine` commits the groups of many processes at once. Two busy processes take `turns` instead.
-//!
-//! `roll` moves full parts of a manifest into objects. `producers`, `side_object` and `copy_chunks` add the other objects of
-//! Durable Streams.
+//! | file | content |
+//! |---|---|
+//! | `scheduler` | who polls a writer |
+//! | `writer` | takes a group from the queue, and repeats its commit after conflicts |
+//! | `submit`, `first` | commits through the inbox, and with the creation of the stream |
+//! | `commit` | one attempt to commit |
+//! | `route` | journal, manifest or inbox |
+//! | `admit`, `admission`, `conditions` | which batches are accepted |
+//! | `next_version` | the version that contains them |
+//! | `group`, `group_chunk`, `queue` | the batches |
+//! | `roll` | moves full parts of a manifest into objects |
+//! | `producers`, `side_object`, `copy_chunks` | the other objects of Durable Streams |
 
 pub mod admission;
-mod combine;
+mod admit;
 mod commit;
 mod conditions;
-mod contention;
 mod copy_chunks;
 mod first;
 mod group;
-mod inbox;
+mod group_chunk;
+mod next_version;
 mod producers;
 mod queue;
 mod roll;
+mod route;
+mod scheduler;
 mod side_object;
-mod turns;
+mod submit;
 mod writer;
 
 pub(crate) use copy_chunks::ChunkCopier;
 pub(crate) use first::{add_first_batch, commit_first};
-pub(crate) use queue::{Queue, WriterMemory};
+pub(crate) use queue::Queue;
 pub use queue::{Session, Submitted};
+pub(crate) use scheduler::Scheduler;
 pub(crate) use side_object::commit_side_object;
-pub(crate) use writer::Writer;
+pub(crate) use writer::Writable;

@@ -10,6 +10,7 @@ use crate::engine::objects::upload::UploadContext;
 use crate::engine::read::records::Records;
 use crate::engine::versions::Versions;
 use crate::storage;
+use crate::storage::format::draft::Draft;
 use crate::storage::format::durable_state::DurableState;
 use crate::storage::format::manifest::{LogState, Manifest};
 use crate::storage::format::producers::{self, ProducerPage, ProducerState};
@@ -38,12 +39,13 @@ pub(crate) async fn log_with_producers(
 }
 
 /// Moves older producers of the next manifest into a page, if there are too many.
-pub(crate) async fn spill_producers(versions: &Versions, base: &Manifest, next: &mut Manifest) -> Result<()> {
+pub(crate) async fn spill_producers(versions: &Versions, base: &Manifest, next: &mut Draft) -> Result<()> {
     let bytes_max = versions.shared.options.manifest_limits.producer_bytes_max;
-    let durable = next.log.durable.as_deref_mut();
-    let Some(durable) = durable.filter(|durable| durable.producers.overflow(bytes_max)) else {
+    if !next.log.durable.as_ref().is_some_and(|durable| durable.producers.overflow(bytes_max)) {
         return Ok(());
-    };
+    }
+    let next = next.edit();
+    let Some(durable) = next.log.durable.as_deref_mut() else { return Ok(()) };
     let now_ms = versions.shared.clock.now_ms();
     let page = Box::pin(load_producers(versions, base, durable)).await?;
     let older = durable.producers.spill(page, bytes_max, now_ms);

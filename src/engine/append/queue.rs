@@ -8,11 +8,10 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
-use crate::engine::append::contention::Contention;
+use crate::engine::Shared;
 use crate::engine::append::roll::Roller;
-use crate::engine::append::turns::Turns;
+use crate::engine::contention::{Alternation, Contention, HintReader};
 use crate::engine::error::{Error, Result};
-use crate::engine::versions::hint::HintReader;
 use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
@@ -166,15 +165,15 @@ pub(crate) struct Queue {
 
 /// Content of a queue.
 #[derive(Debug, Default)]
-pub(crate) struct QueueState {
+struct QueueState {
     /// Oldest first.
-    pub(crate) batches: VecDeque<QueuedBatch>,
+    batches: VecDeque<QueuedBatch>,
     /// Encoded size of all batches.
-    pub(crate) bytes: usize,
+    bytes: usize,
     /// Whether a writer is at work.
-    pub(crate) has_writer: bool,
+    has_writer: bool,
     /// What the last writer left for the next one.
-    pub(crate) memory: Option<Box<WriterMemory>>,
+    memory: Option<Box<WriterMemory>>,
 }
 
 /// What the writer of a stream remembers from commit to commit.
@@ -185,15 +184,34 @@ pub(crate) struct WriterMemory {
     /// What it has seen of writers in other processes.
     pub(crate) contention: Contention,
     /// Whether it takes turns with another process.
-    pub(crate) turns: Turns,
+    pub(crate) alternation: Alternation,
     /// Hints of other processes.
     pub(crate) hints: HintReader,
     /// Whether the last commit has failed. Then the stream is loaded first, so that an outage gives definite errors.
     pub(crate) has_failed: bool,
 }
 
+impl WriterMemory {
+    /// Remembers a commit of this process, which contained so many submissions of others.
+    pub(super) fn committed(
+        &mut self,
+        shared: &Arc<Shared>,
+        base: &Manifest,
+        next: &Manifest,
+        submissions: usize,
+    ) {
+        self.alternation.committed(&shared.clock, base, next, submissions);
+        self.roller.committed();
+        // Other processes can take a stream from its journal at any time, and need no hint for that.
+        if next.journal.is_none() {
+            self.hints.committed(shared, next);
+        }
+        self.contention.committed(&base.inbox, &next.inbox);
+    }
+}
+
 impl Queue {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, QueueState> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock()
     }
 
@@ -235,6 +253,23 @@ impl Queue {
     pub(crate) fn claim(&self) -> Option<Box<WriterMemory>> {
         let mut state = self.lock();
         (!std::mem::replace(&mut state.has_writer, true)).then(|| state.memory.take().unwrap_or_default())
+    }
+
+    /// Ends the claim of a writer if the queue is empty, and keeps its memory for the next one. Otherwise returns the memory.
+    pub(crate) fn release_if_empty(&self, memory: Box<WriterMemory>) -> Option<Box<WriterMemory>> {
+        let mut state = self.lock();
+        if !state.batches.is_empty() {
+            return Some(memory);
+        }
+        (state.has_writer, state.memory) = (false, Some(memory));
+        None
+    }
+
+    /// Ends the claim of a writer that has failed. The queued batches get no answer.
+    pub(crate) fn abandon(&self) {
+        let mut state = self.lock();
+        (state.has_writer, state.bytes) = (false, 0);
+        state.batches.clear();
     }
 
     /// Takes the oldest batches: as many as fit into one chunk, but at least one if there is any. Batches whose deadline

@@ -26,7 +26,7 @@ const TAIL_ROLLS_MAX: usize = 4;
 
 /// Commits to a journal for which an inline tail keeps room while it is uploaded.
 const COMMITS_DURING_UPLOAD: usize = 16;
-/// The same on a folder, where an upload takes as long as two or three entries.
+/// Commits for which it keeps room on a folder, where an upload takes as long as two or three entries.
 const COMMITS_DURING_QUICK_UPLOAD: usize = 6;
 
 /// Whether an inline tail of this size is uploaded as a chunk.
@@ -43,7 +43,7 @@ pub(crate) struct Roller {
     page: Option<(usize, Prepared<PageRoll>)>,
     /// Whether the chunk is made of the version that is being committed. It is of no use if that loses its race.
     is_tail_ahead: bool,
-    /// The same for the page.
+    /// Whether the page is made of the version that is being committed.
     is_page_ahead: bool,
     /// What the commit under way has swapped in. It stays valid if that loses its race.
     applied: Vec<Roll>,

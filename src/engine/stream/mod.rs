@@ -5,13 +5,14 @@
 mod follow;
 pub(crate) mod reader;
 pub(crate) mod registry;
+pub(super) mod settle;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::engine::Shared;
-use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writer, WriterMemory};
+use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writable};
 use crate::engine::error::{Error, Result};
 use crate::engine::read::held::{Arrived, Wanted, read_held};
 use crate::engine::read::records::{Batch, Records};
@@ -20,7 +21,6 @@ use crate::engine::versions::due::put_marker;
 use crate::engine::versions::{
     Attempt, Change, ManifestVersion, OnResize, Purpose, Start, Updated, Versions,
 };
-use crate::engine::writer_task::WriterTask;
 use crate::runtime::memory::{Held, Share};
 use crate::storage::feed_role::{FeedRole, Membership};
 use crate::storage::format::due_marker::DueMarker;
@@ -45,6 +45,16 @@ pub struct Stream {
     versions: Versions,
     queue: Queue,
     poller: SharedPoller,
+}
+
+impl Writable for Stream {
+    fn versions(&self) -> &Versions {
+        &self.versions
+    }
+
+    fn queue(&self) -> &Queue {
+        &self.queue
+    }
 }
 
 impl Stream {
@@ -74,7 +84,7 @@ impl Stream {
         self.versions.refresh().await
     }
 
-    /// The same for a live stream.
+    /// Like [`Stream::refresh`], but fails unless the stream is live.
     pub async fn refresh_live(&self) -> Result<Arc<ManifestVersion>> {
         self.versions.refresh_live().await
     }
@@ -98,10 +108,8 @@ impl Stream {
         next: &Manifest,
         deadline: Deadline,
     ) -> std::result::Result<Attempt, storage::Error> {
-        let lock = self.versions.lock(deadline).await?;
-        self.versions
-            .commit(&lock, Change { purpose: Purpose::Other, base, next: &mut next.clone(), deadline })
-            .await
+        let change = Change { purpose: Purpose::Other, base, next: &mut next.clone().into(), deadline };
+        self.versions.lock(deadline).await?.commit(change).await
     }
 
     /// Adds a batch to the manifest that will create the stream, if it fits and is accepted. The acknowledgement is valid once
@@ -169,7 +177,7 @@ impl Stream {
         self.append_until(self.shared().deadline(), input, incarnation).await
     }
 
-    /// The same for a call that has begun earlier.
+    /// Like [`Stream::append`], for a call that has begun earlier.
     pub(crate) async fn append_until(
         self: &Arc<Self>,
         deadline: Deadline,
@@ -177,16 +185,7 @@ impl Stream {
         incarnation: Option<Incarnation>,
     ) -> Result<AppendAck> {
         let submitted = self.queue.push(input, incarnation.map(Session::begin), None, deadline)?;
-        let mut outcome = std::pin::pin!(submitted.outcome());
-        match self.start_writer() {
-            Some(writer) => tokio::select! {
-                biased;
-                () = writer => outcome.await,
-                // Batches of other callers may still be queued: the writer continues as a task of its own.
-                outcome = &mut outcome => outcome,
-            },
-            None => outcome.await,
-        }
+        self.shared().scheduler.write_until(self, submitted.outcome()).await
     }
 
     /// Queues a batch behind those submitted before it. The memory is released once the batch is answered.
@@ -197,30 +196,8 @@ impl Stream {
         memory: Option<Held>,
     ) -> Result<Submitted> {
         let submitted = self.queue.push(input, session, memory, self.shared().deadline())?;
-        // A new writer continues as a task when it is dropped.
-        drop(self.start_writer());
+        self.shared().scheduler.write_in_background(self);
         Ok(submitted)
-    }
-
-    /// A writer for the caller to poll, unless the queue has one, or a journal runs it.
-    fn start_writer(self: &Arc<Self>) -> Option<WriterTask> {
-        let writer = self.clone().writer(self.queue.claim()?);
-        let Some(journal) = self.versions.journal_for(self.queue.bytes()) else { return Some(writer) };
-        journal.run_for_next_entry(self.versions.hash, writer);
-        None
-    }
-
-    /// The writer of the claimed queue. It keeps this handle in memory.
-    fn writer(self: Arc<Self>, memory: Box<WriterMemory>) -> WriterTask {
-        let (counted, tasks) = (self.shared().journals.count_writer(), self.shared().tasks.clone());
-        let writer = async move {
-            let rest = Writer::new(&self.versions, &self.queue, memory).run().await;
-            drop(counted);
-            if let Some((journal, memory)) = rest {
-                journal.run_for_next_entry(self.versions.hash, self.writer(memory));
-            }
-        };
-        WriterTask::new(Box::pin(writer), tasks)
     }
 
     /// Copies whole chunks of `source` into an incarnation of this stream that is empty and being created: those before
@@ -306,7 +283,9 @@ impl Stream {
 
     /// Lets a version lie in the express store if the stream is of that class. Creations and appends do this themselves.
     pub fn choose_place(&self, next: &mut Manifest) {
-        self.shared().places.choose(next);
+        if self.shared().places.is_express(next) {
+            next.set_express();
+        }
     }
 
     /// Removes what earlier versions of the manifest have left in the express store.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::storage::cas::document::Versioned;
+use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
 use crate::types::time::Deadline;
 
@@ -54,6 +55,6 @@ pub(crate) struct Change<'a> {
     /// Version that it was made from; `None` if the stream was never created.
     pub(crate) base: Option<&'a ManifestVersion>,
     /// The commit completes it with its place, journal and due marker. A commit to a journal takes its inline tail.
-    pub(crate) next: &'a mut Manifest,
+    pub(crate) next: &'a mut Draft,
     pub(crate) deadline: Deadline,
 }

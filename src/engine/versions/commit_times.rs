@@ -2,6 +2,7 @@
 
 use crate::engine::Shared;
 use crate::storage::Error;
+use crate::storage::format::draft::Draft;
 use crate::storage::format::feed_position::{last_arrival_ms, time_changes};
 use crate::storage::format::manifest::Manifest;
 use crate::types::id::{Incarnation, StreamHash};
@@ -20,7 +21,7 @@ impl CommitTimes {
     pub(super) async fn reach(
         shared: &Shared,
         base: Option<&Manifest>,
-        next: &mut Manifest,
+        next: &mut Draft,
         deadline: Deadline,
     ) -> Result<Self, Error> {
         let mut changed_ms = None;

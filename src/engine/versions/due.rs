@@ -2,7 +2,7 @@
 
 use crate::engine::Shared;
 use crate::storage::format::{
-    due_marker::DueMarker, expiry::next_visit_ms, identity::Identity, manifest::Manifest,
+    draft::Draft, due_marker::DueMarker, expiry::next_visit_ms, identity::Identity, manifest::Manifest,
 };
 use crate::storage::{Error, key};
 use crate::store;
@@ -27,11 +27,11 @@ pub(crate) async fn put_marker(shared: &Shared, marker: &DueMarker, at_ms: u64) 
 pub(crate) async fn mark_for_upload(
     shared: &Shared,
     identity: &Identity,
-    next: &mut Manifest,
+    next: &mut Draft,
 ) -> store::Result<()> {
     if !next.has_marker() {
         let marker = DueMarker::stream(identity, next.header.incarnation, false);
-        next.due =
+        next.edit().due =
             put_marker(shared, &marker, key::due_not_before(shared.clock.now_ms() + FIRST_UPLOAD_VISIT_MS))
                 .await?;
     }
@@ -40,7 +40,7 @@ pub(crate) async fn mark_for_upload(
 
 /// Names an earlier due marker in the next version of a stream, if the planned visit would be too late for it. Returns whether
 /// it does.
-pub(super) async fn advance_visit(shared: &Shared, next: &mut Manifest) -> Result<bool, Error> {
+pub(super) async fn advance_visit(shared: &Shared, next: &mut Draft) -> Result<bool, Error> {
     let Some(identity) = next.identity.as_ref().filter(|_| next.header.is_live()) else { return Ok(false) };
     if !next.has_marker() && !next.needs_marker() {
         return Ok(false);
@@ -50,7 +50,8 @@ pub(super) async fn advance_visit(shared: &Shared, next: &mut Manifest) -> Resul
         key::due_at_ms(&next.due).is_some_and(|planned_ms| planned_ms > at_ms.saturating_add(TOLERANCE_MS));
     if is_late {
         let marker = DueMarker::stream(identity, next.header.incarnation, false);
-        next.due = put_marker(shared, &marker, key::due_not_before(at_ms)).await.map_err(Error::Store)?;
+        next.edit().due =
+            put_marker(shared, &marker, key::due_not_before(at_ms)).await.map_err(Error::Store)?;
     }
     Ok(is_late)
 }
@@ -60,13 +61,13 @@ pub(super) async fn renew_marker(
     shared: &Shared,
     identity: &Identity,
     base: Option<&Manifest>,
-    next: &mut Manifest,
+    next: &mut Draft,
 ) -> Result<(), Error> {
     let now_ms = shared.clock.now_ms();
     let is_overdue = |at_ms| now_ms.saturating_sub(at_ms) > OVERDUE_MS_MAX;
     if base.is_none_or(|base| base.due != next.due) && key::due_at_ms(&next.due).is_some_and(is_overdue) {
         let marker = DueMarker::stream(identity, next.header.incarnation, false);
-        next.due = put_marker(shared, &marker, now_ms).await.map_err(Error::Store)?;
+        next.edit().due = put_marker(shared, &marker, now_ms).await.map_err(Error::Store)?;
     }
     Ok(())
 }

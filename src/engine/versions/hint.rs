@@ -1,31 +1,19 @@
 //! Hints to busy writers, so that slower processes can commit, too.
 //!
 //! A writer that commits a stream without a pause may win every race, above all against processes that are further from
-//! the store. Those overwrite one small object in the inbox of the stream, and busy writers read it five times a second.
+//! the store. Those overwrite one small object in the inbox of the stream, and busy writers read it five times a second
+//! (`contention/hint_reader.rs`).
 //! Only waiting times depend on it.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use tokio::task::JoinHandle;
+use std::time::Duration;
 
 use crate::engine::Shared;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
-use crate::store::{ETag, Fetched};
 use crate::types::id::random_hex;
-use crate::types::time::monotonic;
 
 /// Conflicts after which a process asks busy writers to let it commit, or to take its submissions.
 pub(crate) const CONFLICTS_BEFORE_HINT: u32 = 2;
-/// Age from which on a writer ignores the first hint that it reads.
-const IGNORED_AFTER_MS: u64 = 3_000;
-
-/// A writer is busy if it commits again within this time.
-const BUSY: Duration = Duration::from_secs(1);
-/// Time between two reads of the hint by a busy writer.
-const READ_EVERY: Duration = Duration::from_millis(200);
-
 /// Longest pause that a busy writer makes for another process.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -46,7 +34,7 @@ impl Hint {
         }
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         match words.next()? {
             "combine" => Some(Self::Combine),
@@ -67,60 +55,4 @@ pub(crate) fn send_hint(shared: &Shared, manifest: &Manifest, hint: Hint) {
             tracing::debug!(%error, "writing a hint for busy writers failed");
         }
     });
-}
-
-/// The hint, if it has changed since the last read: one GET.
-async fn read(shared: &Shared, key: &str, last: Option<ETag>) -> Option<(ETag, Option<Hint>)> {
-    let (object, is_new) = match last {
-        Some(etag) => match shared.store.get_if_changed(key, &etag).await {
-            Ok(Fetched::Changed(object)) => (object, true),
-            Ok(Fetched::Unchanged | Fetched::Absent) | Err(_) => return None,
-        },
-        None => {
-            let object = shared.store.get(key).await.ok()??;
-            let age_ms = shared.clock.now_ms().saturating_sub(object.last_modified_ms);
-            (object, age_ms < IGNORED_AFTER_MS)
-        }
-    };
-    let hint = std::str::from_utf8(&object.bytes).ok().and_then(Hint::parse);
-    Some((object.etag, hint.filter(|_| is_new)))
-}
-
-/// A read under way.
-type Reading = JoinHandle<Option<(ETag, Option<Hint>)>>;
-
-/// Reads the hints for a writer.
-#[derive(Debug, Default)]
-pub(crate) struct HintReader {
-    /// Last version of the object.
-    seen: Option<ETag>,
-    reading: Option<Reading>,
-    /// Time of the last read, or since when the writer has been busy.
-    read_at: Option<Instant>,
-    committed_at: Option<Instant>,
-}
-
-impl HintReader {
-    /// Remembers a commit of this process. While the writer is busy, reads new hints now and then.
-    pub(crate) fn committed(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
-        let now = monotonic();
-        let is_older =
-            |at: Option<Instant>, than| at.is_none_or(|at| now.saturating_duration_since(at) >= than);
-        if is_older(self.committed_at.replace(now), BUSY) {
-            self.read_at = Some(now);
-        }
-        if self.reading.is_none() && is_older(self.read_at, READ_EVERY) {
-            self.read_at = Some(now);
-            let (own, last) = (shared.clone(), self.seen.clone());
-            let key = key::hint(&shared.places.inbox(manifest));
-            self.reading = Some(shared.tasks.spawn(async move { read(&own, &key, last).await }));
-        }
-    }
-
-    /// The hint, if there is a new one.
-    pub(crate) async fn hint(&mut self) -> Option<Hint> {
-        let (seen, hint) = self.reading.take_if(|reading| reading.is_finished())?.await.ok()??;
-        self.seen = Some(seen);
-        hint.filter(|_| self.read_at.is_some_and(|at| monotonic().saturating_duration_since(at) < BUSY))
-    }
 }

@@ -1,68 +1,59 @@
 //! The versions of a stream: load a consistent one, watch for new ones, commit the next.
 //!
-//! Everything that reads or changes a stream goes through [`Versions`]. Only this module knows that the newest records may be
-//! in a journal, and the manifest in the express store.
+//! Everything that reads or changes a stream goes through [`Versions`]. A version always has all records, also those in a journal.
+//! Callers can ask whether this process owns the stream, but only to save time and requests: a commit decides again.
 //!
 //! | file | content |
 //! |---|---|
-//! | `change` | what callers commit, and the outcomes |
-//! | `newest`, `freshness` | the newest known version, and which request may answer which call |
-//! | `journal/`, `attached` | the journals of all processes, and the part of one stream in them |
+//! | `change`, `commit` | what callers commit, and the lock that commits it |
+//! | `newest` | the newest known version |
+//! | `attachment`, `ownership` | the part of one stream in a journal, and whether this process may append there |
 //! | `spare` | the tail that a commit to a journal leaves for the next version |
-//! | `places` | the two stores in which a manifest can be |
 //! | `arrival_clock`, `commit_times` | the times by which a feed orders changes |
 //! | `due` | markers that ask the sweeper to visit a stream |
-//! | `feed_markers` | markers that lead the collectors of a feed to changes |
 //! | `hint` | asks busy writers in other processes to let this one commit |
 
 mod arrival_clock;
-mod attached;
+mod attachment;
 mod change;
+mod commit;
 mod commit_times;
 pub(crate) mod due;
-pub(crate) mod feed_markers;
-mod freshness;
 pub(crate) mod hint;
-mod journal;
 mod newest;
-mod places;
+mod ownership;
 mod spare;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use metrics::counter;
-use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio::sync::{Mutex, watch};
 
 pub(crate) use arrival_clock::ArrivalClock;
+pub(crate) use attachment::APPEND_BYTES_MAX as JOURNAL_APPEND_BYTES_MAX;
 pub use change::{Attempt, ManifestVersion, Updated};
 pub(crate) use change::{Change, Purpose, Start};
-pub(crate) use freshness::Ticket;
-pub(crate) use journal::{
-    JournalChanges, JournalWriter, Journals, find_servers, list_journals, settle_journal,
-};
-pub use journal::{JournalOptions, JournalSummary, Settled};
 pub(crate) use newest::OnResize;
-pub(crate) use places::Places;
 
 use crate::engine::Shared;
-use crate::engine::error::{Error, Result};
+use crate::engine::error::{Error, Result, StorageResult};
+use crate::engine::freshness::Ticket;
+use crate::engine::journal::JournalWriter;
 use crate::engine::objects::hedge::hedged;
-use crate::engine::objects::upload::discard;
-use crate::engine::versions::attached::{Base, Route, StreamJournal};
-use crate::engine::versions::commit_times::CommitTimes;
+use crate::engine::places::CopySaver;
+use crate::engine::versions::attachment::{StreamJournal, keeps_journal};
+use crate::engine::versions::commit::CommitLock;
 use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
 use crate::engine::versions::newest::Newest;
-use crate::engine::versions::places::CopySaver;
 use crate::engine::versions::spare::SpareTail;
-use crate::runtime::telemetry::{COMMITS, count_cache, frequent};
+use crate::runtime::telemetry::count_cache;
 use crate::runtime::timeout::until;
 use crate::storage;
-use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
-use crate::storage::cas::document::{Reloaded, Versioned, load, reload};
+use crate::storage::cas::commit::PutLatency;
+use crate::storage::cas::document::{Reloaded, load, reload};
 use crate::storage::format::identity::Identity;
-use crate::storage::format::{manifest::Manifest, tail::Tail};
+use crate::storage::format::{draft::Draft, manifest::Manifest, tail::Tail};
 use crate::storage::key;
 use crate::store::{self, OUTAGE_WAIT, Operation};
 use crate::types::id::StreamHash;
@@ -72,20 +63,6 @@ use crate::types::time::Deadline;
 const VERSIONS_MAX: usize = 16;
 /// Age from which on a stream that other processes change is loaded to find its owner.
 const OWNER_AGE_MAX: Duration = Duration::from_secs(30);
-
-type StorageResult<T> = std::result::Result<T, storage::Error>;
-
-/// The right to commit a stream, which one task of a process has at a time.
-pub(crate) struct CommitLock<'a> {
-    _guard: MutexGuard<'a, ()>,
-}
-
-/// What the store says about a commit.
-struct Written {
-    attempt: Attempt,
-    /// The version after it, with all records that this process did not know; `None` if it must be loaded.
-    current: Option<Arc<ManifestVersion>>,
-}
 
 /// Loads and commits the versions of one stream, which need not exist.
 #[derive(Debug)]
@@ -134,19 +111,14 @@ impl Versions {
         self.newest.freshness.is_known_within(time)
     }
 
-    /// Whether no other process can append without telling this one.
-    pub(crate) fn is_owned(&self) -> bool {
-        self.known().is_some_and(|known| self.journal.is_own(&known.doc))
+    /// The journal of this process, if it owns the known version: no other process can append without telling this one.
+    pub(crate) fn own_journal(&self) -> Option<Arc<JournalWriter>> {
+        self.journal.own_journal(&self.known()?.doc)
     }
 
     /// Whether a version names a journal that is known to have ended.
     pub(crate) fn names_ended_journal(&self, version: &Manifest) -> bool {
         version.journal.is_some_and(|at| self.shared.journals.log(at.journal).has_ended())
-    }
-
-    /// The journal of this process, if an append of this size is likely to go there.
-    pub(crate) fn journal_for(&self, bytes: usize) -> Option<Arc<JournalWriter>> {
-        self.journal.writer_for(&self.known()?.doc, bytes)
     }
 
     /// Whether no other process has changed the stream in the last minute, as far as known.
@@ -187,7 +159,7 @@ impl Versions {
         Ok(self.known())
     }
 
-    /// The same for a live stream.
+    /// Like [`Versions::refresh`], but fails unless the stream is live.
     pub(crate) async fn refresh_live(&self) -> Result<Arc<ManifestVersion>> {
         self.load().await?;
         self.known_live()
@@ -292,9 +264,9 @@ impl Versions {
         found
     }
 
-    /// Like [`Manifest::next`], but faster after a commit to a journal.
-    pub(crate) fn next_of(&self, base: &Manifest) -> Manifest {
-        base.next_with_tail(self.spare.copy_of(&base.tail))
+    /// Begins the next version. After a commit to a journal, this does not copy the whole tail.
+    pub(crate) fn draft(&self, base: &Manifest) -> Draft {
+        Draft::of(base, self.spare.copy_of(&base.tail))
     }
 
     /// Like [`Tail::bytes`], but faster for a tail that was made from the known version.
@@ -313,7 +285,7 @@ impl Versions {
     /// Waits until no other task of this process commits the stream. Tasks get the lock in order of arrival, so that appends do
     /// not starve other changes.
     pub(crate) async fn lock(&self, deadline: Deadline) -> StorageResult<CommitLock<'_>> {
-        self.in_time(deadline, async { Ok(CommitLock { _guard: self.committing.lock().await }) }).await
+        self.in_time(deadline, CommitLock::acquire(self).map(Ok)).await
     }
 
     /// Changes a live stream: commits what `change` makes of a version, and starts over while other writers come first.
@@ -332,8 +304,8 @@ impl Versions {
         let mut conflicts = 0;
         loop {
             let mut base = self.known_live()?;
-            if attached::stays(purpose, &base.doc) {
-                // Without the records of the journal, which stay there.
+            if keeps_journal(purpose, &base.doc) {
+                // Without the records of the journal, which remain there.
                 let stored = load::<Manifest>(&*self.shared.store, &self.identity);
                 let stored =
                     self.in_time(deadline, stored).await?.filter(|stored| stored.doc.header.is_live());
@@ -341,10 +313,11 @@ impl Versions {
                 stored.doc.tail.detach();
                 base = Arc::new(stored);
             }
-            let Some(mut next) = change(&base.doc) else { return Ok(Updated::Unchanged(base)) };
-            match self.commit(&lock, Change { purpose, base: Some(&base), next: &mut next, deadline }).await?
-            {
-                Attempt::Committed => return Ok(Updated::Changed(Box::new(next))),
+            let Some(mut next) = change(&base.doc).map(Draft::from) else {
+                return Ok(Updated::Unchanged(base));
+            };
+            match lock.commit(Change { purpose, base: Some(&base), next: &mut next, deadline }).await? {
+                Attempt::Committed => return Ok(Updated::Changed(next.into_manifest())),
                 Attempt::Conflict if deadline.has_passed() => {
                     return Err(Error::Overloaded("other writers came first until the deadline"));
                 }
@@ -354,127 +327,6 @@ impl Versions {
                 send_hint(&self.shared, &base.doc, Hint::Pause(self.latency().estimate() * 3));
             }
         }
-    }
-
-    /// Tries once to commit a version. Every change of a stream goes through here. An error that is not indefinite means that
-    /// nothing was written.
-    pub(crate) async fn commit(&self, _lock: &CommitLock<'_>, change: Change<'_>) -> StorageResult<Attempt> {
-        let Change { purpose, base, next, deadline } = change;
-        let number = |version: &ManifestVersion| version.doc.header.version;
-        if self.known().as_deref().map(number) > base.map(number) {
-            return Ok(Attempt::Conflict);
-        }
-
-        // Before: the place, the due marker (I-13), the times (I-32), the journal and the feed marker (I-24) of the next version.
-        let live = base.map(|base| &base.doc).filter(|base| base.header.is_live());
-        if purpose == Purpose::Append || live.is_none() {
-            self.shared.places.choose(next);
-        }
-        self.in_time(deadline, due::renew_marker(&self.shared, &self.identity, live, next)).await?;
-        let may_advance = live.is_some_and(|base| !attached::stays(purpose, base));
-        let has_advanced =
-            may_advance && self.in_time(deadline, due::advance_visit(&self.shared, next)).await?;
-        let times = self.in_time(deadline, CommitTimes::reach(&self.shared, live, next, deadline)).await?;
-        let route = self.journal.route(purpose, live, next);
-        if let Some(at_ms) = times.changed_ms {
-            Box::pin(self.in_time(deadline, route.mark(&self.shared, next, at_ms))).await?;
-        }
-
-        let sent = Ticket::take();
-        let written = self.write(&route, base, next, deadline).await;
-        count(&route, &written);
-        let Written { attempt, current } = written.inspect_err(|_| self.newest.doubt())?;
-
-        // After: usage, objects that nothing names any more, and the known version.
-        if attempt == Attempt::Committed {
-            let committed = current.as_ref().map_or(&*next, |current| &current.doc);
-            match route {
-                Route::Entry(_) => self.shared.meter.count_newest_commit(committed),
-                _ => self.shared.meter.count_change(live, committed),
-            }
-            times.committed(&self.shared, self.identity.container, &self.hash).await;
-        }
-        if let Some(base) = live {
-            let unnamed = if attempt == Attempt::Committed { base } else { &*next };
-            if has_advanced && unnamed.has_marker() {
-                discard(&self.shared, unnamed.due.clone());
-            }
-            if attempt == Attempt::Committed {
-                places::discard_replaced(&self.shared, base, next);
-                self.copies.committed(&self.shared, base, next);
-            }
-        }
-        if current.is_some_and(|current| self.newest.offer(current)) {
-            // Only calls that came before the PUT was sent: another process may have committed after it.
-            self.newest.freshness.answer(sent);
-            if attempt == Attempt::Committed {
-                self.journal.committed(route);
-            }
-            return Ok(attempt);
-        }
-        self.newest.doubt();
-        match Box::pin(self.in_time(deadline, self.load())).await {
-            Err(error) if attempt == Attempt::Conflict => return Err(error),
-            Err(error) => tracing::debug!(%error, "loading the version after a commit failed"),
-            Ok(()) => {}
-        }
-        Ok(attempt)
-    }
-
-    /// Writes a version to the journal or to the manifest.
-    async fn write(
-        &self,
-        route: &Route,
-        base: Option<&ManifestVersion>,
-        next: &mut Manifest,
-        deadline: Deadline,
-    ) -> StorageResult<Written> {
-        let stays = matches!(route, Route::Stay);
-        if let Some(base) = base.filter(|base| !stays && base.doc.journal.is_some()) {
-            // No other process may append to the journal, and the next version must have all records from there (I-19).
-            let released =
-                self.shared.places.unless_moved(Some(base), self.journal.release(&base.doc, deadline));
-            if self.in_time(deadline, released).await? != Some(Base::Complete) {
-                return Ok(Written { attempt: Attempt::Conflict, current: None });
-            }
-            if let Route::Entry(own) = route {
-                let current = self.journal.append(own, base, next, deadline).await?;
-                let attempt = if current.is_some() { Attempt::Committed } else { Attempt::Conflict };
-                return Ok(Written { attempt, current });
-            }
-        }
-        Box::pin(self.write_manifest(stays, base, next, deadline)).await
-    }
-
-    /// Replaces the manifest. `stays` says that the newest records of the stream stay in its journal.
-    async fn write_manifest(
-        &self,
-        stays: bool,
-        base: Option<&ManifestVersion>,
-        next: &Manifest,
-        deadline: Deadline,
-    ) -> StorageResult<Written> {
-        self.spare.clear();
-        let Shared { store, places, options, .. } = &*self.shared;
-        let (latency, sent) = (places.latency(next.place), Ticket::take());
-        let commit = Commit { id: &self.identity, base, next, limits: &options.manifest_limits, deadline };
-        Ok(match commit.send(&**store, latency).await? {
-            Outcome::Committed(etag) => {
-                latency.observe(sent.taken);
-                // The owner knows the records that stay in its journal.
-                let is_owner = || self.journal.is_own(next) && self.is_owned() && !self.newest.is_in_doubt();
-                let etag = etag.filter(|_| !stays || is_owner());
-                let current = etag.map(|etag| Arc::new(Versioned { doc: next.clone(), etag }));
-                Written { attempt: Attempt::Committed, current }
-            }
-            Outcome::Conflict(found) => {
-                if let Some(base) = base {
-                    self.newest.forget_if_lost(&base.doc, Some(&found.doc));
-                }
-                let current = Some(Arc::new(self.accept(found))).filter(|found| found.doc.journal.is_none());
-                Written { attempt: Attempt::Conflict, current }
-            }
-        })
     }
 
     /// Runs a step that commits nothing.
@@ -490,18 +342,4 @@ impl Versions {
     fn key(&self) -> String {
         key::manifest(&self.hash)
     }
-}
-
-/// Counts the outcome of a commit.
-fn count(route: &Route, written: &StorageResult<Written>) {
-    let outcome = match written.as_ref().map(|written| written.attempt) {
-        Ok(Attempt::Committed) if matches!(route, Route::Entry(_)) => {
-            return frequent::JOURNALED_COMMITS.with(|counter| counter.increment(1));
-        }
-        Ok(Attempt::Committed) => "committed",
-        Ok(Attempt::Conflict) => "conflict",
-        Err(error) if error.is_indefinite() => "indefinite",
-        Err(_) => "failed",
-    };
-    counter!(COMMITS, "outcome" => outcome).increment(1);
 }

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::engine::freshness::{Freshness, Ticket};
 use crate::engine::versions::ManifestVersion;
-use crate::engine::versions::freshness::{Freshness, Ticket};
 use crate::storage::format::inbox::BatchOutcome;
 use crate::storage::format::index::Ref;
 use crate::storage::format::journal::Portion;
@@ -92,7 +92,7 @@ impl Newest {
         self.tail_bytes_given(self.version.borrow().as_deref(), tail)
     }
 
-    /// The same for a caller that has locked the known version.
+    /// Like [`Newest::tail_bytes`], for a caller that has locked the known version.
     fn tail_bytes_given(&self, known: Option<&ManifestVersion>, tail: &Tail) -> usize {
         match known {
             Some(known) => tail.bytes_given(&known.doc.tail, self.tail_bytes.load(Ordering::Relaxed)),

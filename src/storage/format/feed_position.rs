@@ -9,6 +9,7 @@
 
 use crate::storage::cas::header::State;
 use crate::storage::feed_role::{FeedRef, FeedRole, Membership, is_former_feed};
+use crate::storage::format::draft::Draft;
 use crate::storage::format::durable_state::Stage;
 use crate::storage::format::manifest::Manifest;
 use crate::types::feed::{EventKind, FeedEvent};
@@ -98,7 +99,7 @@ pub(crate) fn deletion(live: &Manifest, due: String) -> Manifest {
 }
 
 /// Gives a completed creation and a deletion their arrival times. Returns that of the first change that `next` adds, if any.
-pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Manifest, now_ms: u64) -> Option<u64> {
+pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Draft, now_ms: u64) -> Option<u64> {
     let mut member = next.header.membership()?.clone();
     let is_same = |was: &Membership| (was.feed.id, was.shown_as) == (member.feed.id, member.shown_as);
     let base_end = base.filter(|base| base.header.membership().is_some_and(is_same)).map(end);
@@ -113,6 +114,8 @@ pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Manifest, now_ms:
         member.deleted_ms = Some(now_ms);
     }
     let at_ms = if from == 0 { member.created_ms } else { last_change_ms(next, &member) };
-    next.header.set_feed_role(Some(FeedRole::Member(member)));
+    if next.header.membership() != Some(&member) {
+        next.edit().header.set_feed_role(Some(FeedRole::Member(member)));
+    }
     Some(at_ms)
 }

@@ -92,9 +92,14 @@ impl Inbox {
         self.closed.first().map_or(last_three, |first| first.epoch.min(last_three))
     }
 
+    /// Whether [`Inbox::drop_old_outcomes`] would drop any.
+    pub(crate) fn has_old_outcomes(&self, now_ms: u64) -> bool {
+        self.closed.last().is_some_and(|last| last.closed_at_ms.saturating_add(KEPT_MS) < now_ms)
+    }
+
     /// Drops the outcomes when the last ones are old. This closes three epochs at once, without outcomes.
     pub fn drop_old_outcomes(&mut self, now_ms: u64) {
-        if self.closed.last().is_some_and(|last| last.closed_at_ms.saturating_add(KEPT_MS) < now_ms) {
+        if self.has_old_outcomes(now_ms) {
             self.closed.clear();
             self.epoch += SUBMISSION_EPOCHS;
         }

@@ -99,6 +99,15 @@ impl Entry {
 }
 
 impl Portion {
+    /// Whether a portion may change the state of a stream in this way: a durable state must be small, and name the same objects.
+    pub(crate) fn can_have(before: &LogState, after: &LogState) -> bool {
+        let objects =
+            |log: &LogState| log.durable.as_deref().map(|state| state.objects().collect::<Vec<_>>());
+        let durable_bytes =
+            after.durable.as_deref().map_or(0, |state| DurableStateProto::from(state).encoded_len());
+        objects(after) == objects(before) && durable_bytes <= DURABLE_STATE_BYTES_MAX
+    }
+
     /// Adds the commits that an earlier entry has.
     #[must_use]
     pub fn after(self, earlier: &Self) -> Self {
@@ -136,10 +145,6 @@ impl Manifest {
     /// journal.
     #[must_use]
     pub fn adds_commit_only(&self, next: &Self) -> bool {
-        let objects =
-            |log: &LogState| log.durable.as_deref().map(|state| state.objects().collect::<Vec<_>>());
-        let durable_bytes =
-            next.log.durable.as_deref().map_or(0, |state| DurableStateProto::from(state).encoded_len());
         next.tail.0.len() == self.tail.0.len() + 1
             && next.levels == self.levels
             && next.inbox == self.inbox
@@ -149,8 +154,7 @@ impl Manifest {
             && next.maintenance == self.maintenance
             && next.collection_epoch == self.collection_epoch
             && next.classes_used == self.classes_used
-            && objects(&next.log) == objects(&self.log)
-            && durable_bytes <= DURABLE_STATE_BYTES_MAX
+            && Portion::can_have(&self.log, &next.log)
     }
 }
 
@@ -196,17 +200,27 @@ struct PortionProto {
 
 impl From<&Portion> for PortionProto {
     fn from(Portion { hash, log, commits, earlier }: &Portion) -> Self {
+        // Names every field, so that a new one cannot be forgotten here.
+        let LogState {
+            next_seq_num,
+            last_timestamp,
+            last_arrival_ms,
+            trim_point,
+            pending_trims,
+            fencing_token,
+            durable,
+        } = log;
         let mut encoded = BytesMut::with_capacity(commits.bytes());
         commits.encode(&mut encoded);
         Self {
             hash: Bytes::copy_from_slice(hash.as_bytes()),
-            next_seq_num: log.next_seq_num,
-            last_timestamp: log.last_timestamp,
-            last_arrival_ms: log.last_arrival_ms,
-            trim_point: log.trim_point,
-            pending_trims: log.pending_trims.clone(),
-            fencing_token: log.fencing_token.as_str().to_owned(),
-            durable: log.durable.as_deref().map(DurableStateProto::from),
+            next_seq_num: *next_seq_num,
+            last_timestamp: *last_timestamp,
+            last_arrival_ms: *last_arrival_ms,
+            trim_point: *trim_point,
+            pending_trims: pending_trims.clone(),
+            fencing_token: fencing_token.as_str().to_owned(),
+            durable: durable.as_deref().map(DurableStateProto::from),
             commits: encoded.freeze(),
             earlier: earlier.clone(),
         }

@@ -191,7 +191,7 @@ impl Manifest {
         self.next_with_tail(self.tail.clone())
     }
 
-    /// The same, for a caller that has a copy of the tail.
+    /// Like [`Manifest::next`], for a caller that has a copy of the tail.
     pub(crate) fn next_with_tail(&self, tail: Tail) -> Self {
         self.with_header_and_tail(self.header.next(self.header.incarnation, State::Live), tail)
     }

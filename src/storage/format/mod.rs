@@ -9,6 +9,7 @@ pub mod bucket;
 pub(crate) mod catalog_marker;
 pub mod chunk;
 mod config;
+pub(crate) mod draft;
 pub mod due_marker;
 pub mod durable_state;
 pub mod encrypted_record;

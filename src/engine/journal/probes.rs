@@ -11,8 +11,8 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
-use crate::engine::versions::freshness::{Freshness, Ticket};
-use crate::engine::versions::journal::log::Log;
+use crate::engine::freshness::{Freshness, Ticket};
+use crate::engine::journal::log::Log;
 use crate::types::time::monotonic;
 
 /// Probes that may be under way.

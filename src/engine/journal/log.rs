@@ -8,9 +8,9 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::engine::freshness::{Freshness, Ticket};
+use crate::engine::journal::known::{Known, Role};
 use crate::engine::objects::cache::ObjectCache;
-use crate::engine::versions::freshness::{Freshness, Ticket};
-use crate::engine::versions::journal::known::{Known, Role};
 use crate::storage::Error;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::{Versioned, load};
@@ -149,7 +149,7 @@ impl Log {
         self.known().newest.iter().map(|(hash, number)| (*hash, *number)).collect()
     }
 
-    /// The same for the streams with records from entry `from` on.
+    /// Like [`Log::newest`], for the streams with records from entry `from` on.
     pub(super) fn newest_from(&self, from: u64) -> Vec<(StreamHash, u64)> {
         self.known().newest_from(from)
     }
@@ -240,7 +240,7 @@ impl Log {
         Ok(load(&*self.shared.store, &self.entry_id(number)).await?.map(|found| found.doc))
     }
 
-    /// Takes the answer to a request for an entry, once all before it are known. Returns whether that was the end.
+    /// Remembers the answer to a request for an entry, once all before it are known. Returns whether that was the end.
     pub(super) fn take_answer(&self, found: Option<&Entry>, sent: Ticket) -> bool {
         match found {
             Some(entry) => self.known().add(entry),
@@ -426,13 +426,14 @@ impl Log {
         Ok(())
     }
 
-    /// Writes an entry, and takes what its number has after that.
+    /// Commits a release or an end under this number.
     async fn write(&self, number: u64, content: Content, deadline: Deadline) -> Result<Outcome<Entry>> {
         let entry = Entry::new(self.entry_id(number), self.shared.clock.now_ms(), content);
         self.commit(&entry, deadline).await
     }
 
-    /// Writes an entry of this process, unless its number is taken. Takes what the number has after that.
+    /// Writes an entry of this process, unless its number is taken. Remembers the entry that is stored under the number: this
+    /// one, or that of the process that came first.
     pub(crate) async fn commit(&self, entry: &Entry, deadline: Deadline) -> Result<Outcome<Entry>> {
         let sent = Ticket::take();
         let id = self.entry_id(entry.number);

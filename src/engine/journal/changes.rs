@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use futures::future::join_all;
 
 use crate::engine::Engine;
-use crate::engine::versions::Ticket;
+use crate::engine::freshness::Ticket;
 use crate::storage::Error;
 use crate::storage::format::journal::{Content, Entry};
 use crate::types::id::{Incarnation, StreamHash};

@@ -18,7 +18,7 @@ pub(crate) struct MarkedFeeds {
 
 impl MarkedFeeds {
     /// Makes sure that the feed of a stream has one.
-    pub(super) async fn mark(
+    pub(crate) async fn mark(
         &self,
         store: &dyn Store,
         journal: Incarnation,

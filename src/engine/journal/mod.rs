@@ -1,6 +1,7 @@
 //! Journals: a busy server commits small appends to many streams with one PUT.
 //!
-//! `../attached.rs` reads and changes the streams whose newest records are in a journal.
+//! This module stores additions and knows nothing about the writers of streams. `versions/attachment.rs` reads and changes the
+//! streams whose newest records are in a journal, and `stream/settle.rs` moves them into manifests after it has ended.
 //!
 //! A journal is an ordered log of objects under consecutive numbers. A server has one, or two at full load. Its streams are
 //! *attached* to it: their manifests name it. Any other process can take a stream at any time. It writes into the journal that it
@@ -12,23 +13,21 @@
 //! | `recent` | the journals that stay in memory |
 //! | `lanes`, `writer` | the journals of this process, and how one is written |
 //! | `probes` | confirms for reads that no other process has written into it |
-//! | `ownership` | whether this process may append a stream to its journal |
 //! | `demand` | when a journal pays, and when a second one does |
 //! | `servers` | finds the other servers that write journals |
 //! | `changes` | finds the streams that a journal has changed, for feeds |
 //! | `show` | lists journals |
-//! | `settle` | moves what a journal has into the manifests after it has ended |
+//! | `feed_markers` | markers that lead the collectors of a feed to a journal |
 
 mod changes;
 mod demand;
+mod feed_markers;
 mod known;
 mod lanes;
 mod log;
-mod ownership;
 mod probes;
 mod recent;
 mod servers;
-mod settle;
 mod show;
 mod writer;
 
@@ -42,22 +41,19 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 pub(crate) use changes::JournalChanges;
 pub(super) use log::Log;
-pub(super) use ownership::Ownership;
 pub(crate) use servers::find_servers;
-pub use settle::Settled;
-pub(crate) use settle::settle_journal;
 pub use show::JournalSummary;
 pub(crate) use show::list_journals;
-pub(super) use writer::Appended;
 pub(crate) use writer::JournalWriter;
+pub(super) use writer::{Appended, Collecting};
 
 use crate::engine::Options;
+use crate::engine::journal::demand::Lane;
+use crate::engine::journal::lanes::Lanes;
+use crate::engine::journal::log::Resources;
+use crate::engine::journal::recent::RecentLogs;
 use crate::engine::objects::cache::ObjectCache;
-use crate::engine::versions::journal::demand::Lane;
-use crate::engine::versions::journal::lanes::Own;
-use crate::engine::versions::journal::log::Resources;
-use crate::engine::versions::journal::recent::RecentLogs;
-use crate::engine::versions::places::Places;
+use crate::engine::places::Places;
 use crate::storage::Error;
 use crate::storage::format::due_marker::DueMarker;
 use crate::storage::frame::Place;
@@ -69,7 +65,7 @@ use crate::types::time::{Clock, Deadline, monotonic};
 /// Age and size at which a journal is replaced by a new one, so that the sweeper can remove it.
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);
 const BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
-/// The same for the number of entries in the main store. Only a local folder gets so many, and lists them slowly.
+/// Entries at which a journal in the main store is replaced. Only a local folder gets so many, and lists them slowly.
 const ENTRIES_MAX: u64 = 100_000;
 /// Time between the opening of a journal and the first visit of the sweeper.
 const VISIT_AFTER_MS: u64 = 2 * 60 * 60 * 1_000;
@@ -127,9 +123,9 @@ pub(crate) struct Journals {
     options: Option<JournalOptions>,
     logs: RecentLogs,
     /// Journals of this process in the main store.
-    own: Mutex<Own>,
-    /// The same in the express store.
-    own_express: Mutex<Own>,
+    main: Mutex<Lanes>,
+    /// Journals of this process in the express store.
+    express: Mutex<Lanes>,
     /// Notified when this process has opened another journal.
     has_opened: Notify,
     /// Counts the streams that are being appended to.
@@ -148,8 +144,8 @@ impl Journals {
             Resources { store: places.store(), clock, latency: places.latency(Place::Main).clone(), objects };
         let logs = RecentLogs::new(options.cache_bytes_max / 4);
         let (write_timeout, options) = (options.write_timeout, options.journal.clone());
-        let (own, own_express, has_opened, writers) = Default::default();
-        Self { shared, places, tasks, write_timeout, options, logs, own, own_express, has_opened, writers }
+        let (main, express, has_opened, writers) = Default::default();
+        Self { shared, places, tasks, write_timeout, options, logs, main, express, has_opened, writers }
     }
 
     /// Completes when this process has opened another journal.
@@ -157,28 +153,27 @@ impl Journals {
         self.has_opened.notified().await;
     }
 
-    fn own(&self, place: Place) -> MutexGuard<'_, Own> {
-        let own = if place == Place::Express { &self.own_express } else { &self.own };
-        own.lock()
+    fn lanes(&self, place: Place) -> MutexGuard<'_, Lanes> {
+        if place == Place::Express { self.express.lock() } else { self.main.lock() }
     }
 
     /// A journal of any process.
     pub(super) fn log(&self, id: Incarnation) -> Arc<Log> {
-        if let Some(writer) = self.own(key::journal_place(id)).writer_of(id) {
+        if let Some(writer) = self.lanes(key::journal_place(id)).writer_of(id) {
             return writer.log.clone();
         }
         self.logs.get(id, || self.new_log(id))
     }
 
     /// A journal of which nothing is known yet.
-    fn new_log(&self, id: Incarnation) -> Arc<Log> {
+    pub(super) fn new_log(&self, id: Incarnation) -> Arc<Log> {
         let latency = self.places.latency(key::journal_place(id)).clone();
         Arc::new(Log::new(id, Resources { latency, ..self.shared.clone() }))
     }
 
     /// The writer of a journal, if it belongs to this process, and is open.
     pub(super) fn writer_of(&self, id: Incarnation) -> Option<Arc<JournalWriter>> {
-        let writer = self.own(key::journal_place(id)).writer_of(id);
+        let writer = self.lanes(key::journal_place(id)).writer_of(id);
         writer.filter(|writer| writer.is_open())
     }
 
@@ -194,7 +189,7 @@ impl Journals {
             appends_min = appends_min.saturating_mul(EXPRESS_APPENDS_FACTOR);
         }
         let now_ms = self.shared.clock.now_ms();
-        let Own { demand, second, .. } = &mut *self.own(place);
+        let Lanes { demand, second, .. } = &mut *self.lanes(place);
         // Without an interval, only simultaneous appends share an entry. They are fewer once the journal makes them faster.
         let writers_min = if demand.is_high(now_ms) { streams_min / 4 } else { streams_min };
         let pays = match interval.is_zero() && self.writers.len() < writers_min {
@@ -213,7 +208,7 @@ impl Journals {
     /// Whether a journal has paid in the last seconds.
     pub(crate) fn is_busy(&self) -> bool {
         let now_ms = self.shared.clock.now_ms();
-        [Place::Main, Place::Express].into_iter().any(|place| self.own(place).demand.is_high(now_ms))
+        [Place::Main, Place::Express].into_iter().any(|place| self.lanes(place).demand.is_high(now_ms))
     }
 
     /// Settings of the journal of this process.
@@ -223,8 +218,8 @@ impl Journals {
 
     /// The journal of a lane, for streams that are to be attached. Opens one in the background if there is none.
     pub(super) fn writer(self: &Arc<Self>, lane: Lane) -> Option<Arc<JournalWriter>> {
-        let mut own = self.own(lane.place);
-        let (is_closed, slot) = (own.is_closed, own.slot(lane));
+        let mut lanes = self.lanes(lane.place);
+        let (is_closed, slot) = (lanes.is_closed, lanes.slot(lane));
         if let Some(writer) = &slot.writer {
             let (age, bytes) = writer.age_and_bytes();
             let is_long = lane.place == Place::Main && writer.log.next() >= ENTRIES_MAX;
@@ -239,8 +234,8 @@ impl Journals {
             let journals = self.clone();
             slot.opening = Some(self.tasks.spawn(async move {
                 let opened = journals.open(lane).await;
-                let mut own = journals.own(lane.place);
-                let slot = own.slot(lane);
+                let mut lanes = journals.lanes(lane.place);
+                let slot = lanes.slot(lane);
                 (slot.opening, slot.opened) = (None, Some(monotonic()));
                 match opened {
                     Ok(writer) => {
@@ -280,19 +275,19 @@ impl Journals {
     pub(crate) async fn close(&self) {
         let close = |lane: Lane| async move {
             let opening = {
-                let mut own = self.own(lane.place);
-                own.is_closed = true;
-                own.slot(lane).opening.take()
+                let mut lanes = self.lanes(lane.place);
+                lanes.is_closed = true;
+                lanes.slot(lane).opening.take()
             };
             OptionFuture::from(opening).await;
-            let writer = self.own(lane.place).slot(lane).writer.take();
+            let writer = self.lanes(lane.place).slot(lane).writer.take();
             if let Some(writer) = writer {
                 self.logs.get(writer.log.id, || writer.log.clone());
                 writer.close(Deadline::after(self.write_timeout)).await;
             }
         };
-        let lanes = [Place::Main, Place::Express]
+        let all = [Place::Main, Place::Express]
             .map(|place| [false, true].map(|is_second| Lane { place, is_second }));
-        join_all(lanes.into_iter().flatten().map(close)).await;
+        join_all(all.into_iter().flatten().map(close)).await;
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::engine::versions::journal::log::Log;
+use crate::engine::journal::log::Log;
 use crate::types::id::Incarnation;
 
 /// Journals that stay whatever their size. Without those of the running servers, each read would load an index.

@@ -12,7 +12,7 @@ use crate::types::time::{Clock, monotonic};
 
 /// Longest wait for the other process, in durations of a PUT.
 const WAIT_PUTS: u32 = 3;
-/// The same after its submission was committed, which it must find out first.
+/// Longest wait after a commit that contained its submission, which it must find out first.
 const WAIT_AFTER_SUBMISSION_PUTS: u32 = 5;
 /// Turns that the other process may miss before it counts as gone: after it has taken one, and after many.
 const MISSES_MIN: u8 = 2;
@@ -22,7 +22,7 @@ const RACES_WITHIN_PUTS: u32 = 16;
 
 /// What the writer of a stream knows about a busy writer in another process.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct Alternation {
     /// Time since the last commit of this process, which may have been frozen since, and its revision.
     committed: Option<(Stopwatch, (u64, u64))>,
     /// Times of the last two races since the last wait, oldest first.
@@ -33,37 +33,42 @@ pub(crate) struct Turns {
     epoch: Option<u64>,
     /// Whether one other process has just needed the inbox, and so is probably busy, too.
     expects_other: bool,
-    /// Whether such a process has not come again, the last time. Then only repeated races begin the turns.
-    has_waited_in_vain: bool,
+    /// Whether the last process that was expected did not commit. Then only repeated races begin the alternation.
+    was_expectation_wrong: bool,
 }
 
-impl Turns {
+impl Alternation {
     /// Remembers that another process has committed first.
-    pub(super) fn lost_race(&mut self) {
+    pub(crate) fn lost_race(&mut self) {
         let [_, last] = self.races;
         self.races = [last, Some(monotonic())];
     }
 
     /// Remembers a commit of this process, with so many submissions of others.
-    pub(super) fn committed(&mut self, clock: &Clock, base: &Manifest, next: &Manifest, submissions: usize) {
+    pub(crate) fn committed(&mut self, clock: &Clock, base: &Manifest, next: &Manifest, submissions: usize) {
         self.committed = Some((Stopwatch::start(clock), next.revision()));
         let has_other_closed =
             self.epoch.replace(next.inbox.epoch).is_some_and(|last| last + 1 == base.inbox.epoch);
-        self.expects_other = (submissions == 1 || has_other_closed) && !self.has_waited_in_vain;
+        self.expects_other = (submissions == 1 || has_other_closed) && !self.was_expectation_wrong;
         if next.inbox.epoch == base.inbox.epoch + 1 {
             // It has the submission of a process that has lost its races.
             self.lost_race();
         }
     }
 
+    /// Forgets the other process.
+    pub(crate) fn end(&mut self) {
+        *self = Self { was_expectation_wrong: self.was_expectation_wrong, ..Self::default() };
+    }
+
     /// Waits for a commit of the other process, if it is its turn.
-    pub(super) async fn wait(&mut self, versions: &Versions) {
+    pub(crate) async fn wait(&mut self, versions: &Versions) {
         let Some((committed, revision)) = self.committed.take() else { return };
         let put = versions.latency().estimate();
         let is_within = |at, time| monotonic().saturating_duration_since(at) < time;
         let pause = committed.elapsed();
-        if pause >= put * RACES_WITHIN_PUTS || versions.is_owned() {
-            *self = Self { has_waited_in_vain: self.has_waited_in_vain, ..Self::default() };
+        if pause >= put * RACES_WITHIN_PUTS {
+            self.end();
         } else if pause >= put / 2 {
             // The other process has had its turn. The turns go on, because finding a busy writer again takes many races.
             self.races = [None; 2];
@@ -87,6 +92,6 @@ impl Turns {
             true => self.misses_left.saturating_sub(1),
             false => (self.misses_left + 1).clamp(MISSES_MIN, MISSES_MAX),
         };
-        self.has_waited_in_vain = has_missed && (self.expects_other || self.has_waited_in_vain);
+        self.was_expectation_wrong = has_missed && (self.expects_other || self.was_expectation_wrong);
     }
 }

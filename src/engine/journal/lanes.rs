@@ -5,20 +5,20 @@ use std::time::Instant;
 
 use tokio::task::JoinHandle;
 
-use crate::engine::versions::journal::demand::{Demand, Lane};
-use crate::engine::versions::journal::writer::JournalWriter;
+use crate::engine::journal::demand::{Demand, Lane};
+use crate::engine::journal::writer::JournalWriter;
 use crate::types::id::Incarnation;
 
 /// The journals of this process in one store.
 #[derive(Debug, Default)]
-pub(super) struct Own {
+pub(super) struct Lanes {
     pub(super) demand: Demand,
     first: Slot,
     pub(super) second: Slot,
     pub(super) is_closed: bool,
 }
 
-impl Own {
+impl Lanes {
     pub(super) fn slot(&mut self, lane: Lane) -> &mut Slot {
         if lane.is_second { &mut self.second } else { &mut self.first }
     }

@@ -2,24 +2,21 @@
 
 use futures::future::{join_all, try_join_all};
 
-use crate::engine::Engine;
-use crate::engine::versions::journal::{AGE_MAX, VISIT_AFTER_MS};
+use crate::engine::journal::{AGE_MAX, Journals, VISIT_AFTER_MS};
 use crate::storage::key;
-use crate::store::{Result, list_all};
+use crate::store::{Result, Store, list_all};
 
 /// A journal without a new entry for so long has no busy server.
 const IDLE_MS_MAX: u64 = 60 * 1_000;
 
 /// URLs of the other servers that are writing a journal. Their due markers say which journals are new enough: a dozen
 /// LISTs, and a few GETs for each journal.
-pub(crate) async fn find_servers(engine: &Engine) -> Result<Vec<String>> {
-    let journals = &engine.shared.journals;
-    let now_ms = engine.clock().now_ms();
+pub(crate) async fn find_servers(journals: &Journals, store: &dyn Store) -> Result<Vec<String>> {
+    let now_ms = journals.shared.clock.now_ms();
     let newest_ms = now_ms + VISIT_AFTER_MS + key::DUE_SLOT_MS;
     let slots = AGE_MAX.as_secs() * 1_000 / key::DUE_SLOT_MS + 2;
     let due_ms = (0..slots).map(|slot| newest_ms - slot * key::DUE_SLOT_MS);
-    let markers =
-        try_join_all(due_ms.map(|at_ms| list_all(&*engine.store, key::due_journals(at_ms)))).await?;
+    let markers = try_join_all(due_ms.map(|at_ms| list_all(store, key::due_journals(at_ms)))).await?;
     let ids = markers.iter().flatten().filter_map(|marker| key::due_journal_id(&marker.key));
     let logs: Vec<_> =
         ids.filter(|id| journals.writer_of(*id).is_none()).map(|id| journals.log(id)).collect();

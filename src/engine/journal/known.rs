@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::engine::versions::freshness::Ticket;
+use crate::engine::freshness::Ticket;
 use crate::storage::format::journal::{Content, Entry, Index};
 use crate::types::id::StreamHash;
 

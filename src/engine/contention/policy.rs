@@ -1,4 +1,4 @@
-//! What to do when several processes write one stream: commit directly, or through the inbox (*pure*).
+//! Decides whether a stream is committed through its inbox (*pure*).
 //!
 //! One manifest takes 15 to 25 commits a second on S3 Standard, however many writers there are. Two writers do best if they
 //! commit directly and repeat a lost race. With more, one commit must carry the batches of many processes.
@@ -15,14 +15,14 @@ const RECENT_MS: u64 = 2_500;
 const STALE_SHARE_MAX: u32 = SHARE_ONE / 12;
 const SHARE_ONE: u32 = 1 << 16;
 
-/// How to commit a group.
+/// What a group of batches does with the inbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
-    /// Replace the manifest by one with the group.
-    Direct,
-    /// The same, and take the submissions of other processes along.
+pub(crate) enum InboxUse {
+    /// Nothing.
+    None,
+    /// Its commit also contains the submissions of other processes.
     Combine,
-    /// Put the group into the inbox, and wait until some process commits it.
+    /// It becomes a submission, and waits until some process commits it.
     Submit,
 }
 
@@ -40,16 +40,22 @@ pub(crate) struct Contention {
 }
 
 impl Contention {
-    /// How to commit a group that has had this many conflicts. After `conflicts_max` it goes into the inbox.
-    pub(crate) fn route(&self, inbox: &Inbox, conflicts: u32, conflicts_max: u32, now_ms: u64) -> Route {
+    /// What a group does that has had this many conflicts. After `conflicts_max` it goes into the inbox.
+    pub(crate) fn inbox_use(
+        &self,
+        inbox: &Inbox,
+        conflicts: u32,
+        conflicts_max: u32,
+        now_ms: u64,
+    ) -> InboxUse {
         let leader = leader(inbox, now_ms);
         let is_leader = leader.is_some() && leader == self.closed;
         if (self.combines_next || is_leader) && conflicts < conflicts_max.max(1) {
-            Route::Combine
+            InboxUse::Combine
         } else if conflicts >= conflicts_max || leader.is_some() || writers(inbox, now_ms) > 1 {
-            Route::Submit
+            InboxUse::Submit
         } else {
-            Route::Direct
+            InboxUse::None
         }
     }
 
@@ -96,7 +102,7 @@ impl Contention {
         self.combines_next = true;
     }
 
-    /// Leaves that to others, because this process waits itself.
+    /// Remembers that this process waits in the inbox itself, and so leaves the combining to others.
     pub(crate) fn submitted(&mut self) {
         self.combines_next = false;
     }
@@ -148,12 +154,12 @@ mod tests {
     #[test]
     fn groups_use_the_inbox_while_several_processes_do() {
         let contention = Contention::default();
-        let route = |inbox: &Inbox, conflicts| contention.route(inbox, conflicts, 2, NOW);
-        assert_eq!(route(&Inbox::default(), 1), Route::Direct);
-        assert_eq!(route(&Inbox::default(), 2), Route::Submit);
-        assert_eq!(route(&inbox(1, false), 0), Route::Direct);
-        assert_eq!(route(&inbox(2, false), 0), Route::Submit);
-        assert_eq!(contention.route(&inbox(9, true), 0, 2, NOW + RECENT_MS), Route::Direct, "long ago");
+        let of = |inbox: &Inbox, conflicts| contention.inbox_use(inbox, conflicts, 2, NOW);
+        assert_eq!(of(&Inbox::default(), 1), InboxUse::None);
+        assert_eq!(of(&Inbox::default(), 2), InboxUse::Submit);
+        assert_eq!(of(&inbox(1, false), 0), InboxUse::None);
+        assert_eq!(of(&inbox(2, false), 0), InboxUse::Submit);
+        assert_eq!(contention.inbox_use(&inbox(9, true), 0, 2, NOW + RECENT_MS), InboxUse::None, "long ago");
     }
 
     #[test]
@@ -161,10 +167,10 @@ mod tests {
         let (mut leader, other) = (Contention::default(), Contention::default());
         let after = inbox(1, true);
         leader.committed(&Inbox::default(), &after);
-        let route = |contention: &Contention, conflicts| contention.route(&after, conflicts, 2, NOW);
-        assert_eq!(route(&leader, 1), Route::Combine);
-        assert_eq!(route(&leader, 2), Route::Submit, "others are faster");
-        assert_eq!(route(&other, 0), Route::Submit);
+        let of = |contention: &Contention, conflicts| contention.inbox_use(&after, conflicts, 2, NOW);
+        assert_eq!(of(&leader, 1), InboxUse::Combine);
+        assert_eq!(of(&leader, 2), InboxUse::Submit, "others are faster");
+        assert_eq!(of(&other, 0), InboxUse::Submit);
     }
 
     #[test]

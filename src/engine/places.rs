@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::engine::error::StorageResult;
 use crate::engine::objects::upload::discard;
-use crate::engine::versions::{ManifestVersion, StorageResult};
 use crate::engine::{Options, Shared};
 use crate::storage::cas::commit::PutLatency;
+use crate::storage::cas::document::Versioned;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Place;
 use crate::storage::key;
@@ -38,7 +39,7 @@ impl Places {
         Self { inner, has_express_store: options.has_express_store, main_latency, express_latency }
     }
 
-    /// The same places through another view of the store.
+    /// These places through another view of the store.
     pub(crate) fn through(&self, inner: Arc<dyn Store>) -> Self {
         Self { inner, ..self.clone() }
     }
@@ -58,12 +59,10 @@ impl Places {
         if is_express { Place::Express } else { Place::Main }
     }
 
-    /// Lets a version lie in the express store if the stream is of that class. Only creations and appends do this. After any
-    /// other change, the newest version is in the main store.
-    pub(crate) fn choose(&self, next: &mut Manifest) {
-        if next.header.is_live() && self.of_appends(&next.config) == Place::Express {
-            next.set_express();
-        }
+    /// Whether a version should lie in the express store after a creation or an append. After any other change, the newest
+    /// version is in the main store.
+    pub(crate) fn is_express(&self, next: &Manifest) -> bool {
+        next.header.is_live() && self.of_appends(&next.config) == Place::Express
     }
 
     /// Duration of conditional PUTs to one of the two stores.
@@ -82,7 +81,7 @@ impl Places {
     /// moved to the main store since. So only streams that are in the express store depend on it.
     pub(super) async fn unless_moved<T>(
         &self,
-        version: Option<&ManifestVersion>,
+        version: Option<&Versioned<Manifest>>,
         step: impl Future<Output = StorageResult<T>>,
     ) -> StorageResult<Option<T>> {
         let mut step = std::pin::pin!(step);

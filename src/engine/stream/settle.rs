@@ -3,7 +3,7 @@
 use futures::{StreamExt, TryStreamExt};
 
 use crate::engine::error::Result;
-use crate::engine::versions::journal::log::Log;
+use crate::engine::journal::Log;
 use crate::engine::{Engine, Updated};
 use crate::storage::Error;
 use crate::storage::cas::header::Document;

@@ -1,8 +1,9 @@
 //! Lists the journals of a store.
 
-use crate::engine::Engine;
 use crate::engine::error::Result;
+use crate::engine::journal::Journals;
 use crate::storage::journal_survey;
+use crate::store::Store;
 use crate::types::error::describe;
 use crate::types::id::Incarnation;
 
@@ -22,10 +23,10 @@ pub struct JournalSummary {
 }
 
 /// The journals of all processes: a few requests for each.
-pub(crate) async fn list_journals(engine: &Engine) -> Result<Vec<JournalSummary>> {
+pub(crate) async fn list_journals(journals: &Journals, store: &dyn Store) -> Result<Vec<JournalSummary>> {
     let mut summaries = Vec::new();
-    for id in journal_survey::ids(&*engine.store).await? {
-        let log = engine.shared.journals.new_log(id);
+    for id in journal_survey::ids(store).await? {
+        let log = journals.new_log(id);
         match log.catch_up().await {
             Err(error) if error.is_damaged() => {
                 tracing::warn!(error = describe(&error), "a journal is shown in part only");

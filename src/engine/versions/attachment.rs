@@ -4,12 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::Shared;
-use crate::engine::versions::freshness::Ticket;
-use crate::engine::versions::journal::{Appended, JournalWriter, Log, Ownership};
-use crate::engine::versions::{ManifestVersion, Purpose, StorageResult};
+use crate::engine::error::StorageResult;
+use crate::engine::freshness::Ticket;
+use crate::engine::journal::{Appended, JournalWriter, Log};
+use crate::engine::versions::ownership::Ownership;
+use crate::engine::versions::{ManifestVersion, Purpose};
 use crate::storage::cas::document::Versioned;
 use crate::storage::feed_marking::mark_stream;
+use crate::storage::format::draft::{Addition, Draft};
 use crate::storage::format::identity::INTERNAL;
+use crate::storage::format::journal::Portion;
 use crate::storage::format::manifest::{Attachment, Manifest};
 use crate::storage::frame::Place;
 use crate::storage::{Error, key};
@@ -18,38 +22,40 @@ use crate::types::id::StreamHash;
 use crate::types::time::Deadline;
 
 /// A larger append costs little more if it is committed directly.
-const APPEND_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const APPEND_BYTES_MAX: usize = 4 * 1024;
 /// A stream that got nothing for so long is not likely to get more soon.
 const IDLE_MS_MAX: u64 = 60 * 60 * 1_000;
 /// Releases of a stream within a short time, after which it stays out of the journal for a while.
 const RELEASES_MAX: u32 = 3;
 
 /// Where a commit is written.
-pub(super) enum Route {
-    /// To the journal of this process.
-    Entry(Own),
-    /// To the manifest, which gets all records and names no journal.
-    Direct,
-    /// To the manifest, which gets all records and names the journal of this process.
-    Attach(Own),
-    /// To the manifest. The newest records stay in their journal.
-    Stay,
+pub(super) enum Destination {
+    /// The journal of this process, which stores nothing but this addition.
+    Journal(OwnAttachment, Addition),
+    /// The manifest, which gets all records and names no journal.
+    Manifest,
+    /// The manifest, which gets all records and names the journal of this process.
+    ManifestWithOwnJournal(OwnAttachment),
+    /// The manifest, while the newest records remain in the journal that it names.
+    ManifestKeepingJournal,
 }
 
-impl Route {
-    /// Writes the marker that the feed of a stream needs before a change takes this route.
-    pub(super) async fn mark(&self, shared: &Shared, next: &mut Manifest, at_ms: u64) -> StorageResult<()> {
+impl Destination {
+    /// Writes the marker that the feed of a stream needs before a change is written here.
+    pub(super) async fn mark(&self, shared: &Shared, next: &mut Draft, at_ms: u64) -> StorageResult<()> {
         match self {
-            Self::Entry(Own { writer, .. }) => writer.feeds.mark(&*shared.store, writer.log.id, next).await,
-            Self::Direct | Self::Attach(_) | Self::Stay => {
-                mark_stream(&*shared.store, next, at_ms).await.map_err(Error::Store)
+            Self::Journal(OwnAttachment { writer, .. }, _) => {
+                writer.feeds.mark(&*shared.store, writer.log.id, next).await
+            }
+            Self::Manifest | Self::ManifestWithOwnJournal(_) | Self::ManifestKeepingJournal => {
+                mark_stream(&*shared.store, next.edit(), at_ms).await.map_err(Error::Store)
             }
         }
     }
 }
 
-/// A stream in the journal of this process.
-pub(super) struct Own {
+/// The attachment of a stream to the journal of this process.
+pub(super) struct OwnAttachment {
     writer: Arc<JournalWriter>,
     attached: Attachment,
 }
@@ -70,7 +76,7 @@ pub(super) struct JournalRead {
 
 /// Whether a commit leaves the newest records of this version in its journal. Not for the sweeper in the express store: its result must be whole
 /// in the main store, even if the express store loses its data.
-pub(super) fn stays(purpose: Purpose, base: &Manifest) -> bool {
+pub(super) fn keeps_journal(purpose: Purpose, base: &Manifest) -> bool {
     base.journal.is_some_and(|at| {
         purpose == Purpose::Position
             || purpose == Purpose::Maintenance && key::journal_place(at.journal) == Place::Main
@@ -95,20 +101,20 @@ impl StreamJournal {
     }
 
     /// The journal of this process, if it may append to this version there.
-    fn own(&self, manifest: &Manifest) -> Option<Own> {
+    fn own(&self, manifest: &Manifest) -> Option<OwnAttachment> {
         let attached = self.ownership.attached()?;
         manifest.journal.filter(|at| (at.journal, at.from) == (attached.journal, attached.from))?;
         let writer = self.shared.journals.writer_of(attached.journal)?;
-        (!writer.log.has_released(&self.hash, attached.from)).then_some(Own { writer, attached })
+        (!writer.log.has_released(&self.hash, attached.from)).then_some(OwnAttachment { writer, attached })
     }
 
     pub(super) fn is_own(&self, manifest: &Manifest) -> bool {
         self.own(manifest).is_some()
     }
 
-    /// The journal to which appends of this size are likely to go.
-    pub(super) fn writer_for(&self, manifest: &Manifest, bytes: usize) -> Option<Arc<JournalWriter>> {
-        self.own(manifest).filter(|_| bytes <= APPEND_BYTES_MAX).map(|own| own.writer)
+    /// The journal of this process, if it owns this version.
+    pub(super) fn own_journal(&self, manifest: &Manifest) -> Option<Arc<JournalWriter>> {
+        self.own(manifest).map(|own| own.writer)
     }
 
     /// Finds out whether this process still owned the stream at most so long ago.
@@ -190,22 +196,30 @@ impl StreamJournal {
 
     /// Decides where a commit is written, and lets the next version name its journal. On a busy server, small appends go into
     /// its journal.
-    pub(super) fn route(&self, purpose: Purpose, base: Option<&Manifest>, next: &mut Manifest) -> Route {
+    pub(super) fn destination(
+        &self,
+        purpose: Purpose,
+        base: Option<&Manifest>,
+        next: &mut Draft,
+    ) -> Destination {
         let journals = &self.shared.journals;
-        if let Some(base) = base.filter(|base| stays(purpose, base)) {
-            next.journal = base.journal;
-            return Route::Stay;
+        if let Some(base) = base.filter(|base| keeps_journal(purpose, base)) {
+            next.set_journal(base.journal);
+            return Destination::ManifestKeepingJournal;
         }
         let is_small = next.tail.0.last().is_none_or(|commit| commit.run.len() <= APPEND_BYTES_MAX);
-        let mut route = Route::Direct;
+        let mut destination = Destination::Manifest;
         if purpose == Purpose::Append
             && is_small
             && !next.is_feed()
             && let Some(lane) = journals.lane_for(&self.hash, next.place)
         {
-            let mut own = base.and_then(|base| self.own(base).filter(|_| base.adds_commit_only(next)));
-            if let Some(own) = own.take_if(|own| own.writer.lane == lane) {
-                return Route::Entry(own);
+            let mut entry = base.and_then(|base| {
+                let own = self.own(base)?;
+                Some((own, next.addition().filter(|addition| Portion::can_have(&base.log, &addition.log))?))
+            });
+            if let Some((own, addition)) = entry.take_if(|(own, _)| own.writer.lane == lane) {
+                return Destination::Journal(own, addition);
             }
             if let Some(writer) =
                 journals.writer(lane).filter(|_| self.may_attach(base.unwrap_or(next), next.place))
@@ -213,16 +227,16 @@ impl StreamJournal {
                 // The next entry may be under way. It has nothing of this stream.
                 let from = writer.log.next();
                 let attached = Attachment { journal: writer.log.id, from, included: from };
-                next.journal = Some(attached);
-                route = Route::Attach(Own { writer, attached });
-            } else if let Some(own) = own {
-                // The stream stays in the other lane until it can move.
-                return Route::Entry(own);
+                next.set_journal(Some(attached));
+                destination = Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached });
+            } else if let Some((own, addition)) = entry {
+                // The stream remains in the other lane until it can move.
+                return Destination::Journal(own, addition);
             }
         }
         // Until the commit is confirmed, this process may not append to its journal.
         self.leave();
-        route
+        destination
     }
 
     /// Whether the stream is likely to get more small appends, from this process only.
@@ -263,13 +277,14 @@ impl StreamJournal {
         Ok(if is_behind { Base::Behind } else { Base::Complete })
     }
 
-    /// Commits the newest records of `next` to the journal. Returns the version with them, or `None` if the stream has left the
+    /// Commits the addition of `next` to the journal. Returns the version with it, or `None` if the stream has left the
     /// journal and nothing was written.
     pub(super) async fn append(
         &self,
-        Own { writer, attached }: &Own,
+        OwnAttachment { writer, attached }: &OwnAttachment,
         base: &ManifestVersion,
-        next: &mut Manifest,
+        addition: Addition,
+        next: &mut Draft,
         deadline: Deadline,
     ) -> StorageResult<Option<Arc<ManifestVersion>>> {
         // The journal would be abandoned, for all its streams, if no append of an entry had time left for its PUT. An
@@ -277,12 +292,9 @@ impl StreamJournal {
         if deadline.remaining() < writer.usual_wait_max().min(self.shared.options.write_timeout / 8) {
             return Err(Error::Expired { key: key::manifest(&self.hash) });
         }
-        match writer.append(attached.from, next, deadline).await {
+        match writer.append(attached.from, &base.doc, addition, deadline).await {
             Appended::Committed(number) => {
-                let journal = Some(Attachment { included: number + 1, ..*attached });
-                let (header, tail) = (base.doc.header.clone(), std::mem::take(&mut next.tail));
-                let doc =
-                    Manifest { journal, place: base.doc.place, ..next.with_header_and_tail(header, tail) };
+                let doc = next.take_journaled(&base.doc, Attachment { included: number + 1, ..*attached });
                 Ok(Some(Arc::new(Versioned { doc, etag: base.etag.clone() })))
             }
             Appended::Refused => {
@@ -298,8 +310,8 @@ impl StreamJournal {
     }
 
     /// Allows appends to the journal, if a confirmed commit has attached the stream to it.
-    pub(super) fn committed(&self, route: Route) {
-        if let Route::Attach(Own { writer, attached }) = route {
+    pub(super) fn committed(&self, destination: Destination) {
+        if let Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached }) = destination {
             writer.forget(&self.hash);
             self.ownership.attach(attached);
         }

@@ -1,25 +1,23 @@
 //! Writes the journal of this process: one entry after the other, each with what all attached streams have got meanwhile.
 //!
-//! The task that writes the entries also runs the writers of their streams, one after the other. That needs less CPU time than
-//! waking the task of each, and an entry need not wait until they get the processor.
+//! Before each entry it signals that it is [`Collecting`], so that streams can append at the last moment.
 
 use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
-use crate::engine::versions::feed_markers::MarkedFeeds;
-use crate::engine::versions::journal::demand::Lane;
-use crate::engine::versions::journal::known::SMALL_INDEX_STREAMS;
-use crate::engine::versions::journal::log::Log;
-use crate::engine::versions::journal::probes::Probes;
-use crate::engine::writer_task::WriterTask;
+use crate::engine::journal::demand::Lane;
+use crate::engine::journal::feed_markers::MarkedFeeds;
+use crate::engine::journal::known::SMALL_INDEX_STREAMS;
+use crate::engine::journal::log::Log;
+use crate::engine::journal::probes::Probes;
 use crate::storage::cas::commit::Outcome;
+use crate::storage::format::draft::Addition;
 use crate::storage::format::journal::{Content, Entry, EntryId, Portion};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::tail::Tail;
@@ -31,14 +29,12 @@ use crate::types::time::{Deadline, monotonic};
 const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Streams in an entry from which on the next one follows without the interval. So many share its price that a pause saves little.
 const FULL_ENTRY_STREAMS: usize = 128;
-/// Without an interval, waiting writers begin during an entry once they are this many. The next entry then follows sooner.
-const EARLY_WRITERS: usize = 16;
 /// Without an interval, a stream has this many pieces before any are merged. A folder is quick to read, and its space is limited.
 const UNMERGED_PIECES: usize = 16;
 /// Entries and time after which a small index is written again. A process that reads the journal for the first time loads the
 /// index and the entries after it.
 const SMALL_INDEX_AFTER: &[(u64, Duration)] = &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
-/// The same for a large one.
+/// Entries and time after which a large index is written again.
 const LARGE_INDEX_AFTER: &[(u64, Duration)] = &[(32, Duration::from_secs(1))];
 /// Time for which the index may be written.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,6 +51,12 @@ pub(crate) enum Appended {
     Indefinite,
 }
 
+/// Signal that a journal is collecting an entry. The entry has the appends that are made before this is dropped.
+#[derive(Debug)]
+pub(crate) struct Collecting {
+    _done: oneshot::Sender<()>,
+}
+
 /// Writer of a journal.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
@@ -67,8 +69,6 @@ pub(crate) struct JournalWriter {
     tasks: TaskTracker,
     opened: Instant,
     state: Mutex<State>,
-    /// Notified when [`EARLY_WRITERS`] wait.
-    has_many_writers: Notify,
     /// Held while an entry is written.
     writing: tokio::sync::Mutex<()>,
 }
@@ -76,8 +76,8 @@ pub(crate) struct JournalWriter {
 #[derive(Debug, Default)]
 struct State {
     waiting: Vec<Waiting>,
-    /// Writers of streams that have not begun yet.
-    writers: Vec<(StreamHash, WriterTask)>,
+    /// Receives the signal when the next entry is collected.
+    listener: Option<oneshot::Sender<Collecting>>,
     is_running: bool,
     /// Earliest time of the next entry.
     due: Option<Instant>,
@@ -115,11 +115,9 @@ struct Waiting {
     piece: Piece,
     deadline: Deadline,
     reply: oneshot::Sender<Appended>,
-    /// The writer that waits for the reply, if the journal runs it.
-    writer: Option<WriterTask>,
 }
 
-/// Held by the task that writes the entries. If that panics or is cancelled, the journal ends, and its writers go on by themselves.
+/// Held by the task that writes the entries. If that panics or is cancelled, the journal ends, and nobody waits for it any more.
 struct Running(Option<Arc<JournalWriter>>);
 
 impl Drop for Running {
@@ -127,29 +125,16 @@ impl Drop for Running {
         let Some(journal) = self.0.take() else { return };
         journal.log.abandon();
         let mut state = journal.state();
-        state.is_running = false;
-        let left = (std::mem::take(&mut state.waiting), std::mem::take(&mut state.writers));
-        // Unlocks first, because dropping a writer may need the state.
-        drop((state, left));
+        (state.is_running, state.listener) = (false, None);
+        state.waiting.clear();
     }
 }
 
 impl JournalWriter {
     pub(crate) fn new(log: Arc<Log>, lane: Lane, interval: Duration, tasks: TaskTracker) -> Self {
-        let (state, has_many_writers, writing, feeds) = Default::default();
+        let (state, writing, feeds) = Default::default();
         let probes = Arc::new(Probes::new(log.clone(), tasks.clone()));
-        Self {
-            log,
-            lane,
-            probes,
-            feeds,
-            interval,
-            tasks,
-            opened: monotonic(),
-            state,
-            has_many_writers,
-            writing,
-        }
+        Self { log, lane, probes, feeds, interval, tasks, opened: monotonic(), state, writing }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -176,26 +161,37 @@ impl JournalWriter {
         self.state().pieces.remove(hash);
     }
 
-    /// Runs the writer of a stream when the next entry is collected. A stream has one commit in it, which should have all that is
-    /// queued by then.
-    pub(crate) fn run_for_next_entry(self: &Arc<Self>, hash: StreamHash, writer: WriterTask) {
-        let mut state = self.state();
-        state.writers.push((hash, writer));
-        if self.interval.is_zero() && state.writers.len() == EARLY_WRITERS {
-            self.has_many_writers.notify_one();
-        }
-        self.keep_running(state);
+    /// Whether each entry is written as soon as the one before, as on a folder.
+    pub(crate) fn has_no_interval(&self) -> bool {
+        self.interval.is_zero()
     }
 
-    /// Appends the newest commit of `next` to a stream that is attached since entry `from`. A stream must have one commit
-    /// under way at most. It waits until its entry is decided, also beyond the deadline.
-    pub(crate) async fn append(self: &Arc<Self>, from: u64, next: &Manifest, deadline: Deadline) -> Appended {
+    /// Asks for the signal that the next entry is being collected. It replaces an earlier request. If the journal fails, the
+    /// signal is an error.
+    pub(crate) fn next_collection(self: &Arc<Self>) -> oneshot::Receiver<Collecting> {
+        let (listener, signal) = oneshot::channel();
+        let mut state = self.state();
+        state.listener = Some(listener);
+        self.keep_running(state);
+        signal
+    }
+
+    /// Commits an addition to `base`, a stream that is attached since entry `from`. A stream must have one commit under way at
+    /// most. It waits until its entry is decided, also beyond the deadline.
+    pub(crate) async fn append(
+        self: &Arc<Self>,
+        from: u64,
+        base: &Manifest,
+        addition: Addition,
+        deadline: Deadline,
+    ) -> Appended {
         let (reply, outcome) = oneshot::channel();
         {
             let mut state = self.state();
-            let unmerged = if self.interval.is_zero() { UNMERGED_PIECES } else { 0 };
-            let (portion, piece) = portion(next, state.pieces.entry(next.hash).or_default(), unmerged);
-            state.waiting.push(Waiting { from, portion, piece, deadline, reply, writer: None });
+            let unmerged = if self.has_no_interval() { UNMERGED_PIECES } else { 0 };
+            let (portion, piece) =
+                portion(base, addition, state.pieces.entry(base.hash).or_default(), unmerged);
+            state.waiting.push(Waiting { from, portion, piece, deadline, reply });
             self.keep_running(state);
         }
         let outcome = outcome.await.unwrap_or(Appended::Indefinite);
@@ -227,45 +223,26 @@ impl JournalWriter {
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            self.start_writers();
+            self.collect().await;
             let Some(waiting) = self.take() else { return };
             self.write(waiting).await;
         }
     }
 
-    /// Runs each writer until it waits for the entry. One that waits for something else, such as the store, becomes a task.
-    fn start_writers(&self) {
-        let writers = std::mem::take(&mut self.state().writers);
-        for (hash, mut writer) in writers {
-            let earlier = self.state().waiting.len();
-            writer.advance();
-            let mut state = self.state();
-            if let Some(own) = state.waiting.iter_mut().skip(earlier).find(|new| new.portion.hash == hash) {
-                own.writer = Some(writer);
-            }
-        }
+    /// Signals that an entry is being collected, and waits until the listener has dropped the signal.
+    async fn collect(&self) {
+        let Some(listener) = self.state().listener.take() else { return };
+        let (done, dropped) = oneshot::channel();
+        // The listener may have gone.
+        drop(listener.send(Collecting { _done: done }));
+        let _ = dropped.await;
     }
 
-    /// Waits for the commit of an entry, and meanwhile starts writers if there are many. Also if the store is slow, because
-    /// some of them may not need the journal.
-    async fn start_writers_during<T>(&self, commit: impl Future<Output = T>) -> T {
-        let mut commit = pin!(commit);
-        loop {
-            tokio::select! {
-                biased;
-                outcome = &mut commit => return outcome,
-                () = self.has_many_writers.notified() => {}
-                () = tokio::time::sleep(self.usual_wait_max()) => {}
-            }
-            self.start_writers();
-        }
-    }
-
-    /// Takes the oldest appends, as many as one entry may have; `None` if neither an append nor a writer waits.
+    /// Takes the oldest appends, as many as one entry may have; `None` if neither an append nor a listener waits.
     fn take(&self) -> Option<Vec<Waiting>> {
         let mut state = self.state();
         if state.waiting.is_empty() {
-            state.is_running = !state.writers.is_empty();
+            state.is_running = state.listener.is_some();
             return state.is_running.then(Vec::new);
         }
         let mut bytes = 0;
@@ -299,7 +276,7 @@ impl JournalWriter {
             let portions = waiting.iter().map(|waiting| waiting.portion.clone()).collect();
             let entry = Entry::new(id, self.log.now_ms(), Content::Append(portions));
             self.probes.note_entry(number);
-            match self.start_writers_during(self.log.commit(&entry, deadline)).await {
+            match self.log.commit(&entry, deadline).await {
                 Ok(Outcome::Committed(_)) => {
                     self.committed(id.number, &waiting);
                     answer(waiting, Appended::Committed(number));
@@ -363,22 +340,22 @@ impl JournalWriter {
 }
 
 fn answer(waiting: Vec<Waiting>, outcome: Appended) {
-    for Waiting { reply, writer, .. } in waiting {
+    for Waiting { reply, .. } in waiting {
         // The caller may have gone.
         let _ = reply.send(outcome);
-        // Before the next entry is collected, because its stream may have queued more.
-        if let Some(mut writer) = writer {
-            writer.advance();
-        }
     }
 }
 
-/// The newest commit of a manifest, together with earlier ones that are no larger than what follows them. So a stream has
-/// few pieces, and each commit is written a few times only, however many there are. The commit stays alone while the stream has
-/// fewer pieces than `unmerged`.
-fn portion(next: &Manifest, pieces: &[Piece], unmerged: usize) -> (Portion, Piece) {
-    let newest = next.tail.0.last().map_or(0, |commit| commit.run.len());
-    let mut piece = Piece { number: 0, commits: 1, bytes: newest };
+/// The commit of an addition, together with earlier ones that are no larger than what follows them. So a stream has few pieces,
+/// and each commit is written a few times only, however many there are. The commit stays alone while the stream has fewer pieces
+/// than `unmerged`.
+fn portion(
+    base: &Manifest,
+    Addition { commit, log }: Addition,
+    pieces: &[Piece],
+    unmerged: usize,
+) -> (Portion, Piece) {
+    let mut piece = Piece { number: 0, commits: 1, bytes: commit.run.len() };
     let mut kept = pieces;
     while let Some((last, before)) = kept.split_last()
         && last.bytes <= piece.bytes
@@ -388,11 +365,11 @@ fn portion(next: &Manifest, pieces: &[Piece], unmerged: usize) -> (Portion, Piec
         piece.bytes += last.bytes;
         kept = before;
     }
-    let skipped = next.tail.0.len().saturating_sub(piece.commits);
+    let skipped = base.tail.0.len().saturating_sub(piece.commits - 1);
     let portion = Portion {
-        hash: next.hash,
-        log: next.log.clone(),
-        commits: Tail(next.tail.0.iter().skip(skipped).cloned().collect()),
+        hash: base.hash,
+        log,
+        commits: Tail(base.tail.0.iter().skip(skipped).cloned().chain([commit]).collect()),
         earlier: kept.iter().map(|piece| piece.number).collect(),
     };
     (portion, piece)
@@ -401,8 +378,8 @@ fn portion(next: &Manifest, pieces: &[Piece], unmerged: usize) -> (Portion, Piec
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::journal::log::Resources;
     use crate::engine::objects::cache::ObjectCache;
-    use crate::engine::versions::journal::log::Resources;
     use crate::storage::cas::commit::PutLatency;
     use crate::storage::cas::document::load;
     use crate::storage::format::manifest::LogState;
@@ -429,7 +406,7 @@ mod tests {
         let portion =
             Portion { hash, log: LogState::default(), commits: Tail::default(), earlier: Vec::new() };
         let piece = Piece { number: 0, commits: 0, bytes: 0 };
-        (Waiting { from: 0, portion, piece, deadline, reply, writer: None }, outcome)
+        (Waiting { from: 0, portion, piece, deadline, reply }, outcome)
     }
 
     #[tokio::test(start_paused = true)]
@@ -446,13 +423,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_panic_of_one_writer_leaves_the_journal_open() {
-        let (journal, _) = open(Deadline::after(Duration::from_secs(60))).await;
-        let writer = WriterTask::new(Box::pin(async { panic!("failed") }), journal.tasks.clone());
-        journal.run_for_next_entry(StreamHash::from_bytes([1; 20]), writer);
-        journal.tasks.close();
-        journal.tasks.wait().await;
-        assert!(journal.is_open());
+    async fn an_entry_waits_for_the_appends_of_its_listener() {
+        let deadline = Deadline::after(Duration::from_secs(60));
+        let (writer, _) = open(deadline).await;
+        let collecting = writer.next_collection().await.unwrap();
+        let mut outcomes = Vec::new();
+        for byte in [1, 2] {
+            let (append, outcome) = waiting(StreamHash::from_bytes([byte; 20]), deadline);
+            writer.state().waiting.push(append);
+            outcomes.push(outcome);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        drop(collecting);
+        assert_eq!(
+            futures::future::join_all(outcomes).await,
+            [Ok(Appended::Committed(0)), Ok(Appended::Committed(0))]
+        );
     }
 
     /// Another task of the owner reads the release while the next entry is prepared.

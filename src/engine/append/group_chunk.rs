@@ -1,0 +1,139 @@
+//! The chunk with the records of a large group of batches.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared as SharedFuture};
+
+use crate::engine::Shared;
+use crate::engine::append::admission::Admission;
+use crate::engine::append::queue::QueuedBatch;
+use crate::engine::error::Result;
+use crate::engine::objects::upload::{UploadContext, discard, finish, put_chunk, start};
+use crate::storage::format::chunk::ChunkWriter;
+use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::key;
+use crate::types::id::{ObjectId, StreamHash};
+
+/// The upload of a group's records, if it has begun. It survives a lost race if it still fits.
+#[derive(Default)]
+pub(super) struct GroupChunk(Option<SharedFuture<BoxFuture<'static, Result<Arc<Uploaded>>>>>);
+
+/// A chunk with the records of a group, or of some of its batches.
+struct Uploaded {
+    hash: StreamHash,
+    context: UploadContext,
+    id: ObjectId,
+    target: Target,
+    /// For each batch, the index of its first record in the chunk, if the chunk has it.
+    first_records: Vec<Option<usize>>,
+    /// Timestamps in the chunk, assigned as if the stream were empty.
+    timestamps: Vec<u64>,
+    arrival_ms: u64,
+}
+
+impl GroupChunk {
+    /// Starts to upload the batches that have timestamps, for a commit over `base` or a later version.
+    pub(super) fn start<'a>(
+        &mut self,
+        shared: &Arc<Shared>,
+        base: &Manifest,
+        arrival_ms: u64,
+        batches: impl Iterator<Item = (&'a QueuedBatch, Option<&'a [u64]>)>,
+    ) {
+        self.discard(shared, None);
+        let (hash, context) = (base.hash, UploadContext::new(base, shared.clock.now_ms()));
+        let mut writer = ChunkWriter::new(context.incarnation);
+        writer.begin_commit(arrival_ms);
+        let (mut all, mut first_records) = (Vec::new(), Vec::new());
+        for (batch, timestamps) in batches {
+            first_records.push(timestamps.is_some().then_some(all.len()));
+            for (record, timestamp) in batch.input.records().iter().zip(timestamps.unwrap_or_default()) {
+                writer.push(*timestamp, &record.headers, &record.body);
+                all.push(*timestamp);
+            }
+        }
+        let (own, encoded) = (shared.clone(), writer.finish());
+        let uploading = start(shared, async move {
+            let (id, target) = put_chunk(&own, &hash, context, &encoded).await?;
+            Ok(Arc::new(Uploaded { hash, context, id, target, first_records, timestamps: all, arrival_ms }))
+        });
+        self.0 = Some(finish(uploading).boxed().shared());
+    }
+
+    /// Removes the uploaded chunk, unless the manifest that was just committed names it. No commit that names it may be under
+    /// way.
+    pub(super) fn discard(&mut self, shared: &Arc<Shared>, committed: Option<&Manifest>) {
+        let Some(chunk) = self.0.take() else { return };
+        let newest = committed.and_then(|manifest| manifest.levels.first()?.last()).map(|chunk| chunk.id);
+        if newest.is_some() && chunk.peek().and_then(|chunk| Some(chunk.as_ref().ok()?.id)) == newest {
+            return;
+        }
+        let own = shared.clone();
+        shared.tasks.spawn(async move {
+            if let Ok(Uploaded { hash, context, id, .. }) = chunk.await.as_deref() {
+                discard(&own, key::chunk(context.class, hash, context.incarnation, *id));
+            }
+        });
+    }
+
+    /// Leaves the uploaded chunk to the sweeper, because nobody knows whether a commit names it.
+    pub(super) fn forget(&mut self) {
+        self.0 = None;
+    }
+
+    /// A ref to the accepted records of `batches`, or `None` if they do not lie in the chunk in one piece with the same
+    /// timestamps: then they must be uploaded again.
+    pub(super) async fn reference(
+        &self,
+        batches: &[QueuedBatch],
+        base: &Manifest,
+        admission: &Admission,
+        now_ms: u64,
+    ) -> Result<Option<Ref>> {
+        let Some(chunk) = self.0.clone() else { return Ok(None) };
+        let chunk = chunk.await?;
+        let metered =
+            |(index, _): (usize, _)| batches.get(index).map_or(0, |batch| batch.input.metered_bytes());
+        let metered_bytes = admission.accepted().map(metered).sum();
+        Ok(chunk.reference(base, admission, now_ms).map(|r| Ref { metered_bytes, ..r }))
+    }
+}
+
+impl Uploaded {
+    fn reference(&self, base: &Manifest, admission: &Admission, now_ms: u64) -> Option<Ref> {
+        if !self.context.permits(base, now_ms) {
+            return None;
+        }
+        let (mut first, mut count) = (None, 0);
+        let timestamp_floor = base.log.last_timestamp;
+        for (index, admitted) in admission.accepted() {
+            let at = (*self.first_records.get(index)?)?;
+            if at != *first.get_or_insert(at) + count {
+                return None;
+            }
+            let stored = self.timestamps.get(at..at + admitted.timestamps.len())?;
+            let is_same = |(stored, wanted): (&u64, &u64)| (*stored).max(timestamp_floor) == *wanted;
+            if !stored.iter().zip(&admitted.timestamps).all(is_same) {
+                return None;
+            }
+            count += admitted.timestamps.len();
+        }
+        let Target::Chunk { class, footer_at, footer_crc, bytes, writer, .. } = self.target else {
+            return None;
+        };
+        let arrival_ms = self.arrival_ms.max(base.log.last_arrival_ms);
+        Some(Ref {
+            id: self.id,
+            target: Target::Chunk { class, first: first? as u64, footer_at, footer_crc, bytes, writer },
+            base_seq: base.log.next_seq_num,
+            count: count as u64,
+            timestamp_floor,
+            last_timestamp: admission.log.last_timestamp,
+            first_arrival_ms: arrival_ms,
+            last_arrival_ms: arrival_ms,
+            metered_bytes: 0,
+        })
+    }
+}

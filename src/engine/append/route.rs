@@ -1,0 +1,72 @@
+//! Decides how a group of batches is committed.
+//!
+//! Only time and the number of requests depend on it. Each commit checks again what is safe.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::engine::Shared;
+use crate::engine::contention::{Contention, InboxUse};
+use crate::engine::journal::JournalWriter;
+use crate::engine::versions::{JOURNAL_APPEND_BYTES_MAX, Start, Versions};
+
+/// How a group is committed.
+pub(super) enum Route {
+    /// This process owns the stream, so the known version is current. A small group goes into this journal.
+    Owned(Arc<JournalWriter>),
+    /// The group replaces the manifest.
+    Direct(Start),
+    /// The group replaces the manifest, together with the submissions of other processes.
+    Combine(Start),
+    /// The group goes into the inbox, and waits until some process commits it.
+    Submit,
+}
+
+impl Route {
+    /// The route of a group that has lost this many races.
+    pub(super) fn choose(versions: &Versions, contention: &Contention, conflicts: u32) -> Self {
+        let Shared { clock, options, .. } = &*versions.shared;
+        // Of several appends to a feed only one can succeed, so there is nothing to combine.
+        let inbox_use =
+            versions.known().filter(|known| !known.doc.is_feed()).map_or(InboxUse::None, |known| {
+                contention.inbox_use(
+                    &known.doc.inbox,
+                    conflicts,
+                    options.conflicts_before_inbox,
+                    clock.now_ms(),
+                )
+            });
+        Self::with(inbox_use, versions, contention)
+    }
+
+    /// The route of a group that uses the inbox in this way.
+    pub(super) fn with(inbox_use: InboxUse, versions: &Versions, contention: &Contention) -> Self {
+        let own_journal = versions.own_journal();
+        // An owner learns from its next commit whether another process has taken the stream.
+        let is_outdated_often = own_journal.is_none()
+            && contention.refreshes_first(versions.shared.stale_share.load(Ordering::Relaxed));
+        let start = if is_outdated_often { Start::Current } else { Start::Known };
+        match inbox_use {
+            InboxUse::None => own_journal.map_or(Self::Direct(start), Self::Owned),
+            InboxUse::Combine => Self::Combine(start),
+            InboxUse::Submit => Self::Submit,
+        }
+    }
+
+    /// The version that the commit tries to replace first.
+    pub(super) fn start(&self) -> Start {
+        match self {
+            Self::Owned(_) => Start::Known,
+            Self::Direct(start) | Self::Combine(start) => *start,
+            Self::Submit => Start::Current,
+        }
+    }
+
+    /// The journal that is likely to get a group of this size.
+    pub(super) fn into_journal(self, bytes: usize) -> Option<Arc<JournalWriter>> {
+        match self {
+            Self::Owned(journal) if bytes <= JOURNAL_APPEND_BYTES_MAX => Some(journal),
+            _ => None,
+        }
+    }
+}

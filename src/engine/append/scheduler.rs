@@ -1,0 +1,232 @@
+//! Decides who polls the writer of a stream.
+//!
+//! | The writer | is polled by | because |
+//! |---|---|---|
+//! | of a stream in a journal | one task for all such streams | waking a task for each costs CPU time, and delays the entry |
+//! | that a waiting caller has started | that caller | a lone append then wakes no other task |
+//! | any other | a task of its own | |
+//!
+//! The choice is made again after each group of batches.
+
+use std::collections::HashMap;
+use std::future::{poll_fn, ready};
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::task::unconstrained;
+use tokio_util::task::TaskTracker;
+
+use crate::engine::append::writer::{Ready, Writable, Writer};
+use crate::engine::journal::{Collecting, JournalWriter};
+use crate::types::id::Incarnation;
+
+/// Without an interval between entries, so many writers begin during the last entry. The next one then follows sooner.
+const EARLY_WRITERS: usize = 16;
+
+/// Runs the writers of all streams of a process.
+pub(crate) struct Scheduler {
+    tasks: TaskTracker,
+    /// By journal. A journal is in this map for as long as a task runs its writers.
+    waiting: Mutex<HashMap<Incarnation, WaitingWriters>>,
+}
+
+/// Writers that wait for the next entry of a journal.
+#[derive(Default)]
+struct WaitingWriters {
+    writers: Vec<Writer>,
+    /// Notified when the first has arrived, and when [`EARLY_WRITERS`] have.
+    arrived: Arc<Notify>,
+}
+
+/// A writer that a caller polls. If the caller leaves first, a task finishes it, because other callers may wait for it.
+struct PolledByCaller<'a> {
+    unfinished: Option<BoxFuture<'static, ()>>,
+    tasks: &'a TaskTracker,
+}
+
+impl PolledByCaller<'_> {
+    fn finish(&mut self) -> impl Future<Output = ()> {
+        poll_fn(|context| {
+            // A writer that panics is not put back.
+            let Some(mut writer) = self.unfinished.take() else { return Poll::Ready(()) };
+            let polled = writer.as_mut().poll(context);
+            self.unfinished = polled.is_pending().then_some(writer);
+            polled
+        })
+    }
+}
+
+impl Drop for PolledByCaller<'_> {
+    fn drop(&mut self) {
+        if let Some(writer) = self.unfinished.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            self.tasks.spawn_on(writer, &runtime);
+        }
+    }
+}
+
+impl std::fmt::Debug for Scheduler {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scheduler").finish_non_exhaustive()
+    }
+}
+
+impl Scheduler {
+    pub(crate) fn new(tasks: TaskTracker) -> Self {
+        Self { tasks, waiting: Mutex::default() }
+    }
+
+    /// Makes sure that the queued batches of a stream are written, and waits for the outcome of one.
+    pub(crate) async fn write_until<T>(
+        self: &Arc<Self>,
+        stream: &Arc<impl Writable>,
+        outcome: impl Future<Output = T>,
+    ) -> T {
+        let mut outcome = pin!(outcome);
+        match Writer::claim(stream) {
+            Some(Ready::Now(writer)) => {
+                let mut writer =
+                    PolledByCaller { unfinished: Some(self.clone().run(writer)), tasks: &self.tasks };
+                tokio::select! {
+                    biased;
+                    () = writer.finish() => {}
+                    outcome = &mut outcome => return outcome,
+                }
+            }
+            Some(Ready::AtNextEntry(writer, journal)) => self.wait_for_entry(writer, journal),
+            None => {}
+        }
+        outcome.await
+    }
+
+    /// Makes sure that the queued batches of a stream are written.
+    pub(crate) fn write_in_background(self: &Arc<Self>, stream: &Arc<impl Writable>) {
+        self.schedule(Writer::claim(stream));
+    }
+
+    fn schedule(self: &Arc<Self>, ready: Option<Ready>) {
+        match ready {
+            Some(Ready::Now(writer)) => drop(self.tasks.spawn(self.clone().run(writer))),
+            Some(Ready::AtNextEntry(writer, journal)) => self.wait_for_entry(writer, journal),
+            None => {}
+        }
+    }
+
+    /// Runs a writer until its queue is empty, or until it must wait for a journal.
+    fn run(self: Arc<Self>, mut writer: Writer) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                match writer.commit_next().await {
+                    Some(Ready::Now(next)) => writer = next,
+                    other => return self.schedule(other),
+                }
+            }
+        })
+    }
+
+    fn wait_for_entry(self: &Arc<Self>, writer: Writer, journal: Arc<JournalWriter>) {
+        let mut all = self.waiting.lock();
+        let has_task = all.contains_key(&journal.log.id);
+        let WaitingWriters { writers, arrived } = all.entry(journal.log.id).or_default();
+        writers.push(writer);
+        if !has_task {
+            let task = self.clone().run_with_entries(journal, arrived.clone());
+            drop(all);
+            self.tasks.spawn(task);
+        } else if writers.len() == 1 || writers.len() == EARLY_WRITERS && journal.has_no_interval() {
+            arrived.notify_one();
+        }
+    }
+
+    /// Runs the writers of a journal's streams, for one group each time that it collects an entry. Ends when none is left.
+    async fn run_with_entries(self: Arc<Self>, journal: Arc<JournalWriter>, arrived: Arc<Notify>) {
+        let (id, mut committing) = (journal.log.id, FuturesUnordered::new());
+        loop {
+            if self.count_waiting(id) == 0 {
+                if committing.is_empty() && self.remove_if_empty(id) {
+                    return;
+                }
+                tokio::select! {
+                    biased;
+                    _ = committing.next() => {}
+                    () = arrived.notified() => {}
+                }
+                continue;
+            }
+            let collecting = poll_beside(&mut committing, self.wait_for_start(&journal, &arrived)).await;
+            for writer in self.take_waiting(id) {
+                match writer.has_large_group() {
+                    // The other streams should not wait while its chunk is encoded.
+                    true => self.schedule(Some(Ready::Now(writer))),
+                    false => committing.push(self.commit_once(writer)),
+                }
+            }
+            // Each writer runs until it waits, usually for this entry.
+            poll_beside(&mut committing, ready(())).await;
+            drop(collecting);
+        }
+    }
+
+    /// Waits until a journal collects an entry. Ends earlier if many writers wait, and if the store is slow, because some of them
+    /// may not need the journal.
+    async fn wait_for_start(&self, journal: &Arc<JournalWriter>, arrived: &Notify) -> Option<Collecting> {
+        let many_wait = async {
+            while self.count_waiting(journal.log.id) < EARLY_WRITERS {
+                arrived.notified().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            collecting = journal.next_collection() => collecting.ok(),
+            () = many_wait, if journal.has_no_interval() => None,
+            () = tokio::time::sleep(journal.usual_wait_max()) => None,
+        }
+    }
+
+    /// Commits one group of a writer that shares its task with others.
+    async fn commit_once(self: &Arc<Self>, writer: Writer) {
+        // Many writers would use up the budget of the task. A panic ends one writer only.
+        let ready = AssertUnwindSafe(unconstrained(writer.commit_next())).catch_unwind().await;
+        self.schedule(ready.unwrap_or_default());
+    }
+
+    fn count_waiting(&self, journal: Incarnation) -> usize {
+        self.waiting.lock().get(&journal).map_or(0, |waiting| waiting.writers.len())
+    }
+
+    fn take_waiting(&self, journal: Incarnation) -> Vec<Writer> {
+        self.waiting
+            .lock()
+            .get_mut(&journal)
+            .map(|waiting| std::mem::take(&mut waiting.writers))
+            .unwrap_or_default()
+    }
+
+    /// Forgets a journal, unless a writer waits for it. Returns whether it does.
+    fn remove_if_empty(&self, journal: Incarnation) -> bool {
+        let mut all = self.waiting.lock();
+        all.get(&journal).is_some_and(|waiting| waiting.writers.is_empty()) && all.remove(&journal).is_some()
+    }
+}
+
+/// Waits for `main`. Each time before it polls that, it polls all `others` that can go on.
+async fn poll_beside<T>(
+    others: &mut FuturesUnordered<impl Future<Output = ()>>,
+    main: impl Future<Output = T>,
+) -> T {
+    let mut main = pin!(main);
+    poll_fn(|context| {
+        while let Poll::Ready(Some(())) = others.poll_next_unpin(context) {}
+        main.as_mut().poll(context)
+    })
+    .await
+}

@@ -1,0 +1,111 @@
+//! Decides when a process stops waiting for others and commits the inbox.
+
+use std::time::{Duration, Instant};
+
+use crate::engine::Shared;
+use crate::engine::contention::policy::{Contention, writers};
+use crate::engine::versions::Versions;
+use crate::types::id::random_below;
+use crate::types::time::{Deadline, monotonic};
+
+/// Time in which an epoch is usually closed, in durations of a commit.
+const COMMITS_PER_EPOCH_MAX: u32 = 8;
+
+/// The time at which the process of a submission commits all submissions, unless another process has done so.
+pub(super) struct CommitTimer<'a> {
+    versions: &'a Versions,
+    deadline: Deadline,
+    at: Instant,
+    /// About how many processes wait.
+    pub(super) writers: u64,
+    epoch: u64,
+    /// Since when no epoch was closed.
+    quiet_since: Instant,
+    /// Whether the process has already waited for submissions that are late.
+    has_waited_for_more: bool,
+}
+
+impl<'a> CommitTimer<'a> {
+    pub(super) fn start(
+        versions: &'a Versions,
+        contention: &Contention,
+        epoch: u64,
+        deadline: Deadline,
+    ) -> Self {
+        let writers =
+            versions.known().map_or(0, |known| writers(&known.doc.inbox, versions.shared.clock.now_ms()));
+        let now = monotonic();
+        let mut timer = Self {
+            versions,
+            deadline,
+            at: now,
+            writers,
+            epoch,
+            quiet_since: now,
+            has_waited_for_more: false,
+        };
+        timer.at = now + timer.commit_time() + timer.patience(contention);
+        timer
+    }
+
+    fn commit_time(&self) -> Duration {
+        self.versions.latency().estimate()
+    }
+
+    /// Time until this process commits, if no other one does. `epoch` is the open one.
+    pub(super) fn time_left(&mut self, contention: &Contention, epoch: u64) -> Duration {
+        let now = monotonic();
+        if epoch != self.epoch {
+            (self.epoch, self.quiet_since) = (epoch, now);
+        } else if now.saturating_duration_since(self.quiet_since) > self.commit_time() * COMMITS_PER_EPOCH_MAX
+        {
+            // Nobody commits the inbox, so there are fewer writers than it seemed.
+            (self.writers, self.quiet_since) = (self.writers / 16, now);
+            self.at = self.at.min(now + self.draw(contention).1);
+        }
+        self.at.saturating_duration_since(now)
+    }
+
+    /// Postpones the commit if the inbox has far more or far fewer submissions than expected. Returns whether it does.
+    pub(super) fn postpone_if_unexpected(&mut self, contention: &Contention, submissions: u64) -> bool {
+        if submissions > 2 * (self.writers + 1) {
+            // So many processes wait that most of them must leave it to others.
+            self.writers = submissions;
+            self.quiet_since = monotonic();
+            self.at = self.quiet_since + self.patience(contention);
+            true
+        } else if submissions * 2 <= self.writers && !self.has_waited_for_more {
+            // The others are likely to come in a moment.
+            self.has_waited_for_more = true;
+            self.at = monotonic() + self.commit_time() / 2;
+            true
+        } else {
+            false
+        }
+    }
+
+    /// Starts again, after the commit of another process or an error.
+    pub(super) fn restart(&mut self, contention: &Contention) {
+        let shortest = self.commit_time() / 4 + Duration::from_millis(1);
+        self.at = monotonic() + self.patience(contention).max(shortest);
+    }
+
+    /// Time for which to wait for others.
+    fn patience(&self, contention: &Contention) -> Duration {
+        let (shortest, random) = self.draw(contention);
+        shortest + random
+    }
+
+    /// The shortest time to wait for others, and a random time on top. Both shrink as the deadline comes near.
+    fn draw(&self, contention: &Contention) -> (Duration, Duration) {
+        let Shared { clock, options, .. } = &*self.versions.shared;
+        let Some(known) = self.versions.known() else { return Default::default() };
+        let (shortest, spread) =
+            contention.patience(&known.doc.inbox, self.writers, clock.now_ms(), self.commit_time() * 2);
+        let micros = u64::try_from(spread.as_micros()).unwrap_or(u64::MAX);
+        let random = Duration::from_micros(random_below(micros.max(1)));
+        let left = self.deadline.remaining().as_secs_f64() / options.write_timeout.as_secs_f64();
+        let left = left.min(1.0).powi(2);
+        (shortest.mul_f64(left), random.mul_f64(left))
+    }
+}

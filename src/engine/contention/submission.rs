@@ -1,0 +1,148 @@
+//! A submission of this process, from its upload to its outcome.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::engine::contention::commit_timer::CommitTimer;
+use crate::engine::contention::inbox::InboxReader;
+use crate::engine::contention::policy::Contention;
+use crate::engine::deadline::in_time;
+use crate::engine::error::{Error, Result};
+use crate::engine::objects::upload::{Uploading, discard, finish, start};
+use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
+use crate::engine::versions::{ManifestVersion, Versions};
+use crate::storage::format::inbox::{BatchOutcome, PendingSubmission, SubmissionState};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::key;
+use crate::types::time::Deadline;
+
+/// Why a submission has stopped waiting.
+pub(crate) enum Waited {
+    /// This version has the outcomes of its batches.
+    Decided(Vec<BatchOutcome>, Arc<ManifestVersion>),
+    /// No commit contains it, and none will.
+    Passed,
+    /// It is still open in this version, and this process should commit the inbox now.
+    MustCommit(Arc<ManifestVersion>),
+}
+
+/// Batches of this process in the inbox of their stream. Only a commit that closes an epoch may contain them.
+pub(crate) struct Submission<'a> {
+    versions: &'a Versions,
+    pub(crate) pending: PendingSubmission,
+    key: String,
+    upload: Uploading<()>,
+    deadline: Deadline,
+    timer: CommitTimer<'a>,
+    /// Time between two loads of the manifest.
+    poll_interval: Duration,
+    /// Races for the manifest that this process has lost to direct commits.
+    conflicts: u32,
+    /// Version from which on a busy writer is asked to look into the inbox.
+    hint_at: Option<u64>,
+}
+
+impl<'a> Submission<'a> {
+    /// Starts to upload encoded batches into the inbox of this version.
+    pub(crate) fn upload(
+        versions: &'a Versions,
+        contention: &Contention,
+        base: &Manifest,
+        batches: Bytes,
+        deadline: Deadline,
+    ) -> Self {
+        let pending = PendingSubmission::new(base.header.incarnation, &base.inbox);
+        let key = key::submission(&versions.shared.places.inbox(base), pending.epoch, pending.id);
+        let (store, own_key) = (versions.shared.store.clone(), key.clone());
+        let upload = start(&versions.shared, async move {
+            in_time(deadline, async { Ok(store.put(&own_key, batches).await?) }).await.map(drop)
+        });
+        let timer = CommitTimer::start(versions, contention, pending.epoch, deadline);
+        // Unless several processes use the inbox, a busy writer does not look into it. Such a writer soon reaches this version.
+        let hint_at =
+            versions.known().filter(|_| timer.writers <= 1).map(|known| known.doc.header.version + 2);
+        let poll_interval = versions.latency().estimate();
+        Self { versions, pending, key, upload, deadline, timer, poll_interval, conflicts: 0, hint_at }
+    }
+
+    /// Polls the manifest until it has the outcome, or until this process should commit. Every error is indefinite.
+    pub(crate) async fn wait(&mut self, contention: &mut Contention) -> Result<Waited> {
+        let (versions, deadline) = (self.versions, self.deadline);
+        loop {
+            let known = versions.known_live().ok();
+            let Some(version) =
+                known.filter(|version| version.doc.header.incarnation == self.pending.incarnation)
+            else {
+                return Err(unknown("the stream was deleted before the append was seen to be committed"));
+            };
+            let inbox = &version.doc.inbox;
+            match self.pending.check(inbox) {
+                SubmissionState::Open => {}
+                SubmissionState::Decided(outcomes) => {
+                    let is_own = |(id, _): &(_, _)| *id == self.pending.id;
+                    if let Some(last) =
+                        inbox.closed.last().filter(|last| last.submissions.first().is_some_and(is_own))
+                    {
+                        contention.was_first_in(last.epoch);
+                    }
+                    return Ok(Waited::Decided(outcomes, version));
+                }
+                SubmissionState::Passed => return Ok(Waited::Passed),
+                SubmissionState::Unknown => {
+                    return Err(unknown(
+                        "too many commits followed before the append was seen to be committed",
+                    ));
+                }
+            }
+            if deadline.has_passed() {
+                return Err(unknown("no process has committed the append before the deadline"));
+            }
+            if inbox.epoch == self.pending.epoch
+                && self.hint_at.take_if(|at| version.doc.header.version >= *at).is_some()
+            {
+                send_hint(&versions.shared, &version.doc, Hint::Combine);
+            }
+            let left = self.timer.time_left(contention, inbox.epoch);
+            if left.is_zero() {
+                return Ok(Waited::MustCommit(version));
+            }
+            tokio::time::sleep(left.min(self.poll_interval).min(deadline.remaining())).await;
+            InboxReader { versions, deadline }.try_refresh().await;
+        }
+    }
+
+    /// Postpones the commit if the inbox has far more or far fewer other submissions than expected. Returns whether it does.
+    pub(crate) fn postpone_if_unexpected(&mut self, contention: &Contention, others: usize) -> bool {
+        self.timer.postpone_if_unexpected(contention, others as u64 + 1)
+    }
+
+    /// Remembers that a direct commit came first. After several, asks the busy writer to commit the inbox.
+    pub(crate) fn lost_to_direct_commit(&mut self, base: &Manifest) {
+        self.conflicts += 1;
+        if self.conflicts.is_multiple_of(CONFLICTS_BEFORE_HINT) {
+            send_hint(&self.versions.shared, base, Hint::Combine);
+        }
+    }
+
+    /// Leaves the commit to other processes for a while.
+    pub(crate) fn wait_again(&mut self, contention: &Contention) {
+        self.timer.restart(contention);
+    }
+
+    /// Removes the submission from the inbox, in the background.
+    pub(crate) fn remove(self) {
+        let Self { versions, key, upload, .. } = self;
+        let shared = versions.shared.clone();
+        versions.shared.tasks.spawn(async move {
+            let _ = finish(upload).await;
+            discard(&shared, key);
+        });
+    }
+}
+
+/// Nobody can know whether a submission was or will be committed.
+fn unknown(why: &'static str) -> Error {
+    Error::Indefinite { why, source: None }
+}

@@ -1,0 +1,179 @@
+//! Commits a version of a stream, to its manifest or to a journal.
+
+use std::sync::Arc;
+
+use metrics::counter;
+use tokio::sync::MutexGuard;
+
+use crate::engine::Shared;
+use crate::engine::error::StorageResult;
+use crate::engine::freshness::Ticket;
+use crate::engine::objects::upload::discard;
+use crate::engine::places;
+use crate::engine::versions::attachment::{Base, Destination, keeps_journal};
+use crate::engine::versions::commit_times::CommitTimes;
+use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions, due};
+use crate::runtime::telemetry::{COMMITS, frequent};
+use crate::storage::cas::commit::{Commit, Outcome};
+use crate::storage::cas::document::Versioned;
+use crate::storage::format::{draft::Draft, manifest::Manifest};
+use crate::types::time::Deadline;
+
+/// The right to commit a stream, which one task of a process has at a time.
+pub(crate) struct CommitLock<'a> {
+    versions: &'a Versions,
+    _guard: MutexGuard<'a, ()>,
+}
+
+/// What the store says about a commit.
+struct Written {
+    attempt: Attempt,
+    /// The version after it, with all records that this process did not know; `None` if it must be loaded.
+    current: Option<Arc<ManifestVersion>>,
+}
+
+impl<'a> CommitLock<'a> {
+    pub(super) async fn acquire(versions: &'a Versions) -> Self {
+        Self { versions, _guard: versions.committing.lock().await }
+    }
+
+    /// Tries once to commit a version. Every change of a stream goes through here. An error that is not indefinite means that
+    /// nothing was written.
+    pub(crate) async fn commit(&self, change: Change<'_>) -> StorageResult<Attempt> {
+        let Change { purpose, base, next, deadline } = change;
+        let versions @ Versions { shared, identity, newest, journal, .. } = self.versions;
+        let number = |version: &ManifestVersion| version.doc.header.version;
+        if versions.known().as_deref().map(number) > base.map(number) {
+            return Ok(Attempt::Conflict);
+        }
+
+        // Before: the place, the due marker (I-13), the times (I-32), the journal and the feed marker (I-24) of the next version.
+        let live = base.map(|base| &base.doc).filter(|base| base.header.is_live());
+        if (purpose == Purpose::Append || live.is_none()) && shared.places.is_express(next) {
+            next.set_express();
+        }
+        versions.in_time(deadline, due::renew_marker(shared, identity, live, next)).await?;
+        let may_advance = live.is_some_and(|base| !keeps_journal(purpose, base));
+        let has_advanced =
+            may_advance && versions.in_time(deadline, due::advance_visit(shared, next)).await?;
+        let times = versions.in_time(deadline, CommitTimes::reach(shared, live, next, deadline)).await?;
+        let destination = journal.destination(purpose, live, next);
+        if let Some(at_ms) = times.changed_ms {
+            Box::pin(versions.in_time(deadline, destination.mark(shared, next, at_ms))).await?;
+        }
+
+        let sent = Ticket::take();
+        let written = self.write(&destination, base, next, deadline).await;
+        count(&destination, &written);
+        let Written { attempt, current } = written.inspect_err(|_| newest.doubt())?;
+
+        // After: usage, objects that nothing names any more, and the known version.
+        if attempt == Attempt::Committed {
+            let committed = current.as_ref().map_or(&**next, |current| &current.doc);
+            match destination {
+                Destination::Journal(..) => shared.meter.count_newest_commit(committed),
+                _ => shared.meter.count_change(live, committed),
+            }
+            times.committed(shared, identity.container, &versions.hash).await;
+        }
+        if let Some(base) = live {
+            let unnamed = if attempt == Attempt::Committed { base } else { &**next };
+            if has_advanced && unnamed.has_marker() {
+                discard(shared, unnamed.due.clone());
+            }
+            if attempt == Attempt::Committed {
+                places::discard_replaced(shared, base, next);
+                versions.copies.committed(shared, base, next);
+            }
+        }
+        if current.is_some_and(|current| newest.offer(current)) {
+            // Only calls that came before the PUT was sent: another process may have committed after it.
+            newest.freshness.answer(sent);
+            if attempt == Attempt::Committed {
+                journal.committed(destination);
+            }
+            return Ok(attempt);
+        }
+        newest.doubt();
+        match Box::pin(versions.in_time(deadline, versions.load())).await {
+            Err(error) if attempt == Attempt::Conflict => return Err(error),
+            Err(error) => tracing::debug!(%error, "loading the version after a commit failed"),
+            Ok(()) => {}
+        }
+        Ok(attempt)
+    }
+
+    /// Writes a version to the journal or to the manifest.
+    async fn write(
+        &self,
+        destination: &Destination,
+        base: Option<&ManifestVersion>,
+        next: &mut Draft,
+        deadline: Deadline,
+    ) -> StorageResult<Written> {
+        let versions @ Versions { shared, journal, .. } = self.versions;
+        let keeps_journal = matches!(destination, Destination::ManifestKeepingJournal);
+        if let Some(base) = base.filter(|base| !keeps_journal && base.doc.journal.is_some()) {
+            // No other process may append to the journal, and the next version must have all records from there (I-19).
+            let released = shared.places.unless_moved(Some(base), journal.release(&base.doc, deadline));
+            if versions.in_time(deadline, released).await? != Some(Base::Complete) {
+                return Ok(Written { attempt: Attempt::Conflict, current: None });
+            }
+            if let Destination::Journal(own, addition) = destination {
+                let current = journal.append(own, base, addition.clone(), next, deadline).await?;
+                let attempt = if current.is_some() { Attempt::Committed } else { Attempt::Conflict };
+                return Ok(Written { attempt, current });
+            }
+        }
+        Box::pin(self.write_manifest(destination, base, next, deadline)).await
+    }
+
+    /// Replaces the manifest.
+    async fn write_manifest(
+        &self,
+        destination: &Destination,
+        base: Option<&ManifestVersion>,
+        next: &Manifest,
+        deadline: Deadline,
+    ) -> StorageResult<Written> {
+        let versions @ Versions { identity, newest, journal, .. } = self.versions;
+        versions.spare.clear();
+        let Shared { store, places, options, .. } = &*versions.shared;
+        let (latency, sent) = (places.latency(next.place), Ticket::take());
+        let commit = Commit { id: identity, base, next, limits: &options.manifest_limits, deadline };
+        Ok(match commit.send(&**store, latency).await? {
+            Outcome::Committed(etag) => {
+                latency.observe(sent.taken);
+                // Only the owner knows the records that remain in its journal.
+                let is_owner =
+                    || journal.is_own(next) && versions.own_journal().is_some() && !newest.is_in_doubt();
+                let etag = etag
+                    .filter(|_| !matches!(destination, Destination::ManifestKeepingJournal) || is_owner());
+                let current = etag.map(|etag| Arc::new(Versioned { doc: next.clone(), etag }));
+                Written { attempt: Attempt::Committed, current }
+            }
+            Outcome::Conflict(found) => {
+                if let Some(base) = base {
+                    newest.forget_if_lost(&base.doc, Some(&found.doc));
+                }
+                let current =
+                    Some(Arc::new(versions.accept(found))).filter(|found| found.doc.journal.is_none());
+                Written { attempt: Attempt::Conflict, current }
+            }
+        })
+    }
+}
+
+/// Counts the outcome of a commit.
+fn count(destination: &Destination, written: &StorageResult<Written>) {
+    let outcome = match written.as_ref().map(|written| written.attempt) {
+        Ok(Attempt::Committed) if matches!(destination, Destination::Journal(..)) => {
+            return frequent::JOURNALED_COMMITS.with(|counter| counter.increment(1));
+        }
+        Ok(Attempt::Committed) => "committed",
+        Ok(Attempt::Conflict) => "conflict",
+        Err(error) if error.is_indefinite() => "indefinite",
+        Err(_) => "failed",
+    };
+    counter!(COMMITS, "outcome" => outcome).increment(1);
+}
