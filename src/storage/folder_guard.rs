@@ -3,14 +3,14 @@
 //! After a power failure, the newest entries of such a journal may be only in `.leat/next`. Releases up to `87075dc` do not look there,
 //! and would use their numbers again. All releases read the store record first, and refuse one with a format that they do not know.
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::storage::format::store_record::FOLDER_JOURNAL_FORMAT;
 use crate::storage::{key, startup};
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use crate::store::{ETag, Error, Operation, Result, Store, delegate};
 
 /// A store that raises the format of its record before a journal gets its first entry.
 #[derive(Debug)]
@@ -18,6 +18,8 @@ pub(crate) struct FolderGuard(pub(crate) Arc<dyn Store>);
 
 #[async_trait]
 impl Store for FolderGuard {
+    delegate!(get, get_if_changed, get_range, put, replace, copy, delete, list => self.0);
+
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         if key::journal_entry_number(key) == Some(0) && key::journal_id(key).is_some() {
             let raised = startup::require_format(&*self.0, FOLDER_JOURNAL_FORMAT).await;
@@ -30,37 +32,5 @@ impl Store for FolderGuard {
             raised.map_err(refused)?;
         }
         self.0.create(key, bytes).await
-    }
-
-    async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.0.get(key).await
-    }
-
-    async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        self.0.get_if_changed(key, etag).await
-    }
-
-    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.0.get_range(key, range).await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.0.put(key, bytes).await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.0.replace(key, bytes, etag).await
-    }
-
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.0.copy(from, to).await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.0.delete(key).await
-    }
-
-    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.0.list(query).await
     }
 }

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::storage::{format::store_record::StoreRecord, key};
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, delegate};
 
 /// Reports that an object does not exist only if the store still has its record. A folder that is not mounted answers like one
 /// that has lost everything, and only `leat recover` may give a store up.
@@ -58,6 +58,8 @@ impl Identified {
 
 #[async_trait]
 impl Store for Identified {
+    delegate!(replace => self.inner);
+
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         self.read((Operation::Get, key), Option::is_none, || self.inner.get(key)).await
     }
@@ -80,10 +82,6 @@ impl Store for Identified {
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         self.check(Operation::Create, key).await?;
         self.inner.create(key, bytes).await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.inner.replace(key, bytes, etag).await
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {

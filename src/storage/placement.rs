@@ -14,7 +14,6 @@
 //!
 //! A pointer also has a copy of an earlier version, in case the express store loses its data.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -24,7 +23,7 @@ use crate::storage::feed_marking::mark_shortened;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, Kind, Place};
 use crate::storage::key::{MANIFESTS, all_in_express, in_express};
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, list_all};
+use crate::store::{ETag, Error, Fetched, Listed, Object, Operation, Result, Store, delegate, list_all};
 use crate::types::id::ObjectId;
 
 /// Pointers that a read follows while a manifest moves.
@@ -274,6 +273,8 @@ fn split(etag: &ETag) -> Option<(ObjectId, ETag)> {
 
 #[async_trait]
 impl Store for Placement {
+    delegate!(get_range, put, copy, delete, list => self.inner);
+
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         let found = self.inner.get(key).await?;
         if key.starts_with(MANIFESTS) { self.follow(key, found).await } else { Ok(found) }
@@ -300,32 +301,12 @@ impl Store for Placement {
         Ok(self.follow(key, found).await?.map_or(Fetched::Absent, Fetched::Changed))
     }
 
-    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.inner.get_range(key, range).await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.inner.put(key, bytes).await
-    }
-
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         self.write(key, bytes, None).await
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
         self.write(key, bytes, Some(etag)).await
-    }
-
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.inner.copy(from, to).await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.inner.delete(key).await
-    }
-
-    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.inner.list(query).await
     }
 }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 
 use crate::store::local::file::VERSION_BYTES;
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, StoreUrl};
+use crate::store::{ETag, Error, Fetched, Object, Operation, Result, Store, StoreUrl, delegate};
 
 /// Start of all objects with a checksum.
 const MAGIC: &[u8] = b"LEAT";
@@ -124,6 +124,10 @@ fn content_start(raw: &[u8]) -> Option<usize> {
 
 #[async_trait]
 impl Store for MaybeCopied {
+    delegate!(put, create, replace, copy, delete => self.writable(operation, key)?);
+    // The sizes in a copy are off by the size of a version. Readers use them for figures only.
+    delegate!(list => self.inner);
+
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         match self.inner.get(key).await? {
             Some(object) => self.correct(key, object).await.map(Some),
@@ -146,30 +150,5 @@ impl Store for MaybeCopied {
         let Some(head) = self.read_raw(key, HEAD).await? else { return Ok(None) };
         let start = content_start(&head).unwrap_or(self.copied_start()) as u64;
         self.read_raw(key, range.start.saturating_add(start)..range.end.saturating_add(start)).await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.writable(Operation::Put, key)?.put(key, bytes).await
-    }
-
-    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.writable(Operation::Create, key)?.create(key, bytes).await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.writable(Operation::Replace, key)?.replace(key, bytes, etag).await
-    }
-
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.writable(Operation::Copy, to)?.copy(from, to).await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.writable(Operation::Delete, key)?.delete(key).await
-    }
-
-    /// The sizes in a copy are off by the size of a version. Readers use them for figures only.
-    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.inner.list(query).await
     }
 }

@@ -1,12 +1,11 @@
 //! Wrapper that keeps some objects in a second, faster store.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use crate::store::{Error, ListQuery, Listed, Operation, Result, Store, delegate};
 
 /// Two stores in one: keys with a certain prefix belong to the express store, all others to the main store.
 #[derive(Clone, Debug)]
@@ -39,54 +38,30 @@ impl WithExpress {
         if key.starts_with(self.prefix) { &*self.express } else { &*self.main }
     }
 
-    fn to_change(&self, key: &str) -> Result<&dyn Store> {
-        match self.is_read_only {
-            true => Err(Error::Refused {
+    /// The store that gets a request, unless the request is a write and writes are refused.
+    fn route(&self, operation: Operation, key: &str) -> Result<&dyn Store> {
+        let is_read = matches!(operation, Operation::Get | Operation::GetRange | Operation::List);
+        if self.is_read_only && !is_read {
+            return Err(Error::Refused {
                 operation: Operation::Put,
                 key: key.to_owned(),
                 source: ReadOnly.into(),
-            }),
-            false => Ok(self.of(key)),
+            });
         }
+        Ok(self.of(key))
     }
 }
 
 #[async_trait]
 impl Store for WithExpress {
-    async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.of(key).get(key).await
-    }
-
-    async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        self.of(key).get_if_changed(key, etag).await
-    }
-
-    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.of(key).get_range(key, range).await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.to_change(key)?.put(key, bytes).await
-    }
-
-    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.to_change(key)?.create(key, bytes).await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.to_change(key)?.replace(key, bytes, etag).await
-    }
+    delegate!(get, get_if_changed, get_range, put, create, replace, delete => self.route(operation, key)?);
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
         if from.starts_with(self.prefix) == to.starts_with(self.prefix) {
-            return self.to_change(to)?.copy(from, to).await;
+            return self.route(Operation::Copy, to)?.copy(from, to).await;
         }
         let Some(object) = self.get(from).await? else { return Ok(false) };
         self.put(to, object.bytes).await.map(|_| true)
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.to_change(key)?.delete(key).await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {

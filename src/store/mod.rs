@@ -10,10 +10,12 @@
 //! | `aws`, `credentials` | configuration and credentials from the AWS SDK |
 //! | `aws_client` | signed requests to AWS, for users of this library |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
+//! | `delegate` | macro for the methods that a wrapper passes on unchanged |
 //! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
 //! | `limiter` | fewer requests while S3 throttles |
 //! | `metered` | wrapper that counts requests |
+//! | `pages` | a listing, page by page |
 //! | `partition` | domains of the regions of AWS |
 //! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
@@ -30,6 +32,7 @@ mod aws_client;
 mod classify;
 mod copied;
 mod credentials;
+mod delegate;
 mod explain;
 mod express;
 mod limiter;
@@ -59,6 +62,7 @@ pub use aws::sdk_config;
 pub(crate) use aws::{DEFAULT_REGION, profile_config, service_config};
 pub use aws_client::{AwsClient, AwsError, AwsResponse};
 pub(crate) use copied::is_read_only_copy;
+pub(crate) use delegate::delegate;
 pub(crate) use explain::explain_sdk_error;
 pub use express::WithExpress;
 pub use local::LocalStore;

@@ -1,11 +1,11 @@
 //! Deviations of stores from `If-Match` of S3, and their workarounds.
 
-use std::{fmt, ops::Range, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use crate::store::{ETag, Error, Fetched, Operation, Result, Store, delegate};
 
 // The store record has these marks after the endpoint that was probed, so they never change.
 const UNQUOTED_ETAGS: &str = " +unquoted-etags";
@@ -67,39 +67,9 @@ struct WithWorkarounds {
 
 #[async_trait]
 impl Store for WithWorkarounds {
-    async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.inner.get(key).await
-    }
-
-    async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        self.inner.get_if_changed(key, etag).await
-    }
-
-    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.inner.get_range(key, range).await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.inner.put(key, bytes).await
-    }
-
-    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.inner.create(key, bytes).await
-    }
+    delegate!(get, get_if_changed, get_range, put, create, copy, delete, list => self.inner);
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
         self.quirks.replace(&*self.inner, key, bytes, etag).await
-    }
-
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.inner.copy(from, to).await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.inner.delete(key).await
-    }
-
-    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.inner.list(query).await
     }
 }

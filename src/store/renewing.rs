@@ -1,9 +1,8 @@
 //! Replaces connections and sessions that may have ended without notice.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -11,7 +10,7 @@ use object_store::client::{
 };
 
 use crate::runtime::freeze::Renewed;
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use crate::store::{Error, Operation, Result, Store, delegate};
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, Deadline};
 
@@ -72,41 +71,6 @@ impl<S> Sessions<S> {
     }
 }
 
-#[async_trait]
 impl<S: Store> Store for Sessions<S> {
-    async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.store(Operation::Get, key)?.get(key).await
-    }
-
-    async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        self.store(Operation::Get, key)?.get_if_changed(key, etag).await
-    }
-
-    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.store(Operation::GetRange, key)?.get_range(key, range).await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.store(Operation::Put, key)?.put(key, bytes).await
-    }
-
-    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.store(Operation::Create, key)?.create(key, bytes).await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.store(Operation::Replace, key)?.replace(key, bytes, etag).await
-    }
-
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.store(Operation::Copy, to)?.copy(from, to).await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.store(Operation::Delete, key)?.delete(key).await
-    }
-
-    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.store(Operation::List, &query.prefix)?.list(query).await
-    }
+    delegate!(get, get_if_changed, get_range, put, create, replace, copy, delete, list => self.store(operation, key)?);
 }

@@ -6,7 +6,7 @@ use std::{ops::Range, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, delegate};
 use crate::types::time::Deadline;
 
 /// Longest time for which a request waits for the end of an outage. The SDKs of S2 stop waiting for a response after 5 s.
@@ -72,6 +72,8 @@ where
 
 #[async_trait]
 impl Store for Retrying {
+    delegate!(create, replace, copy, delete => self.inner);
+
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         repeat(OUTAGE_WAIT, (Operation::Get, key), || self.inner.get(key)).await
     }
@@ -89,22 +91,6 @@ impl Store for Retrying {
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         repeat(UNLIMITED, (Operation::Put, key), || self.inner.put(key, bytes.clone())).await
-    }
-
-    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.inner.create(key, bytes).await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.inner.replace(key, bytes, etag).await
-    }
-
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.inner.copy(from, to).await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.inner.delete(key).await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {

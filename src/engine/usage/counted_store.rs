@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::engine::usage::meter::ContainerMeter;
 use crate::storage::key;
-use crate::store::{ETag, Fetched, ListQuery, Listed, Object, Result, Store};
+use crate::store::{ETag, Fetched, ListQuery, Listed, Object, Result, Store, delegate};
 use crate::types::usage::Counter;
 
 /// Store that counts what its requests cost.
@@ -66,6 +66,9 @@ impl CountedStore {
 
 #[async_trait]
 impl Store for CountedStore {
+    // DELETE requests are free.
+    delegate!(delete => self.inner);
+
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         self.read(key);
         let found = self.inner.get(key).await?;
@@ -105,11 +108,6 @@ impl Store for CountedStore {
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
         self.write(to, 0);
         self.inner.copy(from, to).await
-    }
-
-    /// DELETE requests are free.
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.inner.delete(key).await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
