@@ -12,7 +12,7 @@ use crate::storage::damaged::{overwrite, salvage, set_aside};
 use crate::storage::format::journal::{Content, Entry, EntryId, Index};
 use crate::storage::format::salvage::Salvaged;
 use crate::storage::{Error, key};
-use crate::store::{self, ListQuery, Store};
+use crate::store::{self, ListQuery, Pages, Store};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 
@@ -237,39 +237,45 @@ pub(crate) async fn numbers(
     first: u64,
     limit: usize,
 ) -> Result<Vec<u64>> {
-    let start_after = first.checked_sub(1).map(|number| key::journal_entry(id, number));
-    let listed = store.list(ListQuery { prefix: key::journal(id), start_after, limit }).await;
-    Ok(listed
-        .map_err(Error::Store)?
-        .iter()
-        .filter_map(|found| key::journal_entry_number(&found.key))
-        .collect())
+    let page = entry_pages(id, first, limit).next(store).await.map_err(Error::Store)?;
+    Ok(page.iter().flatten().filter_map(|listed| key::journal_entry_number(&listed.key)).collect())
 }
 
 async fn all_numbers(store: &dyn Store, id: Incarnation, first: u64) -> Result<Vec<u64>> {
-    let mut all: Vec<u64> = Vec::new();
-    loop {
-        let page = numbers(store, id, all.last().map_or(first, |last| last + 1), LISTED_MAX).await?;
-        all.extend(&page);
-        if page.len() < LISTED_MAX {
-            return Ok(all);
+    let (mut pages, mut all) = (entry_pages(id, first, LISTED_MAX), Vec::new());
+    while let Some(page) = pages.next(store).await.map_err(Error::Store)? {
+        all.extend(page.iter().filter_map(|listed| key::journal_entry_number(&listed.key)));
+        // The index follows the last entry.
+        if page.last().is_some_and(|last| last.key == key::journal_index(id)) {
+            break;
         }
     }
+    Ok(all)
+}
+
+/// The listing of a journal from entry `first` on.
+fn entry_pages(id: Incarnation, first: u64, limit: usize) -> Pages {
+    let start_after = first.checked_sub(1).map(|number| key::journal_entry(id, number));
+    Pages::new(ListQuery { prefix: key::journal(id), start_after, limit })
 }
 
 /// Ids of all journals: at most one LIST for each.
 pub(crate) async fn ids(store: &dyn Store) -> Result<Vec<Incarnation>> {
     let mut ids = Vec::new();
     for prefix in [key::JOURNALS, key::EXPRESS_JOURNALS] {
-        let mut query =
-            ListQuery { prefix: prefix.to_owned(), start_after: None, limit: LIST_PAGE_NAMES_MAX };
-        loop {
-            let page = store.list(query.clone()).await.map_err(Error::Store)?;
+        let mut pages = Pages::new(ListQuery {
+            prefix: prefix.to_owned(),
+            start_after: None,
+            limit: LIST_PAGE_NAMES_MAX,
+        });
+        while let Some(mut page) = pages.next(store).await.map_err(Error::Store)? {
             ids.extend(page.iter().filter_map(|listed| key::journal_id(&listed.key)));
             ids.dedup();
-            let Some(last) = page.last().filter(|_| page.len() == query.limit) else { break };
-            query.start_after =
-                key::journal_id(&last.key).map(key::journal_index).max(Some(last.key.clone()));
+            if let Some(last) = page.pop()
+                && let Some(id) = key::journal_id(&last.key)
+            {
+                pages.skip_past(key::journal_index(id).max(last.key));
+            }
         }
     }
     Ok(ids)

@@ -341,14 +341,10 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 /// Lists all keys with this prefix, page by page.
 pub async fn list_all(store: &dyn Store, prefix: String) -> Result<Vec<Listed>> {
     const PAGE_KEYS: usize = 1_000;
-    let mut all: Vec<Listed> = Vec::new();
-    loop {
-        let start_after = all.last().map(|listed| listed.key.clone());
-        let page = store.list(ListQuery { prefix: prefix.clone(), start_after, limit: PAGE_KEYS }).await?;
-        let is_last = page.len() < PAGE_KEYS;
+    let mut pages = Pages::new(ListQuery { prefix, start_after: None, limit: PAGE_KEYS });
+    let mut all = Vec::new();
+    while let Some(page) = pages.next(store).await? {
         all.extend(page);
-        if is_last {
-            return Ok(all);
-        }
     }
+    Ok(all)
 }

@@ -10,7 +10,7 @@ use crate::storage::format::catalog_marker::{CREATION_MS_MAX, CatalogMarker};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::storage::lost_stream::LostStream;
-use crate::store::ListQuery;
+use crate::store::{ListQuery, Pages};
 use crate::sweeper::compaction::CONCURRENT_REQUESTS;
 use crate::sweeper::{LIST_KEYS, Result};
 use crate::types::id::Incarnation;
@@ -22,23 +22,24 @@ const PAGES_MAX: usize = 32;
 pub(super) async fn check(engine: &Engine, marker: CatalogMarker, content: &[u8]) -> Result<()> {
     let (basin, store) = (marker.basin, engine.store_of(marker.basin));
     let checked = str::from_utf8(content).ok().filter(|key| key::parse_catalog_entry(basin, key).is_some());
-    let (mut start_after, mut entries) = (checked.map(str::to_owned), Vec::new());
+    let start_after = checked.map(str::to_owned);
+    let mut pages = Pages::new(ListQuery { prefix: key::catalog(basin), start_after, limit: LIST_KEYS });
+    let (mut last_key, mut entries) = (None, Vec::new());
     for _ in 0..PAGES_MAX {
-        let page =
-            store.list(ListQuery { prefix: key::catalog(basin), start_after, limit: LIST_KEYS }).await?;
-        start_after = page.get(LIST_KEYS - 1).map(|last| last.key.clone());
+        let Some(page) = pages.next(&*store).await? else { break };
+        last_key = page.last().map(|last| last.key.clone());
         for listed in page {
             let entry = key::parse_catalog_entry(basin, &listed.key)
                 .filter(|entry| marker.covers(entry.created_at_ms) && !key::is_restored(entry.incarnation));
             entries.extend(entry.map(|entry| (entry, listed.last_modified_ms)));
         }
-        if start_after.is_none() || entries.len() >= LIST_KEYS {
+        if entries.len() >= LIST_KEYS {
             break;
         }
     }
     let check = |(entry, written_ms)| check_entry(engine, basin, entry, written_ms);
     stream::iter(entries).map(Ok).try_for_each_concurrent(CONCURRENT_REQUESTS, check).await?;
-    if let Some(checked) = start_after {
+    if let Some(checked) = last_key.filter(|_| !pages.has_ended()) {
         store.put(&marker.next_step().key(), checked.into()).await?;
     }
     Ok(store.delete(&marker.key()).await?)

@@ -37,7 +37,7 @@ use crate::storage::format::{
     catalog_marker::CatalogMarker, due_marker::DueMarker, identity::Identity, usage::UsageStream,
 };
 use crate::storage::key;
-use crate::store::{ListQuery, Listed, Purpose, Store};
+use crate::store::{ListQuery, Listed, Pages, Purpose, Store};
 use crate::sweeper::{garbage::GRACE_MS, visit::DueStream};
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::id::random_below;
@@ -281,29 +281,26 @@ impl Sweeper {
         let now_ms = self.clock.now_ms();
         let is_due = |listed: &Listed| key::due_at_ms(&listed.key).is_some_and(|at| at <= now_ms);
         let mut due: Vec<Listed> = Vec::new();
-        let (mut start_after, mut may_have_feeds) = (None, false);
-        loop {
-            let query = ListQuery { prefix: key::DUE.to_owned(), start_after, limit: LIST_KEYS };
-            let page = self.store.list(query).await?;
-            start_after = match page.get(LIST_KEYS - 1) {
-                Some(last) if is_due(last) => Some(last.key.clone()),
-                // The sign of feeds and the catalog markers follow those that are not due yet.
-                Some(last) if last.key.as_str() < AFTER_SLOTS => Some(AFTER_SLOTS.to_owned()),
-                Some(last) if last.key.as_str() < key::DUE_CATALOGS => {
-                    Some(format!("{}0", key::DUE_CATALOGS))
-                }
-                _ => None,
-            };
+        let mut may_have_feeds = false;
+        let mut pages =
+            Pages::new(ListQuery { prefix: key::DUE.to_owned(), start_after: None, limit: LIST_KEYS });
+        while let Some(page) = pages.next(&*self.store).await? {
+            let not_due = page.last().filter(|last| !is_due(last)).map(|last| last.key.clone());
             may_have_feeds |= page.iter().any(|listed| listed.key == key::ANY_FEED);
             due.extend(page.into_iter().filter(|l| is_due(l) && !done.contains(&digest(&l.key))));
             if due.len() > limit {
                 due.truncate(limit);
                 return Ok(Due { markers: due, has_more: true, may_have_feeds: true });
             }
-            if start_after.is_none() {
-                return Ok(Due { markers: due, has_more: false, may_have_feeds });
+            match not_due.as_deref() {
+                None => {}
+                // The sign of feeds and the catalog markers follow those that are not due yet.
+                Some(last) if last < AFTER_SLOTS => pages.skip_past(AFTER_SLOTS.to_owned()),
+                Some(last) if last < key::DUE_CATALOGS => pages.skip_past(format!("{}0", key::DUE_CATALOGS)),
+                Some(_) => break,
             }
         }
+        Ok(Due { markers: due, has_more: false, may_have_feeds })
     }
 
     /// Processes a due marker: visits a stream, or continues the deletion of a basin.

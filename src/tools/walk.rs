@@ -111,11 +111,12 @@ pub(crate) async fn unowned_catalogs(
 ) -> Result<(Vec<Incarnation>, usize), Error> {
     // Catalogs are listed first, because they are written after their records.
     let mut catalogs = Vec::new();
-    let mut query = ListQuery { prefix: "catalog/".to_owned(), start_after: None, limit: 1 };
-    while let Some(first) = store.list(query.clone()).await.map_err(Error::Store)?.pop() {
-        let id = first.key.split('/').nth(1).and_then(Incarnation::parse);
-        query.start_after = id.map(|id| key::catalog(id) + "z").max(Some(first.key));
-        catalogs.extend(id);
+    let mut pages = Pages::new(ListQuery { prefix: "catalog/".to_owned(), start_after: None, limit: 1 });
+    while let Some(first) = pages.next(store).await.map_err(Error::Store)?.and_then(|mut page| page.pop()) {
+        if let Some(id) = first.key.split('/').nth(1).and_then(Incarnation::parse) {
+            pages.skip_past((key::catalog(id) + "z").max(first.key));
+            catalogs.push(id);
+        }
     }
     let (mut owned, damaged) = incarnations(store).await?;
     let mut unowned = Vec::new();
