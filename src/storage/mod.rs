@@ -11,6 +11,7 @@
 //! | [`identified`] | tells a store that is not there from one that has lost objects |
 //! | `basin_catalog` | adds missing entries to the list of basins |
 //! | `folder_guard` | keeps earlier releases out of a folder with a journal |
+//! | `index_page` | loads index pages |
 //! | `lost_stream` | recognises streams whose manifest was lost |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 
@@ -23,6 +24,7 @@ pub(crate) mod folder_guard;
 pub mod format;
 pub mod frame;
 pub mod identified;
+pub(crate) mod index_page;
 pub(crate) mod journal_survey;
 pub mod key;
 pub(crate) mod lost_stream;

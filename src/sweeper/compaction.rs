@@ -12,6 +12,7 @@ use crate::storage::format::chunk::{ChunkWriter, read_records};
 use crate::storage::format::expiry::Removable;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::index_page::StoredPage;
 use crate::storage::key::{self, DataClass};
 use crate::store::{Listed, Purpose, Store};
 use crate::sweeper::plan::{Edit, chunks_to_merge, needs_copy};
@@ -389,10 +390,8 @@ pub(crate) async fn load_page(
     incarnation: Incarnation,
     r: &Ref,
 ) -> Result<Arc<Page>> {
-    let key = r.key(hash, incarnation);
-    let object = store.get(&key).await?.ok_or_else(|| Error::Missing(key.clone()))?;
-    let page = Page::decode_named(&object.bytes, incarnation, r);
-    Ok(Arc::new(page.map_err(|e| storage::Error::damaged(key, e))?))
+    let stored = StoredPage::fetch(store, hash, incarnation, r).await?;
+    Ok(Arc::new(stored.decode()?.ok_or(Error::Missing(stored.key))?))
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ use tracing::Instrument;
 use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::hedge::hedged;
-use crate::storage;
 use crate::storage::format::chunk::Encoded;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::index_page::StoredPage;
 use crate::storage::key::{self, DataClass};
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, UPLOAD_AGE_MS_MAX};
@@ -115,11 +115,9 @@ pub(crate) async fn load_page(
     if let Some(page) = shared.objects.page(page.id) {
         return Ok(page);
     }
-    let key = page.key(hash, incarnation);
-    let object = hedged(shared.latency.hedge_after(), || shared.store.get(&key)).await?;
-    let object = object.ok_or(Error::Missing(page.id))?;
-    let loaded = Page::decode_named(&object.bytes, incarnation, page);
-    let loaded = Arc::new(loaded.map_err(|e| storage::Error::damaged(key, e))?);
+    let fetch = || StoredPage::fetch(&*shared.store, hash, incarnation, page);
+    let stored = hedged(shared.latency.hedge_after(), fetch).await?;
+    let loaded = Arc::new(stored.decode()?.ok_or(Error::Missing(page.id))?);
     shared.objects.keep_page(page.id, loaded.clone());
     Ok(loaded)
 }

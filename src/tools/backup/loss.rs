@@ -8,10 +8,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
-use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
 use crate::storage::format::record::{StampedRecord, decode_run};
 use crate::storage::format::{backup::Row, manifest::Manifest};
+use crate::storage::index_page::StoredPage;
 use crate::store::Store;
 use crate::tools::backup::{Error, Result, archive::Archive, archive::missing};
 use crate::types::id::ObjectId;
@@ -176,10 +177,8 @@ pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -
             _ if chunks.is_empty() && removable.contains_all(&r) => {}
             Target::Chunk { .. } => chunks.push(r),
             Target::Page { .. } => {
-                let key = r.key(&version.hash, incarnation);
-                let object = store.get(&key).await?.ok_or_else(|| missing(&key))?;
-                let page = Page::decode_named(&object.bytes, incarnation, &r);
-                newest_first.extend(page.map_err(|why| Error::damaged(&key, why))?.refs.iter().rev());
+                let stored = StoredPage::fetch(store, &version.hash, incarnation, &r).await?;
+                newest_first.extend(stored.decode()?.ok_or_else(|| missing(&stored.key))?.refs.iter().rev());
             }
         }
     }

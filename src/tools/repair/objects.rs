@@ -3,10 +3,10 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::engine::Updated;
-use crate::storage::format::index::{Page, Ref, Target};
-use crate::storage::format::salvage::{self, Salvaged, Slot};
+use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{identity::Identity, manifest::Manifest, placeholder::replace_objects};
-use crate::storage::{self, cas::commit::check_writer};
+use crate::storage::{cas::commit::check_writer, index_page::StoredPage};
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{loose::Loose, writer::Writer};
 use crate::types::{display::count, id::ObjectId};
@@ -78,11 +78,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
             // An intact object may lie under the key of another one.
             used.extend(Some(r.id).filter(|id| !damaged.contains(id)));
             let Target::Page { .. } = r.target else { continue };
-            let key = writer.key(&r);
-            let bytes = store.get(&key).await?.map(|object| object.bytes).unwrap_or_default();
-            let page =
-                Salvaged::read(&bytes, |bytes| Page::decode_named(bytes, stream.header.incarnation, &r));
-            match page.map_err(|why| storage::Error::damaged(key, why))?.into_doc() {
+            match StoredPage::fetch(store, &stream.hash, stream.header.incarnation, &r).await?.salvage()? {
                 Some(page) => {
                     open.extend(&page.refs);
                     pages.insert(r.id, page.refs);
