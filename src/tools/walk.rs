@@ -1,4 +1,4 @@
-//! The walk over the streams of a store, for all commands that need every stream.
+//! Walks over the basins, buckets and streams of a store.
 //!
 //! It only reads, and runs beside writers and sweepers. Its memory does not depend on the number of streams.
 
@@ -82,7 +82,14 @@ impl Container {
         }
     }
 
-    /// Whether its streams can be used. A bucket in state `Deleting` stays if it has any.
+    pub(crate) fn created_at_ms(&self) -> u64 {
+        match self {
+            Self::Basin(basin) => basin.created_at_ms,
+            Self::Bucket(bucket) => bucket.created_at_ms,
+        }
+    }
+
+    /// Whether its streams can be used. A bucket in state `Deleting` is not deleted if it has streams.
     pub(crate) fn is_open(&self) -> bool {
         match self {
             Self::Basin(basin) => basin.header.is_live(),

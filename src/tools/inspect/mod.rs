@@ -9,6 +9,7 @@ mod verify;
 
 use std::{fmt, sync::Arc};
 
+use futures::TryStreamExt;
 use serde::Serialize;
 
 pub use durable::{
@@ -19,17 +20,13 @@ pub(crate) use verify::{Damage, Finding, verify};
 pub use verify::{Problem, Verification};
 
 use crate::engine::{self, Engine, JournalSummary};
-use crate::storage;
-use crate::storage::cas::{document::load, header::State};
-use crate::storage::format::{
-    basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
-    store_record::StoreRecord,
-};
-use crate::storage::key::{self, CatalogEntry, StreamKind};
-use crate::store::{Store, list_all};
+use crate::storage::cas::header::State;
+use crate::storage::format::{identity::Identity, manifest::Manifest, store_record::StoreRecord};
+use crate::storage::{self, key};
+use crate::store::Store;
 use crate::tools::inspect::show::Settings;
-use crate::types::id::Incarnation;
-use crate::types::name::{BucketName, ContainerName, StreamName};
+use crate::tools::walk::{self, Container};
+use crate::types::name::{ContainerName, StreamName};
 use crate::types::time::{Clock, rfc3339};
 
 /// Error of an inspection.
@@ -121,15 +118,6 @@ pub struct Inspector {
     engine: Engine,
 }
 
-/// Basin or bucket document.
-#[derive(PartialEq, Eq)]
-struct Container {
-    incarnation: Incarnation,
-    state: State,
-    created_at_ms: u64,
-    settings: Settings,
-}
-
 impl Inspector {
     /// Creates an inspector for a store and its store record, as returned by [`storage::startup::open`].
     #[must_use]
@@ -166,15 +154,15 @@ impl Inspector {
 
     async fn inspect_store(&self) -> Result<Overview> {
         let (mut basins, mut buckets, mut settings) = (Vec::new(), Vec::new(), Vec::new());
-        for name in self.container_names().await? {
-            let summary = match self.load_container(&name).await {
+        for name in Container::names(&*self.store).await? {
+            let summary = match Container::load(&*self.store, &name).await {
                 Ok(Some(found)) => {
-                    settings.extend((found.state != State::Tombstone).then_some(found.settings));
-                    ContainerSummary::new(&name, found.state, found.created_at_ms)
+                    settings.extend((found.header().state != State::Tombstone).then(|| settings_of(&found)));
+                    summary_of(&found)
                 }
                 Ok(None) => continue,
-                Err(error) if error.is_damage() => ContainerSummary::damaged(&name),
-                Err(error) => return Err(error),
+                Err(error) if error.is_damaged() => ContainerSummary::damaged(&name),
+                Err(error) => return Err(error.into()),
             };
             match name {
                 ContainerName::Basin(_) => basins.push(summary),
@@ -187,11 +175,12 @@ impl Inspector {
     }
 
     async fn inspect_container(&self, name: &ContainerName) -> Result<Overview> {
-        let Container { incarnation, state, created_at_ms, settings } =
-            self.load_existing_container(name).await?;
+        let container = self.load_existing_container(name).await?;
+        let id = container.header().incarnation;
+        let catalog: Vec<_> = walk::objects(&*self.store, &key::catalog(id), None).try_collect().await?;
         let (mut streams, mut damaged_streams) = (Vec::new(), Vec::new());
-        for entry in self.catalog(incarnation).await?.into_iter().flatten() {
-            match self.load_stream(&identity(name, incarnation, &entry.name)).await {
+        for entry in catalog.iter().filter_map(|listed| key::parse_catalog_entry(id, &listed.key)) {
+            match self.load_stream(&container.identity(&entry.name)).await {
                 Ok(Some(manifest)) => {
                     let report = StreamReport::new(&entry.name, &manifest);
                     streams.push(StreamReport { objects: Vec::new(), ..report });
@@ -203,80 +192,26 @@ impl Inspector {
                 Err(error) => return Err(error),
             }
         }
-        let summary = ContainerSummary::new(name, state, created_at_ms);
+        let summary = summary_of(&container);
         let report = ContainerReport { kind: name.kind(), summary, streams, damaged_streams };
-        Ok(Overview { report: Report::Container(report), settings: vec![settings] })
-    }
-
-    /// Loads a basin or bucket. It may be deleted.
-    async fn load_container(&self, name: &ContainerName) -> Result<Option<Container>> {
-        let found = match name {
-            ContainerName::Basin(name) => {
-                let found = load::<BasinRecord>(&*self.store, name).await?;
-                found.map(|found| {
-                    let retention = found.doc.config.default_stream_config.retention_policy;
-                    (found.doc.header, found.doc.created_at_ms, retention.unwrap_or_default().age_secs())
-                })
-            }
-            ContainerName::Bucket(name) => {
-                let found = load::<BucketRecord>(&*self.store, name).await?;
-                found.map(|found| (found.doc.header, found.doc.created_at_ms, None))
-            }
-        };
-        Ok(found.map(|(header, created_at_ms, retention_secs)| Container {
-            incarnation: header.incarnation,
-            state: header.state,
-            created_at_ms,
-            settings: Settings {
-                kind: name.kind(),
-                name: name.as_str().to_owned(),
-                protected: header.is_protected(),
-                retention_secs,
-            },
-        }))
+        Ok(Overview { report: Report::Container(report), settings: vec![settings_of(&container)] })
     }
 
     async fn load_existing_container(&self, name: &ContainerName) -> Result<Container> {
-        let found = self.load_container(name).await?.filter(|found| found.state != State::Tombstone);
+        let found = Container::load(&*self.store, name).await?;
+        let found = found.filter(|found| found.header().state != State::Tombstone);
         found.ok_or_else(|| Error::ContainerNotFound(name.clone()))
     }
 
     async fn load_live_stream(&self, container: &ContainerName, stream: &StreamName) -> Result<Manifest> {
-        let incarnation = self.load_existing_container(container).await?.incarnation;
-        let found = self.load_stream(&identity(container, incarnation, stream)).await?;
+        let identity = self.load_existing_container(container).await?.identity(stream);
+        let found = self.load_stream(&identity).await?;
         let found = found.filter(|manifest| manifest.header.is_live());
         found.ok_or_else(|| Error::StreamNotFound(container.clone(), stream.clone()))
     }
 
     async fn load_stream(&self, identity: &Identity) -> Result<Option<Manifest>> {
         Ok(self.engine.load_stream(identity).await?.map(|found| found.doc.clone()))
-    }
-
-    /// Names of all basins, then of all buckets.
-    async fn container_names(&self) -> Result<Vec<ContainerName>> {
-        let mut names = Vec::new();
-        for key in self.keys(key::BASINS.to_owned()).await? {
-            names.extend(key::parse_basin(&key).map(ContainerName::Basin));
-        }
-        for key in self.keys(key::BUCKETS.to_owned()).await? {
-            let name = key.strip_prefix(key::BUCKETS).and_then(|name| BucketName::try_from(name).ok());
-            names.extend(name.map(ContainerName::Bucket));
-        }
-        Ok(names)
-    }
-
-    /// Entries of the catalog, or the key of an entry that cannot be parsed.
-    async fn catalog(
-        &self,
-        container: Incarnation,
-    ) -> Result<Vec<std::result::Result<CatalogEntry, String>>> {
-        let keys = self.keys(key::catalog(container)).await?.into_iter();
-        Ok(keys.map(|key| key::parse_catalog_entry(container, &key).ok_or(key)).collect())
-    }
-
-    async fn keys(&self, prefix: String) -> Result<Vec<String>> {
-        let listed = list_all(&*self.store, prefix).await.map_err(storage::Error::Store)?;
-        Ok(listed.into_iter().map(|listed| listed.key).collect())
     }
 }
 
@@ -292,10 +227,22 @@ impl From<JournalSummary> for JournalReport {
     }
 }
 
-fn identity(container: &ContainerName, incarnation: Incarnation, stream: &StreamName) -> Identity {
-    let kind = match container {
-        ContainerName::Basin(_) => StreamKind::S2,
-        ContainerName::Bucket(_) => StreamKind::Durable,
+fn summary_of(container: &Container) -> ContainerSummary {
+    ContainerSummary::new(&container.name(), container.header().state, container.created_at_ms())
+}
+
+fn settings_of(container: &Container) -> Settings {
+    let name = container.name();
+    let retention_secs = match container {
+        Container::Basin(basin) => {
+            basin.config.default_stream_config.retention_policy.unwrap_or_default().age_secs()
+        }
+        Container::Bucket(_) => None,
     };
-    Identity { kind, container: incarnation, name: stream.clone() }
+    Settings {
+        kind: name.kind(),
+        name: name.as_str().to_owned(),
+        protected: container.header().is_protected(),
+        retention_secs,
+    }
 }
