@@ -57,7 +57,7 @@ async fn check_entry(
     let is_live = |found: &Manifest| found.header.is_live() && found.header.incarnation == entry.incarnation;
     match load::<Manifest>(&*store, &identity).await {
         Ok(Some(found)) if is_live(&found.doc) => {
-            if found.doc.journal.is_none() || engine.stream(&identity).leave_ended_journal().await.is_ok() {
+            if found.doc.is_self_contained() || engine.stream(&identity).leave_ended_journal().await.is_ok() {
                 return Ok(());
             }
         }

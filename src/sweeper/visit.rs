@@ -277,7 +277,7 @@ impl Sweeper {
         report.orphans_removed += orphans.len() as u64;
         garbage::remove(&*due.store, &orphans, report).await?;
         due.stream.remove_outdated_versions(base).await?;
-        if committed.journal.is_some() {
+        if !committed.is_self_contained() {
             due.stream.leave_ended_journal().await.map_err(|e| due.failed(e))?;
         }
         match base.due == due.key {

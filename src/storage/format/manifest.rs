@@ -232,6 +232,11 @@ impl Manifest {
         self.classes_used & EXPRESS_USED != 0
     }
 
+    /// Whether a reader finds all records through this manifest alone, because it names no journal.
+    pub(crate) fn is_self_contained(&self) -> bool {
+        self.journal.is_none()
+    }
+
     /// Orders the versions of a stream. Commits to a journal do not change the version of the document.
     #[must_use]
     pub fn revision(&self) -> (u64, u64) {
