@@ -1,4 +1,4 @@
-//! Set-up of the log and of the metrics recorder, and the names of all metrics.
+//! Starts the log and the metrics recorder, and names all metrics.
 //!
 //! | Metric | Type | Labels | Meaning |
 //! |---|---|---|---|
@@ -100,6 +100,26 @@ const QUIET_LIBRARIES: [(&str, LevelFilter); 2] =
 /// The library that logs whole requests, with tokens and encryption keys, at the level `trace`.
 const LOGS_REQUESTS: &str = "lambda_runtime";
 
+/// Modules that have moved: the path in an earlier release, and the current path. A filter may name either.
+const MOVED_MODULES: &[(&str, &str)] = &[
+    ("leat::backup", "leat::tools::backup"),
+    ("leat::cpu", "leat::runtime::cpu"),
+    ("leat::freeze", "leat::runtime::freeze"),
+    ("leat::inspect", "leat::tools::inspect"),
+    ("leat::memory", "leat::runtime::memory"),
+    ("leat::progress", "leat::tools::progress"),
+    ("leat::question", "leat::tools::question"),
+    ("leat::recover", "leat::tools::recover"),
+    ("leat::repair", "leat::tools::repair"),
+    ("leat::root_token", "leat::config::root_token"),
+    ("leat::setup", "leat::tools::setup"),
+    ("leat::stores", "leat::config::stores"),
+    ("leat::telemetry", "leat::runtime::telemetry"),
+    ("leat::timeout", "leat::runtime::timeout"),
+    ("leat::transfer", "leat::tools::transfer"),
+    ("leat::walk", "leat::tools::walk"),
+];
+
 /// Whether `filter` is a valid value of `--log`.
 #[must_use]
 pub fn is_filter(filter: &str) -> bool {
@@ -128,8 +148,18 @@ fn parse_filter(filter: &str) -> Option<Targets> {
     modules.insert(0, (LOGS_REQUESTS, default.min(LevelFilter::DEBUG)));
     let quiet = if default <= LevelFilter::INFO { &QUIET_LIBRARIES[..] } else { &[] };
     let quiet = quiet.iter().map(|(library, level)| (*library, (*level).min(default)));
+    let modules = modules.into_iter().map(|(module, level)| (current_path(module), level));
     let filter = Targets::new().with_default(default).with_targets(quiet).with_targets(modules);
     Some(filter.with_target(traces::TARGET, LevelFilter::OFF))
+}
+
+/// The current path of a module that may have moved, or whose parent may have.
+fn current_path(module: &str) -> String {
+    let moved = MOVED_MODULES.iter().find_map(|(earlier, current)| {
+        let rest = module.strip_prefix(earlier).filter(|rest| rest.is_empty() || rest.starts_with("::"))?;
+        Some(format!("{current}{rest}"))
+    });
+    moved.unwrap_or_else(|| module.to_owned())
 }
 
 /// Starts the log on stderr, and traces if there is a collector for them. Call it once per process.
@@ -201,6 +231,18 @@ mod tests {
         for invalid in ["", " ", "info,", "verbose", "leat=loud", "leat="] {
             assert!(!is_filter(invalid), "{invalid}");
         }
+    }
+
+    #[test]
+    fn a_filter_may_name_a_module_by_its_path_in_an_earlier_release() {
+        let logs = |filter: &str, module| {
+            parse_filter(filter).expect("the filter is valid").would_enable(module, &Level::INFO)
+        };
+        for filter in ["leat::backup=info", "leat::backup::run=info", "leat::tools::backup=info"] {
+            assert!(logs(filter, "leat::tools::backup::run"), "{filter}");
+            assert!(!logs(filter, "leat::tools::repair"), "{filter}");
+        }
+        assert!(!logs("info,leat::telemetry=off", "leat::runtime::telemetry::traces"));
     }
 
     #[test]
