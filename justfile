@@ -140,6 +140,10 @@ lint:
     cargo clippy --test conformance -- -D warnings
     RUSTDOCFLAGS='-D warnings' cargo doc --no-deps
 
+# Compare the public Rust items with those of each release, or list those of a new one with `freeze NAME`; needs Python
+public-api *args='check':
+    .ci/public_api.py {{args}}
+
 # Check licences and advisories of dependencies; needs cargo-deny
 deny:
     cargo deny check
