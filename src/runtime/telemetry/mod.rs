@@ -148,18 +148,29 @@ fn parse_filter(filter: &str) -> Option<Targets> {
     modules.insert(0, (LOGS_REQUESTS, default.min(LevelFilter::DEBUG)));
     let quiet = if default <= LevelFilter::INFO { &QUIET_LIBRARIES[..] } else { &[] };
     let quiet = quiet.iter().map(|(library, level)| (*library, (*level).min(default)));
-    let modules = modules.into_iter().map(|(module, level)| (current_path(module), level));
+    let modules = with_current_paths(&modules);
     let filter = Targets::new().with_default(default).with_targets(quiet).with_targets(modules);
     Some(filter.with_target(traces::TARGET, LevelFilter::OFF))
 }
 
-/// The current path of a module that may have moved, or whose parent may have.
-fn current_path(module: &str) -> String {
-    let moved = MOVED_MODULES.iter().find_map(|(earlier, current)| {
-        let rest = module.strip_prefix(earlier).filter(|rest| rest.is_empty() || rest.starts_with("::"))?;
-        Some(format!("{current}{rest}"))
-    });
-    moved.unwrap_or_else(|| module.to_owned())
+/// Adds the current paths of the moved modules that a filter selects by their earlier paths.
+fn with_current_paths(modules: &[(&str, LevelFilter)]) -> Vec<(String, LevelFilter)> {
+    let mut all: Vec<_> = modules.iter().map(|(module, level)| ((*module).to_owned(), *level)).collect();
+    // Of two levels for one path the last counts, so the longer path must come later.
+    all.sort_by_key(|(module, _)| module.len());
+    let moved = |(module, level): (String, LevelFilter)| {
+        let current =
+            MOVED_MODULES.iter().filter_map(|(earlier, current)| match module.strip_prefix(earlier) {
+                Some(rest) => Some(format!("{current}{rest}")),
+                // A filter matches any start of a path: `leat::store` selects `leat::stores`, too.
+                None => (earlier.starts_with(&module) && !current.starts_with(&module))
+                    .then(|| (*current).to_owned()),
+            });
+        let mut paths: Vec<_> = current.collect();
+        paths.push(module);
+        paths.into_iter().map(move |path| (path, level))
+    };
+    all.into_iter().flat_map(moved).collect()
 }
 
 /// Starts the log on stderr, and traces if there is a collector for them. Call it once per process.
@@ -242,6 +253,8 @@ mod tests {
             assert!(logs(filter, "leat::tools::backup::run"), "{filter}");
             assert!(!logs(filter, "leat::tools::repair"), "{filter}");
         }
+        assert!(logs("leat::store=info", "leat::config::stores"));
+        assert!(!logs("leat::stores=off,leat::store=info", "leat::config::stores"));
         assert!(!logs("info,leat::telemetry=off", "leat::runtime::telemetry::traces"));
     }
 
