@@ -53,7 +53,7 @@ mod tools;
 pub mod types;
 
 #[doc(hidden)]
-pub use compat::root::*;
+pub use crate::compat::root::*;
 pub use library::{Basin, Builder, Event, Events, Feed, FeedError, Leat, OpenError, Records, Stream};
 #[doc(inline)]
 pub use service::{Error, Result};

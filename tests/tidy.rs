@@ -245,6 +245,32 @@ fn imports_of_higher_layers_and_forbidden_imports_are_violations() {
 }
 
 #[test]
+fn a_module_may_offer_its_released_items_from_compat() {
+    let tree = [
+        source("src/types/name.rs", "pub use crate::compat::name::*;\n"),
+        source("src/compat/mod.rs", "pub(crate) mod name;\n"),
+        source("src/compat/name.rs", "use crate::types::name::StreamName;\n"),
+    ];
+    assert_eq!(rules::check(&tree), Vec::<String>::new());
+}
+
+#[test]
+fn any_other_use_of_compat_is_a_violation() {
+    for code in [
+        "use crate::compat::store::*;",
+        "pub(crate) use crate::compat::store::*;",
+        "pub use crate::compat::store::AwsClient;",
+        "pub use crate::compat::*;",
+        "pub use crate::{compat::store::*, types::T};",
+        "fn f() { crate::compat::store::g(); }",
+    ] {
+        for path in ["src/store/mod.rs", "src/lib.rs"] {
+            breaks(&rules::check_layers(&source(path, code)), &format!("{path}:2"), "use of `compat`");
+        }
+    }
+}
+
+#[test]
 fn a_crate_outside_its_files_is_a_violation() {
     for (path, code, place, name) in [
         ("src/service/mod.rs", "\nuse http::StatusCode;\n", "src/service/mod.rs:3", "`http`"),

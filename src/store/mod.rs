@@ -8,7 +8,6 @@
 //! | `s3`, `memory`, `local` | backends |
 //! | `adapter`, `classify`, `listing` | common part of the backends that use the `object_store` library |
 //! | `aws`, `credentials` | configuration and credentials from the AWS SDK |
-//! | `aws_client` | signed requests to AWS, for users of this library |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
 //! | `delegate` | macro for the methods that a wrapper passes on unchanged |
 //! | `express` | wrapper that keeps some objects in a second, faster store |
@@ -28,7 +27,6 @@
 
 mod adapter;
 mod aws;
-mod aws_client;
 mod classify;
 mod copied;
 mod credentials;
@@ -59,11 +57,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 pub use aws::sdk_config;
-pub(crate) use aws::{DEFAULT_REGION, profile_config, service_config};
-pub use aws_client::{AwsClient, AwsError, AwsResponse};
+pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config, service_config};
 pub(crate) use copied::is_read_only_copy;
+pub(crate) use credentials::CredentialCache;
 pub(crate) use delegate::delegate;
-pub(crate) use explain::explain_sdk_error;
+pub(crate) use explain::{explain_sdk_error, xml_element};
 pub use express::WithExpress;
 pub use local::LocalStore;
 pub(crate) use local::Purpose;
@@ -83,6 +81,8 @@ pub use s3::S3Options;
 pub(crate) use s3::check_endpoint;
 pub(crate) use secrets::read_secret;
 pub use url::{StoreUrl, open};
+
+pub use crate::compat::store::*;
 
 /// Longest key; the limit of S3.
 pub const KEY_BYTES_MAX: usize = 1_024;

@@ -72,7 +72,17 @@ const IMPURE: [(&str, &str); 11] = [
 /// Third-party crates and parts of `std`, and the only files that may use them.
 const CONFINED: [(&str, &[&str]); 40] = [
     ("axum", &["src/api/*", "src/serve*", "src/library/mod.rs", "src/lambda*"]),
-    ("http", &["src/api/*", "src/serve*", "src/commands/mod.rs", "src/lambda*", "src/store/*"]),
+    (
+        "http",
+        &[
+            "src/api/*",
+            "src/serve*",
+            "src/commands/mod.rs",
+            "src/lambda*",
+            "src/store/*",
+            "src/compat/aws_client.rs",
+        ],
+    ),
     ("http_body", &["src/api/*", "src/serve*", "src/lambda*"]),
     ("http_body_util", &["src/api/*", "src/serve*", "src/lambda*"]),
     ("tower", &["src/api/*", "src/serve*", "src/commands/mod.rs", "src/lambda*"]),
@@ -96,7 +106,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("opentelemetry_otlp", &["src/runtime/telemetry/traces.rs"]),
     ("opentelemetry_sdk", &["src/runtime/telemetry/traces.rs"]),
     ("tracing_opentelemetry", &["src/runtime/telemetry/traces.rs"]),
-    ("object_store", &["src/store/*"]),
+    ("object_store", &["src/store/*", "src/compat/aws_client.rs"]),
     ("lambda_runtime", &["src/lambda*"]),
     ("aws_config", &["src/store/aws.rs"]),
     ("aws_credential_types", &["src/store/*"]),
@@ -156,7 +166,14 @@ fn layer(path: &[String]) -> Option<(usize, &'static str)> {
     layers.filter(|(_, name)| names(path, name)).max_by_key(|(_, name)| name.len())
 }
 
-/// The paths to items of this crate, without the leading `crate`.
+/// Whether a path is in a line `pub use crate::compat::<module>::*;`, by which a module offers its released items.
+fn is_compat_reexport(source: &Source, named: &Named) -> bool {
+    let [first, _module, .., last] = named.segments.as_slice() else { return false };
+    let line = || format!("pubusecrate::{};", named.segments.join("::"));
+    first == "compat" && last == "*" && source.code().get(&named.line) == Some(&line())
+}
+
+/// The paths to items of this crate, without the leading `crate`. Re-exports of `compat` are left out: they are no dependencies.
 fn own_paths(source: &Source) -> Vec<Named> {
     let inside = |mut named: Named| {
         (named.segments.first()? == "crate").then(|| {
@@ -164,7 +181,7 @@ fn own_paths(source: &Source) -> Vec<Named> {
             named
         })
     };
-    source.paths().into_iter().filter_map(inside).collect()
+    source.paths().into_iter().filter_map(inside).filter(|named| !is_compat_reexport(source, named)).collect()
 }
 
 /// Runs every rule.
@@ -226,7 +243,9 @@ pub fn check_layers(source: &Source) -> Vec<String> {
     };
     for named in own_paths(source) {
         let line = named.line;
-        if let Some((target_level, target)) = layer(&named.segments)
+        if names(&named.segments, "compat") && !names(&module, "compat") {
+            broken.push(format!("{path}:{line}: the only allowed use of `compat` is the line `pub use crate::compat::<module>::*;`"));
+        } else if let Some((target_level, target)) = layer(&named.segments)
             && target != own
             && target_level <= level
         {

@@ -1,4 +1,4 @@
-//! Wrapper around the signer of `object_store`, for users of this library.
+//! A client that sends signed requests to AWS.
 //!
 //! Leat itself uses the AWS SDK for all requests that are not about objects, and so should new code.
 
@@ -9,10 +9,8 @@ use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector as _, HttpRequest, ReqwestConnector};
 use object_store::{ClientOptions, CredentialProvider as _};
 
-use crate::store::aws::{DEFAULT_REGION, endpoint, sdk_config};
-use crate::store::credentials::CredentialCache;
-use crate::store::explain::xml_element;
 use crate::store::partition::Partition;
+use crate::store::{CredentialCache, DEFAULT_REGION, endpoint, sdk_config, xml_element};
 use crate::types::{error::root_cause, time::Clock};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
