@@ -10,7 +10,7 @@ use crate::types::{error::ErrorWithCause, time::Clock};
 
 /// Time within which a change of the file takes effect.
 const FILE_AGE_MAX: Duration = Duration::from_secs(1);
-/// The same for a secret. Reading it costs money, and in a function it delays a request.
+/// Time within which a change of the secret takes effect. Reading it costs money, and in a function it delays a request.
 const SECRET_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Who can send requests.

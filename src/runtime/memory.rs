@@ -119,7 +119,7 @@ impl Share {
         }
     }
 
-    /// The same, with a time limit.
+    /// Waits for memory like [`Self::take`], but no longer than `longest`.
     pub async fn take_within(&self, bytes: usize, longest: Duration) -> Result<Held, OutOfMemory> {
         tokio::time::timeout(longest, self.take(bytes)).await.map_err(|_elapsed| OutOfMemory)
     }

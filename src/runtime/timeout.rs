@@ -15,7 +15,7 @@ pub(crate) fn until<F: Future>(deadline: Deadline, step: F) -> Until<F, impl Fn(
     Until { step, time_left: move || deadline.remaining(), timer: None }
 }
 
-/// The same for a time that begins when the step first waits.
+/// Limits a step to a time that begins when the step first waits.
 pub(crate) fn within<F: Future>(time: Duration, step: F) -> Until<F, impl Fn() -> Duration> {
     Until { step, time_left: move || time, timer: None }
 }

@@ -27,7 +27,7 @@ pub(crate) async fn mark_repaired(store: &dyn Store, next: &mut Manifest) -> Res
     }
 }
 
-/// The same for a version that may have lost its newest records. Its feed shows the stream again.
+/// Marks a version that may have lost its newest records, so that its feed shows the stream again.
 pub(crate) async fn mark_shortened(store: &dyn Store, next: &mut Manifest) -> Result<(), Error> {
     if let Some(Membership { feed, created_ms, .. }) = next.header.membership().cloned() {
         show_again(next, feed, created_ms);

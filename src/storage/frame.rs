@@ -195,7 +195,7 @@ pub(crate) fn open_any(kind: Kind, what: &'static str, bytes: &Bytes) -> Result<
     open_as(kind as u8, what, bytes)
 }
 
-/// The same for any kind.
+/// Checks and opens a frame whose kind is given by its number.
 pub(crate) fn open_as(kind: u8, what: &'static str, bytes: &Bytes) -> Result<Opened, Damaged> {
     let damaged = |why: &str| Damaged::new(what, why);
     let header = bytes.get(..8).ok_or_else(|| damaged("too short for a frame"))?;

@@ -67,7 +67,7 @@ impl Survey {
         Self::with_entries(store, id, u64::MAX, |_| ()).await
     }
 
-    /// The same, but from entry `from` on if that is earlier. Passes the readable entries to `each`, in order.
+    /// Surveys a journal, and starts no later than at entry `from`. Passes the readable entries to `each`, in order.
     pub(crate) async fn with_entries(
         store: &dyn Store,
         id: Incarnation,

@@ -396,7 +396,7 @@ pub fn inbox(hash: &StreamHash, incarnation: Incarnation) -> String {
     format!("inbox/{}/{incarnation}/", hash.partition())
 }
 
-/// The same in the express store.
+/// Prefix of the inbox of a stream in the express store.
 #[must_use]
 pub fn express_inbox(hash: &StreamHash, incarnation: Incarnation) -> String {
     format!("{EXPRESS}{}", inbox(hash, incarnation))

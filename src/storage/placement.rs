@@ -198,7 +198,7 @@ impl Placement {
         self.find_unless(key, |_| true).await
     }
 
-    /// The same, but a version in the express store counts only if it `is_usable`.
+    /// Finds a manifest whose version in the express store is missing or fails `is_usable`.
     pub(crate) async fn find_unless(&self, key: &str, is_usable: fn(&Bytes) -> bool) -> Result<Option<Lost>> {
         let Some(object) = self.inner.get(key).await? else { return Ok(None) };
         let Some(pointer) = decode(key, &object.bytes)? else { return Ok(None) };

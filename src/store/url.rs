@@ -53,7 +53,7 @@ impl StoreUrl {
         Some(folder)
     }
 
-    /// The same store, by a URL that stays valid when a symbolic link changes.
+    /// A URL of this store that stays valid when a symbolic link changes.
     pub(crate) fn without_links(&self) -> Self {
         self.folder().map_or_else(|| self.clone(), |folder| Self(Location::File(real_path(folder))))
     }

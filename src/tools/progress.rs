@@ -24,7 +24,7 @@ impl Progress {
         )
     }
 
-    /// The same for a known number of things.
+    /// Shows the progress of an activity with a known number of things.
     pub(crate) fn show_of(activity: &'static str, total: u64, things: &'static str) -> Self {
         let template = format!("{activity}: {{human_pos}} of {{human_len}} {things}{{msg}} ({{eta}} left)");
         Self::with(ProgressBar::new(total), &template)

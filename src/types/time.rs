@@ -282,7 +282,7 @@ pub fn rfc3339(ms: u64) -> String {
     format(i128::from(ms) * 1_000_000)
 }
 
-/// The same for nanoseconds since 1970.
+/// Formats nanoseconds since 1970 as an RFC 3339 time.
 #[must_use]
 pub fn rfc3339_ns(ns: u64) -> String {
     format(ns.into())
@@ -302,7 +302,7 @@ pub fn rfc3339_ms(text: &str) -> Option<u64> {
     Some(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
 }
 
-/// The same in nanoseconds. `None` also for times that do not fit, after the year 2554.
+/// Parses an RFC 3339 time as nanoseconds since 1970. `None` if it is invalid or after the year 2554.
 #[must_use]
 pub fn parse_rfc3339_ns(text: &str) -> Option<u64> {
     let at = time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;

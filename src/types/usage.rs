@@ -58,13 +58,13 @@ counters! {
     StoreBytesWritten = 13 "transfer.write",
     /// Bytes received from the store.
     StoreBytesRead = 14 "transfer.read",
-    /// The same for the express store.
+    /// Requests to the express store that cost as much as a PUT.
     ExpressStoreWrites = 15 "express.requests.write",
-    /// The same for the express store.
+    /// Requests to the express store that cost as much as a GET.
     ExpressStoreReads = 16 "express.requests.read",
-    /// The same for the express store.
+    /// Bytes sent to the express store.
     ExpressStoreBytesWritten = 17 "express.transfer.write",
-    /// The same for the express store.
+    /// Bytes received from the express store.
     ExpressStoreBytesRead = 18 "express.transfer.read",
 
     /// Account operation.

@@ -125,7 +125,7 @@ impl ObjectCache {
         found
     }
 
-    /// The same for a block.
+    /// Loads a block of a chunk, from memory or from the store.
     pub(crate) async fn load_block<E: From<storage::Error>>(
         &self,
         id: ObjectId,

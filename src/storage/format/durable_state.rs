@@ -133,7 +133,7 @@ impl DurableState {
         snapshot_ref.into_iter().chain(self.producers.page.map(|page| page.object))
     }
 
-    /// The same, to change them.
+    /// Mutable refs of the snapshot and the producer page.
     pub(crate) fn objects_mut(&mut self) -> impl Iterator<Item = &mut Ref> {
         let snapshot = self.snapshot_ref.iter_mut().map(|snapshot_ref| &mut snapshot_ref.object);
         snapshot.chain(self.producers.page.iter_mut().map(|page| &mut page.object))

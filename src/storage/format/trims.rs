@@ -31,7 +31,7 @@ impl LogState {
         effective.map(|trim| trim.to).fold(self.trim_point, u64::max)
     }
 
-    /// The same when all trims have taken effect.
+    /// The trim point when all trims have taken effect.
     #[must_use]
     pub fn last_trim(&self) -> u64 {
         self.trimmed_to(u64::MAX)

@@ -33,7 +33,7 @@ pub(super) enum Written {
     Created(Version),
     /// It does not exist and never will, for example because its key is taken.
     Withdrawn,
-    /// The same, because the file system makes no hard links.
+    /// It was not created, because the file system makes no hard links.
     Unsupported,
 }
 

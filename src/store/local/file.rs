@@ -23,7 +23,7 @@ impl Version {
         Self(random())
     }
 
-    /// The same, but it ends with a checksum of the object.
+    /// A new random version that ends with a checksum of the object.
     pub(crate) fn with_checksum(key: &str, content: &[u8]) -> Self {
         Self::fresh().sealed(key, content)
     }

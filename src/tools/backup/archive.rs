@@ -52,7 +52,7 @@ impl Archive {
         Self { store, pack_bytes: PACK_BYTES, shows_progress: false, corrects_bits: true, memory }
     }
 
-    /// The same backup, for a reader to which a flipped bit in a generation or pack is damage.
+    /// A view of this backup that reports a flipped bit in a generation or pack as damage.
     pub(super) fn strict(&self) -> Self {
         Self { corrects_bits: false, ..self.clone() }
     }

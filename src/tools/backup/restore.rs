@@ -50,7 +50,7 @@ impl Restore {
         Ok(Self { archive: archive.clone(), target: target.clone(), selection, generation, is_continued })
     }
 
-    /// The same restore through another connection to its store.
+    /// Continues this restore through another connection to its store.
     pub(crate) fn through(self, target: &Service) -> Self {
         Self { target: target.clone(), ..self }
     }

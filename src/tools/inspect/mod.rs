@@ -135,7 +135,7 @@ impl Inspector {
         Ok(self.overview(container, stream).await?.report)
     }
 
-    /// The same, with retention and protection.
+    /// The report of [`Self::inspect`], with the retention and protection of its basins and buckets.
     pub(crate) async fn overview(
         &self,
         container: Option<&ContainerName>,

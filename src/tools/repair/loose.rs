@@ -176,7 +176,7 @@ impl Loose {
         chunks.into_iter().map(|chunk| chunk.r).collect()
     }
 
-    /// The same for those that lie within the times of a span and have no sequence number.
+    /// The chunks that lie within the times of a span and have no sequence number.
     fn within(&self, span: &Ref) -> Vec<Ref> {
         let numbered: HashSet<_> = self.numbered.iter().map(|r| r.id).collect();
         self.select(|r| {

@@ -64,7 +64,7 @@ impl Rule {
         if form == Form::Filter { rule.with_filter() } else { rule }
     }
 
-    /// The same rule in the form with `Filter`.
+    /// Converts the rule to the form with `Filter`.
     pub(crate) fn with_filter(mut self) -> Self {
         if self.form() == Form::Prefix {
             self.0.filter = Some(LifecycleRuleFilter::builder().set_prefix(self.0.prefix.take()).build());

@@ -112,7 +112,7 @@ pub struct Verification {
     pub records: u64,
     /// Problems found.
     pub problems: Vec<Problem>,
-    /// The same problems, with their causes.
+    /// The problems with their causes.
     #[serde(skip)]
     pub(crate) findings: Vec<Finding>,
 }

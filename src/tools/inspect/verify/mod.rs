@@ -46,7 +46,7 @@ impl Inspector {
         verify(&self.engine, container, stream, Progress::default()).await
     }
 
-    /// The same, with its progress on the terminal.
+    /// Runs [`Self::verify`], and shows its progress on the terminal.
     pub(crate) async fn verify_with_progress(
         &self,
         container: Option<&ContainerName>,
