@@ -1,4 +1,4 @@
-//! The commands of the `leat` program: connects the parts that a command needs, and runs it.
+//! Connects the parts that each command needs, and runs it.
 //!
 //! `main.rs` only calls [`main`], because async code would be compiled again for the program.
 //!

@@ -1,4 +1,4 @@
-//! Loads the root token from a variable, a file or AWS Secrets Manager.
+//! Loads the root token from a variable, file or AWS Secrets Manager.
 
 use std::{path::PathBuf, time::Duration};
 

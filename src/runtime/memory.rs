@@ -1,4 +1,4 @@
-//! Memory budget: what clients can make the process hold, such as request bodies, queued appends and responses.
+//! Memory budget for request bodies, queued appends and responses.
 //!
 //! Each consumer, for example a connection or a stream, may hold as much as is still free. So one that is stuck holds at
 //! most half of the budget, two hold a third each, and there is always some left for others.

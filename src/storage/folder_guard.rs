@@ -1,4 +1,4 @@
-//! Keeps releases that would lose records out of a folder with a journal.
+//! Keeps earlier releases out of a folder with a journal.
 //!
 //! After a power failure, the newest entries of such a journal may be only in `.leat/next`. Releases up to `87075dc` do not look there,
 //! and would use their numbers again. All releases read the store record first, and refuse one with a format that they do not know.

@@ -1,4 +1,4 @@
-//! Tells a store that is not there from one that has lost objects.
+//! Distinguishes an unavailable store from one that has lost objects.
 
 use std::{ops::Range, sync::Arc};
 

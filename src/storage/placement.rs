@@ -1,4 +1,4 @@
-//! Keeps manifests of express streams in the express store, where writes are faster.
+//! Keeps manifests of express streams in the faster express store.
 //!
 //! A manifest has one key, `manifest/…` in the main store. If its newest version is in the express store, a *pointer* lies
 //! under that key. It names the object in the express store. [`Placement`] hides this: it reads and replaces the newest

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 
 use crate::store::{Error, ListQuery, Listed, Operation, Result, Store, delegate};
 
@@ -81,6 +80,8 @@ impl Store for WithExpress {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::store::memory;
 

@@ -1,4 +1,4 @@
-//! Wrapper that repeats failed requests until a short outage of the store has ended.
+//! Wrapper that repeats failed requests during a short outage.
 
 use std::sync::Arc;
 use std::{ops::Range, time::Duration};

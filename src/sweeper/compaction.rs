@@ -1,4 +1,4 @@
-//! Compaction: removes references to old records, merges small chunks, copies chunks to another data class.
+//! Compaction: drops old records, merges small chunks, changes their data class.
 //!
 //! Compaction writes new chunks and index pages and returns edits for the manifest. It neither changes the manifest nor
 //! removes objects.

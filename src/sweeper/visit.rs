@@ -1,4 +1,4 @@
-//! Visits one stream: deletes it, removes its old data, compacts it, and schedules the next visit.
+//! Visits one stream: deletes, trims or compacts it, and reschedules it.
 
 use std::sync::Arc;
 

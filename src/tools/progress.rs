@@ -1,4 +1,4 @@
-//! Progress of a long command: one line on stderr, if that is a terminal.
+//! Shows the progress of a long command on the terminal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! `leat recover`: restores streams whose newest records were lost with the express store.
+//! `leat recover`: restores streams after the loss of the express store.
 //!
 //! The main store has an earlier version of each manifest. It becomes the newest one.
 

@@ -1,4 +1,6 @@
-//! Metrics that each append changes. Looking them up each time would take longer than changing them.
+//! Cached handles of the metrics that each append changes.
+//!
+//! Looking them up each time would take longer than changing them.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Traces in the format of OpenTelemetry: a span for each request and one for each of its store requests.
+//! OpenTelemetry traces, with spans for requests and their store requests.
 //!
 //! Without an endpoint, these spans are disabled and cost nothing. A commit can contain appends of several requests. It
 //! belongs to the trace of the one that has begun it.

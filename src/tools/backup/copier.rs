@@ -1,4 +1,4 @@
-//! Copies one consistent version of a stream into a backup, and compares it with earlier ones.
+//! Copies one consistent version of a stream into a backup.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Decides whether a later state of a stream lacks records of a saved one.
+//! Detects saved records that a later state of a stream lacks.
 //!
 //! The records themselves are compared, so it does not matter what has replaced them: a new stream of that name, a repair, or an old
 //! copy of the manifest. Chunks that both states share are not read, nor saved chunks whose size and times are found in the later state.

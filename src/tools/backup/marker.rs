@@ -1,4 +1,4 @@
-//! The object in a store that names the generation of an unfinished restore.
+//! The marker that names the generation of an unfinished restore.
 //!
 //! ```text
 //! marker := key of the generation  "\n"  time in milliseconds             earlier releases wrote only the key

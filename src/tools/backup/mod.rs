@@ -1,4 +1,4 @@
-//! Backups: dated generations of a store in another one, and restores from them.
+//! Saves dated generations of a store, and restores them.
 //!
 //! | file | content |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! A restore: chooses a generation, and creates its basins, buckets, streams and tokens in a store.
+//! Restores the basins, buckets, streams and tokens of a generation.
 
 use crate::service::Service;
 use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};

@@ -1,4 +1,4 @@
-//! A run of a backup: walks over the store and writes the rows of a generation.
+//! Walks over a store and writes the rows of a generation.
 //!
 //! What the store has lost stays in the backup (I-29). If nothing has taken its place, the new generation gets the row of its parent.
 //! Otherwise it gets the current state, and keeps the generation with the earlier one.

@@ -1,4 +1,4 @@
-//! Backups at an interval, in steps that each fit into an invocation of a function.
+//! Scheduled backups, in steps that each fit into one function invocation.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reads and writes the rows of a generation, one section at a time.
+//! Reads and writes the rows of a generation, section by section.
 
 use std::collections::BTreeMap;
 use std::{ops::Bound, time::Duration};

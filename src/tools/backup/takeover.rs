@@ -1,4 +1,4 @@
-//! Makes it safe to restore in the place of something that was lost.
+//! Prepares a safe restore in the place of lost data.
 //!
 //! A server does not look at the manifest of a stream while it appends in its journal or in the express store, nor at the record of
 //! a basin whose stream it finds. So it would go on acknowledging appends to the lost stream, which no reader sees after the

@@ -1,4 +1,4 @@
-//! `leat inspect`: shows the content of a store and checks it for damage.
+//! `leat inspect`: shows a store and checks it for damage.
 //!
 //! It only reads. A report about a stream describes one version of its manifest.
 

@@ -1,4 +1,6 @@
-//! Repairs feeds. In doubt, a feed shows a change a second time; it never leaves one out.
+//! Repairs feeds.
+//!
+//! In doubt, a feed shows a change a second time; it never leaves one out.
 
 use std::sync::Arc;
 

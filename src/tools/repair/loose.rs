@@ -1,4 +1,4 @@
-//! Finds the records in objects of a stream that no intact ref names.
+//! Finds records in objects that no intact ref names.
 //!
 //! Index pages have sequence numbers. Chunks have only arrival times, and some are duplicates or remains of failed appends.
 
@@ -176,7 +176,7 @@ impl Loose {
         chunks.into_iter().map(|chunk| chunk.r).collect()
     }
 
-    /// The chunks that lie within the times of a span and have no sequence number.
+    /// Selects the chunks that lie within the times of a span and have no sequence number.
     fn within(&self, span: &Ref) -> Vec<Ref> {
         let numbered: HashSet<_> = self.numbered.iter().map(|r| r.id).collect();
         self.select(|r| {

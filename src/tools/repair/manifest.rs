@@ -1,4 +1,6 @@
-//! Replaces damaged or missing manifests: by the original, an earlier version, one made of the chunks, or a tombstone.
+//! Replaces damaged or missing manifests.
+//!
+//! The replacement is the original, an earlier version, one made of the chunks, or a tombstone.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,6 @@
-//! One step of a repair. The same code plans it, without writes, and carries it out.
+//! One step of a repair.
+//!
+//! The same code plans it, without writes, and carries it out.
 
 use bytes::Bytes;
 

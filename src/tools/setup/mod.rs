@@ -1,4 +1,4 @@
-//! `leat setup`: creates or checks a bucket, installs lifecycle rules and tests the store.
+//! `leat setup`: creates, configures and tests a bucket.
 //!
 //! `bucket.rs` has the steps, `client.rs` sends their requests, `plan.rs` decides what to change, `report.rs` prints the
 //! result. `commands.rs` runs the consistency probe, in the same way as for the other commands.

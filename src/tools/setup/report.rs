@@ -1,4 +1,4 @@
-//! Report of `leat setup`: one line for each step, as text or JSON.
+//! Report of `leat setup`, as text or JSON.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,4 @@
-//! The file of an export, which only a complete and durable export replaces.
+//! The export file, replaced only by a complete and durable export.
 
 use std::fs::{self, File, Metadata};
 use std::io;

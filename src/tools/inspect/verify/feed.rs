@@ -1,4 +1,4 @@
-//! Verifies that a feed can go on, and that it finds the changes of each stream.
+//! Verifies that a feed can continue and finds all changes.
 
 use crate::storage::cas::{document::load, header::Document};
 use crate::storage::feed_role::FeedLink;

@@ -1,4 +1,4 @@
-//! Reads all objects and records that the versions of one manifest refer to.
+//! Reads all objects and records that a manifest refers to.
 
 use std::collections::HashSet;
 

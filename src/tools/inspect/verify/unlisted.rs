@@ -1,4 +1,4 @@
-//! Finds streams that have a manifest, but no catalog entry or no container.
+//! Finds streams without a catalog entry or without a container.
 
 use std::collections::{BTreeMap, HashSet};
 
