@@ -31,6 +31,7 @@ use crate::storage::placement::Placement;
 use crate::storage::startup::{self, OpenMode};
 use crate::sweeper::{self, Sweeper};
 use crate::tools::inspect::Inspector;
+use crate::tools::progress::Progress;
 use crate::tools::recover;
 use crate::tools::setup::Setup;
 use crate::types::{error::describe, time::Clock};
@@ -295,7 +296,8 @@ async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode
     let (store, opened) = open(stores, OpenMode::ReadOnly, &Clock::system()).await?;
     let inspector = Inspector::new(Arc::new(Placement::new(store)), opened.record);
     if config.verify {
-        let verification = inspector.verify_with_progress(container, stream).await?;
+        let progress = Progress::show("Verifying", "streams");
+        let verification = inspector.verify_with_progress(container, stream, progress).await?;
         report(config.format, &verification)?;
         return Ok(if verification.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }

@@ -3,6 +3,8 @@
 //! A module offers them with one line, `pub use crate::compat::<module>::*;`. Nothing else imports `compat`.
 
 mod aws_client;
+mod methods;
+mod probe;
 
 /// Modules that were at the top of the crate.
 pub(crate) mod root {
@@ -14,4 +16,5 @@ pub(crate) mod root {
 /// Former items of `store`.
 pub(crate) mod store {
     pub use crate::compat::aws_client::{AwsClient, AwsError, AwsResponse};
+    pub use crate::compat::probe::probe;
 }

@@ -252,13 +252,6 @@ impl UsageError {
     }
 }
 
-impl Config {
-    /// Reads the flags and environment variables of this process. Fails for a command that is no [`Role`].
-    pub fn from_process() -> Result<Self, UsageError> {
-        Invocation::from_process()?.try_into()
-    }
-}
-
 /// Like [`Config`], for all commands of the program.
 #[derive(Debug)]
 pub(crate) struct Invocation {

@@ -72,7 +72,7 @@ pub use metered::{Counts, Metered};
 pub(crate) use pages::Pages;
 pub(crate) use place::{Place, real_path};
 pub(crate) use probe::probe_with_workarounds;
-pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError, probe};
+pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::send_message;
 pub(crate) use quirks::Quirks;
 pub(crate) use response::root_element;

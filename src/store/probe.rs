@@ -86,18 +86,9 @@ fn reason(error: &Error) -> String {
     std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
 }
 
-/// Tests a store and returns the time of its clock.
+/// Tests a store. Returns the time of its clock, and the quirks that the caller must work around.
 ///
 /// The probe writes the object `meta/probe/<id>` and deletes it at the end. `id` must be new for each call.
-pub async fn probe(store: &dyn Store, id: &str, deadline: Deadline) -> Result<u64, ProbeError> {
-    let (store_ms, quirks) = probe_with_workarounds(store, id, deadline).await?;
-    if quirks.needs_unquoted_etags {
-        return Err(ProbeError::RejectsTrueCondition { operation: Operation::Replace });
-    }
-    Ok(store_ms)
-}
-
-/// Like [`probe`], for a caller that works around the returned quirks.
 pub(crate) async fn probe_with_workarounds(
     store: &dyn Store,
     id: &str,
@@ -329,6 +320,7 @@ mod tests {
 
     use super::super::{Fetched, Listed, Object, Result, memory};
     use super::*;
+    use crate::store::probe;
 
     /// Fault of a test store.
     #[derive(Clone, Copy, Debug, PartialEq)]

@@ -68,7 +68,7 @@ fn other_kind(name: &ContainerName) -> &'static str {
 /// Result of an inspection.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Report of [`Inspector::inspect`].
+/// Report on a store, a container or a stream.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum Report {
@@ -94,7 +94,7 @@ impl fmt::Display for Report {
 #[derive(Debug, Serialize)]
 pub(crate) struct Overview {
     #[serde(flatten)]
-    report: Report,
+    pub(crate) report: Report,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     settings: Vec<Settings>,
 }
@@ -127,15 +127,6 @@ impl Inspector {
     }
 
     /// Reports on a stream, on a container if `stream` is `None`, or on the store if both are `None`.
-    pub async fn inspect(
-        &self,
-        container: Option<&ContainerName>,
-        stream: Option<&StreamName>,
-    ) -> Result<Report> {
-        Ok(self.overview(container, stream).await?.report)
-    }
-
-    /// The report of [`Self::inspect`], with the retention and protection of its basins and buckets.
     pub(crate) async fn overview(
         &self,
         container: Option<&ContainerName>,

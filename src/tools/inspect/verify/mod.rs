@@ -38,21 +38,13 @@ use crate::types::name::{ContainerName, StreamName};
 
 impl Inspector {
     /// Reads all records of a stream, of a container if `stream` is `None`, or of the store if both are `None`.
-    pub async fn verify(
-        &self,
-        container: Option<&ContainerName>,
-        stream: Option<&StreamName>,
-    ) -> Result<Verification> {
-        verify(&self.engine, container, stream, Progress::default()).await
-    }
-
-    /// Runs [`Self::verify`], and shows its progress on the terminal.
     pub(crate) async fn verify_with_progress(
         &self,
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
+        progress: Progress,
     ) -> Result<Verification> {
-        verify(&self.engine, container, stream, Progress::show("Verifying", "streams")).await
+        verify(&self.engine, container, stream, progress).await
     }
 }
 

@@ -1,0 +1,33 @@
+//! Methods that Leat itself no longer calls.
+
+use crate::config::{Config, Invocation, UsageError};
+use crate::tools::inspect::{Inspector, Report, Result, Verification};
+use crate::tools::progress::Progress;
+use crate::types::name::{ContainerName, StreamName};
+
+impl Config {
+    /// Reads the flags and environment variables of this process. Fails for a command that is no [`Role`](crate::config::Role).
+    pub fn from_process() -> std::result::Result<Self, UsageError> {
+        Invocation::from_process()?.try_into()
+    }
+}
+
+impl Inspector {
+    /// Reports on a stream, on a container if `stream` is `None`, or on the store if both are `None`.
+    pub async fn inspect(
+        &self,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Report> {
+        Ok(self.overview(container, stream).await?.report)
+    }
+
+    /// Reads all records of a stream, of a container if `stream` is `None`, or of the store if both are `None`.
+    pub async fn verify(
+        &self,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Verification> {
+        self.verify_with_progress(container, stream, Progress::default()).await
+    }
+}
