@@ -329,10 +329,15 @@ pub fn check_cycles(sources: &[Source]) -> Vec<String> {
                 // A parent and its child may import each other.
                 continue;
             };
+            // The parts of a top-level module may be in different layers, with another module between them.
+            let (from, to) = match (common, layer(&source.module), layer(&target.module)) {
+                (0, Some((_, from)), Some((_, to))) => (from, to),
+                _ => (from.as_str(), to.as_str()),
+            };
             let place = format!("{}:{}", source.path, named.line);
             let folder = source.module[..common].join("::");
-            let edges = graphs.entry(folder).or_default().entry(from.clone()).or_default();
-            edges.entry(to.clone()).or_insert(place);
+            let edges = graphs.entry(folder).or_default().entry(from.to_owned()).or_default();
+            edges.entry(to.to_owned()).or_insert(place);
         }
     }
     let mut broken = Vec::new();
