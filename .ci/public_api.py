@@ -331,8 +331,9 @@ def check(crate: Crate) -> bool:
         current = Listing(crate, set(map(subject, released))).lines()
         missing = released - current
         all_missing |= missing
-        print(f"{path.stem}: {len(released)} facts, {len(missing - exceptions)} broken, {len(missing & exceptions)} excepted")
-        for line in sorted(missing - exceptions):
+        broken = sorted(missing - exceptions)
+        print(f"{path.stem}: {len(released)} facts, {len(broken)} broken, {len(missing & exceptions)} excepted")
+        for line in broken:
             print(f"- {line}")
             for changed in sorted(new for new in current - released if subject(new) == subject(line)):
                 print(f"+ {changed}")
