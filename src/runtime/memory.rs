@@ -1,4 +1,4 @@
-//! Memory budget: what clients can make the process hold, such as request bodies, queued appends and responses.
+//! Memory budget for request bodies, queued appends and responses.
 //!
 //! Each consumer, for example a connection or a stream, may hold as much as is still free. So one that is stuck holds at
 //! most half of the budget, two hold a third each, and there is always some left for others.
@@ -119,7 +119,7 @@ impl Share {
         }
     }
 
-    /// The same, with a time limit.
+    /// Waits for memory like [`Self::take`], but no longer than `longest`.
     pub async fn take_within(&self, bytes: usize, longest: Duration) -> Result<Held, OutOfMemory> {
         tokio::time::timeout(longest, self.take(bytes)).await.map_err(|_elapsed| OutOfMemory)
     }

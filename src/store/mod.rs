@@ -8,12 +8,13 @@
 //! | `s3`, `memory`, `local` | backends |
 //! | `adapter`, `classify`, `listing` | common part of the backends that use the `object_store` library |
 //! | `aws`, `credentials` | configuration and credentials from the AWS SDK |
-//! | `aws_client` | signed requests to AWS, for users of this library |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
+//! | `delegate` | macro for the methods that a wrapper passes on unchanged |
 //! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
 //! | `limiter` | fewer requests while S3 throttles |
 //! | `metered` | wrapper that counts requests |
+//! | `pages` | a listing, page by page |
 //! | `partition` | domains of the regions of AWS |
 //! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
@@ -26,10 +27,10 @@
 
 mod adapter;
 mod aws;
-mod aws_client;
 mod classify;
 mod copied;
 mod credentials;
+mod delegate;
 mod explain;
 mod express;
 mod limiter;
@@ -56,10 +57,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 pub use aws::sdk_config;
-pub(crate) use aws::{DEFAULT_REGION, profile_config, service_config};
-pub use aws_client::{AwsClient, AwsError, AwsResponse};
+pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config, service_config};
 pub(crate) use copied::is_read_only_copy;
-pub(crate) use explain::explain_sdk_error;
+pub(crate) use credentials::CredentialCache;
+pub(crate) use delegate::delegate;
+pub(crate) use explain::{explain_sdk_error, xml_element};
 pub use express::WithExpress;
 pub use local::LocalStore;
 pub(crate) use local::Purpose;
@@ -70,7 +72,7 @@ pub use metered::{Counts, Metered};
 pub(crate) use pages::Pages;
 pub(crate) use place::{Place, real_path};
 pub(crate) use probe::probe_with_workarounds;
-pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError, probe};
+pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::send_message;
 pub(crate) use quirks::Quirks;
 pub(crate) use response::root_element;
@@ -79,6 +81,8 @@ pub use s3::S3Options;
 pub(crate) use s3::check_endpoint;
 pub(crate) use secrets::read_secret;
 pub use url::{StoreUrl, open};
+
+pub use crate::compat::store::*;
 
 /// Longest key; the limit of S3.
 pub const KEY_BYTES_MAX: usize = 1_024;
@@ -337,14 +341,10 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 /// Lists all keys with this prefix, page by page.
 pub async fn list_all(store: &dyn Store, prefix: String) -> Result<Vec<Listed>> {
     const PAGE_KEYS: usize = 1_000;
-    let mut all: Vec<Listed> = Vec::new();
-    loop {
-        let start_after = all.last().map(|listed| listed.key.clone());
-        let page = store.list(ListQuery { prefix: prefix.clone(), start_after, limit: PAGE_KEYS }).await?;
-        let is_last = page.len() < PAGE_KEYS;
+    let mut pages = Pages::new(ListQuery { prefix, start_after: None, limit: PAGE_KEYS });
+    let mut all = Vec::new();
+    while let Some(page) = pages.next(store).await? {
         all.extend(page);
-        if is_last {
-            return Ok(all);
-        }
     }
+    Ok(all)
 }

@@ -1,4 +1,4 @@
-//! Progress of a long command: one line on stderr, if that is a terminal.
+//! Shows the progress of a long command on the terminal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +24,7 @@ impl Progress {
         )
     }
 
-    /// The same for a known number of things.
+    /// Shows the progress of an activity with a known number of things.
     pub(crate) fn show_of(activity: &'static str, total: u64, things: &'static str) -> Self {
         let template = format!("{activity}: {{human_pos}} of {{human_len}} {things}{{msg}} ({{eta}} left)");
         Self::with(ProgressBar::new(total), &template)

@@ -1,4 +1,4 @@
-//! The walk over the streams of a store, for all commands that need every stream.
+//! Walks over the basins, buckets and streams of a store.
 //!
 //! It only reads, and runs beside writers and sweepers. Its memory does not depend on the number of streams.
 
@@ -82,7 +82,14 @@ impl Container {
         }
     }
 
-    /// Whether its streams can be used. A bucket in state `Deleting` stays if it has any.
+    pub(crate) fn created_at_ms(&self) -> u64 {
+        match self {
+            Self::Basin(basin) => basin.created_at_ms,
+            Self::Bucket(bucket) => bucket.created_at_ms,
+        }
+    }
+
+    /// Whether its streams can be used. A bucket in state `Deleting` is not deleted if it has streams.
     pub(crate) fn is_open(&self) -> bool {
         match self {
             Self::Basin(basin) => basin.header.is_live(),
@@ -111,11 +118,12 @@ pub(crate) async fn unowned_catalogs(
 ) -> Result<(Vec<Incarnation>, usize), Error> {
     // Catalogs are listed first, because they are written after their records.
     let mut catalogs = Vec::new();
-    let mut query = ListQuery { prefix: "catalog/".to_owned(), start_after: None, limit: 1 };
-    while let Some(first) = store.list(query.clone()).await.map_err(Error::Store)?.pop() {
-        let id = first.key.split('/').nth(1).and_then(Incarnation::parse);
-        query.start_after = id.map(|id| key::catalog(id) + "z").max(Some(first.key));
-        catalogs.extend(id);
+    let mut pages = Pages::new(ListQuery { prefix: "catalog/".to_owned(), start_after: None, limit: 1 });
+    while let Some(first) = pages.next(store).await.map_err(Error::Store)?.and_then(|mut page| page.pop()) {
+        if let Some(id) = first.key.split('/').nth(1).and_then(Incarnation::parse) {
+            pages.skip_past((key::catalog(id) + "z").max(first.key));
+            catalogs.push(id);
+        }
     }
     let (mut owned, damaged) = incarnations(store).await?;
     let mut unowned = Vec::new();

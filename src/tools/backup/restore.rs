@@ -1,4 +1,4 @@
-//! A restore: chooses a generation, and creates its basins, buckets, streams and tokens in a store.
+//! Restores the basins, buckets, streams and tokens of a generation.
 
 use crate::service::Service;
 use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
@@ -50,7 +50,7 @@ impl Restore {
         Ok(Self { archive: archive.clone(), target: target.clone(), selection, generation, is_continued })
     }
 
-    /// The same restore through another connection to its store.
+    /// Continues this restore through another connection to its store.
     pub(crate) fn through(self, target: &Service) -> Self {
         Self { target: target.clone(), ..self }
     }
