@@ -214,7 +214,7 @@ async fn run_lambda(
     let leat = Leat::start(store, stores, clock.clone(), config.service.options, Process::Function);
     leat.allow_receivers(&auth, subscriptions.webhook_hosts, Loopback::Never);
     let service = leat.service().clone();
-    service.set_delivery_queue(Arc::new(lambda::Queue(subscriptions.queue.clone())));
+    service.subscriptions().set_delivery_queue(Arc::new(lambda::Queue(subscriptions.queue.clone())));
     if let Some(queue) = subscriptions.queue.filter(|_| subscriptions.is_delivery_function) {
         Box::pin(lambda::run_deliveries(service, queue, clock, &metrics)).await?;
         return Ok(ExitCode::SUCCESS);
@@ -338,7 +338,7 @@ async fn sweeper(
     let (store, _) = open(stores, mode, &clock).await?;
     let service = Service::new(store, clock, for_stores(Options::default(), stores));
     if let Some(queue) = queue {
-        service.set_delivery_queue(Arc::new(queue));
+        service.subscriptions().set_delivery_queue(Arc::new(queue));
     }
     let SweepConfig { dry_run, visits_max, .. } = config;
     let options = sweeper::Options { dry_run, visits_max, ..sweeper::Options::default() };

@@ -109,7 +109,7 @@ impl Delivery {
     }
 
     async fn container_of(&self, id: Incarnation) -> Result<Option<ContainerName>, Source> {
-        if let Some(feed) = self.service.feed_by_id(id).await? {
+        if let Some(feed) = self.service.feeds().feed_by_id(id).await? {
             return Ok(Some(feed.container().clone()));
         }
         // A reader of the feed may have removed its markers already.
@@ -118,7 +118,8 @@ impl Delivery {
             listed.iter().filter_map(|listed| Some(Entry::parse(&listed.key)?.container)).collect();
         containers.dedup();
         for part in containers.chunks(LOADS_AT_ONCE) {
-            let feeds = join_all(part.iter().map(|container| self.service.open_feed(container))).await;
+            let feeds =
+                join_all(part.iter().map(|container| self.service.feeds().open_feed(container))).await;
             if let Some(feed) = feeds.into_iter().flatten().flatten().find(|feed| feed.id() == id) {
                 return Ok(Some(feed.container().clone()));
             }
@@ -133,7 +134,7 @@ impl Delivery {
             Remaining { due: error.is_outage().then_some(OUTAGE_PAUSE), needs_poll: false }
         });
         let pause = if remaining.needs_poll {
-            let feed = self.service.open_feed(container).await.ok().flatten();
+            let feed = self.service.feeds().open_feed(container).await.ok().flatten();
             let tail = feed.and_then(|feed| feed.stream().known()).map(|known| known.doc.log.next_seq_num);
             remaining.pause(self.polls.lock().next_pause(container, tail))
         } else {

@@ -9,8 +9,10 @@ use futures::{StreamExt, TryStreamExt};
 use quick_cache::sync::Cache;
 
 use crate::runtime::freeze::Stopwatch;
-use crate::service::{Error, Result, Service};
+use crate::service::context::Context;
+use crate::service::error::{Error, Result};
 use crate::storage::{self, key};
+use crate::store::Pages;
 use crate::store::{self, ETag, Fetched, ListQuery};
 use crate::types::access::{AccessToken, IssuedToken};
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
@@ -25,10 +27,6 @@ const ISSUE_ATTEMPTS_MAX: usize = 5;
 /// Tokens that a process remembers.
 const CACHED_MAX: usize = 4_096;
 
-/// Tokens that were loaded recently.
-#[derive(Debug)]
-pub(crate) struct TokenCache(Cache<TokenId, Known>);
-
 /// What the store had for an id at some time.
 #[derive(Clone, Debug)]
 struct Known {
@@ -36,15 +34,21 @@ struct Known {
     found: Option<(ETag, Arc<IssuedToken>)>,
 }
 
-impl Default for TokenCache {
-    fn default() -> Self {
-        Self(Cache::new(CACHED_MAX))
-    }
+/// The access tokens of a store.
+#[derive(Debug)]
+pub(crate) struct AccessTokens {
+    context: Arc<Context>,
+    /// Tokens that were loaded recently.
+    cache: Cache<TokenId, Known>,
 }
 
-impl Service {
+impl AccessTokens {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        Self { context, cache: Cache::new(CACHED_MAX) }
+    }
+
     /// Stores a new token. Its id may be that of an expired one.
-    pub async fn issue_access_token(&self, token: AccessToken, public_key: PublicKey) -> Result<()> {
+    pub(crate) async fn issue_access_token(&self, token: AccessToken, public_key: PublicKey) -> Result<()> {
         let exists = Error::AlreadyExists { kind: "access token", name: token.id.to_string() };
         let key = key::token(&token.id);
         let bytes = IssuedToken { token, public_key }.encode();
@@ -52,15 +56,15 @@ impl Service {
         let mut attempts = 0;
         loop {
             let written = match &expired {
-                None => self.store().create(&key, bytes.clone()).await,
-                Some(etag) => self.store().replace(&key, bytes.clone(), etag).await,
+                None => self.context.store().create(&key, bytes.clone()).await,
+                Some(etag) => self.context.store().replace(&key, bytes.clone(), etag).await,
             };
             let Err(error) = written else { return Ok(()) };
             // Only a read shows whether a token exists, and its public key whether it is the new one.
-            expired = match self.store().get(&key).await? {
+            expired = match self.context.store().get(&key).await? {
                 Some(object) if object.bytes == bytes => return Ok(()),
                 _ if !matches!(error, store::Error::Conflict { .. }) => return Err(error.into()),
-                Some(object) if !decode(&key, &object.bytes)?.token.has_expired(self.now_ms()) => {
+                Some(object) if !decode(&key, &object.bytes)?.token.has_expired(self.context.now_ms()) => {
                     return Err(exists);
                 }
                 found => found.map(|object| object.etag),
@@ -73,62 +77,68 @@ impl Service {
     }
 
     /// Revokes a token. Returns whether it existed.
-    pub async fn revoke_access_token(&self, id: &TokenId) -> Result<bool> {
+    pub(crate) async fn revoke_access_token(&self, id: &TokenId) -> Result<bool> {
         let key = key::token(id);
-        let exists = self.store().get(&key).await?.is_some();
+        let exists = self.context.store().get(&key).await?.is_some();
         if exists {
-            self.store().delete(&key).await?;
+            self.context.store().delete(&key).await?;
         }
-        self.tokens.0.remove(id);
+        self.cache.remove(id);
         Ok(exists)
     }
 
     /// Lists tokens by id. Expired ones are removed.
-    pub async fn list_access_tokens(&self, request: ListRequest<TokenIdPart>) -> Result<Page<AccessToken>> {
+    pub(crate) async fn list_access_tokens(
+        &self,
+        request: ListRequest<TokenIdPart>,
+    ) -> Result<Page<AccessToken>> {
         let ListRequest { prefix, start_after, limit } = request;
-        let mut after = (!start_after.as_str().is_empty()).then(|| key::tokens_after(&start_after));
+        let start_after = (!start_after.as_str().is_empty()).then(|| key::tokens_after(&start_after));
+        // One more than requested shows whether more follow.
+        let page_keys = |found: usize| (limit + 1 - found).min(LIST_PAGE_NAMES_MAX);
+        let mut pages =
+            Pages::new(ListQuery { prefix: key::token_prefix(&prefix), start_after, limit: page_keys(0) });
         let mut items = Vec::new();
-        loop {
-            let keys = (limit + 1 - items.len()).min(LIST_PAGE_NAMES_MAX);
-            let query =
-                ListQuery { prefix: key::token_prefix(&prefix), start_after: after.clone(), limit: keys };
-            let listed = self.store().list(query).await?;
-            let is_last = listed.len() < keys;
-            after = listed.last().map(|last| last.key.clone());
+        while let Some(listed) = pages.next(self.context.store()).await? {
             let loads: Vec<_> = listed.into_iter().map(|listed| self.load_or_remove(listed.key)).collect();
             let found: Vec<_> = futures::stream::iter(loads).buffered(LOADS_AT_ONCE).try_collect().await?;
             let has_prefix = |token: &AccessToken| token.id.as_str().starts_with(prefix.as_str());
             items.extend(found.into_iter().flatten().filter(has_prefix));
-            let has_more = items.len() > limit;
-            if has_more || is_last {
+            if items.len() > limit {
                 items.truncate(limit);
-                return Ok(Page { items, has_more });
+                return Ok(Page { items, has_more: true });
             }
+            pages.set_limit(page_keys(items.len()));
         }
+        Ok(Page { items, has_more: false })
     }
 
     /// Loads a token; `None` if it was revoked meanwhile, or has expired and was removed.
     async fn load_or_remove(&self, key: String) -> Result<Option<AccessToken>> {
-        let Some(object) = self.store().get(&key).await? else { return Ok(None) };
+        let Some(object) = self.context.store().get(&key).await? else { return Ok(None) };
         let token = decode(&key, &object.bytes)?.token;
-        if token.has_expired(self.now_ms()) {
-            self.store().delete(&key).await?;
+        if token.has_expired(self.context.now_ms()) {
+            self.context.store().delete(&key).await?;
             return Ok(None);
         }
         Ok(Some(token))
     }
 
     /// Looks up a token that is neither revoked nor expired. The answer is at most `age_max` old.
-    pub async fn access_token(&self, id: &TokenId, age_max: Duration) -> Result<Option<Arc<IssuedToken>>> {
-        let mut known = self.tokens.0.get(id);
+    pub(crate) async fn access_token(
+        &self,
+        id: &TokenId,
+        age_max: Duration,
+    ) -> Result<Option<Arc<IssuedToken>>> {
+        let mut known = self.cache.get(id);
         if known.as_ref().is_none_or(|known| known.since.elapsed() >= age_max) {
-            let since = Stopwatch::start(self.engine.clock());
+            let since = Stopwatch::start(self.context.engine.clock());
             let found = self.reload_token(id, known.and_then(|known| known.found)).await?;
             known = Some(Known { since, found });
-            self.tokens.0.insert(id.clone(), known.clone().expect("just set"));
+            self.cache.insert(id.clone(), known.clone().expect("just set"));
         }
         let found = known.and_then(|known| known.found).map(|(_, token)| token);
-        Ok(found.filter(|found| !found.token.has_expired(self.now_ms())))
+        Ok(found.filter(|found| !found.token.has_expired(self.context.now_ms())))
     }
 
     async fn reload_token(
@@ -138,8 +148,8 @@ impl Service {
     ) -> Result<Option<(ETag, Arc<IssuedToken>)>> {
         let key = key::token(id);
         let object = match &known {
-            None => self.store().get(&key).await?,
-            Some((etag, _)) => match self.store().get_if_changed(&key, etag).await? {
+            None => self.context.store().get(&key).await?,
+            Some((etag, _)) => match self.context.store().get_if_changed(&key, etag).await? {
                 Fetched::Unchanged => return Ok(known),
                 Fetched::Changed(object) => Some(object),
                 Fetched::Absent => None,

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use crate::engine::{ManifestVersion, Reader};
-use crate::service::FeedReading;
-use crate::service::durable::{self, DurableRef};
+use crate::service::context::Context;
+use crate::service::durable::{self, DurableRef, DurableStreams};
 use crate::service::error::{Result, stream_error};
-use crate::service::{Service, s2::ReadSession};
+use crate::service::feed::{FeedReading, Feeds};
+use crate::service::s2::{ReadSession, Streams};
 use crate::storage::format::durable_state::{DurableState, StreamId};
 use crate::storage::format::manifest::Manifest;
 use crate::types::details::{Description, DurableDetails, RelatedStream, SnapshotDetails, StreamDetails};
@@ -52,38 +53,37 @@ fn describe_durable(manifest: &Manifest, durable: &DurableState) -> DurableDetai
     }
 }
 
-impl Service {
-    /// Returns the details of a stream of a basin. Those of a feed that cannot collect describe its stored events.
-    pub async fn stream_details(&self, basin: &BasinName, name: &StreamName) -> Result<StreamDetails> {
-        Ok(self.describe_stream(basin, name).await?.details)
+/// Describes streams of both kinds.
+#[derive(Clone, Copy)]
+pub(crate) struct Details<'a> {
+    pub(super) context: &'a Context,
+    pub(super) feeds: &'a Feeds,
+    pub(super) streams: &'a Streams,
+    pub(super) durable: &'a DurableStreams,
+}
+
+impl Details<'_> {
+    pub(crate) async fn describe_stream(self, basin: &BasinName, name: &StreamName) -> Result<Description> {
+        self.describe(self.streams.live_stream(basin, name).await?.1).await
     }
 
-    /// Returns the details of a Durable Stream. Does not renew its lifetime.
-    pub async fn durable_details(&self, target: &DurableRef) -> durable::Result<StreamDetails> {
-        Ok(self.describe_durable(target).await?.details)
+    pub(crate) async fn describe_durable(self, target: &DurableRef) -> durable::Result<Description> {
+        Ok(self.describe(self.durable.usable_stream(target).await?.1).await?)
     }
 
-    pub(crate) async fn describe_stream(&self, basin: &BasinName, name: &StreamName) -> Result<Description> {
-        self.describe(self.live_stream(basin, name).await?.1).await
-    }
-
-    pub(crate) async fn describe_durable(&self, target: &DurableRef) -> durable::Result<Description> {
-        Ok(self.describe(self.usable_stream(target).await?.1).await?)
-    }
-
-    async fn describe(&self, version: Arc<ManifestVersion>) -> Result<Description> {
-        let (version, feed_problems) = self.with_problems(version).await?;
-        Ok(Description { details: describe(&version.doc, self.now_ms()), feed_problems })
+    async fn describe(self, version: Arc<ManifestVersion>) -> Result<Description> {
+        let (version, feed_problems) = self.feeds.with_problems(version).await?;
+        Ok(Description { details: describe(&version.doc, self.context.now_ms()), feed_problems })
     }
 
     /// Reads the messages of a Durable Stream as records. Does not renew its lifetime.
-    pub async fn durable_records(
-        &self,
+    pub(crate) async fn durable_records(
+        self,
         target: &DurableRef,
         request: ReadRequest,
     ) -> durable::Result<ReadSession> {
-        let (stream, version) = self.usable_stream(target).await?;
-        let (version, feed) = FeedReading::begin_at(self, version, &request).await?;
+        let (stream, version) = self.durable.usable_stream(target).await?;
+        let (version, feed) = FeedReading::begin_at(self.feeds, version, &request).await?;
         let start = stream.resolve_start(&version, &request).await;
         let start = start.map_err(|error| stream_error(&target.name, error))?;
         Ok(ReadSession::new(Reader::new(stream, version, start), None, request).of_feed(feed))

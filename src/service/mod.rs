@@ -1,17 +1,26 @@
 //! The service: operations on basins, buckets, streams and records, for every API.
 //!
-//! `s2` holds basins, streams and records; `durable` holds buckets and Durable Streams; `lifecycle` is the protocol by which
-//! both create and end streams; `access_tokens` issues and revokes tokens; `usage` is what the metrics are made of; `details`
-//! describes streams of both kinds; `protection` refuses removals; `feed` orders the changes of all streams of a basin or bucket.
+//! [`Service`] is a handle on the parts below, and `operations` has its public methods. A part uses only those in lower rows.
+//!
+//! | module | content |
+//! |---|---|
+//! | `subscriptions`, `details`, `restore`, `transfer` | deliveries; descriptions of streams; backups; export and import |
+//! | `s2`, `durable`, `usage` | basins, streams and records; buckets and Durable Streams; figures for metrics |
+//! | `feed` | orders the changes of all streams of a basin or bucket |
+//! | `lifecycle`, `access_tokens`, `readiness` | creates and ends streams of both kinds; tokens; health checks |
+//! | `context` | the engine and the settings |
+//! | `error` | errors |
 
 mod access_tokens;
+mod context;
 mod details;
 pub mod durable;
 mod error;
 pub(crate) mod feed;
 mod lifecycle;
-mod protection;
+mod operations;
 mod readiness;
+mod restore;
 pub mod s2;
 pub mod subscriptions;
 mod transfer;
@@ -19,34 +28,38 @@ pub mod usage;
 
 use std::{sync::Arc, time::Duration};
 
-use quick_cache::sync::Cache;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use error::stream_error;
 pub use error::{Error, Result, Source};
-pub(crate) use feed::{Feed, FeedReading};
-pub(crate) use feed::{Notice, Scanned, Selection, View};
-pub(crate) use lifecycle::end::EntryState;
-pub(crate) use lifecycle::restore::Restoration;
-pub(crate) use transfer::EmptyStream;
+pub(crate) use feed::{Notice, Selection, View};
+pub(crate) use lifecycle::{EntryState, live_version};
+pub(crate) use restore::Restoration;
+pub(crate) use transfer::{EmptyStream, append_messages, read_version};
 
 use crate::engine::{self, Engine, Stream};
-use crate::runtime::memory::{Budget, Share};
+use crate::runtime::memory::Budget;
+use crate::service::access_tokens::AccessTokens;
+use crate::service::context::Context;
+use crate::service::details::Details;
+use crate::service::durable::DurableStreams;
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::Lifecycle;
+use crate::service::lifecycle::container::Containers;
 use crate::service::readiness::Readiness;
-use crate::service::usage::{Prices, UsageWriter};
-use crate::storage::basin_catalog::BasinCatalog;
-use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, catalog_marker::CatalogMarker};
+use crate::service::restore::Restore;
+use crate::service::s2::{BasinDeletion, Basins, CreationRate, Records, Streams};
+use crate::service::subscriptions::Subscriptions;
+use crate::service::transfer::Transfer;
+use crate::service::usage::{Prices, Usage};
+use crate::storage::format::basin::BasinRecord;
+use crate::storage::format::bucket::BucketRecord;
 use crate::store::Store;
 use crate::types::access::Operation;
-use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
-use crate::types::time::{Clock, Deadline};
-use crate::types::{config::StorageClass, id::Incarnation};
+use crate::types::config::StorageClass;
+use crate::types::name::{ContainerName, StreamName};
+use crate::types::time::Clock;
 
-/// Basins whose incarnations are cached, and as many buckets.
-const CONTAINERS_CACHED_MAX: usize = 4_096;
-
-/// Feeds whose positions stay in memory.
-const FEEDS_CACHED_MAX: usize = 256;
 /// Longest time for finding out who writes a stream.
 const WRITERS_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -90,81 +103,100 @@ pub struct Writers {
 /// Handle of the service. Clones share everything.
 #[derive(Clone, Debug)]
 pub struct Service {
-    engine: Engine,
-    default_storage_class: StorageClass,
-    accepts_express: bool,
-    /// Incarnations of open basins: see `Container::cache`.
-    basins: Arc<Cache<BasinName, Incarnation>>,
-    basin_catalog: Arc<BasinCatalog>,
-    /// Incarnations of open buckets.
-    buckets: Arc<Cache<BucketName, Incarnation>>,
-    /// Feeds that were used recently.
-    feeds: Arc<Cache<Incarnation, Arc<Feed>>>,
-    /// Memory for large steps of their collections. As one consumer, they take at most half of the budget.
-    feed_memory: Share,
-    /// What this handle shows of feeds.
-    view: View,
-    /// Catalog markers that are known to exist.
-    catalog_markers: Arc<Cache<CatalogMarker, ()>>,
-    /// Streams that reads have created.
-    creations_by_reads: Arc<s2::CreationRate>,
-    /// Access tokens that were used recently.
-    tokens: Arc<access_tokens::TokenCache>,
-    /// Health checks of the store.
+    parts: Arc<Parts>,
+}
+
+/// The parts of the service. Those that can read feeds have the rights of one caller: see [`View`].
+#[derive(Debug)]
+struct Parts {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
+    lifecycle: Arc<Lifecycle>,
+    tokens: Arc<AccessTokens>,
     readiness: Arc<Readiness>,
-    subscriptions: Arc<subscriptions::Shared>,
-    usage: Arc<UsageWriter>,
-    prices: Prices,
-    /// Deletions of basins and collections of feeds, which continue after their answer.
-    tasks: TaskTracker,
+    usage: Arc<Usage>,
+    basins: Arc<Basins>,
+    feeds: Feeds,
+    streams: Streams,
+    records: Records,
+    durable: DurableStreams,
+    subscriptions: Subscriptions,
 }
 
 impl Service {
     /// A service over this store.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, clock: Clock, options: Options) -> Self {
-        Self {
-            usage: Arc::new(UsageWriter::new(options.usage_interval, clock.now_ms())),
-            prices: options.prices,
-            creations_by_reads: Arc::new(s2::CreationRate::new(&clock)),
-            feed_memory: options.engine.memory.share(),
-            engine: Engine::new(store, clock, options.engine),
-            default_storage_class: options.default_storage_class,
-            accepts_express: options.accepts_express,
-            basins: Arc::new(Cache::new(CONTAINERS_CACHED_MAX)),
-            basin_catalog: Arc::default(),
-            buckets: Arc::new(Cache::new(CONTAINERS_CACHED_MAX)),
-            catalog_markers: Arc::new(Cache::new(CONTAINERS_CACHED_MAX)),
-            feeds: Arc::new(Cache::new(FEEDS_CACHED_MAX)),
-            view: View::All,
-            tokens: Arc::default(),
-            readiness: Arc::default(),
-            subscriptions: Arc::default(),
-            tasks: TaskTracker::new(),
-        }
+        let Options { default_storage_class, accepts_express, usage_interval, prices, engine } = options;
+        let creations_by_reads = Arc::new(CreationRate::new(&clock));
+        let (engine, tasks) = (Engine::new(store, clock, engine), TaskTracker::new());
+        let context = Arc::new(Context { engine, default_storage_class, accepts_express, tasks });
+        let containers = Arc::new(Containers::new(context.clone()));
+        let lifecycle = Arc::new(Lifecycle::new(context.clone(), containers.clone()));
+        let feeds = Feeds::new(lifecycle.clone());
+        let streams = Streams::new(&lifecycle, feeds.clone());
+        let durable = DurableStreams::new(&lifecycle, feeds.clone());
+        let parts = Parts {
+            tokens: Arc::new(AccessTokens::new(context.clone())),
+            readiness: Arc::new(Readiness::new(context.clone())),
+            usage: Arc::new(Usage::new(context.clone(), containers.clone(), usage_interval, prices)),
+            basins: Arc::new(Basins::new(context.clone(), containers.clone())),
+            records: Records::new(streams.clone(), creations_by_reads),
+            subscriptions: Subscriptions::new(&lifecycle, feeds.clone(), durable.clone()),
+            context,
+            containers,
+            lifecycle,
+            feeds,
+            streams,
+            durable,
+        };
+        Self { parts: Arc::new(parts) }
+    }
+
+    /// A handle for a caller with other rights to read feeds. It shares all state with this one.
+    pub(crate) fn with_view(&self, view: View) -> Self {
+        let own = &*self.parts;
+        let feeds = own.feeds.with_view(view);
+        let streams = Streams::new(&own.lifecycle, feeds.clone());
+        let durable = DurableStreams::new(&own.lifecycle, feeds.clone());
+        let parts = Parts {
+            context: own.context.clone(),
+            containers: own.containers.clone(),
+            lifecycle: own.lifecycle.clone(),
+            tokens: own.tokens.clone(),
+            readiness: own.readiness.clone(),
+            usage: own.usage.clone(),
+            basins: own.basins.clone(),
+            records: own.records.with_streams(streams.clone()),
+            subscriptions: own.subscriptions.with_readers(feeds.clone(), durable.clone()),
+            feeds,
+            streams,
+            durable,
+        };
+        Self { parts: Arc::new(parts) }
     }
 
     /// Completes when no deletion of a basin runs in the background.
     pub async fn finish(&self) {
-        self.tasks.close();
-        self.tasks.wait().await;
+        self.parts.context.tasks.close();
+        self.parts.context.tasks.wait().await;
     }
 
     /// Completes when nothing runs in the background: no deletion, upload, poller or writer.
     pub async fn wait_until_idle(&self) {
         self.finish().await;
-        self.engine.wait_until_idle().await;
+        self.parts.context.engine.wait_until_idle().await;
     }
 
     /// Ends the journal of this process, so that other processes can use its streams at once.
     pub async fn close_journal(&self) {
-        self.engine.close_journal().await;
+        self.parts.context.engine.close_journal().await;
     }
 
     /// Waits until this process opens another journal. Yields the URLs of the other servers that are writing one.
     pub async fn other_servers(&self) -> Result<Vec<String>> {
-        self.engine.journal_opened().await;
-        Ok(self.engine.find_servers().await?)
+        self.parts.context.engine.journal_opened().await;
+        Ok(self.parts.context.engine.find_servers().await?)
     }
 
     /// Finds out who writes a stream. Loads it only for an append, which needs it anyway.
@@ -174,7 +206,7 @@ impl Service {
         container: &ContainerName,
         name: &StreamName,
     ) -> Writers {
-        let is_busy = self.engine.is_busy();
+        let is_busy = self.parts.context.engine.is_busy();
         let find = |stream: Arc<Stream>| async move {
             // A busy server knows the others, and does not need the owner.
             if operation == Operation::Append && !is_busy {
@@ -184,12 +216,20 @@ impl Service {
         };
         let find = async {
             match container {
-                ContainerName::Basin(basin) => {
-                    self.call_stream::<BasinRecord, _, _>(basin, name, find).await.ok()?.done()
-                }
-                ContainerName::Bucket(bucket) => {
-                    self.call_stream::<BucketRecord, _, _>(bucket, name, find).await.ok()?.done()
-                }
+                ContainerName::Basin(basin) => self
+                    .parts
+                    .containers
+                    .call_stream::<BasinRecord, _, _>(basin, name, find)
+                    .await
+                    .ok()?
+                    .done(),
+                ContainerName::Bucket(bucket) => self
+                    .parts
+                    .containers
+                    .call_stream::<BucketRecord, _, _>(bucket, name, find)
+                    .await
+                    .ok()?
+                    .done(),
             }
         };
         let found = tokio::time::timeout(WRITERS_TIMEOUT, find).await.ok().flatten();
@@ -199,43 +239,80 @@ impl Service {
     /// Memory budget for what clients make the process hold.
     #[must_use]
     pub fn memory(&self) -> &Budget {
-        &self.engine.options().memory
+        &self.parts.context.engine.options().memory
     }
 
     /// Storage class of streams whose configuration names none.
     #[must_use]
     pub fn default_storage_class(&self) -> StorageClass {
-        self.default_storage_class
+        self.parts.context.default_storage_class
     }
 
     /// Whether appends to streams of class `express` are faster than others.
     #[must_use]
     pub fn has_express_store(&self) -> bool {
-        self.engine.options().has_express_store
-    }
-
-    /// Rejects a storage class that this server does not accept.
-    fn check_class(&self, class: Option<StorageClass>) -> Result<()> {
-        if class == Some(StorageClass::Express) && !self.accepts_express {
-            let message = "storage_class `express` is not available here, because there is no express store: use `standard`";
-            return Err(Error::Invalid(message.to_owned()));
-        }
-        Ok(())
+        self.parts.context.engine.options().has_express_store
     }
 
     pub(crate) fn engine(&self) -> &Engine {
-        &self.engine
+        &self.parts.context.engine
     }
 
-    fn store(&self) -> &dyn Store {
-        &**self.engine.store()
+    pub(crate) fn containers(&self) -> &Containers {
+        &self.parts.containers
     }
 
-    fn now_ms(&self) -> u64 {
-        self.engine.clock().now_ms()
+    pub(crate) fn lifecycle(&self) -> &Lifecycle {
+        &self.parts.lifecycle
     }
 
-    fn deadline(&self) -> Deadline {
-        Deadline::after(self.engine.options().write_timeout)
+    pub(crate) fn readiness(&self) -> &Readiness {
+        &self.parts.readiness
+    }
+
+    pub(crate) fn basins(&self) -> &Basins {
+        &self.parts.basins
+    }
+
+    pub(crate) fn feeds(&self) -> &Feeds {
+        &self.parts.feeds
+    }
+
+    pub(crate) fn streams(&self) -> &Streams {
+        &self.parts.streams
+    }
+
+    pub(crate) fn durable(&self) -> &DurableStreams {
+        &self.parts.durable
+    }
+
+    pub(crate) fn subscriptions(&self) -> &Subscriptions {
+        &self.parts.subscriptions
+    }
+
+    fn basin_deletion(&self) -> BasinDeletion {
+        BasinDeletion::new(&self.parts.lifecycle, self.parts.feeds.clone())
+    }
+
+    pub(crate) fn details(&self) -> Details<'_> {
+        Details {
+            context: &self.parts.context,
+            feeds: &self.parts.feeds,
+            streams: &self.parts.streams,
+            durable: &self.parts.durable,
+        }
+    }
+
+    pub(crate) fn restore(&self) -> Restore<'_> {
+        Restore {
+            context: &self.parts.context,
+            containers: &self.parts.containers,
+            lifecycle: &self.parts.lifecycle,
+            feeds: &self.parts.feeds,
+        }
+    }
+
+    pub(crate) fn transfer(&self) -> Transfer<'_> {
+        Transfer { context: &self.parts.context, feeds: &self.parts.feeds }
     }
 }

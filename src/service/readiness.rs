@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Mutex;
 
 use crate::runtime::freeze::Stopwatch;
-use crate::service::Service;
+use crate::service::context::Context;
 use crate::service::error::{Error, Result};
 use crate::storage::key;
 use crate::types::time::Clock;
@@ -19,13 +19,10 @@ use crate::types::time::Clock;
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two writes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
-/// The same after a write that failed.
+/// Time between a write that failed and the next one.
 const FAILED_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The last checks of the store.
-#[derive(Debug, Default)]
-pub(crate) struct Readiness(Mutex<Checks>);
-
 #[derive(Debug, Default)]
 struct Checks {
     /// When the last check began. It has no outcome if its caller is gone.
@@ -50,17 +47,28 @@ impl Check {
     }
 }
 
-impl Service {
+/// Checks whether the store can be used.
+#[derive(Debug)]
+pub(crate) struct Readiness {
+    context: Arc<Context>,
+    checks: Mutex<Checks>,
+}
+
+impl Readiness {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        Self { context, checks: Mutex::default() }
+    }
+
     /// Whether the object store can be read and written. The error does not name keys or addresses.
-    pub async fn check_store(&self) -> Result<()> {
-        let mut checks = self.readiness.0.lock().await;
+    pub(crate) async fn check_store(&self) -> Result<()> {
+        let mut checks = self.checks.lock().await;
         if let Some(last) = checks.outcome.as_ref().filter(|last| last.is_newer_than(READ_INTERVAL)) {
             return last.outcome.clone();
         }
         if let Some(began) = &checks.began {
             tokio::time::sleep(READ_INTERVAL.saturating_sub(began.elapsed())).await;
         }
-        checks.began = Some(Stopwatch::start(self.engine.clock()));
+        checks.began = Some(Stopwatch::start(self.context.engine.clock()));
         let outcome = match self.check_read().await {
             Ok(()) => self.check_write(&mut checks).await,
             failed => failed,
@@ -73,22 +81,22 @@ impl Service {
             }
             _ => {}
         }
-        checks.outcome = Some(Check::new(outcome.clone(), self.engine.clock()));
+        checks.outcome = Some(Check::new(outcome.clone(), self.context.engine.clock()));
         outcome
     }
 
-    /// The same by new requests, for another server that has seen this one fail. The express store must answer, too.
+    /// Checks the main and the express store by new requests, for another server that has seen this one fail.
     pub(crate) async fn check_stores_now(&self) -> Result<()> {
         self.check_read().await?;
-        if self.has_express_store() {
-            self.store().get(&format!("{}{}", key::EXPRESS, key::STORE)).await?;
+        if self.context.engine.options().has_express_store {
+            self.context.store().get(&format!("{}{}", key::EXPRESS, key::STORE)).await?;
         }
-        self.store().put(key::CLOCK, Bytes::new()).await?;
+        self.context.store().put(key::CLOCK, Bytes::new()).await?;
         Ok(())
     }
 
     async fn check_read(&self) -> Result<()> {
-        match self.store().get(key::STORE).await? {
+        match self.context.store().get(key::STORE).await? {
             Some(_) => Ok(()),
             None => Err(Error::Unavailable {
                 message: "the object store has lost its data".to_owned(),
@@ -105,9 +113,9 @@ impl Service {
                 return last.outcome.clone();
             }
         }
-        let written = self.store().put(key::CLOCK, Bytes::new()).await;
+        let written = self.context.store().put(key::CLOCK, Bytes::new()).await;
         let outcome = written.map(drop).map_err(Error::from);
-        checks.write = Some(Check::new(outcome.clone(), self.engine.clock()));
+        checks.write = Some(Check::new(outcome.clone(), self.context.engine.clock()));
         outcome
     }
 }
@@ -115,7 +123,7 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::Options;
+    use crate::service::{Options, Service};
     use crate::store::{Counts, Metered, Store, memory};
     use crate::types::time::Clock;
 

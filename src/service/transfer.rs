@@ -1,13 +1,17 @@
-//! What export and import need: reads of one version, and streams that begin at any sequence number.
+//! Reads of one version for export, and stream creation for import.
 
 use std::sync::Arc;
 
 use crate::engine::{ManifestVersion, Reader, Stream};
-use crate::service::error::{Error, Result, stream_error};
-use crate::service::lifecycle::{container::Container, create::NewStream};
+use crate::service::context::Context;
+use crate::service::durable;
+use crate::service::error::durable::stream_error as durable_error;
+use crate::service::error::{Error, Result};
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::container::ContainerRecord;
+use crate::service::lifecycle::create::NewStream;
+use crate::service::lifecycle::live_version;
 use crate::service::s2::{ReadSession, record_cipher};
-use crate::service::{Service, durable};
-use crate::storage::cas::backoff::Backoff;
 use crate::storage::format::{durable_state::DurableState, manifest::Manifest};
 use crate::types::config::StreamConfigLayer;
 use crate::types::durable::{AppendConditions, ContentType, Lifetime, StateTag};
@@ -24,45 +28,29 @@ pub(crate) struct EmptyStream {
     pub(crate) content_type: Option<ContentType>,
 }
 
-impl Service {
-    /// Reads from a sequence number to the end of a version. Does not renew a lifetime.
-    pub(crate) fn read_version(
-        stream: Arc<Stream>,
-        version: Arc<ManifestVersion>,
-        from: u64,
-        key: Option<&EncryptionKey>,
-    ) -> Result<ReadSession> {
-        let cipher = record_cipher(&version, key)?;
-        let request = ReadRequest {
-            start: ReadStart::SeqNum(from),
-            beyond_tail: BeyondTail::Clamp,
-            limits: ReadLimits::default(),
-            wait_secs: Some(0),
-        };
-        Ok(ReadSession::new(Reader::new(stream, version, from), cipher, request))
-    }
+/// Creates the streams of an import.
+#[derive(Clone, Copy)]
+pub(crate) struct Transfer<'a> {
+    pub(super) context: &'a Context,
+    pub(super) feeds: &'a Feeds,
+}
 
-    /// The current version of a stream, if it exists.
-    pub(crate) async fn live_version(stream: &Stream) -> Result<Option<Arc<ManifestVersion>>> {
-        let found = stream.refresh().await.map_err(|error| stream_error(&stream.identity.name, error))?;
-        Ok(found.filter(|found| found.doc.header.is_live()))
-    }
-
+impl Transfer<'_> {
     /// Creates a stream that was just found to be missing, unless another process comes first. Yields its version.
-    pub(crate) async fn create_empty<C: Container>(
-        &self,
+    pub(crate) async fn create_empty<C: ContainerRecord>(
+        self,
         container: &C::Id,
         stream: &Stream,
         empty: &EmptyStream,
     ) -> std::result::Result<Arc<ManifestVersion>, C::Error> {
         let fill = |manifest: &mut Manifest| {
-            let durable = |of| Box::new(DurableState::new(of, Lifetime::Unlimited, self.now_ms()));
-            manifest.config = empty.config.resolve(self.default_storage_class);
+            let durable = |of| Box::new(DurableState::new(of, Lifetime::Unlimited, self.context.now_ms()));
+            manifest.config = empty.config.resolve(self.context.default_storage_class);
             manifest.log.next_seq_num = empty.next_seq_num;
             manifest.log.trim_point = empty.next_seq_num;
             manifest.log.durable = empty.content_type.clone().map(durable);
         };
-        let mut backoff = Backoff::new(self.engine.latency().estimate(), self.deadline());
+        let mut backoff = self.context.backoff();
         loop {
             let tombstone = match stream.known() {
                 Some(live) if live.doc.header.is_live() => return Ok(live),
@@ -74,25 +62,42 @@ impl Service {
                 incarnation: Incarnation::fresh(),
                 cipher: empty.cipher,
             };
-            if self.try_create::<C>(container, new, fill).await?.is_none() {
+            if self.feeds.try_create::<C>(container, new, fill).await?.is_none() {
                 if !backoff.may_retry().await {
                     return Err(Error::TransactionConflict(stream.identity.name.to_string()).into());
                 }
-                Self::live_version(stream).await?;
+                live_version(stream).await?;
             }
         }
     }
+}
 
-    /// Appends messages that have passed [`durable::check_message`], if the Durable Stream is in this state.
-    pub(crate) async fn append_messages(
-        stream: &Arc<Stream>,
-        state: StateTag,
-        messages: Vec<Record>,
-    ) -> durable::Result<AppendAck> {
-        let conditions = AppendConditions { expected: Some(vec![state]), ..AppendConditions::default() };
-        let input = AppendInput::with_conditions(messages, conditions)
-            .map_err(|Invalid(why)| durable::Error::TooLarge(why))?;
-        let appended = stream.append(Arc::new(input), None).await;
-        appended.map_err(|error| durable::stream_error(&stream.identity.name, error))
-    }
+/// Reads from a sequence number to the end of a version. Does not renew a lifetime.
+pub(crate) fn read_version(
+    stream: Arc<Stream>,
+    version: Arc<ManifestVersion>,
+    from: u64,
+    key: Option<&EncryptionKey>,
+) -> Result<ReadSession> {
+    let cipher = record_cipher(&version, key)?;
+    let request = ReadRequest {
+        start: ReadStart::SeqNum(from),
+        beyond_tail: BeyondTail::Clamp,
+        limits: ReadLimits::default(),
+        wait_secs: Some(0),
+    };
+    Ok(ReadSession::new(Reader::new(stream, version, from), cipher, request))
+}
+
+/// Appends messages that have passed [`durable::check_message`], if the Durable Stream is in this state.
+pub(crate) async fn append_messages(
+    stream: &Arc<Stream>,
+    state: StateTag,
+    messages: Vec<Record>,
+) -> durable::Result<AppendAck> {
+    let conditions = AppendConditions { expected: Some(vec![state]), ..AppendConditions::default() };
+    let input = AppendInput::with_conditions(messages, conditions)
+        .map_err(|Invalid(why)| durable::Error::TooLarge(why))?;
+    let appended = stream.append(Arc::new(input), None).await;
+    appended.map_err(|error| durable_error(&stream.identity.name, error))
 }

@@ -6,6 +6,7 @@ use crate::storage::damaged::{overwrite, salvage};
 use crate::storage::feed_marking::mark_shortened;
 use crate::storage::format::manifest::{EXPRESS_USED, INDEX_USED, Manifest};
 use crate::storage::format::{due_marker::DueMarker, identity::Identity, salvage::Salvaged};
+use crate::storage::journal_survey;
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::store::{Object, Store, list_all};
 use crate::types::id::Incarnation;
@@ -44,6 +45,20 @@ impl<'a> UnusableManifest<'a> {
         let listed = list_all(store, key::catalog_name(*container, name)).await.map_err(Error::Store)?;
         let entries = listed.iter().filter_map(|of| key::parse_catalog_entry(*container, &of.key)).collect();
         Ok(Self { store, identity, object, intact, entries, in_express })
+    }
+
+    /// Whether the manifest is intact and names no journal, so that it has the whole state of its stream.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.intact.as_ref().is_some_and(|intact| intact.journal.is_none())
+    }
+
+    /// Ends the journals in which a server may append to the stream: the one that the manifest names, or all if it is damaged.
+    pub(crate) async fn end_journals(&self, now_ms: u64) -> Result<()> {
+        match self.intact.as_ref().map(|intact| intact.journal) {
+            Some(Some(attached)) => journal_survey::end(self.store, attached.journal, now_ms).await,
+            Some(None) => Ok(()),
+            None => journal_survey::end_all(self.store, now_ms).await,
+        }
     }
 
     /// Writes a version that follows whatever was lost, and asks the sweeper for a visit.

@@ -168,12 +168,13 @@ impl Sweeper {
             let Due { markers, has_more, may_have_feeds } =
                 self.due_markers(&done, visits_max.min(MARKERS_AT_ONCE)).await?;
             if may_have_feeds && done.is_empty() && !self.options.dry_run {
-                report.failures +=
-                    Box::pin(self.service.sweep_feeds(deadline)).await.unwrap_or_else(|error| {
+                report.failures += Box::pin(self.service.feeds().sweep().sweep_feeds(deadline))
+                    .await
+                    .unwrap_or_else(|error| {
                         tracing::error!(error = %describe(&error), "listing the feeds failed");
                         1
                     });
-                report.failures += self.service.sweep_subscriptions(deadline).boxed().await;
+                report.failures += self.service.subscriptions().sweep(deadline).boxed().await;
             }
             if let (true, Some(oldest)) = (done.is_empty(), markers.first()) {
                 let due_ms = key::due_at_ms(&oldest.key).unwrap_or(now_ms);
@@ -191,7 +192,7 @@ impl Sweeper {
         let since_ms = now_ms.saturating_sub(COMPARE_BASINS_EVERY_MS);
         if !self.options.dry_run
             && !report.more_is_due
-            && let Err(error) = self.service.complete_basin_catalog(since_ms).await
+            && let Err(error) = self.service.basins().complete_basin_catalog(since_ms).await
         {
             report.failures += 1;
             tracing::error!(error = %describe(&error), "the search for basins that are not listed failed");

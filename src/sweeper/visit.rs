@@ -77,7 +77,7 @@ impl Sweeper {
         if let Some(version) =
             found.as_ref().filter(|of| of.doc.header.feed_role().is_some() && !self.options.dry_run)
         {
-            match Box::pin(self.service.release_from_feed(&due.stream, &version.doc)).await {
+            match Box::pin(self.service.feeds().sweep().release_from_feed(&due.stream, &version.doc)).await {
                 Err(error) if !version.doc.header.is_live() => return Err(due.failed(error)),
                 // Chunks may have to be copied in time. The records that the feed needs stay.
                 Err(error) => {
@@ -114,7 +114,13 @@ impl Sweeper {
         let listed = self.catalog_entries(due).await?.into_iter().next();
         // A stream without chunks shows its loss only to a feed. The creation may also have been completed meanwhile.
         if listed.is_some()
-            && self.service.is_awaited_by_feed(due.stream.identity.hash()).await.map_err(|e| due.failed(e))?
+            && self
+                .service
+                .feeds()
+                .markers()
+                .is_awaited_by_feed(due.stream.identity.hash())
+                .await
+                .map_err(|e| due.failed(e))?
             && due.stream.reload().await.map_err(|e| due.failed(e))?.is_none()
         {
             return Err(
@@ -123,7 +129,13 @@ impl Sweeper {
         }
         let entry = listed
             .unwrap_or_else(|| CatalogEntry::unknown(due.stream.identity.name.clone(), due.incarnation));
-        match self.service.resolve_entry(&due.stream, &entry, 0).await.map_err(|e| due.failed(e))? {
+        match self
+            .service
+            .lifecycle()
+            .resolve_entry(&due.stream, &entry, 0)
+            .await
+            .map_err(|e| due.failed(e))?
+        {
             EntryState::Lost(lost) => Err(due.failed(lost)),
             EntryState::Live(_) | EntryState::BeingCreated | EntryState::Ended => Ok(Attempt::Changed),
         }
@@ -218,10 +230,10 @@ impl Sweeper {
             is_empty.then_some(true)
         } else if is_empty {
             let may_end = |now: &Manifest| is_empty_for_too_long(now, now_ms);
-            let ended = self.service.end_stream(&due.stream, due.incarnation, may_end).await;
+            let ended = self.service.lifecycle().end_stream(&due.stream, due.incarnation, may_end).await;
             Some(ended.map_err(|e| due.failed(e))?)
         } else if found.doc.log.durable.is_some() {
-            let ended = self.service.end_if_unusable(&due.stream, found, SLACK_MS).await;
+            let ended = self.service.durable().deletion().end_if_unusable(&due.stream, found, SLACK_MS).await;
             ended.map_err(|e| due.failed(e))?.then_some(true)
         } else {
             None

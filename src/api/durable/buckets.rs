@@ -84,7 +84,7 @@ pub(crate) async fn list(
     let service = access.basin(Operation::ListStreams, &bucket)?;
     let visible = access.visible_streams();
     let (page, damaged) = match visible.narrow(request) {
-        Some(request) => service.list_durable_and_damaged(&bucket, request).await?,
+        Some(request) => service.durable().buckets().list_durable_and_damaged(&bucket, request).await?,
         None => (StreamPage { items: Vec::new(), next_after: None }, Vec::new()),
     };
     let next_after = page.next_after.as_ref().and_then(|name| visible.stream(name));

@@ -99,7 +99,7 @@ pub(crate) async fn read(
         bytes_max: params.bytes_max,
         cursor,
     };
-    let reader = match events.service.read_durable_if(&stream, params.from, &events.condition).await {
+    let reader = match events.service.durable().read_if(&stream, params.from, &events.condition).await {
         Err(error) if error.is_outage() && params.live == Live::Events => {
             return Ok(events.respond_in_outage(stream));
         }

@@ -44,7 +44,8 @@ pub(crate) async fn put(
     let bytes = body::read(&headers, body, api.options.body_limits(DURABLE_APPEND_BYTES_MAX)).await?;
     let snapshot = StreamSnapshot { at, content_type, bytes };
     let audit = Audit::stream(&access, Operation::Trim, &stream.bucket, &stream.name).detail(at.to_string());
-    let tail = audit.run(service.put_snapshot_if(&stream, &snapshot, &condition)).await?;
+    let tail =
+        audit.run(service.durable().snapshots().put_snapshot_if(&stream, &snapshot, &condition)).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT)
         .next_offset(tail)
         .header(header_names::SNAPSHOT_OFFSET, position::offset(at))

@@ -129,7 +129,7 @@ impl EventsRequest {
             let (request, stream, end) = (self.clone(), stream.clone(), end.clone());
             let memory = self.memory.clone();
             async move {
-                match request.service.read_durable_if(&stream, request.from, &request.condition).await {
+                match request.service.durable().read_if(&stream, request.from, &request.condition).await {
                     Err(error) if error.is_outage() => Opened::Outage,
                     // The client reconnects, and gets the error, or the header for messages that are not text.
                     Err(_) => Opened::End(end),

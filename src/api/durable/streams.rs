@@ -188,6 +188,13 @@ pub(crate) async fn delete(
 ) -> Result<Response> {
     let (service, stream) = authorize(&access, &[Operation::DeleteStream], stream)?;
     let audit = Audit::stream(&access, Operation::DeleteStream, &stream.bucket, &stream.name);
-    audit.run(service.delete_durable_if(&stream, &precondition::of_deletion(&uri, &headers)?)).await?;
+    audit
+        .run(
+            service
+                .durable()
+                .deletion()
+                .delete_durable_if(&stream, &precondition::of_deletion(&uri, &headers)?),
+        )
+        .await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }

@@ -58,12 +58,12 @@ impl Protected {
 
     /// The same by new requests, for another server.
     pub(crate) async fn check_stores_now(&self) -> service::Result<()> {
-        self.all.check_stores_now().await
+        self.all.readiness().check_stores_now().await
     }
 
     /// Keys for webhooks. Receivers need no access token for the public ones.
     pub(crate) async fn webhook_keys(&self) -> subscriptions::Result<Keys> {
-        self.all.webhook_keys().await
+        self.all.subscriptions().webhook_keys().await
     }
 
     /// Finds a subscription, whose bucket then decides about the access.
@@ -71,12 +71,12 @@ impl Protected {
         &self,
         name: &SubscriptionName,
     ) -> subscriptions::Result<Option<Subscription>> {
-        self.all.durable_subscription(name).await
+        self.all.subscriptions().manage().durable_subscription(name).await
     }
 
     /// Applies the report of a worker, which has its own token.
     pub(crate) async fn report_wake(&self, report: &Report) -> subscriptions::Result<Subscription> {
-        self.all.report_wake(report).await
+        self.all.subscriptions().workers().report_wake(report).await
     }
 
     /// The service, to look up access tokens.
@@ -218,7 +218,12 @@ impl Access {
         let basin = container.as_str();
         self.check(operation, Resource::Basin(basin)).is_ok()
             && self.client.link.as_ref().is_none_or(|link| link.basin == basin)
-            && self.service.is_feed_name(container, name).await.unwrap_or_else(|error| error.is_outage())
+            && self
+                .service
+                .feeds()
+                .is_feed_name(container, name)
+                .await
+                .unwrap_or_else(|error| error.is_outage())
     }
 
     /// The service, for an operation on the events of all streams whose stored names have this prefix.

@@ -28,7 +28,7 @@ const DESCRIBE: [Operation; 2] = [Operation::GetStreamConfig, Operation::CheckTa
 pub(crate) async fn stream(access: Access, InPath(basin): InPath<BasinName>, uri: Uri) -> Result<Response> {
     let name = stream_name(&uri)?;
     let (service, stored) = access.stream(&DESCRIBE, &basin, &name)?;
-    let details = service.describe_stream(&basin, &stored).await?;
+    let details = service.details().describe_stream(&basin, &stored).await?;
     Ok(json(StatusCode::OK, &Details::new(&name, details, |_| None)))
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn durable_stream(
 ) -> Result<Response> {
     let name = stream_name(&uri)?;
     let (service, stored) = access.stream(&DESCRIBE, &bucket, &name)?;
-    let details = service.describe_durable(&target(bucket, stored)).await.map_err(from_durable)?;
+    let details = service.details().describe_durable(&target(bucket, stored)).await.map_err(from_durable)?;
     let visible = access.visible_streams();
     Ok(json(StatusCode::OK, &Details::new(&name, details, |other| visible.stream(other))))
 }

@@ -15,13 +15,16 @@ use crate::types::{access::Operation, config::Protection};
 /// `GET /v1/basins/{basin}/protection`
 pub(crate) async fn of_basin(access: Access, InPath(name): InPath<BasinName>) -> Result<Response> {
     let service = access.basin(Operation::GetBasinConfig, &name)?;
-    Ok(json(StatusCode::OK, &service.basin_protection(&name).await?))
+    Ok(json(StatusCode::OK, &service.basins().basin_protection(&name).await?))
 }
 
 /// `GET /v1/buckets/{bucket}/protection`
 pub(crate) async fn of_bucket(access: Access, InPath(name): InPath<BucketName>) -> Result<Response> {
     let service = access.basin(Operation::GetBasinConfig, &name)?;
-    Ok(json(StatusCode::OK, &service.bucket_protection(&name).await.map_err(from_durable)?))
+    Ok(json(
+        StatusCode::OK,
+        &service.durable().buckets().bucket_protection(&name).await.map_err(from_durable)?,
+    ))
 }
 
 /// `PUT /v1/basins/{basin}/protection`
@@ -31,7 +34,7 @@ pub(crate) async fn set_for_basin(
     Json(wanted): Json<Protection>,
 ) -> Result<Response> {
     let (service, audit) = authorize(&access, (&name).into(), wanted)?;
-    audit.run(service.set_basin_protection(&name, wanted)).await?;
+    audit.run(service.basins().set_basin_protection(&name, wanted)).await?;
     Ok(json(StatusCode::OK, &wanted))
 }
 
@@ -42,7 +45,10 @@ pub(crate) async fn set_for_bucket(
     Json(wanted): Json<Protection>,
 ) -> Result<Response> {
     let (service, audit) = authorize(&access, (&name).into(), wanted)?;
-    audit.run(service.set_bucket_protection(&name, wanted)).await.map_err(from_durable)?;
+    audit
+        .run(service.durable().buckets().set_bucket_protection(&name, wanted))
+        .await
+        .map_err(from_durable)?;
     Ok(json(StatusCode::OK, &wanted))
 }
 

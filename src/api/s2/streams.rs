@@ -64,7 +64,7 @@ pub(crate) async fn ensure(
     let operations = [Operation::CreateStream, Operation::ReconfigureStream];
     let (service, stored) = access.stream(&operations, &basin, &name)?;
     let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &stored);
-    let call = service.ensure_config(&basin, &stored, body.try_into()?);
+    let call = service.streams().ensure_config(&basin, &stored, body.try_into()?);
     let ensured = audit.run_change(call, |(_, result, config)| {
         (*result == stream::Provision::Updated).then(|| json_text(&StreamConfig::from(*config)))
     });

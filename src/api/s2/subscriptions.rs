@@ -100,7 +100,7 @@ async fn list(access: Access, uri: Uri, Query(query): Query) -> Result<Response>
     let limit = query.u64("limit")?.and_then(|limit| usize::try_from(limit).ok());
     let limit = limit.filter(|limit| (1..=PAGE_MAX).contains(limit)).unwrap_or(PAGE_MAX);
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;
-    let page = service.list_subscriptions(&container, &after, limit).await?;
+    let page = service.subscriptions().manage().list_subscriptions(&container, &after, limit).await?;
     let mut items: Vec<_> = page.items.iter().map(describe).collect();
     // Each may have 1,000 of them.
     items.iter_mut().for_each(|item| drop(item.remove("streams")));
@@ -111,7 +111,7 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
     let (position, settings) = (body.position, body.settings()?);
-    let create = Box::pin(service.subscribe(&container, &name, settings, position));
+    let create = Box::pin(service.subscriptions().manage().subscribe(&container, &name, settings, position));
     let (status, provision) = audit(&access, "create-subscription", &container, &name).run(create).await?;
     let code = if provision == Provision::Created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(respond::json(code, &describe(&status)))
@@ -120,7 +120,11 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
 async fn show(access: Access, uri: Uri) -> Result<Response> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;
-    let status = service.subscription_status(service.subscription(&container, &name).await?).await?;
+    let status = service
+        .subscriptions()
+        .manage()
+        .subscription_status(service.subscriptions().manage().subscription(&container, &name).await?)
+        .await?;
     Ok(respond::json(StatusCode::OK, &describe(&status)))
 }
 
@@ -131,14 +135,15 @@ async fn change(
 ) -> Result<Response> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
-    let doc = service.subscription(&container, &name).await?;
+    let doc = service.subscriptions().manage().subscription(&container, &name).await?;
     authorize_wakes(&access, &doc.settings)?;
     let detail =
         json!({"name": name.as_str(), "paused": paused, "position": position, "new_url": url.is_some()});
     let audit = audit(&access, "change-subscription", &container, &name).detail(detail.to_string());
     check_limits(batch_events, timeout_ms)?;
     let change = Change { paused, position, url, batch_events, timeout_ms, ..Change::default() };
-    let status = audit.run(Box::pin(service.change_subscription(&doc, &change))).await?;
+    let status =
+        audit.run(Box::pin(service.subscriptions().manage().change_subscription(&doc, &change))).await?;
     Ok(respond::json(StatusCode::OK, &describe(&status)))
 }
 
@@ -146,7 +151,7 @@ async fn delete(access: Access, uri: Uri) -> Result<StatusCode> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
     audit(&access, "delete-subscription", &container, &name)
-        .run(service.unsubscribe(&container, &name))
+        .run(service.subscriptions().manage().unsubscribe(&container, &name))
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use crate::engine::{self, Stream};
 use crate::runtime::cpu;
-use crate::service::Service;
-use crate::service::durable::error::{Error, Result, stream_error};
-use crate::service::durable::{DurableRef, messages::messages};
+use crate::service::durable::messages::messages;
+use crate::service::durable::{DurableRef, DurableStreams};
+use crate::service::error::durable::{Error, Result, stream_error};
 use crate::types::durable::{
     AppendConditions, Closing, ContentType, Producer, Refusal, Refused, StateTag, WriterSeq,
 };
@@ -57,58 +57,60 @@ pub struct Appended {
     pub tag: StateTag,
 }
 
-impl Service {
-    /// Appends messages and closes the stream, whole or not at all.
-    pub async fn append_durable(&self, target: &DurableRef, append: Append) -> Result<Appended> {
-        let Append { content_type, body, producer, writer_seq, closing, expected } = append;
-        let parsed = match (content_type.clone(), body.clone()) {
-            (Some(of), body) => cpu::run(body.len(), move || messages(&of, &body)).await,
-            (None, _) => Ok(Vec::new()),
-        };
-        let (records, malformed) = match parsed {
-            Ok(records) if records.is_empty() && !body.is_empty() => {
-                (records, Some("an append must have at least one message, got an empty array".to_owned()))
+/// Appends messages and closes the stream, whole or not at all.
+pub(crate) async fn append_durable(
+    durable: &DurableStreams,
+    target: &DurableRef,
+    append: Append,
+) -> Result<Appended> {
+    let Append { content_type, body, producer, writer_seq, closing, expected } = append;
+    let parsed = match (content_type.clone(), body.clone()) {
+        (Some(of), body) => cpu::run(body.len(), move || messages(&of, &body)).await,
+        (None, _) => Ok(Vec::new()),
+    };
+    let (records, malformed) = match parsed {
+        Ok(records) if records.is_empty() && !body.is_empty() => {
+            (records, Some("an append must have at least one message, got an empty array".to_owned()))
+        }
+        Ok(records) => (records, None),
+        Err(why) => (Vec::new(), Some(why)),
+    };
+    let is_closed = closing == Closing::Close;
+    let conditions = AppendConditions {
+        content_type,
+        malformed,
+        producer,
+        writer_seq,
+        closing,
+        expected,
+        ..AppendConditions::default()
+    };
+    let input = AppendInput::with_conditions(records, conditions);
+    let input = Arc::new(input.map_err(|Invalid(why)| Error::TooLarge(why))?);
+    // The load of the bucket counts, too.
+    let deadline = durable.context.deadline();
+    let append = |stream: Arc<Stream>| {
+        let input = input.clone();
+        // A refusal may be an answer, so it is not an error yet.
+        async move {
+            match stream.append_until(deadline, input, None).await {
+                Err(engine::Error::Rejected(Rejection::Refused(refused))) => Ok(Err(refused)),
+                outcome => outcome.map(Ok),
             }
-            Ok(records) => (records, None),
-            Err(why) => (Vec::new(), Some(why)),
-        };
-        let is_closed = closing == Closing::Close;
-        let conditions = AppendConditions {
-            content_type,
-            malformed,
-            producer,
-            writer_seq,
-            closing,
-            expected,
-            ..AppendConditions::default()
-        };
-        let input = AppendInput::with_conditions(records, conditions);
-        let input = Arc::new(input.map_err(|Invalid(why)| Error::TooLarge(why))?);
-        // The load of the bucket counts, too.
-        let deadline = self.deadline();
-        let append = |stream: Arc<Stream>| {
-            let input = input.clone();
-            // A refusal may be an answer, so it is not an error yet.
-            async move {
-                match stream.append_until(deadline, input, None).await {
-                    Err(engine::Error::Rejected(Rejection::Refused(refused))) => Ok(Err(refused)),
-                    outcome => outcome.map(Ok),
-                }
-            }
-        };
-        let refused = match self.call_durable(target, append).await? {
-            Ok(ack) => {
-                let tag = StateTag { incarnation: ack.incarnation, tail: ack.end.seq_num, is_closed };
-                return Ok(Appended { outcome: Outcome::Appended, tag });
-            }
-            Err(refused) => refused,
-        };
-        let outcome = match &refused.why {
-            Refusal::Duplicate { epoch, seq } => Outcome::Duplicate { epoch: *epoch, seq: *seq },
-            Refusal::AlreadyClosed => Outcome::AlreadyClosed,
-            _ => return Err(stream_error(&target.name, Rejection::Refused(refused).into())),
-        };
-        let Refused { incarnation, tail, is_closed, .. } = refused;
-        Ok(Appended { outcome, tag: StateTag { incarnation, tail, is_closed } })
-    }
+        }
+    };
+    let refused = match durable.call_durable(target, append).await? {
+        Ok(ack) => {
+            let tag = StateTag { incarnation: ack.incarnation, tail: ack.end.seq_num, is_closed };
+            return Ok(Appended { outcome: Outcome::Appended, tag });
+        }
+        Err(refused) => refused,
+    };
+    let outcome = match &refused.why {
+        Refusal::Duplicate { epoch, seq } => Outcome::Duplicate { epoch: *epoch, seq: *seq },
+        Refusal::AlreadyClosed => Outcome::AlreadyClosed,
+        _ => return Err(stream_error(&target.name, Rejection::Refused(refused).into())),
+    };
+    let Refused { incarnation, tail, is_closed, .. } = refused;
+    Ok(Appended { outcome, tag: StateTag { incarnation, tail, is_closed } })
 }

@@ -6,20 +6,23 @@
 //! nothing.
 
 use futures::{StreamExt, TryStreamExt};
-use quick_cache::sync::Cache;
 
-use crate::engine;
-use crate::service::durable::error::{Error, Result, stream_error};
-use crate::service::durable::{StreamProperties, durable_state};
-use crate::service::lifecycle::{container::Container, end::EntryState};
-use crate::service::protection::Removal;
-use crate::service::{self, Service};
-use crate::storage::cas::backoff::Backoff;
+use crate::service::context::Context;
+use crate::service::durable::{DurableStreams, StreamProperties, durable_state};
+use crate::service::error::durable::{Error, Result, stream_error};
+use crate::service::error::{Error as ServiceError, Result as ServiceResult};
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::catalog::{list_catalog, scan_catalog};
+use crate::service::lifecycle::container::{ContainerRecord, Containers};
+use crate::service::lifecycle::protection::Removal;
+use crate::service::lifecycle::records::set_bucket_state;
+use crate::service::lifecycle::{EntryState, Lifecycle};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::format::bucket::BucketRecord;
-use crate::storage::key::{self, CatalogEntry, StreamKind};
+use crate::storage::key::{self, CatalogEntry};
 use crate::store::ListQuery;
+use crate::store::Pages;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{BucketName, StreamName, StreamNamePart};
 use crate::types::stream::{ListRequest, ListedBucket, Page};
@@ -59,56 +62,30 @@ enum Listed {
     Damaged(StreamName),
 }
 
-impl Container for BucketRecord {
-    type Error = Error;
-
-    const KIND: StreamKind = StreamKind::Durable;
-
-    fn cache(service: &Service) -> &Cache<BucketName, Incarnation> {
-        &service.buckets
-    }
-
-    fn check_open(record: Option<Self>, name: &BucketName) -> Result<Self> {
-        let open = record.filter(|bucket| matches!(bucket.header.state, State::Live | State::Deleting));
-        open.ok_or_else(|| Error::BucketNotFound(name.to_string()))
-    }
-
-    /// Sets a bucket that is being checked for its deletion back to `Live`.
-    async fn accepts_streams(
-        service: &Service,
-        name: &BucketName,
-        incarnation: Incarnation,
-    ) -> Result<Option<DocumentHeader>> {
-        match service.set_bucket_state(name, incarnation, State::Live).await {
-            Ok(bucket) => Ok(Some(bucket.header)),
-            Err(Error::BucketNotFound(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    fn stream_error(name: &StreamName, error: engine::Error) -> Error {
-        stream_error(name, error)
-    }
+/// Operations on buckets.
+#[derive(Clone, Copy)]
+pub(crate) struct Buckets<'a> {
+    pub(super) context: &'a Context,
+    pub(super) containers: &'a Containers,
+    pub(super) lifecycle: &'a Lifecycle,
+    pub(super) feeds: &'a Feeds,
+    pub(super) durable: &'a DurableStreams,
 }
 
-impl Service {
+impl Buckets<'_> {
     /// Lists one page of buckets.
-    pub async fn list_buckets(
-        &self,
+    pub(crate) async fn list_buckets(
+        self,
         request: ListRequest<StreamNamePart>,
-    ) -> service::Result<Page<ListedBucket>> {
+    ) -> ServiceResult<Page<ListedBucket>> {
         let ListRequest { prefix, start_after, limit } = request;
-        let mut after = (!start_after.as_str().is_empty()).then(|| format!("{}{start_after}", key::BUCKETS));
+        let mut pages = Pages::new(ListQuery {
+            prefix: format!("{}{prefix}", key::BUCKETS),
+            start_after: (!start_after.as_str().is_empty()).then(|| format!("{}{start_after}", key::BUCKETS)),
+            limit: LIST_PAGE_NAMES_MAX,
+        });
         let mut items = Vec::new();
-        loop {
-            let query = ListQuery {
-                prefix: format!("{}{prefix}", key::BUCKETS),
-                start_after: after,
-                limit: LIST_PAGE_NAMES_MAX,
-            };
-            let listed = self.store().list(query).await?;
-            let is_last = listed.len() < LIST_PAGE_NAMES_MAX;
-            after = listed.last().map(|listed| listed.key.clone());
+        while let Some(listed) = pages.next(self.context.store()).await? {
             let loads = listed.into_iter().filter_map(|listed| {
                 let name = BucketName::try_from(listed.key.strip_prefix(key::BUCKETS)?).ok()?;
                 Some(self.load_bucket(name, listed.last_modified_ms))
@@ -120,15 +97,13 @@ impl Service {
                     bucket => items.extend(bucket),
                 }
             }
-            if is_last {
-                return Ok(Page { items, has_more: false });
-            }
         }
+        Ok(Page { items, has_more: false })
     }
 
     /// Loads a listed bucket. Returns `None` if it was deleted.
-    async fn load_bucket(&self, name: BucketName, listed_ms: u64) -> service::Result<Option<ListedBucket>> {
-        let found = match load::<BucketRecord>(self.store(), &name).await {
+    async fn load_bucket(self, name: BucketName, listed_ms: u64) -> ServiceResult<Option<ListedBucket>> {
+        let found = match load::<BucketRecord>(self.context.store(), &name).await {
             Err(error) if error.is_damaged() => {
                 tracing::error!(error = %describe(&error), "listing a bucket whose record is damaged");
                 return Ok(Some(ListedBucket { name, created_at_ms: listed_ms }));
@@ -140,8 +115,8 @@ impl Service {
     }
 
     /// Creates a bucket.
-    pub async fn create_bucket(&self, name: &BucketName) -> Result<()> {
-        let created = self.change_container(name, |current: Option<&BucketRecord>| {
+    pub(crate) async fn create_bucket(self, name: &BucketName) -> Result<()> {
+        let created = self.containers.change_container(name, |current: Option<&BucketRecord>| {
             if BucketRecord::check_open(current.cloned(), name).is_ok() {
                 return Err(Error::BucketExists(name.to_string()));
             }
@@ -151,28 +126,30 @@ impl Service {
     }
 
     /// Creates a bucket unless it exists.
-    pub(crate) async fn ensure_bucket(&self, name: &BucketName) -> Result<BucketRecord> {
-        let ensured = self.change_container(name, |current: Option<&BucketRecord>| {
+    pub(crate) async fn ensure_bucket(self, name: &BucketName) -> Result<BucketRecord> {
+        let ensured = self.containers.change_container(name, |current: Option<&BucketRecord>| {
             let is_open = BucketRecord::check_open(current.cloned(), name).is_ok();
             Ok((!is_open).then(|| self.new_bucket(name, current)))
         });
         ensured.await
     }
 
-    fn new_bucket(&self, name: &BucketName, tombstone: Option<&BucketRecord>) -> BucketRecord {
+    fn new_bucket(self, name: &BucketName, tombstone: Option<&BucketRecord>) -> BucketRecord {
         let tombstone = tombstone.map(|bucket| &bucket.header);
         let header = DocumentHeader::of_new_incarnation(tombstone, Incarnation::fresh(), State::Live);
-        BucketRecord { header, name: name.clone(), created_at_ms: self.now_ms() }
+        BucketRecord { header, name: name.clone(), created_at_ms: self.context.now_ms() }
     }
 
     /// Returns the protection of a bucket.
-    pub(crate) async fn bucket_protection(&self, name: &BucketName) -> Result<Protection> {
-        Ok(Protection { protected: self.open_container::<BucketRecord>(name).await?.header.is_protected() })
+    pub(crate) async fn bucket_protection(self, name: &BucketName) -> Result<Protection> {
+        Ok(Protection {
+            protected: self.containers.open_container::<BucketRecord>(name).await?.header.is_protected(),
+        })
     }
 
     /// Protects a bucket, which cancels a deletion that is under way, or lifts its protection.
-    pub(crate) async fn set_bucket_protection(&self, name: &BucketName, wanted: Protection) -> Result<()> {
-        let changed = self.change_container(name, |current: Option<&BucketRecord>| {
+    pub(crate) async fn set_bucket_protection(self, name: &BucketName, wanted: Protection) -> Result<()> {
+        let changed = self.containers.change_container(name, |current: Option<&BucketRecord>| {
             let next = BucketRecord::check_open(current.cloned(), name)?.next(State::Live);
             let differs = next.header.is_protected() != wanted.protected;
             Ok(differs.then_some(BucketRecord { header: next.header.with_protection(wanted), ..next }))
@@ -181,15 +158,15 @@ impl Service {
     }
 
     /// Deletes an empty bucket.
-    pub async fn delete_bucket(&self, name: &BucketName) -> Result<()> {
-        let mut backoff = Backoff::new(self.engine.latency().estimate(), self.deadline());
-        let record = self.open_container::<BucketRecord>(name).await?;
+    pub(crate) async fn delete_bucket(self, name: &BucketName) -> Result<()> {
+        let mut backoff = self.context.backoff();
+        let record = self.containers.open_container::<BucketRecord>(name).await?;
         Removal::Container.check(&record, name)?;
         let incarnation = record.header.incarnation;
-        self.buckets.remove(name);
+        self.containers.forget::<BucketRecord>(name);
         loop {
             self.check_empty(name, incarnation).await?;
-            let deleting = self.set_bucket_state(name, incarnation, State::Deleting).await?;
+            let deleting = set_bucket_state(self.containers, name, incarnation, State::Deleting).await?;
             match self.check_empty(name, incarnation).await {
                 Ok(()) if self.replace_bucket(&deleting, State::Tombstone).await? => return Ok(()),
                 // A creation has set it back to `Live`, and its stream may be gone again.
@@ -200,36 +177,15 @@ impl Service {
                 }
             }
             if !backoff.may_retry().await {
-                return Err(service::Error::TransactionConflict(name.to_string()).into());
+                return Err(ServiceError::TransactionConflict(name.to_string()).into());
             }
         }
     }
 
-    /// Moves an incarnation of a bucket into this state, unless it has ended. Yields the record as it is then.
-    async fn set_bucket_state(
-        &self,
-        name: &BucketName,
-        incarnation: Incarnation,
-        state: State,
-    ) -> Result<BucketRecord> {
-        let changed = self.change_container(name, |current: Option<&BucketRecord>| match current {
-            Some(bucket)
-                if bucket.header.incarnation == incarnation && bucket.header.state != State::Tombstone =>
-            {
-                if state != State::Live {
-                    Removal::Container.check(bucket, name)?;
-                }
-                Ok((bucket.header.state != state).then(|| bucket.next(state)))
-            }
-            _ => Err(Error::BucketNotFound(name.to_string())),
-        });
-        changed.await
-    }
-
     /// Replaces exactly this version of a bucket. Returns whether it was still current.
-    async fn replace_bucket(&self, version: &BucketRecord, state: State) -> Result<bool> {
+    async fn replace_bucket(self, version: &BucketRecord, state: State) -> Result<bool> {
         let next = version.next(state);
-        let changed = self.change_container(&version.name, |current: Option<&BucketRecord>| {
+        let changed = self.containers.change_container(&version.name, |current: Option<&BucketRecord>| {
             Ok((current == Some(version)).then(|| next.clone()))
         });
         match changed.await {
@@ -240,10 +196,10 @@ impl Service {
     }
 
     /// Checks that a bucket has no streams. Those that have ended, but are still listed, are removed from the catalog.
-    async fn check_empty(&self, name: &BucketName, incarnation: Incarnation) -> Result<()> {
-        let deadline = self.deadline();
+    async fn check_empty(self, name: &BucketName, incarnation: Incarnation) -> Result<()> {
+        let deadline = self.context.deadline();
         loop {
-            let entries = self.list_catalog(incarnation, &ListRequest::after(None)).await?.items;
+            let entries = list_catalog(self.context, incarnation, &ListRequest::after(None)).await?.items;
             if entries.is_empty() {
                 return Ok(());
             }
@@ -256,51 +212,34 @@ impl Service {
     }
 
     /// Removes a catalog entry whose stream has ended, or whose creation was abandoned. Returns whether it did.
-    async fn clear_ended_entry(&self, bucket: Incarnation, entry: &CatalogEntry) -> Result<bool> {
-        let stream = self.stream_in::<BucketRecord>(bucket, &entry.name);
-        match self.resolve_entry(&stream, entry, self.abandoned_after_ms()).await? {
+    async fn clear_ended_entry(self, bucket: Incarnation, entry: &CatalogEntry) -> Result<bool> {
+        let stream = self.containers.stream_in::<BucketRecord>(bucket, &entry.name);
+        match self.lifecycle.resolve_entry(&stream, entry, self.durable.abandoned_after_ms()).await? {
             EntryState::BeingCreated | EntryState::Lost(_) => Ok(false),
-            EntryState::Live(found) => self.end_if_unusable(&stream, &found, 0).await,
+            EntryState::Live(found) => self.durable.deletion().end_if_unusable(&stream, &found, 0).await,
             EntryState::Ended => {
-                self.store().delete(&key::catalog_entry(bucket, entry)).await?;
+                self.context.store().delete(&key::catalog_entry(bucket, entry)).await?;
                 Ok(true)
             }
         }
     }
 
     /// Returns the properties of a bucket.
-    pub async fn bucket(&self, name: &BucketName) -> Result<BucketInfo> {
-        let incarnation = self.open_container::<BucketRecord>(name).await?.header.incarnation;
+    pub(crate) async fn bucket(self, name: &BucketName) -> Result<BucketInfo> {
+        let incarnation = self.containers.open_container::<BucketRecord>(name).await?.header.incarnation;
         let mut streams = 0;
-        let mut after = None;
-        loop {
-            let page = self.list_catalog(incarnation, &ListRequest::after(after.as_ref())).await?;
-            streams += page.items.len() as u64;
-            match page.items.into_iter().next_back() {
-                Some(last) if page.has_more => after = Some(last.name),
-                _ => return Ok(BucketInfo { streams }),
-            }
-        }
+        scan_catalog(self.context, incarnation, |_| streams += 1).await?;
+        Ok(BucketInfo { streams })
     }
 
-    /// Lists one page of streams with their properties. Streams that have ended are left out, and so are those whose
-    /// manifest is damaged, because their properties are unknown.
-    pub async fn list_durable(
-        &self,
-        name: &BucketName,
-        request: ListRequest<StreamNamePart>,
-    ) -> Result<StreamPage> {
-        Ok(self.list_durable_and_damaged(name, request).await?.0)
-    }
-
-    /// The same, with the names of the damaged streams of the page.
+    /// Lists one page of streams with their properties, and the names of the damaged streams of the page.
     pub(crate) async fn list_durable_and_damaged(
-        &self,
+        self,
         name: &BucketName,
         request: ListRequest<StreamNamePart>,
     ) -> Result<(StreamPage, Vec<StreamName>)> {
-        let incarnation = self.open_container::<BucketRecord>(name).await?.header.incarnation;
-        let Page { items, has_more } = self.list_catalog(incarnation, &request).await?;
+        let incarnation = self.containers.open_container::<BucketRecord>(name).await?.header.incarnation;
+        let Page { items, has_more } = list_catalog(self.context, incarnation, &request).await?;
         let last = items.last().map(|entry| entry.name.clone());
         let loads: Vec<_> =
             items.into_iter().map(|entry| self.load_listed_stream(incarnation, entry)).collect();
@@ -315,8 +254,8 @@ impl Service {
         Ok((StreamPage { items, next_after: last.filter(|_| has_more) }, damaged))
     }
 
-    async fn load_listed_stream(&self, bucket: Incarnation, entry: CatalogEntry) -> Result<Option<Listed>> {
-        let stream = self.stream_in::<BucketRecord>(bucket, &entry.name);
+    async fn load_listed_stream(self, bucket: Incarnation, entry: CatalogEntry) -> Result<Option<Listed>> {
+        let stream = self.containers.stream_in::<BucketRecord>(bucket, &entry.name);
         let found = match stream.refresh().await {
             Err(error) if error.is_damage() => {
                 let error = describe(&error);
@@ -327,7 +266,8 @@ impl Service {
         };
         let Some(found) = found.filter(|found| found.doc.header.is_live()) else { return Ok(None) };
         let durable = durable_state(&found.doc)?;
-        let is_usable = durable.check_usable(self.now_ms()).is_ok() && self.view.check(&found.doc).is_ok();
+        let is_usable = durable.check_usable(self.context.now_ms()).is_ok()
+            && self.feeds.view().check(&found.doc).is_ok();
         Ok(is_usable.then(|| {
             Listed::Usable(ListedStream {
                 name: entry.name,

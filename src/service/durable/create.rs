@@ -7,14 +7,16 @@ use std::sync::Arc;
 
 use crate::engine::{self, ManifestVersion, Stream};
 use crate::runtime::cpu;
+use crate::service::context::Context;
 use crate::service::durable::create_request::{Creation, Expected};
-use crate::service::durable::error::{Error, Result, stream_error};
-use crate::service::durable::{
-    DurableRef, MissingBucket, StreamProperties, durable_state, first_messages::Content, messages::messages,
-};
+use crate::service::durable::first_messages::Content;
+use crate::service::durable::messages::messages;
+use crate::service::durable::{DurableRef, DurableStreams, MissingBucket, StreamProperties, durable_state};
+use crate::service::error::Error as ServiceError;
+use crate::service::error::durable::{Error, Result, stream_error};
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::NewStream;
-use crate::service::{self, Service};
-use crate::storage::cas::backoff::Backoff;
 use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
 use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
 use crate::types::config::{RetentionPolicy, StreamConfigLayer, TimestampingMode};
@@ -36,22 +38,31 @@ enum Existing {
     Changing,
 }
 
-impl Service {
+/// Creates Durable Streams.
+#[derive(Clone, Copy)]
+pub(crate) struct Creator<'a> {
+    pub(super) context: &'a Context,
+    pub(super) containers: &'a Containers,
+    pub(super) feeds: &'a Feeds,
+    pub(super) durable: &'a DurableStreams,
+}
+
+impl Creator<'_> {
     /// Creates a stream, or finds one with the requested properties.
-    pub async fn create_durable(
-        &self,
+    pub(crate) async fn create_durable(
+        self,
         target: &DurableRef,
         creation: &Creation,
     ) -> Result<(StreamProperties, Provision)> {
-        let mut backoff = Backoff::new(self.engine.latency().estimate(), self.deadline());
+        let mut backoff = self.context.backoff();
         loop {
-            let bucket = match (self.open_container(&target.bucket).await, target.missing_bucket) {
+            let bucket = match (self.containers.open_container(&target.bucket).await, target.missing_bucket) {
                 (Err(Error::BucketNotFound(_)), MissingBucket::Create) => {
-                    self.ensure_bucket(&target.bucket).await?
+                    self.durable.buckets().ensure_bucket(&target.bucket).await?
                 }
                 (found, _) => found?,
             };
-            let stream = self.stream_in::<BucketRecord>(bucket.header.incarnation, &target.name);
+            let stream = self.containers.stream_in::<BucketRecord>(bucket.header.incarnation, &target.name);
             match self.find_existing(&stream, creation).await? {
                 Existing::Same(properties) => return Ok((properties, Provision::Noop)),
                 Existing::None(tombstone) => {
@@ -68,12 +79,12 @@ impl Service {
                 Existing::Changing => {}
             }
             if !backoff.may_retry().await {
-                return Err(service::Error::TransactionConflict(target.name.to_string()).into());
+                return Err(ServiceError::TransactionConflict(target.name.to_string()).into());
             }
         }
     }
 
-    async fn find_existing(&self, stream: &Arc<Stream>, creation: &Creation) -> Result<Existing> {
+    async fn find_existing(self, stream: &Arc<Stream>, creation: &Creation) -> Result<Existing> {
         let name = &stream.identity.name;
         let found = stream.refresh().await.map_err(|error| stream_error(name, error))?;
         let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) else {
@@ -83,12 +94,12 @@ impl Service {
             };
         };
         if live.doc.is_feed() {
-            return Err(service::Error::read_only(name).into());
+            return Err(ServiceError::read_only(name).into());
         }
         let durable = durable_state(&live.doc)?;
         let taken = |how| Error::Taken { name: name.to_string(), how };
-        if let Err(why) = durable.check_usable(self.now_ms()) {
-            let has_ended = self.end_if_unusable(stream, live, 0).await?;
+        if let Err(why) = durable.check_usable(self.context.now_ms()) {
+            let has_ended = self.durable.deletion().end_if_unusable(stream, live, 0).await?;
             return if why == Unusable::Deleted && !has_ended {
                 Err(taken("was deleted, but its name is reserved until its forks are deleted"))
             } else {
@@ -111,7 +122,7 @@ impl Service {
     }
 
     /// How an existing stream differs from the requested one.
-    async fn difference(&self, durable: &DurableState, creation: &Creation) -> Result<Option<&'static str>> {
+    async fn difference(self, durable: &DurableState, creation: &Creation) -> Result<Option<&'static str>> {
         let is_fork = creation.fork.is_some();
         let content_type = creation.content_type.clone().or((!is_fork).then(ContentType::octet_stream));
         if content_type.is_some_and(|wanted| !wanted.matches(&durable.content_type)) {
@@ -130,20 +141,25 @@ impl Service {
         }
         let has_same_source = match (&creation.fork, &durable.fork_source) {
             (None, None) => true,
-            (Some(fork), Some(fork_source)) => self.is_fork_source(fork, fork_source).await?,
+            (Some(fork), Some(fork_source)) => self.durable.forks().is_fork_source(fork, fork_source).await?,
             _ => false,
         };
         Ok((!has_same_source).then_some("already exists with another fork source"))
     }
 
-    async fn content(&self, creation: &Creation) -> Result<Content> {
+    async fn content(self, creation: &Creation) -> Result<Content> {
         let refused = |why| Error::Refused { why, tail: 0, is_closed: false };
         let mut content = match &creation.fork {
-            Some(fork) => self.fork_content(fork, creation).await?,
+            Some(fork) => self.durable.forks().fork_content(fork, creation).await?,
             None => {
                 let content_type = creation.content_type.clone().unwrap_or_else(ContentType::octet_stream);
                 let lifetime = creation.lifetime.unwrap_or_default();
-                Content::new(DurableState::new(content_type, lifetime, self.now_ms()), 0, Vec::new(), None)
+                Content::new(
+                    DurableState::new(content_type, lifetime, self.context.now_ms()),
+                    0,
+                    Vec::new(),
+                    None,
+                )
             }
         };
         let (of, body) = (content.durable.content_type.clone(), creation.body.clone());
@@ -163,13 +179,14 @@ impl Service {
 
     /// Tries once to create a stream with its content; `None` if another process came first.
     async fn create_with(
-        &self,
+        self,
         target: &DurableRef,
         stream: &Arc<Stream>,
         tombstone: Option<&ManifestVersion>,
         content: Content,
     ) -> Result<Option<StreamProperties>> {
-        let (identity, now_ms) = (&stream.identity, self.engine.arrival_ms(&stream.identity.hash()).await?);
+        let (identity, now_ms) =
+            (&stream.identity, self.context.engine.arrival_ms(&stream.identity.hash()).await?);
         let id = StreamId {
             bucket: identity.container,
             name: identity.name.clone(),
@@ -180,8 +197,8 @@ impl Service {
             timestamping_mode: Some(TimestampingMode::Arrival),
             ..StreamConfigLayer::default()
         };
-        let config = config.resolve(self.default_storage_class);
-        let inline_max = self.engine.options().manifest_limits.inline_bytes_max;
+        let config = config.resolve(self.context.default_storage_class);
+        let inline_max = self.context.engine.options().manifest_limits.inline_bytes_max;
         let (mut durable, start) = (content.durable.clone(), content.start);
         let (fork_source, inline) = (durable.fork_source.clone(), content.inline(now_ms, inline_max));
         let is_complete = inline.is_some();
@@ -192,7 +209,7 @@ impl Service {
             durable.stage = Stage::Creating;
         }
         if let Some(fork_source) = &fork_source {
-            self.add_fork(fork_source, &id).await?;
+            self.durable.forks().add_fork(fork_source, &id).await?;
         }
         let new = NewStream { stream, tombstone, incarnation: id.incarnation, cipher: None };
         let fill = |manifest: &mut Manifest| {
@@ -207,13 +224,13 @@ impl Service {
                 manifest.tail.0.extend((commit.count > 0).then_some(commit));
             }
         };
-        let manifest = match self.try_create::<BucketRecord>(&target.bucket, new, fill).await {
+        let manifest = match self.feeds.try_create::<BucketRecord>(&target.bucket, new, fill).await {
             Ok(Some(manifest)) => manifest,
             failed => {
                 if let Some(fork_source) =
                     fork_source.filter(|_| !matches!(&failed, Err(e) if e.is_indefinite()))
                 {
-                    self.remove_fork(&fork_source, &id).await?;
+                    self.durable.forks().remove_fork(&fork_source, &id).await?;
                 }
                 return failed.map(|_| None);
             }
@@ -239,7 +256,7 @@ impl Service {
     /// Appends the content of a stream in stage `Creating`. Yields the last acknowledgement, or `None` if another process
     /// has replaced the creation.
     async fn append_content(
-        &self,
+        self,
         stream: &Arc<Stream>,
         incarnation: Incarnation,
         content: Content,
@@ -276,7 +293,7 @@ impl Service {
 
     /// Appends one part of the content; `None` if the stream is no longer being created.
     async fn append_part(
-        &self,
+        self,
         stream: &Arc<Stream>,
         records: Vec<Record>,
         conditions: AppendConditions,
@@ -294,7 +311,7 @@ impl Service {
     }
 
     /// Ends a stream whose creation failed, so that the next attempt need not wait until it looks abandoned.
-    async fn end_incomplete(&self, stream: &Stream, incarnation: Incarnation) {
+    async fn end_incomplete(self, stream: &Stream, incarnation: Incarnation) {
         let ended = async {
             let found = stream.refresh().await.map_err(|e| stream_error(&stream.identity.name, e))?;
             let is_own = |found: &Arc<ManifestVersion>| {
@@ -302,7 +319,7 @@ impl Service {
                 found.doc.header.incarnation == incarnation && stage == Some(Stage::Creating)
             };
             match found.filter(is_own) {
-                Some(found) => self.end_unused(stream, &found).await,
+                Some(found) => self.durable.deletion().end_unused(stream, &found).await,
                 None => Ok(true),
             }
         };

@@ -5,12 +5,13 @@
 use futures::{StreamExt, TryStreamExt};
 
 use crate::engine::{self, ManifestVersion, Stream, Updated};
-use crate::service::durable::error::{Error, Result, stream_error};
-use crate::service::durable::{DurableRef, Precondition, durable_state, state_tag, unusable};
-use crate::service::lifecycle::end::EntryState;
-use crate::service::protection::Removal;
-use crate::service::{self, Service};
-use crate::storage::cas::backoff::Backoff;
+use crate::service::context::Context;
+use crate::service::durable::{DurableRef, DurableStreams, Precondition, durable_state, state_tag};
+use crate::service::error::Error as ServiceError;
+use crate::service::error::durable::{Error, Result, stream_error, unusable};
+use crate::service::lifecycle::container::Containers;
+use crate::service::lifecycle::protection::Removal;
+use crate::service::lifecycle::{EntryState, Lifecycle};
 use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
 use crate::storage::format::{bucket::BucketRecord, identity::Identity, manifest::Manifest};
 use crate::storage::key::CatalogEntry;
@@ -21,45 +22,45 @@ use crate::types::error::describe;
 /// Forks that are checked at the same time.
 const FORKS_AT_ONCE: usize = 16;
 
-impl Service {
-    /// Deletes a stream.
-    pub async fn delete_durable(&self, target: &DurableRef) -> Result<()> {
-        self.delete_durable_if(target, &Precondition::default()).await
-    }
+/// Deletes Durable Streams, and ends those that have expired.
+#[derive(Clone, Copy)]
+pub(crate) struct Deletion<'a> {
+    pub(super) context: &'a Context,
+    pub(super) containers: &'a Containers,
+    pub(super) lifecycle: &'a Lifecycle,
+    pub(super) durable: &'a DurableStreams,
+}
 
+impl Deletion<'_> {
     /// Deletes a stream, if a condition holds at the commit.
-    pub(crate) async fn delete_durable_if(
-        &self,
-        target: &DurableRef,
-        condition: &Precondition,
-    ) -> Result<()> {
+    pub(crate) async fn delete_durable_if(self, target: &DurableRef, condition: &Precondition) -> Result<()> {
         Purpose::Reclaim.scope(self.end_durable_if(target, condition)).await
     }
 
-    async fn end_durable_if(&self, target: &DurableRef, condition: &Precondition) -> Result<()> {
-        Removal::Stream.check_now::<BucketRecord>(self.store(), &target.bucket).await?;
+    async fn end_durable_if(self, target: &DurableRef, condition: &Precondition) -> Result<()> {
+        Removal::Stream.check_now::<BucketRecord>(self.context.store(), &target.bucket).await?;
         let name = &target.name;
-        let mut backoff = Backoff::new(self.engine.latency().estimate(), self.deadline());
+        let mut backoff = self.context.backoff();
         loop {
-            let (stream, found) = match self.existing_stream(target).await {
+            let (stream, found) = match self.durable.existing_stream(target).await {
                 Err(error @ Error::StreamNotFound(_)) => {
                     self.unlist_ended(target).await?;
                     return Err(error);
                 }
-                Err(error @ Error::Other(service::Error::Storage { .. }))
+                Err(error @ Error::Other(ServiceError::Storage { .. }))
                     if *condition == Precondition::default() =>
                 {
-                    let bucket = self.open_container::<BucketRecord>(&target.bucket).await?;
-                    let stream = self.stream_in::<BucketRecord>(bucket.header.incarnation, name);
-                    return if self.end_if_damaged(&stream).await? { Ok(()) } else { Err(error) };
+                    let bucket = self.containers.open_container::<BucketRecord>(&target.bucket).await?;
+                    let stream = self.containers.stream_in::<BucketRecord>(bucket.header.incarnation, name);
+                    return if self.lifecycle.end_if_damaged(&stream).await? { Ok(()) } else { Err(error) };
                 }
                 found => found?,
             };
             if found.doc.is_feed() {
-                return Err(service::Error::read_only(name).into());
+                return Err(ServiceError::read_only(name).into());
             }
             let durable = durable_state(&found.doc)?;
-            let has_ended = match durable.check_usable(self.now_ms()) {
+            let has_ended = match durable.check_usable(self.context.now_ms()) {
                 Ok(()) => {
                     let checked = state_tag(&found.doc);
                     condition.check(&checked)?;
@@ -83,17 +84,17 @@ impl Service {
                 return Ok(());
             }
             if !backoff.may_retry().await {
-                return Err(service::Error::TransactionConflict(name.to_string()).into());
+                return Err(ServiceError::TransactionConflict(name.to_string()).into());
             }
         }
     }
 
     /// Removes the catalog entry of a stream that has ended, in case an earlier deletion was interrupted.
-    async fn unlist_ended(&self, target: &DurableRef) -> Result<()> {
-        let Some(bucket) = self.buckets.get(&target.bucket) else { return Ok(()) };
-        let stream = self.stream_in::<BucketRecord>(bucket, &target.name);
+    async fn unlist_ended(self, target: &DurableRef) -> Result<()> {
+        let Some(bucket) = self.containers.cached::<BucketRecord>(&target.bucket) else { return Ok(()) };
+        let stream = self.containers.stream_in::<BucketRecord>(bucket, &target.name);
         match stream.known().filter(|known| !known.doc.header.is_live()) {
-            Some(tombstone) => Ok(self.unlist(&stream, &tombstone.doc).await?),
+            Some(tombstone) => Ok(self.lifecycle.unlist(&stream, &tombstone.doc).await?),
             None => Ok(()),
         }
     }
@@ -101,7 +102,7 @@ impl Service {
     /// Moves a stream that still has forks into stage `DeletedWithForks`, if `may_delete` agrees with its current state.
     /// Returns whether it is in that stage and has forks.
     async fn keep_for_forks(
-        &self,
+        self,
         stream: &Stream,
         found: &ManifestVersion,
         may_delete: impl Fn(&Manifest) -> bool + Send + Sync,
@@ -136,15 +137,17 @@ impl Service {
     /// last fork has ended. Expiry and interruption must have happened at least `slack_ms` ago. Returns whether the stream
     /// has ended.
     pub(crate) async fn end_if_unusable(
-        &self,
+        self,
         stream: &Stream,
         found: &ManifestVersion,
         slack_ms: u64,
     ) -> Result<bool> {
         let durable = durable_state(&found.doc)?;
-        let before_ms = self.now_ms().saturating_sub(slack_ms);
+        let before_ms = self.context.now_ms().saturating_sub(slack_ms);
         let is_unusable = match durable.stage {
-            Stage::Creating => durable.last_used_ms.saturating_add(self.abandoned_after_ms()) < before_ms,
+            Stage::Creating => {
+                durable.last_used_ms.saturating_add(self.durable.abandoned_after_ms()) < before_ms
+            }
             Stage::Ready => durable.has_expired(before_ms),
             Stage::DeletedWithForks => !self.keep_for_forks(stream, found, |_| true).await?,
         };
@@ -152,7 +155,7 @@ impl Service {
     }
 
     /// The forks that have ended, or were never created.
-    pub(crate) async fn ended_forks(&self, forks: &[StreamId]) -> Result<Vec<StreamId>> {
+    pub(crate) async fn ended_forks(self, forks: &[StreamId]) -> Result<Vec<StreamId>> {
         let checks: Vec<_> = forks.iter().map(|fork| self.has_fork_ended(fork)).collect();
         let ended: Vec<bool> = futures::stream::iter(checks).buffered(FORKS_AT_ONCE).try_collect().await?;
         let ended = forks.iter().zip(ended).filter(|(_, has_ended)| *has_ended);
@@ -160,14 +163,14 @@ impl Service {
     }
 
     /// Whether a fork has ended. One that has expired ends now, and a creation that is still under way fails.
-    async fn has_fork_ended(&self, fork: &StreamId) -> Result<bool> {
+    async fn has_fork_ended(self, fork: &StreamId) -> Result<bool> {
         let StreamId { bucket, name, incarnation } = fork;
-        let stream = self.stream_in::<BucketRecord>(*bucket, name);
+        let stream = self.containers.stream_in::<BucketRecord>(*bucket, name);
         let entry = CatalogEntry::unknown(name.clone(), *incarnation);
-        match self.resolve_entry(&stream, &entry, 0).await? {
+        match self.lifecycle.resolve_entry(&stream, &entry, 0).await? {
             EntryState::Live(found) if found.doc.header.incarnation != *incarnation => Ok(true),
             EntryState::Live(found) => {
-                let usable = durable_state(&found.doc)?.check_usable(self.now_ms());
+                let usable = durable_state(&found.doc)?.check_usable(self.context.now_ms());
                 Ok(usable == Err(Unusable::Expired) && self.end_unused(&stream, &found).await?)
             }
             EntryState::Ended | EntryState::BeingCreated => Ok(true),
@@ -176,7 +179,7 @@ impl Service {
     }
 
     /// Ends a stream that was found to be over, unless it was used since (I-16). Returns whether it has ended.
-    pub(crate) async fn end_unused(&self, stream: &Stream, found: &ManifestVersion) -> Result<bool> {
+    pub(crate) async fn end_unused(self, stream: &Stream, found: &ManifestVersion) -> Result<bool> {
         let then = durable_state(&found.doc)?;
         let is_unused = |now: &DurableState| now.stage == then.stage && now.last_used_ms == then.last_used_ms;
         self.end_if(stream, found, |_, now| is_unused(now)).await
@@ -185,7 +188,7 @@ impl Service {
     /// Ends a stream and removes it from its source's forks, if `may_end` agrees with its current state. Returns whether it
     /// has ended.
     async fn end_if(
-        &self,
+        self,
         stream: &Stream,
         found: &ManifestVersion,
         may_end: impl Fn(&Manifest, &DurableState) -> bool + Send + Sync,
@@ -194,7 +197,7 @@ impl Service {
         let may_end = |manifest: &Manifest| {
             manifest.log.durable.as_deref().is_some_and(|durable| may_end(manifest, durable))
         };
-        if !self.end_stream(stream, incarnation, may_end).await? {
+        if !self.lifecycle.end_stream(stream, incarnation, may_end).await? {
             let is_live = |known: &ManifestVersion| {
                 known.doc.header.is_live() && known.doc.header.incarnation == incarnation
             };
@@ -205,7 +208,9 @@ impl Service {
         if let Some(fork_source) = &durable_state(&found.doc)?.fork_source {
             let Identity { container: bucket, name, .. } = stream.identity.clone();
             // The stream has ended, so the call must not fail. Its source finds that out when it is deleted or swept.
-            if let Err(error) = self.remove_fork(fork_source, &StreamId { bucket, name, incarnation }).await {
+            if let Err(error) =
+                self.durable.forks().remove_fork(fork_source, &StreamId { bucket, name, incarnation }).await
+            {
                 tracing::warn!(error = describe(&error), stream = %stream.identity.name, "cannot remove an ended fork from its source");
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::engine::{Batch, ManifestVersion, Stream};
-use crate::service::durable::error::{Error, Result, stream_error};
+use crate::service::error::durable::{Error, Result, stream_error};
 use crate::storage::format::record::{RunWriter, encoded_len};
 use crate::storage::format::{durable_state::DurableState, tail::InlineCommit};
 use crate::types::record::{ReadLimits, Record, SequencedRecord};

@@ -7,11 +7,15 @@
 use std::sync::Arc;
 
 use crate::engine::{self, ManifestVersion, Stream, Updated};
-use crate::service::Service;
+use crate::service::context::Context;
 use crate::service::durable::create_request::{Creation, ForkOf};
-use crate::service::durable::error::{Error, Result, stream_error};
 use crate::service::durable::first_messages::{Content, Source, read_exactly};
-use crate::service::durable::{durable_state, messages::has_more};
+use crate::service::durable::messages::has_more;
+use crate::service::durable::{DurableStreams, durable_state};
+use crate::service::error::Error as ServiceError;
+use crate::service::error::durable::{Error, Result, stream_error};
+use crate::service::lifecycle::Lifecycle;
+use crate::service::lifecycle::container::Containers;
 use crate::storage::format::durable_state::{DurableState, ForkSource, Stage, StreamId};
 use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
 use crate::types::{durable::Unusable, id::Incarnation, record::Record};
@@ -19,16 +23,25 @@ use crate::types::{durable::Unusable, id::Incarnation, record::Record};
 /// Metered bytes that are read before the fork is created, because they may fit into its creating commit.
 const READ_AHEAD_BYTES_MAX: u64 = 64 * 1024;
 
-impl Service {
+/// Reads the content of new forks, and updates the references in their sources.
+#[derive(Clone, Copy)]
+pub(crate) struct Forks<'a> {
+    pub(super) context: &'a Context,
+    pub(super) containers: &'a Containers,
+    pub(super) lifecycle: &'a Lifecycle,
+    pub(super) durable: &'a DurableStreams,
+}
+
+impl Forks<'_> {
     /// First content of a fork.
-    pub(crate) async fn fork_content(&self, fork: &ForkOf, creation: &Creation) -> Result<Content> {
+    pub(crate) async fn fork_content(self, fork: &ForkOf, creation: &Creation) -> Result<Content> {
         let ForkOf { source: target, at, beyond } = fork;
-        let (stream, version) = self.existing_stream(target).await?;
+        let (stream, version) = self.durable.existing_stream(target).await?;
         if version.doc.is_feed() {
-            return Err(crate::service::Error::read_only(&target.name).into());
+            return Err(ServiceError::read_only(&target.name).into());
         }
         let state = durable_state(&version.doc)?;
-        match state.check_usable(self.now_ms()) {
+        match state.check_usable(self.context.now_ms()) {
             Ok(()) => {}
             Err(Unusable::Deleted) => return Err(Error::SourceDeleted(target.name.to_string())),
             Err(Unusable::BeingCreated | Unusable::Expired) => {
@@ -51,7 +64,7 @@ impl Service {
         let (end, partial) = self.fork_end(&stream, &version, at, *beyond).await?;
         let content_type = creation.content_type.clone().unwrap_or_else(|| state.content_type.clone());
         let lifetime = creation.lifetime.unwrap_or(state.lifetime);
-        let mut durable = DurableState::new(content_type, lifetime, self.now_ms());
+        let mut durable = DurableState::new(content_type, lifetime, self.context.now_ms());
         durable.fork_source = Some(ForkSource {
             stream: StreamId {
                 bucket: stream.identity.container,
@@ -76,7 +89,7 @@ impl Service {
     /// Where a copy ends that takes `beyond` more than the messages before `at`: the offset after the last whole message,
     /// and the first bytes of the next one.
     async fn fork_end(
-        &self,
+        self,
         stream: &Arc<Stream>,
         version: &Arc<ManifestVersion>,
         at: u64,
@@ -109,7 +122,7 @@ impl Service {
 
     /// Checks that the messages from `at` to `end` belong to one append.
     async fn check_same_append(
-        &self,
+        self,
         stream: &Arc<Stream>,
         version: &Arc<ManifestVersion>,
         at: u64,
@@ -131,8 +144,8 @@ impl Service {
     }
 
     /// Whether a stream with this source is the requested fork. A request without an offset matches any offset.
-    pub(crate) async fn is_fork_source(&self, fork: &ForkOf, fork_source: &ForkSource) -> Result<bool> {
-        let bucket = match self.open_container::<BucketRecord>(&fork.source.bucket).await {
+    pub(crate) async fn is_fork_source(self, fork: &ForkOf, fork_source: &ForkSource) -> Result<bool> {
+        let bucket = match self.containers.open_container::<BucketRecord>(&fork.source.bucket).await {
             Ok(bucket) => bucket.header.incarnation,
             Err(Error::BucketNotFound(_)) => return Ok(false),
             Err(error) => return Err(error),
@@ -145,7 +158,7 @@ impl Service {
 
     /// Adds a fork to its source, before the fork exists. If the source has no room for one more, references to forks that
     /// have ended are removed first.
-    pub(crate) async fn add_fork(&self, fork_source: &ForkSource, fork: &StreamId) -> Result<()> {
+    pub(crate) async fn add_fork(self, fork_source: &ForkSource, fork: &StreamId) -> Result<()> {
         match self.try_add_fork(&fork_source.stream, fork).await {
             Err(Error::TooManyForks(_)) if self.remove_ended_forks(&fork_source.stream).await? => {
                 self.try_add_fork(&fork_source.stream, fork).await
@@ -154,10 +167,10 @@ impl Service {
         }
     }
 
-    async fn try_add_fork(&self, source: &StreamId, fork: &StreamId) -> Result<()> {
+    async fn try_add_fork(self, source: &StreamId, fork: &StreamId) -> Result<()> {
         let StreamId { bucket, name, incarnation } = source;
-        let stream = self.stream_in::<BucketRecord>(*bucket, name);
-        let now_ms = self.now_ms();
+        let stream = self.containers.stream_in::<BucketRecord>(*bucket, name);
+        let now_ms = self.context.now_ms();
         let mut refused = None;
         let change = |manifest: &Manifest| {
             let mut durable = manifest.log.durable.as_deref()?.clone();
@@ -179,17 +192,17 @@ impl Service {
     }
 
     /// Removes references to forks that have ended. Returns whether there were any.
-    async fn remove_ended_forks(&self, source: &StreamId) -> Result<bool> {
-        let stream = self.stream_in::<BucketRecord>(source.bucket, &source.name);
+    async fn remove_ended_forks(self, source: &StreamId) -> Result<bool> {
+        let stream = self.containers.stream_in::<BucketRecord>(source.bucket, &source.name);
         let found = stream.refresh_live().await.map_err(|error| stream_error(&source.name, error))?;
-        let ended = self.ended_forks(&durable_state(&found.doc)?.forks).await?;
+        let ended = self.durable.deletion().ended_forks(&durable_state(&found.doc)?.forks).await?;
         self.retain_forks(&stream, source.incarnation, |fork| !ended.contains(fork)).await?;
         Ok(!ended.is_empty())
     }
 
     /// Keeps the references to some forks and removes the others.
     async fn retain_forks(
-        &self,
+        self,
         stream: &Stream,
         incarnation: Incarnation,
         keep: impl Fn(&StreamId) -> bool + Send + Sync,
@@ -208,10 +221,10 @@ impl Service {
     }
 
     /// Removes a fork from its source. A deleted source ends with its last fork, and so on upward.
-    pub(crate) async fn remove_fork(&self, fork_source: &ForkSource, fork: &StreamId) -> Result<()> {
+    pub(crate) async fn remove_fork(self, fork_source: &ForkSource, fork: &StreamId) -> Result<()> {
         let (mut source, mut fork) = (fork_source.stream.clone(), fork.clone());
         loop {
-            let stream = self.stream_in::<BucketRecord>(source.bucket, &source.name);
+            let stream = self.containers.stream_in::<BucketRecord>(source.bucket, &source.name);
             self.retain_forks(&stream, source.incarnation, |other| *other != fork).await?;
             // A source that was restored after its fork has another incarnation.
             if let Some(restored) = stream.known().filter(|found| {
@@ -231,7 +244,7 @@ impl Service {
                     && has_no_use(&found.doc)
             });
             let Some(found) = found else { return Ok(()) };
-            self.end_stream(&stream, source.incarnation, has_no_use).await?;
+            self.lifecycle.end_stream(&stream, source.incarnation, has_no_use).await?;
             let Some(next) = durable_state(&found.doc)?.fork_source.clone() else { return Ok(()) };
             (fork, source) = (source, next.stream);
         }

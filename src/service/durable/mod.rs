@@ -8,7 +8,7 @@ mod buckets;
 mod create;
 mod create_request;
 mod delete;
-mod error;
+
 mod first_messages;
 mod forks;
 mod messages;
@@ -18,21 +18,28 @@ mod snapshots;
 
 use std::sync::Arc;
 
+pub use crate::service::error::durable::{Error, Result};
 pub use append::{Append, Appended, Outcome};
 pub use buckets::{BucketInfo, ListedStream, StreamPage};
 pub use create_request::{Creation, Expected, ForkOf};
-pub(super) use error::stream_error;
-pub use error::{Error, Result};
 pub(crate) use messages::{check_message, is_json_message};
 pub(crate) use precondition::Precondition;
 pub use read::{ReadFrom, StreamReader};
 pub use snapshots::StreamSnapshot;
 
 use crate::engine::{self, ManifestVersion, Stream, Updated};
-use crate::service::Service;
-use crate::service::lifecycle::container::Called;
+use crate::service::context::Context;
+use crate::service::durable::buckets::Buckets;
+use crate::service::durable::create::Creator;
+use crate::service::durable::delete::Deletion;
+use crate::service::durable::forks::Forks;
+use crate::service::durable::snapshots::Snapshots;
+use crate::service::error::durable::unusable;
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::Lifecycle;
+use crate::service::lifecycle::container::{Called, Containers};
 use crate::storage::format::{bucket::BucketRecord, durable_state::DurableState, manifest::Manifest};
-use crate::types::durable::{ContentType, Lifetime, StateTag, Unusable};
+use crate::types::durable::{ContentType, Lifetime, StateTag};
 use crate::types::error::describe;
 use crate::types::id::Incarnation;
 use crate::types::name::{BucketName, StreamName};
@@ -114,18 +121,79 @@ fn state_tag(manifest: &Manifest) -> StateTag {
     StateTag { incarnation: manifest.header.incarnation, tail: manifest.log.next_seq_num, is_closed }
 }
 
-/// The error for a stream that cannot be used.
-fn unusable(name: &StreamName, why: Unusable) -> Error {
-    match why {
-        Unusable::BeingCreated | Unusable::Expired => Error::StreamNotFound(name.to_string()),
-        Unusable::Deleted => Error::DeletedWithForks(name.to_string()),
-    }
+/// Operations on Durable Streams. Larger groups of them have their own types, which the accessors return.
+#[derive(Clone, Debug)]
+pub(crate) struct DurableStreams {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
+    lifecycle: Arc<Lifecycle>,
+    feeds: Feeds,
 }
 
-impl Service {
+impl DurableStreams {
+    pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
+        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        Self { context, containers, lifecycle: lifecycle.clone(), feeds }
+    }
+
+    /// Appends messages and closes the stream, whole or not at all.
+    pub(crate) fn append(
+        &self,
+        target: &DurableRef,
+        append: Append,
+    ) -> impl Future<Output = Result<Appended>> {
+        append::append_durable(self, target, append)
+    }
+
+    /// Opens a stream for reading, if a condition holds.
+    pub(crate) fn read_if(
+        &self,
+        target: &DurableRef,
+        from: ReadFrom,
+        condition: &Precondition,
+    ) -> impl Future<Output = Result<StreamReader>> {
+        read::read_durable_if(self, target, from, condition)
+    }
+
+    pub(crate) fn buckets(&self) -> Buckets<'_> {
+        Buckets {
+            context: &self.context,
+            containers: &self.containers,
+            lifecycle: &self.lifecycle,
+            feeds: &self.feeds,
+            durable: self,
+        }
+    }
+
+    pub(crate) fn creator(&self) -> Creator<'_> {
+        Creator { context: &self.context, containers: &self.containers, feeds: &self.feeds, durable: self }
+    }
+
+    pub(crate) fn deletion(&self) -> Deletion<'_> {
+        Deletion {
+            context: &self.context,
+            containers: &self.containers,
+            lifecycle: &self.lifecycle,
+            durable: self,
+        }
+    }
+
+    fn forks(&self) -> Forks<'_> {
+        Forks {
+            context: &self.context,
+            containers: &self.containers,
+            lifecycle: &self.lifecycle,
+            durable: self,
+        }
+    }
+
+    pub(crate) fn snapshots(&self) -> Snapshots<'_> {
+        Snapshots { context: &self.context, feeds: &self.feeds, durable: self }
+    }
+
     /// Returns the properties of a stream. Does not renew its lifetime.
-    pub async fn durable_properties(&self, target: &DurableRef) -> Result<StreamProperties> {
-        let version = self.caught_up(self.usable_stream(target).await?.1).await?;
+    pub(crate) async fn durable_properties(&self, target: &DurableRef) -> Result<StreamProperties> {
+        let version = self.feeds.caught_up(self.usable_stream(target).await?.1).await?;
         Ok(StreamProperties::new(&version.doc, durable_state(&version.doc)?))
     }
 
@@ -151,7 +219,7 @@ impl Service {
     /// Checks that a stream can be used now, and returns its durable state.
     fn check_usable<'a>(&self, stream: &Stream, version: &'a ManifestVersion) -> Result<&'a DurableState> {
         let durable = durable_state(&version.doc)?;
-        let usable = durable.check_usable(self.now_ms());
+        let usable = durable.check_usable(self.context.now_ms());
         usable.map_err(|why| unusable(&stream.identity.name, why))?;
         Ok(durable)
     }
@@ -161,7 +229,7 @@ impl Service {
     where
         F: Future<Output = engine::Result<T>>,
     {
-        match self.call_stream::<BucketRecord, _, _>(&target.bucket, &target.name, call).await? {
+        match self.containers.call_stream::<BucketRecord, _, _>(&target.bucket, &target.name, call).await? {
             Called::Done(done) => Ok(done),
             Called::NoStream(_) => Err(Error::StreamNotFound(target.name.to_string())),
         }
@@ -169,13 +237,13 @@ impl Service {
 
     /// Time without a commit after which a creation counts as abandoned.
     fn abandoned_after_ms(&self) -> u64 {
-        u64::try_from(2 * self.engine.options().write_timeout.as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(2 * self.context.engine.options().write_timeout.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Renews the lifetime of a stream that is being read, if that is due: once in a quarter of the lifetime. A read
     /// succeeds even if this fails. Yields the newest known version of the same incarnation.
     async fn renew(&self, stream: &Stream, version: Arc<ManifestVersion>) -> Arc<ManifestVersion> {
-        let now_ms = self.now_ms();
+        let now_ms = self.context.now_ms();
         let incarnation = version.doc.header.incarnation;
         let renewed = |manifest: &Manifest| {
             let durable = manifest.log.durable.as_deref()?;

@@ -1,6 +1,6 @@
 //! What a request requires of the stream that has its name.
 
-use crate::service::durable::error::{Error, Result};
+use crate::service::error::durable::{Error, Result};
 use crate::types::{durable::StateTag, id::Incarnation};
 
 /// Condition of a request. The default holds for every stream.

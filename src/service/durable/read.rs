@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use crate::engine::{self, Reader};
 use crate::runtime::memory::{Held, Share};
-use crate::service::durable::error::{Error, Result, stream_error};
-use crate::service::durable::{DurableRef, Precondition, StreamProperties, durable_state, state_tag};
-use crate::service::{self, Service};
-use crate::service::{FeedReading, Notice};
+use crate::service::durable::{
+    DurableRef, DurableStreams, Precondition, StreamProperties, durable_state, state_tag,
+};
+use crate::service::error::Error as ServiceError;
+use crate::service::error::durable::{Error, Result, stream_error};
+use crate::service::feed::{FeedReading, Notice};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, DURABLE_APPEND_BYTES_MAX};
 use crate::types::record::{ReadLimits, SequencedRecord};
 use crate::types::{durable::Lifetime, id::Incarnation, time::Deadline};
@@ -29,7 +31,7 @@ pub enum ReadFrom {
 /// Reads one incarnation of a Durable Stream, and renews its lifetime.
 #[derive(Debug)]
 pub struct StreamReader {
-    service: Service,
+    durable: DurableStreams,
     reader: Reader,
     /// Set if the stream is a feed.
     feed: Option<Box<FeedReading>>,
@@ -39,53 +41,50 @@ pub struct StreamReader {
     held: Option<Held>,
 }
 
-impl Service {
-    /// Opens a stream for reading.
-    pub async fn read_durable(&self, target: &DurableRef, from: ReadFrom) -> Result<StreamReader> {
-        self.read_durable_if(target, from, &Precondition::default()).await
+/// Opens a stream for reading, if a condition holds.
+pub(crate) async fn read_durable_if(
+    durable: &DurableStreams,
+    target: &DurableRef,
+    from: ReadFrom,
+    condition: &Precondition,
+) -> Result<StreamReader> {
+    let (stream, version) = durable.usable_stream(target).await?;
+    let wanted = match from {
+        ReadFrom::Start => 0,
+        ReadFrom::Tail => u64::MAX,
+        ReadFrom::At(next) => next,
+    };
+    let (version, feed) = FeedReading::begin(&durable.feeds, version, wanted).await?;
+    condition.check(&state_tag(&version.doc))?;
+    let (start, tail) = (version.doc.log.trim_point, version.doc.log.next_seq_num);
+    if from == ReadFrom::Start && feed.is_some() {
+        // No snapshot stands for expired events, so the feed begins after them.
+        let mut reader = new_reader(durable, Reader::new(stream, version, start), feed).await;
+        if let Err(Error::Trimmed { start }) = reader.check_not_expired().await {
+            reader.return_to(start);
+        }
+        return Ok(StreamReader { is_at_oldest: true, ..reader });
     }
+    let next = if from == ReadFrom::Tail { tail } else { wanted };
+    if next > tail {
+        return Err(Error::BeyondTail { tail });
+    }
+    // The first message that is left is not the start of the stream.
+    if next < start {
+        return Err(Error::Trimmed { start });
+    }
+    Ok(new_reader(durable, Reader::new(stream, version, next), feed).await)
+}
 
-    /// Opens a stream for reading, if a condition holds.
-    pub(crate) async fn read_durable_if(
-        &self,
-        target: &DurableRef,
-        from: ReadFrom,
-        condition: &Precondition,
-    ) -> Result<StreamReader> {
-        let (stream, version) = self.usable_stream(target).await?;
-        let wanted = match from {
-            ReadFrom::Start => 0,
-            ReadFrom::Tail => u64::MAX,
-            ReadFrom::At(next) => next,
-        };
-        let (version, feed) = FeedReading::begin(self, version, wanted).await?;
-        condition.check(&state_tag(&version.doc))?;
-        let (start, tail) = (version.doc.log.trim_point, version.doc.log.next_seq_num);
-        if from == ReadFrom::Start && feed.is_some() {
-            // No snapshot stands for expired events, so the feed begins after them.
-            let mut reader = self.reader(Reader::new(stream, version, start), feed).await;
-            if let Err(Error::Trimmed { start }) = reader.check_not_expired().await {
-                reader.return_to(start);
-            }
-            return Ok(StreamReader { is_at_oldest: true, ..reader });
-        }
-        let next = if from == ReadFrom::Tail { tail } else { wanted };
-        if next > tail {
-            return Err(Error::BeyondTail { tail });
-        }
-        // The first message that is left is not the start of the stream.
-        if next < start {
-            return Err(Error::Trimmed { start });
-        }
-        Ok(self.reader(Reader::new(stream, version, next), feed).await)
-    }
-
-    /// Renews the lifetime of the stream for a new reader.
-    pub(crate) async fn reader(&self, mut reader: Reader, feed: Option<Box<FeedReading>>) -> StreamReader {
-        let version = self.renew(reader.stream(), reader.version().clone()).await;
-        reader.set_version(version);
-        StreamReader { service: self.clone(), reader, feed, is_at_oldest: false, held: None }
-    }
+/// Renews the lifetime of the stream for a new reader.
+pub(crate) async fn new_reader(
+    durable: &DurableStreams,
+    mut reader: Reader,
+    feed: Option<Box<FeedReading>>,
+) -> StreamReader {
+    let version = durable.renew(reader.stream(), reader.version().clone()).await;
+    reader.set_version(version);
+    StreamReader { durable: durable.clone(), reader, feed, is_at_oldest: false, held: None }
 }
 
 impl StreamReader {
@@ -223,7 +222,7 @@ impl StreamReader {
             self.return_to(next);
             let messages = match read {
                 // Damage before an offset must not keep a client from reading on.
-                Err(Error::Trimmed { .. } | Error::Other(service::Error::Storage { .. })) => break,
+                Err(Error::Trimmed { .. } | Error::Other(ServiceError::Storage { .. })) => break,
                 read => read?,
             };
             let backwards = messages.iter().flat_map(|message| message.body.iter().copied()).rev();
@@ -245,7 +244,7 @@ impl StreamReader {
             feed.follow();
         }
         loop {
-            let durable = self.service.check_usable(self.reader.stream(), self.reader.version())?;
+            let durable = self.durable.check_usable(self.reader.stream(), self.reader.version())?;
             if !self.is_at_tail() || durable.is_closed {
                 return Ok(true);
             }
@@ -263,7 +262,7 @@ impl StreamReader {
             let has_changed = self.reader.wait_for_change(pause).await;
             if !has_changed.map_err(|error| self.stream_error(error))? {
                 let version = self.reader.version().clone();
-                let version = self.service.renew(self.reader.stream(), version).await;
+                let version = self.durable.renew(self.reader.stream(), version).await;
                 self.reader.set_version(version);
             }
         }

@@ -3,11 +3,15 @@
 use bytes::Bytes;
 
 use crate::engine::{self, Reader, Updated};
-use crate::service::FeedReading;
-use crate::service::Service;
-use crate::service::durable::error::{Error, Result, stream_error};
-use crate::service::durable::{DurableRef, Precondition, StreamReader, durable_state, state_tag, unusable};
-use crate::service::protection::Removal;
+use crate::service::context::Context;
+use crate::service::durable::read::new_reader;
+use crate::service::durable::{
+    DurableRef, DurableStreams, Precondition, StreamReader, durable_state, state_tag,
+};
+use crate::service::error::Error as ServiceError;
+use crate::service::error::durable::{Error, Result, stream_error, unusable};
+use crate::service::feed::{FeedReading, Feeds};
+use crate::service::lifecycle::protection::Removal;
 use crate::storage::format::durable_state::{DurableState, SnapshotRef};
 use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
 use crate::types::{durable::ContentType, limits::DURABLE_APPEND_BYTES_MAX};
@@ -23,15 +27,18 @@ pub struct StreamSnapshot {
     pub bytes: Bytes,
 }
 
-impl Service {
-    /// Replaces the messages before an offset by a snapshot. Returns the offset of the tail.
-    pub async fn put_snapshot(&self, target: &DurableRef, snapshot: &StreamSnapshot) -> Result<u64> {
-        self.put_snapshot_if(target, snapshot, &Precondition::default()).await
-    }
+/// Writes and reads snapshots.
+#[derive(Clone, Copy)]
+pub(crate) struct Snapshots<'a> {
+    pub(super) context: &'a Context,
+    pub(super) feeds: &'a Feeds,
+    pub(super) durable: &'a DurableStreams,
+}
 
-    /// The same, if a condition holds at the commit.
+impl Snapshots<'_> {
+    /// Replaces the messages before an offset by a snapshot, if a condition holds at the commit. Returns the offset of the tail.
     pub(crate) async fn put_snapshot_if(
-        &self,
+        self,
         target: &DurableRef,
         snapshot: &StreamSnapshot,
         condition: &Precondition,
@@ -43,13 +50,13 @@ impl Service {
                 bytes.len()
             )));
         }
-        Removal::Snapshot.check_now::<BucketRecord>(self.store(), &target.bucket).await?;
+        Removal::Snapshot.check_now::<BucketRecord>(self.context.store(), &target.bucket).await?;
         let not_found = || Error::StreamNotFound(target.name.to_string());
-        let (stream, version) = self.usable_stream(target).await?;
+        let (stream, version) = self.durable.usable_stream(target).await?;
         if version.doc.is_feed() {
-            return Err(crate::service::Error::read_only(&target.name).into());
+            return Err(ServiceError::read_only(&target.name).into());
         }
-        let (at, now_ms, incarnation) = (*at, self.now_ms(), version.doc.header.incarnation);
+        let (at, now_ms, incarnation) = (*at, self.context.now_ms(), version.doc.header.incarnation);
         let check = |manifest: &Manifest| {
             condition.check(&state_tag(manifest)).and_then(|()| check_position(manifest, at))
         };
@@ -79,16 +86,14 @@ impl Service {
         }
     }
 
-    /// Returns the offset of the snapshot, if there is one.
-    pub async fn snapshot_at(&self, target: &DurableRef) -> Result<Option<u64>> {
-        Ok(self.durable_properties(target).await?.snapshot_at)
-    }
-
     /// Returns the snapshot, if there is one, and a reader of the messages after it. Both belong to one version.
-    pub async fn snapshot(&self, target: &DurableRef) -> Result<(Option<StreamSnapshot>, StreamReader)> {
+    pub(crate) async fn snapshot(
+        self,
+        target: &DurableRef,
+    ) -> Result<(Option<StreamSnapshot>, StreamReader)> {
         let mut missing = None;
         loop {
-            let (stream, version) = self.usable_stream(target).await?;
+            let (stream, version) = self.durable.usable_stream(target).await?;
             let snapshot = match durable_state(&version.doc)?.snapshot_ref.clone() {
                 None => None,
                 Some(SnapshotRef { at, content_type, object }) => {
@@ -104,8 +109,8 @@ impl Service {
                 }
             };
             let next = version.doc.log.trim_point;
-            let (version, feed) = FeedReading::begin(self, version, next).await?;
-            return Ok((snapshot, self.reader(Reader::new(stream, version, next), feed).await));
+            let (version, feed) = FeedReading::begin(self.feeds, version, next).await?;
+            return Ok((snapshot, new_reader(self.durable, Reader::new(stream, version, next), feed).await));
         }
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::engine::{Arrived, Error, FoundByHash, ManifestVersion, Result, Stream, Wanted};
+use crate::service::error::{Result as ServiceResult, stream_error};
 use crate::service::feed::Feed;
-use crate::service::feed::leads::Leads;
+use crate::service::feed::hints::ChangeHints;
 use crate::service::feed::merge::{Change, Changes};
-use crate::service::{self, stream_error};
 use crate::storage::feed_role::Membership;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::feed_checkpoint::Position;
@@ -39,8 +39,8 @@ impl Backlog {
     pub(super) async fn load(
         feed: &Feed,
         hash: StreamHash,
-        leads: Option<&Leads>,
-    ) -> service::Result<Option<Self>> {
+        hints: Option<&ChangeHints>,
+    ) -> ServiceResult<Option<Self>> {
         let stream = match feed.engine.find_stream(&hash).await.map_err(|error| feed.error(error))? {
             FoundByHash::Stream(stream) if stream.identity.container == feed.stream.identity.container => {
                 Some(stream)
@@ -55,8 +55,8 @@ impl Backlog {
                 return Ok(Self::of(feed, stream, version, collected));
             }
         }
-        if let Some(leads) = leads {
-            Box::pin(leads.check_not_lost(feed, hash)).await?;
+        if let Some(hints) = hints {
+            Box::pin(hints.check_not_lost(feed, hash)).await?;
         }
         Ok(None)
     }
@@ -97,7 +97,7 @@ impl Backlog {
         feed: &Feed,
         amount: Amount,
         until_ms: &AtomicU64,
-    ) -> service::Result<Changes> {
+    ) -> ServiceResult<Changes> {
         let (name, mut missing) = (self.stream.identity.name.clone(), None);
         for _ in 0..VERSIONS_MAX {
             let (stream, manifest, member) = (&*self.stream, &self.version.doc, &self.member);

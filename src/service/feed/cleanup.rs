@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures::{FutureExt, StreamExt};
 
 use crate::engine::{self, Attempt, FoundByHash, Stream};
-use crate::service::feed::leads::{ListedMarker, load_marker};
-use crate::service::feed::{Feed, STREAMS_AT_ONCE};
-use crate::service::{Result, Service, stream_error};
+use crate::service::error::{Result, stream_error};
+use crate::service::feed::hints::{ListedMarker, load_marker};
+use crate::service::feed::{Feed, Feeds, STREAMS_AT_ONCE};
 use crate::storage::cas::header::State;
 use crate::storage::feed_role::{MarkerId, Membership};
 use crate::storage::format::feed_marker::Marked;
-use crate::storage::format::feed_position::{end, last_change_ms};
+use crate::storage::format::feed_position::end;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::CatalogEntry;
 use crate::types::error::describe;
@@ -27,7 +27,7 @@ const SAVED_MAX: usize = 5_000;
 
 /// What a step of a collection leaves to do.
 #[derive(Debug, Default)]
-pub(super) struct Chores {
+pub(super) struct PendingCleanup {
     /// Streams that it has finished, with their markers.
     pub(super) streams: Vec<(StreamHash, Vec<ListedMarker>)>,
     /// Journals that have ended and are collected.
@@ -36,21 +36,21 @@ pub(super) struct Chores {
 
 /// Cleans up after collections. Whatever fails or is interrupted, a later one finds again.
 pub(super) struct Cleanup {
-    service: Service,
+    feeds: Feeds,
     feed: Arc<Feed>,
 }
 
 impl Cleanup {
-    pub(super) fn new(service: &Service, feed: &Arc<Feed>) -> Self {
-        Self { service: service.clone(), feed: feed.clone() }
+    pub(super) fn new(feeds: &Feeds, feed: &Arc<Feed>) -> Self {
+        Self { feeds: feeds.clone(), feed: feed.clone() }
     }
 
-    pub(super) async fn run(&self, Chores { streams, journals }: Chores) {
+    pub(super) async fn run(&self, PendingCleanup { streams, journals }: PendingCleanup) {
         let feed = &*self.feed;
         let clear = |(hash, markers)| self.clear_markers(hash, markers).map(log_failure);
         futures::stream::iter(streams).for_each_concurrent(STREAMS_AT_ONCE, clear).await;
         for journal in journals {
-            self.service.remove_unused(&Marked::Journal(journal).key(feed.id())).await;
+            self.feeds.context.remove_unused(&Marked::Journal(journal).key(feed.id())).await;
         }
         if feed.ledger.needs_checkpoint(feed) {
             log_failure(feed.ledger.write_checkpoint(feed).await.map(drop));
@@ -108,12 +108,13 @@ impl Cleanup {
             if version < id.base_version {
                 // The manifest was lost, so no commit over the base can succeed. Nobody will put it back if the stream was
                 // deleted, or its name is in use again.
-                if is_abandoned && stream.known().is_none_or(|known| !names(feed, &known.doc, id)) {
+                if is_abandoned && stream.known().is_none_or(|known| !names_marker(feed, &known.doc, id)) {
                     feed.store().delete(&key).await?;
                 }
                 continue;
             }
-            let is_unused = |now: &Manifest| now.header.version > id.base_version && !names(feed, now, id);
+            let is_unused =
+                |now: &Manifest| now.header.version > id.base_version && !names_marker(feed, now, id);
             if stream.known().is_some_and(|known| is_unused(&known.doc)) {
                 feed.store().delete(&key).await?;
             }
@@ -121,13 +122,12 @@ impl Cleanup {
         Ok(())
     }
 
-    /// Whether a stream is unlikely to need its marker again. Appends to a journal need none.
+    /// Whether a stream is unlikely to need its marker again.
     fn is_due(&self, manifest: &Manifest) -> bool {
-        let Some(member @ Membership { marker: Some(marker), .. }) = self.feed.member(manifest) else {
+        let Some(used_ms) = self.feed.member(manifest).and_then(|member| manifest.marker_used_ms(member))
+        else {
             return false;
         };
-        let used_ms =
-            if manifest.journal.is_some() { marker.at_ms } else { last_change_ms(manifest, member) };
         manifest.header.state == State::Deleting || self.feed.now_ms().abs_diff(used_ms) >= QUIET_MS
     }
 
@@ -136,7 +136,7 @@ impl Cleanup {
         let name = &stream.identity.name;
         if stream.known_live().is_err() {
             let entry = CatalogEntry::unknown(name.clone(), Incarnation::fresh());
-            return self.service.resolve_entry(stream, &entry, 0).await.map(drop);
+            return self.feeds.lifecycle.resolve_entry(stream, &entry, 0).await.map(drop);
         }
         let updated = stream.update_stored(|now| (now.header.version == version).then(|| now.next())).await;
         updated.map(drop).map_err(|error| stream_error(name, error))
@@ -157,7 +157,7 @@ impl Cleanup {
         if let Some(version) = version {
             if version.doc.header.state == State::Deleting {
                 if position.next < end(&version.doc)
-                    || self.service.write_tombstone(stream, &version).await? == Attempt::Conflict
+                    || self.feeds.members().write_tombstone(stream, &version).await? == Attempt::Conflict
                 {
                     return Ok(());
                 }
@@ -180,7 +180,7 @@ impl Cleanup {
 }
 
 /// Whether a version names a marker.
-fn names(feed: &Feed, manifest: &Manifest, marker: MarkerId) -> bool {
+fn names_marker(feed: &Feed, manifest: &Manifest, marker: MarkerId) -> bool {
     feed.member(manifest).is_some_and(|member| member.marker == Some(marker))
 }
 

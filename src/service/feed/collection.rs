@@ -10,15 +10,16 @@ use futures::FutureExt;
 
 use crate::engine::{self, JournalChanges};
 use crate::runtime::telemetry::{FEED_DELAY, FEED_EVENTS};
+use crate::service::error::{Error, Result};
 use crate::service::feed::Feed;
-use crate::service::feed::cleanup::Chores;
+use crate::service::feed::cleanup::PendingCleanup;
+use crate::service::feed::hints::{ChangeHints, ListedMarker, NewestHint};
 use crate::service::feed::journals::{self, Journaled};
-use crate::service::feed::leads::{Leads, ListedMarker, NewestLead};
 use crate::service::feed::merge::Change;
 use crate::service::feed::obstacles::{Obstacle, Subject};
 use crate::service::feed::step::Step;
-use crate::service::{Error, Result};
 use crate::storage::format::{feed_marker::Marked, manifest::Manifest};
+use crate::store::Pages;
 use crate::store::{ListQuery, Listed};
 use crate::types::id::StreamHash;
 use crate::types::record::{AppendInput, Rejection};
@@ -36,14 +37,14 @@ const NAMED_MAX: usize = 10;
 #[derive(Debug, Default)]
 pub(super) struct Collection {
     cutoff_ms: u64,
-    /// Key of the last listed marker.
-    listed_to: Option<String>,
-    /// Time that the markers after it have at least; `u64::MAX` if there are none.
+    /// The listing of the markers, once it has begun.
+    markers: Option<Pages>,
+    /// Time that the unlisted markers have at least; `u64::MAX` if there are none.
     unlisted_ms: u64,
     /// Streams to read, by a time before which they have no change left.
     queue: BTreeSet<(u64, StreamHash)>,
-    /// What has led to these streams.
-    leads: BTreeMap<StreamHash, Leads>,
+    /// Markers and journal entries of these streams.
+    hints: BTreeMap<StreamHash, ChangeHints>,
     journals: Vec<JournalChanges>,
     /// Streams that are damaged, or have changes after the cutoff.
     unfinished: BTreeSet<StreamHash>,
@@ -71,7 +72,7 @@ impl Collection {
     }
 
     /// Tries to append the oldest changes. Returns what can be cleaned up after that.
-    pub(super) async fn step(&mut self, feed: &Feed) -> Result<Chores> {
+    pub(super) async fn step(&mut self, feed: &Feed) -> Result<PendingCleanup> {
         let version =
             if std::mem::take(&mut self.has_appended) { feed.known()? } else { feed.refresh().await? };
         let base = feed.ledger.update(feed, version).await?;
@@ -84,7 +85,7 @@ impl Collection {
         let taken: Vec<_> = std::iter::from_fn(|| self.queue.pop_first()).take(streams_max).collect();
         let streams: BTreeSet<_> = taken.iter().map(|(_, hash)| *hash).collect();
         let Step { merge, bulk, held: _held, .. } = self.read(feed, &streams).await?;
-        let ((changes, left), mut chores) = (merge.finish(), Chores::default());
+        let ((changes, left), mut pending) = (merge.finish(), PendingCleanup::default());
         let has_changes = !changes.is_empty();
         let load_ahead = bulk.load_after(&changes).then(|()| std::future::pending());
         let is_appended = tokio::select! {
@@ -94,7 +95,7 @@ impl Collection {
         };
         if !is_appended? {
             self.queue.extend(taken);
-            return Ok(chores);
+            return Ok(pending);
         }
         self.has_appended = has_changes;
         for hash in streams {
@@ -104,42 +105,47 @@ impl Collection {
                 _ if self.damaged.contains(&Subject::Stream(hash)) => drop(self.unfinished.insert(hash)),
                 left => {
                     self.unfinished.extend(left.map(|_| hash));
-                    let markers = self.leads.remove(&hash).map(|leads| leads.markers);
-                    chores
+                    let markers = self.hints.remove(&hash).map(|hints| hints.markers);
+                    pending
                         .streams
                         .extend(markers.filter(|markers| !markers.is_empty()).map(|markers| (hash, markers)));
                 }
             }
         }
         if self.is_finished() {
-            chores.journals = journals::advance(feed, &self.journals, &self.unfinished);
+            pending.journals = journals::advance(feed, &self.journals, &self.unfinished);
             feed.obstacles.keep_only(&self.damaged);
             if self.journals.iter().map(|journal| journal.streams.len()).sum::<usize>() > 2 * streams_max {
                 feed.ledger.ask_for_checkpoint();
             }
         }
-        Ok(chores)
+        Ok(pending)
     }
 
     /// Lists the next markers, and reads the journals among them.
     async fn list(&mut self, feed: &Feed) -> Result<()> {
-        let (prefix, limit) = (Marked::prefix(feed.id()), feed.limit(PAGE_KEYS));
-        let page = feed.store().list(ListQuery { prefix, start_after: self.listed_to.take(), limit }).await?;
-        let (is_last, mut reads) = (page.len() < limit, Vec::new());
+        let pages = self.markers.get_or_insert_with(|| {
+            Pages::new(ListQuery {
+                prefix: Marked::prefix(feed.id()),
+                start_after: None,
+                limit: feed.limit(PAGE_KEYS),
+            })
+        });
+        let page = pages.next(&*feed.store()).await?.unwrap_or_default();
+        let (is_last, mut reads) = (pages.has_ended(), Vec::new());
         for Listed { key, last_modified_ms, .. } in page {
             match Marked::parse(&key) {
                 Some((_, Marked::Stream(hash, id))) => {
                     self.unlisted_ms = id.at_ms;
                     self.queue.insert((id.at_ms, hash));
                     let is_abandoned = last_modified_ms + ABANDONED_MS < feed.now_ms();
-                    self.leads.entry(hash).or_default().markers.push(ListedMarker { id, is_abandoned });
+                    self.hints.entry(hash).or_default().markers.push(ListedMarker { id, is_abandoned });
                 }
                 Some((_, Marked::Journal(id))) if !self.skips(feed, Subject::Journal(id)) => {
                     reads.push(async move { (id, journals::read(feed, id, feed.limit(STREAMS_MAX)).await) });
                 }
                 Some((_, Marked::Journal(_) | Marked::Feed(_))) | None => {}
             }
-            self.listed_to = Some(key);
         }
         if is_last {
             self.unlisted_ms = u64::MAX;
@@ -149,11 +155,13 @@ impl Collection {
                 Ok((journal, streams)) => {
                     for Journaled { hash, entry, from_ms } in streams {
                         self.queue.insert((from_ms, hash));
-                        self.leads.entry(hash).or_default().entry = Some(entry);
+                        self.hints.entry(hash).or_default().entry = Some(entry);
                     }
                     self.journals.push(journal);
                 }
-                Err(error) => self.meet(feed, &Obstacle::new(feed, Subject::Journal(id), None, error))?,
+                Err(error) => {
+                    self.note_obstacle(feed, &Obstacle::new(feed, Subject::Journal(id), None, error))?
+                }
             }
         }
         Ok(())
@@ -163,12 +171,12 @@ impl Collection {
     async fn read(&mut self, feed: &Feed, streams: &BTreeSet<StreamHash>) -> Result<Step> {
         let others_ms = self.queue.first().map_or(u64::MAX, |(at_ms, _)| *at_ms);
         let mut step = Step::new(feed, others_ms.min(self.cutoff_ms - 1));
-        // While one stream blocks the feed, loading the others would be in vain.
+        // While one stream blocks the feed, loading the others would be wasted.
         let blocking = feed.obstacles.blocking_stream();
         let wanted = streams.iter().filter(|hash| !self.skips(feed, Subject::Stream(**hash)));
         let (first, others) = wanted.partition(|hash| Some(**hash) == blocking);
         for part in [first, others] {
-            step.read(feed, part, &self.leads).await;
+            step.read(feed, part, &self.hints).await;
         }
         // The last one decides whether the step can go on.
         for (index, (hash, error)) in std::mem::take(&mut step.failed).into_iter().rev().enumerate() {
@@ -176,10 +184,10 @@ impl Collection {
                 return Err(error);
             }
             let mut name = feed.obstacles.name_of(Subject::Stream(hash));
-            if let Some(leads) = self.leads.get(&hash).filter(|_| name.is_none() && index < NAMED_MAX) {
-                name = leads.name(feed, hash).await;
+            if let Some(hints) = self.hints.get(&hash).filter(|_| name.is_none() && index < NAMED_MAX) {
+                name = hints.name(feed, hash).await;
             }
-            self.meet(feed, &Obstacle::new(feed, Subject::Stream(hash), name, error))?;
+            self.note_obstacle(feed, &Obstacle::new(feed, Subject::Stream(hash), name, error))?;
         }
         self.seen_ms = self.seen_ms.max(step.seen_ms);
         Ok(step)
@@ -187,22 +195,22 @@ impl Collection {
 
     /// Leaves out a damaged stream or journal, unless it is time to try it again. Returns whether it does.
     fn skips(&mut self, feed: &Feed, subject: Subject) -> bool {
-        if feed.obstacles.is_paused(subject, self.newest_lead(subject)) {
+        if feed.obstacles.is_paused(subject, self.newest_hint(subject)) {
             self.damaged.insert(subject);
         }
         self.damaged.contains(&subject)
     }
 
     /// Notes an obstacle, and fails if the collection cannot go on without its subject.
-    fn meet(&mut self, feed: &Feed, obstacle: &Arc<Obstacle>) -> Result<()> {
-        feed.obstacles.note(feed, obstacle, self.newest_lead(obstacle.subject));
+    fn note_obstacle(&mut self, feed: &Feed, obstacle: &Arc<Obstacle>) -> Result<()> {
+        feed.obstacles.note(feed, obstacle, self.newest_hint(obstacle.subject));
         self.damaged.insert(obstacle.subject);
         if obstacle.blocks() { Err(obstacle.error()) } else { Ok(()) }
     }
 
-    fn newest_lead(&self, subject: Subject) -> NewestLead {
-        let Subject::Stream(hash) = subject else { return NewestLead::default() };
-        self.leads.get(&hash).map(Leads::newest).unwrap_or_default()
+    fn newest_hint(&self, subject: Subject) -> NewestHint {
+        let Subject::Stream(hash) = subject else { return NewestHint::default() };
+        self.hints.get(&hash).map(ChangeHints::newest).unwrap_or_default()
     }
 }
 

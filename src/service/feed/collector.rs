@@ -8,16 +8,17 @@ use futures::FutureExt;
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::service::feed::Feed;
+use crate::service::error::{Error, Result};
 use crate::service::feed::cleanup::Cleanup;
 use crate::service::feed::collection::Collection;
 use crate::service::feed::obstacles::Obstacle;
-use crate::service::{Error, Result, Service};
+use crate::service::feed::{Feed, Feeds};
 use crate::types::error::describe;
 use crate::types::time::Deadline;
 
-/// Time between two collections for followers, and the same while nothing changes.
+/// Time between two collections for followers.
 const FOLLOW_EVERY: Duration = Duration::from_millis(330);
+/// Longest time between two collections for followers while nothing changes.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
 /// Steps whose cleanup may run in the background.
 const CLEANUPS_MAX: u32 = 4;
@@ -25,7 +26,7 @@ const CLEANUPS_MAX: u32 = 4;
 /// The collections of this process. They have the numbers 1, 2, ….
 #[derive(Debug)]
 pub(super) struct Collector {
-    turn: Arc<Mutex<Turn>>,
+    state: Arc<Mutex<CollectorState>>,
     /// Number of the last collection that has begun.
     begun: AtomicU64,
     /// The known version of the feed has all changes that were acknowledged before the collection with this number began.
@@ -34,9 +35,9 @@ pub(super) struct Collector {
     follower: parking_lot::Mutex<Weak<AbortOnDropHandle<()>>>,
 }
 
-/// What the task that collects has for itself.
+/// State of the collections. The task that runs a step holds its lock.
 #[derive(Debug, Default)]
-struct Turn {
+struct CollectorState {
     current: Option<Collection>,
     /// Number of the last finished collection.
     finished: u64,
@@ -46,8 +47,8 @@ struct Turn {
 
 impl Default for Collector {
     fn default() -> Self {
-        let (turn, begun, covered, follower) = Default::default();
-        Self { turn, begun, covered, follower, cleanups: Arc::new(Semaphore::new(CLEANUPS_MAX as usize)) }
+        let (state, begun, covered, follower) = Default::default();
+        Self { state, begun, covered, follower, cleanups: Arc::new(Semaphore::new(CLEANUPS_MAX as usize)) }
     }
 }
 
@@ -64,16 +65,12 @@ impl Collector {
 
     /// Makes one step, unless the steps of others make it needless. Returns whether a collection is under way after that.
     /// The step goes on if the future is dropped.
-    pub(super) async fn step(
-        service: &Service,
-        feed: &Arc<Feed>,
-        is_needed: impl Fn() -> bool,
-    ) -> Result<bool> {
-        let turn = feed.collector.turn.clone().lock_owned().await;
+    pub(super) async fn step(feeds: &Feeds, feed: &Arc<Feed>, is_needed: impl Fn() -> bool) -> Result<bool> {
+        let state = feed.collector.state.clone().lock_owned().await;
         if !is_needed() {
             return Ok(false);
         }
-        let step = service.tasks.spawn(run_step(service.clone(), feed.clone(), turn).boxed());
+        let step = feeds.context.tasks.spawn(run_step(feeds.clone(), feed.clone(), state).boxed());
         step.await.map_err(|error| Error::Unavailable {
             message: "collecting the feed was interrupted; try again".to_owned(),
             source: Arc::new(error),
@@ -86,34 +83,34 @@ impl Collector {
     }
 
     /// Collects regularly, for as long as anybody holds a result of this.
-    pub(super) fn follow(service: &Service, feed: &Arc<Feed>) -> Arc<AbortOnDropHandle<()>> {
+    pub(super) fn follow(feeds: &Feeds, feed: &Arc<Feed>) -> Arc<AbortOnDropHandle<()>> {
         let mut shared = feed.collector.follower.lock();
         shared.upgrade().unwrap_or_else(|| {
-            let task = Arc::new(AbortOnDropHandle::new(tokio::spawn(follow(service.clone(), feed.clone()))));
+            let task = Arc::new(AbortOnDropHandle::new(tokio::spawn(follow(feeds.clone(), feed.clone()))));
             *shared = Arc::downgrade(&task);
             task
         })
     }
 }
 
-async fn run_step(service: Service, feed: Arc<Feed>, mut turn: OwnedMutexGuard<Turn>) -> Result<bool> {
+async fn run_step(feeds: Feeds, feed: Arc<Feed>, mut state: OwnedMutexGuard<CollectorState>) -> Result<bool> {
     let collector = &feed.collector;
-    let mut collection = match turn.current.take() {
+    let mut collection = match state.current.take() {
         Some(collection) => collection,
         None => {
             collector.begun.fetch_add(1, Ordering::SeqCst);
-            Collection::new(feed.engine.cutoff_ms(turn.seen_ms).await)
+            Collection::new(feed.engine.cutoff_ms(state.seen_ms).await)
         }
     };
-    let chores = collection.step(&feed).await.map_err(|error| Obstacle::of_step(&feed, error))?;
+    let pending = collection.step(&feed).await.map_err(|error| Obstacle::of_step(&feed, error))?;
     feed.obstacles.unblock();
-    let (permit, cleanup) = (collector.cleanups.clone().acquire_owned().await, Cleanup::new(&service, &feed));
-    service.tasks.spawn(async move {
-        cleanup.run(chores).boxed().await;
+    let (permit, cleanup) = (collector.cleanups.clone().acquire_owned().await, Cleanup::new(&feeds, &feed));
+    feeds.context.tasks.spawn(async move {
+        cleanup.run(pending).boxed().await;
         drop(permit);
     });
     if !collection.is_finished() {
-        turn.current = Some(collection);
+        state.current = Some(collection);
         return Ok(true);
     }
     // Another process may have collected a change and removed its marker.
@@ -122,12 +119,12 @@ async fn run_step(service: Service, feed: Arc<Feed>, mut turn: OwnedMutexGuard<T
     // A change after the cutoff may be an acknowledged one, from a clock that is ahead. The next cutoff includes it.
     collector
         .covered
-        .store(if collection.has_left_changes() { turn.finished } else { number }, Ordering::SeqCst);
-    (turn.finished, turn.seen_ms) = (number, collection.seen_ms);
+        .store(if collection.has_left_changes() { state.finished } else { number }, Ordering::SeqCst);
+    (state.finished, state.seen_ms) = (number, collection.seen_ms);
     Ok(false)
 }
 
-async fn follow(service: Service, feed: Arc<Feed>) {
+async fn follow(feeds: Feeds, feed: Arc<Feed>) {
     let tail = || feed.stream.known().map_or(0, |known| known.doc.log.next_seq_num);
     let (mut changes, mut every) = (feed.engine.feed_changes(), FOLLOW_EVERY);
     let (mut earliest, mut latest) = (Deadline::after(every), Deadline::after(every));
@@ -142,7 +139,7 @@ async fn follow(service: Service, feed: Arc<Feed>) {
         // Otherwise somebody else has just collected.
         let mut goes_on = tail() == before;
         while goes_on {
-            goes_on = match Collector::step(&service, &feed, || true).await {
+            goes_on = match Collector::step(&feeds, &feed, || true).await {
                 Ok(goes_on) => goes_on,
                 Err(Error::StreamNotFound(_)) => return,
                 Err(error) => {

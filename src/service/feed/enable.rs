@@ -8,12 +8,14 @@ use std::sync::OnceLock;
 use futures::{FutureExt, StreamExt};
 
 use crate::engine;
-use crate::service::durable::{Error, Result};
-use crate::service::feed::{Linked, STREAMS_AT_ONCE, has_events_of, unfinished};
-use crate::service::lifecycle::container::Container;
+use crate::service::context::Context;
+use crate::service::error::durable::{Error, Result};
+use crate::service::error::{Error as ServiceError, Result as ServiceResult, stream_error};
+use crate::service::feed::{Feeds, Linked, STREAMS_AT_ONCE, has_events_of, unfinished};
+use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::create::NewStream;
-use crate::service::protection::Removal;
-use crate::service::{self, EntryState, Service, stream_error};
+use crate::service::lifecycle::protection::Removal;
+use crate::service::lifecycle::{EntryState, Lifecycle, live_version};
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole};
 use crate::storage::format::{
@@ -35,14 +37,23 @@ use crate::types::time::Deadline;
 /// Catalog entries after which the progress is stored.
 const PAGE_KEYS: usize = 1_000;
 
-impl Service {
+/// Enables, shows and removes feeds.
+#[derive(Clone, Copy)]
+pub(crate) struct FeedSetup<'a> {
+    pub(super) context: &'a Context,
+    pub(super) containers: &'a Containers,
+    pub(super) lifecycle: &'a Lifecycle,
+    pub(super) feeds: &'a Feeds,
+}
+
+impl FeedSetup<'_> {
     /// Returns the feed of a basin or bucket, if it has one.
-    pub async fn feed(&self, container: &ContainerName) -> Result<Option<FeedInfo>> {
+    pub(crate) async fn feed(self, container: &ContainerName) -> Result<Option<FeedInfo>> {
         let Some(Linked { link, identity }) = Linked::of(&self.open_header(container).await?.0) else {
             return Ok(None);
         };
         let mut config = link.config;
-        let events = Self::live_version(&self.engine.stream(&identity)).await?;
+        let events = live_version(&self.context.engine.stream(&identity)).await?;
         if let Some(events) = events.filter(|events| has_events_of(&events.doc, &link.feed)) {
             config.retention_policy = Some(events.doc.config.retention_policy);
         }
@@ -51,15 +62,19 @@ impl Service {
 
     /// Enables the feed of a basin or bucket, or changes its retention. If that takes longer than an append may, it fails as
     /// unavailable, and the next call or sweep continues.
-    pub async fn enable_feed(&self, container: &ContainerName, config: &FeedConfig) -> Result<FeedInfo> {
-        let (deadline, mut marker, mut has_begun) = (self.deadline(), None, false);
+    pub(crate) async fn enable_feed(
+        self,
+        container: &ContainerName,
+        config: &FeedConfig,
+    ) -> Result<FeedInfo> {
+        let (deadline, mut marker, mut has_begun) = (self.context.deadline(), None, false);
         while !deadline.has_passed() {
             let (header, default_retention) = self.open_header(container).await?;
             let Some(linked) = Linked::of(&header) else {
                 // Its feed was removed, by a request or because a client took the name. A second one would undo that request.
                 if has_begun {
                     self.check_feed_name(container, &header, config).await?;
-                    return Err(service::Error::TransactionConflict(config.name.to_string()).into());
+                    return Err(ServiceError::TransactionConflict(config.name.to_string()).into());
                 }
                 let retention_policy = config.retention_policy.or(Some(default_retention));
                 let config = FeedConfig { retention_policy, ..config.clone() };
@@ -72,7 +87,7 @@ impl Service {
                 *config == FeedConfig { retention_policy: config.retention_policy, ..existing.clone() };
             if !is_same && *state != FeedState::Removing {
                 let kind = "with another `name`, `bodies` or `history`, the feed";
-                return Err(service::Error::AlreadyExists { kind, name: existing.name.to_string() }.into());
+                return Err(ServiceError::AlreadyExists { kind, name: existing.name.to_string() }.into());
             }
             has_begun |= *state != FeedState::Removing;
             if *state != FeedState::Active {
@@ -80,7 +95,7 @@ impl Service {
                 continue;
             }
             if let Some(marker) = marker.take() {
-                self.remove_unused(&marker).await;
+                self.context.remove_unused(&marker).await;
             }
             if let Some(retention) = config.retention_policy {
                 self.set_feed_retention(&header, &linked, retention).boxed().await?;
@@ -96,15 +111,15 @@ impl Service {
 
     /// Removes the feed of a basin or bucket with all its events. Returns whether there was one. It may take several calls, like
     /// enabling.
-    pub async fn remove_feed(&self, container: &ContainerName) -> Result<bool> {
+    pub(crate) async fn remove_feed(self, container: &ContainerName) -> Result<bool> {
         Purpose::Reclaim.scope(self.end_feed(container).boxed()).await
     }
 
-    async fn end_feed(&self, container: &ContainerName) -> Result<bool> {
-        let (deadline, (header, _)) = (self.deadline(), self.open_header(container).await?);
+    async fn end_feed(self, container: &ContainerName) -> Result<bool> {
+        let (deadline, (header, _)) = (self.context.deadline(), self.open_header(container).await?);
         let Some(FeedLink { feed, .. }) = header.feed_link() else { return Ok(false) };
         Removal::Feed.check_header(&header, container)?;
-        self.mark_feed(feed).await?;
+        self.feeds.markers().mark_feed(feed).await?;
         let removing = |header: &DocumentHeader| {
             Removal::Feed.check_header(header, container)?;
             Ok(header.feed_link().map(|link| match link.feed == *feed && link.state != FeedState::Removing {
@@ -118,9 +133,9 @@ impl Service {
     }
 
     /// Finishes enabling or removing a feed.
-    pub(super) async fn continue_feed(&self, feed: &FeedRef, deadline: Deadline) -> Result<()> {
+    pub(super) async fn continue_feed(self, feed: &FeedRef, deadline: Deadline) -> Result<()> {
         while let Some(linked) =
-            self.load_link(&feed.container).await?.filter(|linked| linked.link.feed == *feed)
+            self.feeds.load_link(&feed.container).await?.filter(|linked| linked.link.feed == *feed)
         {
             match linked.link.state {
                 FeedState::Active => return Ok(()),
@@ -128,38 +143,39 @@ impl Service {
                 _ => self.advance_feed(&linked).boxed().await?,
             }
         }
-        Ok(self.clear_ended_feed(feed, deadline).boxed().await?)
+        Ok(self.feeds.members().clear_ended_feed(feed, deadline).boxed().await?)
     }
 
     /// The header of an open basin or bucket, and the retention of a new feed in it: that of its new streams.
     pub(super) async fn open_header(
-        &self,
+        self,
         container: &ContainerName,
     ) -> Result<(DocumentHeader, RetentionPolicy)> {
         Ok(match container {
             ContainerName::Basin(name) => {
-                let basin = self.open_container::<BasinRecord>(name).await?;
+                let basin = self.containers.open_container::<BasinRecord>(name).await?;
                 (
                     basin.header,
                     basin.config.default_stream_config.resolve(StorageClass::Standard).retention_policy,
                 )
             }
-            ContainerName::Bucket(name) => {
-                (self.open_container::<BucketRecord>(name).await?.header, RetentionPolicy::Infinite)
-            }
+            ContainerName::Bucket(name) => (
+                self.containers.open_container::<BucketRecord>(name).await?.header,
+                RetentionPolicy::Infinite,
+            ),
         })
     }
 
     /// Lets a basin or bucket name the feed that `change` makes of its header. Yields the header as it is then.
     async fn change_link(
-        &self,
+        self,
         container: &ContainerName,
-        change: impl Fn(&DocumentHeader) -> service::Result<Option<FeedLink>> + Send + Sync,
+        change: impl Fn(&DocumentHeader) -> ServiceResult<Option<FeedLink>> + Send + Sync,
     ) -> Result<DocumentHeader> {
         let next = |header: &DocumentHeader| {
             let mut next = header.next(header.incarnation, State::Live);
             next.set_feed_role(change(header)?.map(FeedRole::Container));
-            Ok::<_, service::Error>((next.feed_role() != header.feed_role()).then_some(next))
+            Ok::<_, ServiceError>((next.feed_role() != header.feed_role()).then_some(next))
         };
         match container {
             ContainerName::Basin(name) => {
@@ -167,7 +183,8 @@ impl Service {
                     let basin = BasinRecord::check_open(current.cloned(), name)?;
                     Ok(next(&basin.header)?.map(|header| BasinRecord { header, ..basin }))
                 };
-                self.change_container(name, change)
+                self.containers
+                    .change_container(name, change)
                     .await
                     .map(|basin: BasinRecord| basin.header)
                     .map_err(Error::from)
@@ -177,14 +194,14 @@ impl Service {
                     let bucket = BucketRecord::check_open(current.cloned(), name)?;
                     Ok(next(&bucket.header)?.map(|header| BucketRecord { header, ..bucket }))
                 };
-                self.change_container(name, change).await.map(|bucket: BucketRecord| bucket.header)
+                self.containers.change_container(name, change).await.map(|bucket: BucketRecord| bucket.header)
             }
         }
     }
 
     /// Fails if an ordinary stream has the name of a new feed.
     async fn check_feed_name(
-        &self,
+        self,
         container: &ContainerName,
         header: &DocumentHeader,
         config: &FeedConfig,
@@ -194,18 +211,18 @@ impl Service {
             container: header.incarnation,
             name: config.name.clone(),
         };
-        if Self::live_version(&self.engine.stream(&identity)).await?.is_some_and(|found| !found.doc.is_feed())
+        if live_version(&self.context.engine.stream(&identity))
+            .await?
+            .is_some_and(|found| !found.doc.is_feed())
         {
-            return Err(
-                service::Error::AlreadyExists { kind: "stream", name: config.name.to_string() }.into()
-            );
+            return Err(ServiceError::AlreadyExists { kind: "stream", name: config.name.to_string() }.into());
         }
         Ok(())
     }
 
     /// Tries to name a new feed in the version after `header`. Returns the key of the marker, and whether it has.
     pub(super) async fn begin_enabling(
-        &self,
+        self,
         container: &ContainerName,
         header: DocumentHeader,
         config: FeedConfig,
@@ -217,7 +234,7 @@ impl Service {
             container: container.clone(),
             since_version: header.version + 1,
         };
-        let marker = self.mark_feed(&feed).await?;
+        let marker = self.feeds.markers().mark_feed(&feed).await?;
         let link = FeedLink { feed, config, state: FeedState::Enabling, done_to: None, first_seq_num };
         let stored = self
             .change_link(container, |now| {
@@ -228,15 +245,15 @@ impl Service {
     }
 
     /// Makes one step of enabling or removing, and stores the progress.
-    pub(super) async fn advance_feed(&self, linked: &Linked) -> Result<()> {
+    pub(super) async fn advance_feed(self, linked: &Linked) -> Result<()> {
         let link = &linked.link;
         let next = if link.state == FeedState::Removing {
-            self.end_events(linked).await?;
+            self.feeds.members().end_events(linked).await?;
             let (entries, next) = self.next_catalog_page(linked).await?;
             self.pass_entries(linked, entries).await?;
             next
         } else {
-            match Self::live_version(&self.engine.stream(&linked.identity)).await? {
+            match live_version(&self.context.engine.stream(&linked.identity)).await? {
                 None => return self.create_events(linked).await,
                 Some(found) if has_events_of(&found.doc, &link.feed) => {
                     let (entries, next) = self.next_catalog_page(linked).await?;
@@ -255,22 +272,22 @@ impl Service {
     }
 
     /// Streams that have joined after a removal had passed them would stay unreadable for earlier versions.
-    async fn undo_page_if_removed(&self, passed: &Linked, entries: Vec<CatalogEntry>) -> service::Result<()> {
-        let current = self.load_link(&passed.link.feed.container).await?;
+    async fn undo_page_if_removed(self, passed: &Linked, entries: Vec<CatalogEntry>) -> ServiceResult<()> {
+        let current = self.feeds.load_link(&passed.link.feed.container).await?;
         if current
             .is_none_or(|now| now.link.feed != passed.link.feed || now.link.state == FeedState::Removing)
         {
             let mut removed = passed.clone();
             removed.link.state = FeedState::Removing;
-            self.end_events(&removed).await?;
+            self.feeds.members().end_events(&removed).await?;
             self.pass_entries(&removed, entries).await?;
         }
         Ok(())
     }
 
     /// Tries once to create the stream with the events.
-    async fn create_events(&self, Linked { link, identity }: &Linked) -> Result<()> {
-        let stream = self.engine.stream(identity);
+    async fn create_events(self, Linked { link, identity }: &Linked) -> Result<()> {
+        let stream = self.context.engine.stream(identity);
         let known = stream.known().filter(|known| !known.doc.header.is_live());
         let new = NewStream {
             stream: &stream,
@@ -288,28 +305,28 @@ impl Service {
             if identity.kind == StreamKind::Durable {
                 let json = ContentType::new("application/json").expect("the content type is valid");
                 first.log.durable =
-                    Some(Box::new(DurableState::new(json, Lifetime::Unlimited, self.now_ms())));
+                    Some(Box::new(DurableState::new(json, Lifetime::Unlimited, self.context.now_ms())));
             }
         };
         match &link.feed.container {
-            ContainerName::Basin(name) => self.try_create::<BasinRecord>(name, new, fill).await?,
-            ContainerName::Bucket(name) => self.try_create::<BucketRecord>(name, new, fill).await?,
+            ContainerName::Basin(name) => self.feeds.try_create::<BasinRecord>(name, new, fill).await?,
+            ContainerName::Bucket(name) => self.feeds.try_create::<BucketRecord>(name, new, fill).await?,
         };
         Ok(())
     }
 
     /// The next entries of the catalog, and the link with that progress or `None` after the last.
     async fn next_catalog_page(
-        &self,
+        self,
         linked: &Linked,
-    ) -> service::Result<(Vec<CatalogEntry>, Option<FeedLink>)> {
+    ) -> ServiceResult<(Vec<CatalogEntry>, Option<FeedLink>)> {
         let container = linked.identity.container;
         let query = ListQuery {
             prefix: key::catalog(container),
             start_after: linked.link.done_to.clone(),
             limit: PAGE_KEYS,
         };
-        let page = self.engine.store_of(container).list(query).await?;
+        let page = self.context.engine.store_of(container).list(query).await?;
         let entries: Vec<_> =
             page.iter().filter_map(|listed| key::parse_catalog_entry(container, &listed.key)).collect();
         let after = page.get(PAGE_KEYS - 1);
@@ -317,7 +334,7 @@ impl Service {
     }
 
     /// Lets streams join or leave. After an error, it waits for the commits under way, so that they can be undone.
-    async fn pass_entries(&self, linked: &Linked, entries: Vec<CatalogEntry>) -> service::Result<()> {
+    async fn pass_entries(self, linked: &Linked, entries: Vec<CatalogEntry>) -> ServiceResult<()> {
         let failure = &OnceLock::new();
         let pass = |entry| async move {
             if failure.get().is_none()
@@ -331,43 +348,45 @@ impl Service {
     }
 
     /// A creation that is under way may have read the container earlier. It is ended here, and starts over.
-    async fn pass_entry(&self, linked: &Linked, entry: CatalogEntry) -> service::Result<()> {
+    async fn pass_entry(self, linked: &Linked, entry: CatalogEntry) -> ServiceResult<()> {
         let Linked { link, identity } = linked;
-        let stream = self.engine.stream(&Identity { name: entry.name.clone(), ..*identity });
-        match (self.resolve_entry(&stream, &entry, 0).await, link.state) {
+        let stream = self.context.engine.stream(&Identity { name: entry.name.clone(), ..*identity });
+        match (self.lifecycle.resolve_entry(&stream, &entry, 0).await, link.state) {
             (Ok(EntryState::Live(found)), FeedState::Removing) if found.doc.is_feed() => {
-                self.end_events(linked).await
+                self.feeds.members().end_events(linked).await
             }
-            (Ok(EntryState::Live(_)), FeedState::Removing) => self.leave(&stream, &link.feed).await,
-            (Ok(EntryState::Live(_)), _) => match self.join(&stream, link).await {
+            (Ok(EntryState::Live(_)), FeedState::Removing) => {
+                self.feeds.members().leave(&stream, &link.feed).await
+            }
+            (Ok(EntryState::Live(_)), _) => match self.feeds.members().join(&stream, link).await {
                 Err(engine::Error::NoStream) => Ok(()),
                 joined => joined.map_err(|error| stream_error(&entry.name, error)),
             },
             // A damaged stream leaves after its repair, when it writes a marker.
-            (Ok(_), _) | (Err(service::Error::Storage { .. }), FeedState::Removing) => Ok(()),
-            (Err(service::Error::Storage { message, source }), _) => {
+            (Ok(_), _) | (Err(ServiceError::Storage { .. }), FeedState::Removing) => Ok(()),
+            (Err(ServiceError::Storage { message, source }), _) => {
                 let message = format!(
                     "stream `{}` cannot join the feed until it is repaired or deleted: {message}",
                     entry.name
                 );
-                Err(service::Error::Storage { message, source })
+                Err(ServiceError::Storage { message, source })
             }
             (Err(error), _) => Err(error),
         }
     }
 
     async fn set_feed_retention(
-        &self,
+        self,
         container: &DocumentHeader,
         linked: &Linked,
         retention_policy: RetentionPolicy,
-    ) -> service::Result<()> {
-        let (stream, feed) = (self.engine.stream(&linked.identity), &linked.link.feed);
-        let found = Self::live_version(&stream).await?.filter(|found| has_events_of(&found.doc, feed));
+    ) -> ServiceResult<()> {
+        let (stream, feed) = (self.context.engine.stream(&linked.identity), &linked.link.feed);
+        let found = live_version(&stream).await?.filter(|found| has_events_of(&found.doc, feed));
         let Some(found) = found.filter(|found| found.doc.config.retention_policy != retention_policy) else {
             return Ok(());
         };
-        let due = stream.schedule_visit(found.doc.header.incarnation, self.now_ms()).await?;
+        let due = stream.schedule_visit(found.doc.header.incarnation, self.context.now_ms()).await?;
         let mut allowed = Ok(());
         let change = |now: &Manifest| {
             let shorter = retention_policy
@@ -377,7 +396,7 @@ impl Service {
                 .map_or(Ok(()), |secs| Removal::Retention(secs).check_header(container, &feed.container));
             let config = StreamConfig { retention_policy, ..now.config };
             (allowed.is_ok() && has_events_of(now, feed))
-                .then(|| now.reconfigured(config, Some(due.clone()), self.now_ms()))
+                .then(|| now.reconfigured(config, Some(due.clone()), self.context.now_ms()))
         };
         stream.update(change).await.map_err(|error| stream_error(&stream.identity.name, error))?;
         allowed

@@ -25,7 +25,7 @@ pub(crate) struct Selection {
     filter: FeedFilter,
     /// Length of the text that is removed from the names.
     hidden_bytes: usize,
-    /// The same in a JSON string.
+    /// Length of that text when it is escaped in a JSON string.
     hidden_json_bytes: usize,
 }
 

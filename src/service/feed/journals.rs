@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use crate::engine::JournalChanges;
-use crate::service::Result;
+use crate::service::error::Result;
 use crate::service::feed::Feed;
 use crate::storage::format::feed_checkpoint::JournalEnd;
 use crate::types::id::{Incarnation, StreamHash};

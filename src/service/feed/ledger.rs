@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::engine::{self, Arrived, ManifestVersion, Wanted};
+use crate::service::error::{Error, Result};
 use crate::service::feed::Feed;
-use crate::service::{Error, Result};
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::{Versioned, load};

@@ -1,26 +1,39 @@
 //! Streams join a feed and leave it.
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
 
 use crate::engine::{self, Attempt, ManifestVersion, Stream};
-use crate::service::feed::cleanup::Cleanup;
-use crate::service::feed::obstacles::Subject;
-use crate::service::feed::{Linked, has_events_of};
-use crate::service::{Error, Result, Service, stream_error};
+use crate::service::context::Context;
+use crate::service::error::{Error, Result, stream_error};
+use crate::service::feed::hints::load_marker;
+use crate::service::feed::markers::is_of_feed;
+use crate::service::feed::{Feeds, Linked, STREAMS_AT_ONCE, has_events_of};
+use crate::service::lifecycle::{Lifecycle, live_version};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole};
 use crate::storage::format::feed_checkpoint::Checkpoint;
+use crate::storage::format::feed_marker::{FeedMarker, Marked};
 use crate::storage::format::feed_position::{end, is_unreadable, new_member};
 use crate::storage::format::manifest::Manifest;
+use crate::store::{Listed, list_all};
 use crate::types::feed::FeedState;
 use crate::types::record::ReadLimits;
+use crate::types::time::Deadline;
 
-impl Service {
+/// Adds streams to feeds, and takes them out.
+#[derive(Clone, Copy)]
+pub(crate) struct Members<'a> {
+    pub(super) context: &'a Context,
+    pub(super) lifecycle: &'a Lifecycle,
+    pub(super) feeds: &'a Feeds,
+}
+
+impl Members<'_> {
     /// Adds a new stream to the feed of its container, which was loaded after the catalog entry was written (I-10). Returns
     /// whether the stream may be created.
     pub(crate) async fn join_at_creation(
-        &self,
+        self,
         container: &DocumentHeader,
         first: &mut Manifest,
     ) -> Result<bool> {
@@ -36,13 +49,13 @@ impl Service {
         if first.identity.as_ref() == Some(&linked.identity) {
             return Err(Error::read_only(&linked.identity.name));
         }
-        let created_ms = self.engine.arrival_ms(&first.hash).await?;
+        let created_ms = self.context.engine.arrival_ms(&first.hash).await?;
         first.header.set_feed_role(Some(FeedRole::Member(new_member(first, feed.clone(), created_ms))));
         Ok(true)
     }
 
     /// Adds an existing stream to a feed. This releases it from its journal, whose server knows nothing of the feed.
-    pub(super) async fn join(&self, stream: &Stream, link: &FeedLink) -> engine::Result<()> {
+    pub(super) async fn join(self, stream: &Stream, link: &FeedLink) -> engine::Result<()> {
         let found = stream.known_live()?;
         let (has_history, mut unexpired) = (link.has_history_of(&stream.identity.name), 0);
         if has_history && found.doc.config.retention_policy.age_secs().is_some() {
@@ -65,8 +78,8 @@ impl Service {
                 return None;
             }
             let mut member = new_member(now, link.feed.clone(), now.created_at_ms);
-            match has_history && !is_unreadable(now, self.now_ms()) {
-                true => member.first_seq_num = now.log.trimmed_to(self.now_ms()).max(unexpired),
+            match has_history && !is_unreadable(now, self.context.now_ms()) {
+                true => member.first_seq_num = now.log.trimmed_to(self.context.now_ms()).max(unexpired),
                 false => member.saved = end(now),
             }
             let mut next = now.next();
@@ -77,7 +90,7 @@ impl Service {
     }
 
     /// Takes a stream out of a feed whose events have ended.
-    pub(super) async fn leave(&self, stream: &Stream, feed: &FeedRef) -> Result<()> {
+    pub(super) async fn leave(self, stream: &Stream, feed: &FeedRef) -> Result<()> {
         let is_member = |of: &Manifest| of.header.membership().is_some_and(|member| member.feed == *feed);
         let left = |now: &Manifest| {
             let mut next = is_member(now).then(|| now.next())?;
@@ -96,30 +109,32 @@ impl Service {
     }
 
     /// Ends the stream with the events of a feed that is being removed. This comes before any change that the feed misses.
-    pub(super) async fn end_events(&self, Linked { link, identity }: &Linked) -> Result<()> {
-        let stream = self.engine.stream(identity);
-        let found = match Self::live_version(&stream).await {
-            Err(Error::Storage { .. }) if self.end_if_damaged(&stream).await? => None,
+    pub(super) async fn end_events(self, Linked { link, identity }: &Linked) -> Result<()> {
+        let stream = self.context.engine.stream(identity);
+        let found = match live_version(&stream).await {
+            Err(Error::Storage { .. }) if self.lifecycle.end_if_damaged(&stream).await? => None,
             found => found?,
         };
         if let Some(found) = found.filter(|found| has_events_of(&found.doc, &link.feed)) {
-            self.mark_feed(&link.feed).await?;
-            self.end_stream(&stream, found.doc.header.incarnation, |_| true).await?;
-            self.remove_unused(&Checkpoint::key(&link.feed.id)).await;
+            self.feeds.markers().mark_feed(&link.feed).await?;
+            self.lifecycle.end_stream(&stream, found.doc.header.incarnation, |_| true).await?;
+            self.context.remove_unused(&Checkpoint::key(&link.feed.id)).await;
         }
-        self.feeds.remove(&link.feed.id);
+        self.feeds.open.remove(&link.feed.id);
         Ok(())
     }
 
     /// Replaces a version in state `Deleting`. The due marker of the deletion leads the sweeper to its objects.
     pub(super) async fn write_tombstone(
-        &self,
+        self,
         stream: &Stream,
         deleting: &ManifestVersion,
     ) -> Result<Attempt> {
         let tombstone = deleting.doc.tombstone(deleting.doc.due.clone());
         // Clients see no difference, so an unknown outcome is none of theirs.
-        stream.commit(Some(deleting), &tombstone, self.deadline()).await.map_err(|error| match error.into() {
+        stream.commit(Some(deleting), &tombstone, self.context.deadline()).await.map_err(|error| match error
+            .into()
+        {
             Error::Indefinite { source, .. } => Error::Unavailable {
                 message: "the object store does not answer; try again".to_owned(),
                 source,
@@ -128,36 +143,28 @@ impl Service {
         })
     }
 
-    /// Lets the feed collect the known version of a stream, so that it needs none of its records any more. A stream in state
-    /// `Deleting` gets its tombstone. Sends no request for a stream outside a feed.
-    pub(crate) fn settle_in_feed<'a>(&'a self, stream: &'a Stream) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let Some(known) = stream.known() else { return Ok(()) };
-            let Some(member) = known.doc.header.membership().filter(|member| member.saved < end(&known.doc))
-            else {
+    /// Removes what is left of a feed that its container does not name. The sweeper goes on after the deadline.
+    pub(super) async fn clear_ended_feed(self, feed: &FeedRef, deadline: Deadline) -> Result<()> {
+        let markers = list_all(self.context.store(), Marked::prefix(feed.id)).await?;
+        // Only this order shows that the feed of these markers has ended, and was not about to begin.
+        if self.feeds.load_link(&feed.container).await?.is_some_and(|linked| linked.link.feed == *feed) {
+            return Ok(());
+        }
+        if markers.iter().any(|marker| !is_of_feed(marker) || self.feeds.markers().is_old(marker)) {
+            self.context.store().delete(&Checkpoint::key(&feed.id)).await?;
+        }
+        let clear = |marker: Listed| async move {
+            if deadline.has_passed() || is_of_feed(&marker) && !self.feeds.markers().is_old(&marker) {
                 return Ok(());
-            };
-            let feed = match self.current_feed(&member.feed).await {
-                // Enabling may have been interrupted.
-                Err(error) if self.continue_feed(&member.feed, self.deadline()).await.is_err() => {
-                    return Err(error);
-                }
-                Err(_) => self.current_feed(&member.feed).await?,
-                Ok(feed) => feed,
-            };
-            let Some(feed) = feed else {
-                return self.leave(stream, &member.feed).await;
-            };
-            let collected = feed.ledger.position(&stream.identity.name);
-            if collected.is_none_or(|of| of.shown_as != member.shown_as || of.next < end(&known.doc)) {
-                feed.obstacles.retry_now(Subject::Stream(known.doc.hash));
-                match self.catch_up(&feed).await {
-                    // The feed was just removed, which the next attempt finds.
-                    Ok(_) | Err(Error::StreamNotFound(_)) => {}
-                    Err(error) => return Err(error),
-                }
             }
-            Cleanup::new(self, &feed).save(stream).await
-        })
+            // No catalog lists a stream in state `Deleting`.
+            if let Some(FeedMarker { stream: Some(identity), .. }) =
+                load_marker(self.context.store(), &marker.key).await?
+            {
+                self.leave(&self.context.engine.stream(&identity), feed).await?;
+            }
+            Ok(self.context.store().delete(&marker.key).await?)
+        };
+        futures::stream::iter(markers).map(Ok).try_for_each_concurrent(STREAMS_AT_ONCE, clear).await
     }
 }

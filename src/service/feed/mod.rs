@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `collector` | runs the collections of one feed, shared by all requests of a process |
 //! | `collection` | one collection: markers, streams, appends |
-//! | `leads`, `journals` | the markers and entries that lead a collection to streams |
+//! | `hints`, `journals` | the markers and entries that lead a collection to streams |
 //! | `step`, `changes`, `merge` | the streams of one append, the events of each, and their order |
 //! | `obstacles` | streams that cannot be read, and what the operator can do |
 //! | `ledger` | what is collected already: checkpoint and later events |
@@ -15,6 +15,7 @@
 //! | `reading` | what a reader must do before it reports the end |
 //! | `view`, `filter` | which events a caller gets |
 //! | `enable`, `members` | enabling and removing; streams join and leave |
+//! | `markers` | lists and writes markers |
 //! | `rebuild` | a new feed in the place of a lost one |
 //! | `sweep` | the work of the sweeper |
 
@@ -24,9 +25,10 @@ mod collection;
 mod collector;
 mod enable;
 mod filter;
+mod hints;
 mod journals;
-mod leads;
 mod ledger;
+mod markers;
 mod members;
 mod merge;
 mod obstacles;
@@ -38,32 +40,46 @@ mod view;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
+use quick_cache::sync::Cache;
+
 pub(crate) use filter::{Notice, Scanned, Selection};
 pub(crate) use reading::FeedReading;
 pub(crate) use view::View;
 
+use crate::engine::Attempt;
 use crate::engine::{self, Engine, ManifestVersion, Stream};
 use crate::runtime::memory::Share;
-use crate::service::error::Unfinished;
-use crate::service::feed::{
-    collector::Collector,
-    ledger::Ledger,
-    obstacles::{Obstacle, Obstacles},
-};
-use crate::service::{Error, Result, Service, stream_error};
+use crate::service::context::Context;
+use crate::service::error::{Error, Result, Unfinished, durable, stream_error};
+use crate::service::feed::cleanup::Cleanup;
+use crate::service::feed::collector::Collector;
+use crate::service::feed::enable::FeedSetup;
+use crate::service::feed::ledger::Ledger;
+use crate::service::feed::markers::Markers;
+use crate::service::feed::members::Members;
+use crate::service::feed::obstacles::{Obstacle, Obstacles, Subject};
+use crate::service::feed::sweep::FeedSweep;
+use crate::service::lifecycle::Lifecycle;
+use crate::service::lifecycle::container::{ContainerRecord, Containers};
+use crate::service::lifecycle::create::{NewStream, PendingStream};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRef, Membership};
+use crate::storage::format::feed_position::end;
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
 };
 use crate::storage::key::StreamKind;
 use crate::store::Store;
+use crate::types::feed::FeedConfig;
 use crate::types::feed::FeedState;
 use crate::types::id::Incarnation;
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::record::ReadLimits;
 
+/// Feeds whose positions stay in memory.
+const FEEDS_CACHED_MAX: usize = 256;
 /// Streams that are loaded or changed at the same time.
 const STREAMS_AT_ONCE: usize = 64;
 /// Damaged streams that the details of a feed name.
@@ -176,7 +192,103 @@ impl Linked {
     }
 }
 
-impl Service {
+/// The feeds of a store, as one caller may see them. Clones share the state of all feeds.
+#[derive(Clone, Debug)]
+pub(crate) struct Feeds {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
+    lifecycle: Arc<Lifecycle>,
+    /// Feeds that were used recently.
+    open: Arc<Cache<Incarnation, Arc<Feed>>>,
+    /// Memory for large steps of their collections. As one consumer, they take at most half of the budget.
+    memory: Share,
+    view: View,
+}
+
+impl Feeds {
+    pub(crate) fn new(lifecycle: Arc<Lifecycle>) -> Self {
+        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        let (open, memory) =
+            (Arc::new(Cache::new(FEEDS_CACHED_MAX)), context.engine.options().memory.share());
+        Self { context, containers, lifecycle, open, memory, view: View::All }
+    }
+
+    /// A handle for a caller with other rights.
+    pub(crate) fn with_view(&self, view: View) -> Self {
+        Self { view, ..self.clone() }
+    }
+
+    /// What the caller may see.
+    pub(crate) fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// Builds a feed again from its streams: see [`rebuild::rebuild_feed`].
+    pub(crate) async fn rebuild(
+        &self,
+        container: &ContainerName,
+        config: &FeedConfig,
+        lost: Option<Incarnation>,
+    ) -> durable::Result<FeedLink> {
+        rebuild::rebuild_feed(self, container, config, lost).await
+    }
+
+    pub(crate) fn setup(&self) -> FeedSetup<'_> {
+        FeedSetup {
+            context: &self.context,
+            containers: &self.containers,
+            lifecycle: &self.lifecycle,
+            feeds: self,
+        }
+    }
+
+    fn members(&self) -> Members<'_> {
+        Members { context: &self.context, lifecycle: &self.lifecycle, feeds: self }
+    }
+
+    pub(crate) fn sweep(&self) -> FeedSweep<'_> {
+        FeedSweep { context: &self.context, feeds: self }
+    }
+
+    pub(crate) fn markers(&self) -> Markers<'_> {
+        Markers { context: &self.context }
+    }
+
+    /// Lets the feed collect the known version of a stream, so that it needs none of its records any more. A stream in state
+    /// `Deleting` gets its tombstone. Sends no request for a stream outside a feed.
+    pub(crate) fn settle_in_feed<'a>(&'a self, stream: &'a Stream) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let Some(known) = stream.known() else { return Ok(()) };
+            let Some(member) = known.doc.header.membership().filter(|member| member.saved < end(&known.doc))
+            else {
+                return Ok(());
+            };
+            let feed = match self.current_feed(&member.feed).await {
+                // Enabling may have been interrupted.
+                Err(error)
+                    if self.setup().continue_feed(&member.feed, self.context.deadline()).await.is_err() =>
+                {
+                    return Err(error);
+                }
+                Err(_) => self.current_feed(&member.feed).await?,
+                Ok(feed) => feed,
+            };
+            let Some(feed) = feed else {
+                return self.members().leave(stream, &member.feed).await;
+            };
+            let collected = feed.ledger.position(&stream.identity.name);
+            if collected.is_none_or(|of| of.shown_as != member.shown_as || of.next < end(&known.doc)) {
+                feed.obstacles.retry_now(Subject::Stream(known.doc.hash));
+                match self.catch_up(&feed).await {
+                    // The feed was just removed, which the next attempt finds.
+                    Ok(_) | Err(Error::StreamNotFound(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Cleanup::new(self, &feed).save(stream).await
+        })
+    }
+
     /// The active feed of a basin or bucket, by a request sent now.
     pub(crate) async fn open_feed(&self, container: &ContainerName) -> Result<Option<Arc<Feed>>> {
         let linked = self.load_link(container).await?;
@@ -197,17 +309,17 @@ impl Service {
         match linked.link.state {
             FeedState::Enabling => Err(unfinished(&feed.container, "being enabled")),
             FeedState::Active => Ok(Some(self.handle_of(linked))),
-            FeedState::Removing => self.end_events(&linked).await.map(|()| None),
+            FeedState::Removing => self.members().end_events(&linked).await.map(|()| None),
         }
     }
 
     async fn load_link(&self, container: &ContainerName) -> Result<Option<Linked>> {
         let header = match container {
             ContainerName::Basin(name) => {
-                load::<BasinRecord>(self.store(), name).await?.map(|of| of.doc.header)
+                load::<BasinRecord>(self.context.store(), name).await?.map(|of| of.doc.header)
             }
             ContainerName::Bucket(name) => {
-                load::<BucketRecord>(self.store(), name).await?.map(|of| of.doc.header)
+                load::<BucketRecord>(self.context.store(), name).await?.map(|of| of.doc.header)
             }
         };
         Ok(header.as_ref().and_then(Linked::of))
@@ -215,9 +327,9 @@ impl Service {
 
     fn handle_of(&self, Linked { link, identity }: Linked) -> Arc<Feed> {
         let id = link.feed.id;
-        let Ok(feed) = self.feeds.get_or_insert_with(&id, || {
-            let (engine, stream) = (self.engine.clone(), self.engine.stream(&identity));
-            let ((ledger, collector, obstacles), memory) = (Default::default(), self.feed_memory.clone());
+        let Ok(feed) = self.open.get_or_insert_with(&id, || {
+            let (engine, stream) = (self.context.engine.clone(), self.context.engine.stream(&identity));
+            let ((ledger, collector, obstacles), memory) = (Default::default(), self.memory.clone());
             Ok::<_, std::convert::Infallible>(Arc::new(Feed {
                 engine,
                 link,
@@ -236,7 +348,7 @@ impl Service {
         FeedReading::new(self, feed.clone()).collect(u64::MAX, ReadLimits::default()).await
     }
 
-    /// Like [`Service::catch_up`], for a caller that can do with the stored events. Also yields why changes are missing.
+    /// Like [`Feeds::catch_up`], for a caller that can do with the stored events. Also yields why changes are missing.
     pub(crate) async fn try_catch_up(
         &self,
         feed: &Arc<Feed>,
@@ -268,5 +380,57 @@ impl Service {
         let damaged = reading.feed.obstacles.damaged(PROBLEMS_MAX);
         let damaged = damaged.iter().map(|obstacle| obstacle.message(self.view.naming()));
         Ok((version, failure.iter().map(Error::to_string).chain(damaged).collect()))
+    }
+
+    /// The active feed with this id, if it has markers or is known to this process.
+    pub(crate) async fn feed_by_id(&self, id: Incarnation) -> Result<Option<Arc<Feed>>> {
+        let named = match self.open.get(&id) {
+            Some(feed) => Some(feed.link.feed.clone()),
+            None => self.markers().feed_of(&self.markers().first_markers(id).await?).await?,
+        };
+        let Some(named) = named else { return Ok(None) };
+        Ok(self.open_feed(&named.container).await?.filter(|feed| feed.id() == id))
+    }
+
+    /// Tries once to create a stream; `fill` completes its empty manifest. Yields `None` if another writer came first, the marker or
+    /// the catalog entry is in doubt, the container does not accept streams any more, or a feed still needed the earlier incarnation.
+    pub(crate) async fn try_create<C: ContainerRecord>(
+        &self,
+        container: &C::Id,
+        new: NewStream<'_>,
+        fill: impl FnOnce(&mut Manifest) + Send,
+    ) -> std::result::Result<Option<Manifest>, C::Error> {
+        if new.tombstone.is_some_and(|earlier| earlier.doc.header.state == State::Deleting) {
+            self.settle_in_feed(new.stream).await?;
+            return Ok(None);
+        }
+        let Some(mut pending) = PendingStream::begin(&self.lifecycle, &new, fill).await? else {
+            return Ok(None);
+        };
+        let is_accepted = async {
+            Ok::<_, C::Error>(
+                pending.try_add_entry(new.tombstone).await?
+                    && self.try_admit::<C, C::Error>(container, &mut pending).await?,
+            )
+        };
+        match is_accepted.await {
+            Ok(true) => {}
+            refused => {
+                pending.abandon().await;
+                return refused.map(|_| None);
+            }
+        }
+        Ok((pending.commit(new.tombstone).await? == Attempt::Committed).then_some(pending.manifest))
+    }
+
+    /// Checks the container of a new stream whose catalog entry exists, and adds the stream to its feed. Returns whether the
+    /// stream may be committed.
+    pub(crate) async fn try_admit<C: ContainerRecord, E: From<C::Error> + From<Error>>(
+        &self,
+        container: &C::Id,
+        pending: &mut PendingStream<'_>,
+    ) -> std::result::Result<bool, E> {
+        let Some(header) = pending.check_container::<C>(container).await? else { return Ok(false) };
+        Ok(self.members().join_at_creation(&header, &mut pending.manifest).await?)
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::runtime::telemetry::FEED_OBSTACLES;
-use crate::service::Error;
+use crate::service::error::Error;
 use crate::service::feed::Feed;
-use crate::service::feed::leads::NewestLead;
+use crate::service::feed::hints::NewestHint;
 use crate::storage::frame::Place;
 use crate::storage::placement::is_lost;
 use crate::storage::{self, key};
@@ -125,7 +125,7 @@ impl Obstacle {
         match &error {
             Error::Unavailable { source, .. } | Error::Storage { source, .. } if !source.is::<Self>() => {
                 let obstacle = Self::new(feed, Subject::Feed, None, error);
-                feed.obstacles.note(feed, &obstacle, NewestLead::default());
+                feed.obstacles.note(feed, &obstacle, NewestHint::default());
                 obstacle.error()
             }
             _ => error,
@@ -188,9 +188,9 @@ pub(super) struct Obstacles(Mutex<BTreeMap<Subject, Noted>>);
 #[derive(Debug)]
 struct Noted {
     obstacle: Arc<Obstacle>,
-    /// Until then, and while nothing newer than `lead` leads to it, another attempt is likely to fail.
+    /// Until then, and while the stream has no newer marker or entry than `hint`, another attempt is likely to fail.
     until: Deadline,
-    lead: NewestLead,
+    hint: NewestHint,
     next_pause: Duration,
     gauge: metrics::Gauge,
 }
@@ -203,7 +203,7 @@ impl Drop for Noted {
 
 impl Obstacles {
     /// Remembers an obstacle. One that blocks replaces any other that does.
-    pub(super) fn note(&self, feed: &Feed, obstacle: &Arc<Obstacle>, lead: NewestLead) {
+    pub(super) fn note(&self, feed: &Feed, obstacle: &Arc<Obstacle>, hint: NewestHint) {
         let (mut all, container) = (self.0.lock(), feed.container().as_str());
         let earlier =
             all.remove(&obstacle.subject).filter(|earlier| earlier.obstacle.remedy == obstacle.remedy);
@@ -222,7 +222,7 @@ impl Obstacles {
         gauge.increment(1);
         let until = Deadline::after(if obstacle.blocks() { BLOCKED_FOR } else { pause });
         let next_pause = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        all.insert(obstacle.subject, Noted { obstacle: obstacle.clone(), until, lead, next_pause, gauge });
+        all.insert(obstacle.subject, Noted { obstacle: obstacle.clone(), until, hint, next_pause, gauge });
     }
 
     /// The name with which a stream is noted.
@@ -231,10 +231,10 @@ impl Obstacles {
     }
 
     /// Whether something is damaged, and the time for the next attempt has not come.
-    pub(super) fn is_paused(&self, subject: Subject, lead: NewestLead) -> bool {
+    pub(super) fn is_paused(&self, subject: Subject, hint: NewestHint) -> bool {
         let all = self.0.lock();
         all.get(&subject)
-            .is_some_and(|noted| !noted.obstacle.blocks() && noted.lead == lead && !noted.until.has_passed())
+            .is_some_and(|noted| !noted.obstacle.blocks() && noted.hint == hint && !noted.until.has_passed())
     }
 
     /// Ends the pause of one subject.

@@ -9,59 +9,61 @@ use futures::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::engine::{ManifestVersion, Reader};
-use crate::service::feed::{Feed, unfinished};
-use crate::service::feed::{collector::Collector, filter::Selection, obstacles::Obstacle};
-use crate::service::{Error, Result, Service};
+use crate::service::error::{Error, Result};
+use crate::service::feed::collector::Collector;
+use crate::service::feed::filter::Selection;
+use crate::service::feed::obstacles::Obstacle;
+use crate::service::feed::{Feed, Feeds, unfinished};
 use crate::storage::format::amount::Amount;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::record::{ReadLimits, ReadRequest, ReadStart};
 use crate::types::time::Deadline;
 
 /// Time for which a read waits for the end of the feed, although it has less than a batch of stored events to return.
-const PATIENCE: Duration = Duration::from_secs(2);
+const END_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// One read of a feed.
 #[derive(Debug)]
 pub(crate) struct FeedReading {
-    service: Service,
+    feeds: Feeds,
     pub(super) feed: Arc<Feed>,
     /// Number of the first collection that began after the read.
     number: u64,
     is_behind: bool,
     /// From then on, the read does not wait while it has any stored event.
-    patience: Option<Deadline>,
+    wait_until: Option<Deadline>,
     follow: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
 impl FeedReading {
-    pub(super) fn new(service: &Service, feed: Arc<Feed>) -> Self {
+    pub(super) fn new(feeds: &Feeds, feed: Arc<Feed>) -> Self {
         Self {
-            service: service.clone(),
+            feeds: feeds.clone(),
             number: feed.collector.next_number(),
             feed,
             is_behind: true,
-            patience: None,
+            wait_until: None,
             follow: None,
         }
     }
 
     /// If a stream is a feed, collects for a read from a sequence number on. Yields the version to read.
     pub(crate) async fn begin(
-        service: &Service,
+        feeds: &Feeds,
         version: Arc<ManifestVersion>,
         from: u64,
     ) -> Result<(Arc<ManifestVersion>, Option<Box<Self>>)> {
-        let Some(mut reading) = Self::open(service, &version).await? else { return Ok((version, None)) };
+        let Some(mut reading) = Self::open(feeds, &version).await? else { return Ok((version, None)) };
         Ok((reading.collect(from, ReadLimits::default()).await?, Some(reading)))
     }
 
     /// Like [`FeedReading::begin`], for a read with any start and limits.
     pub(crate) async fn begin_at(
-        service: &Service,
+        feeds: &Feeds,
         version: Arc<ManifestVersion>,
         request: &ReadRequest,
     ) -> Result<(Arc<ManifestVersion>, Option<Box<Self>>)> {
-        let Some(mut reading) = Self::open(service, &version).await? else { return Ok((version, None)) };
+        let Some(mut reading) = Self::open(feeds, &version).await? else { return Ok((version, None)) };
         let from = match request.start {
             ReadStart::SeqNum(from) => from,
             ReadStart::Timestamp(_) => {
@@ -73,17 +75,17 @@ impl FeedReading {
     }
 
     /// Starts a read if a stream is a feed. Fails if the caller may not see the stream.
-    pub(super) async fn open(service: &Service, version: &ManifestVersion) -> Result<Option<Box<Self>>> {
-        service.view.check(&version.doc)?;
+    pub(super) async fn open(feeds: &Feeds, version: &ManifestVersion) -> Result<Option<Box<Self>>> {
+        feeds.view.check(&version.doc)?;
         let Some(role) = version.doc.header.feed_role().filter(|_| version.doc.is_feed()) else {
             return Ok(None);
         };
-        let feed = match service.feeds.get(&role.feed().id) {
-            None => service.current_feed(role.feed()).boxed().await?,
+        let feed = match feeds.open.get(&role.feed().id) {
+            None => feeds.current_feed(role.feed()).boxed().await?,
             known => known,
         };
         let name = || version.doc.identity.iter().map(|identity| identity.name.as_str()).collect();
-        Ok(Some(Box::new(Self::new(service, feed.ok_or_else(|| Error::StreamNotFound(name()))?))))
+        Ok(Some(Box::new(Self::new(feeds, feed.ok_or_else(|| Error::StreamNotFound(name()))?))))
     }
 
     /// Whether the version of the reader may lack changes that were acknowledged before the read. Then its end is not that of
@@ -102,29 +104,29 @@ impl FeedReading {
 
     /// The filter of the reader, if it has one.
     pub(crate) fn selection(&self) -> Option<&Selection> {
-        self.service.view.selection()
+        self.feeds.view.selection()
     }
 
     /// Keeps the feed up to date while the reader waits.
     pub(crate) fn follow(&mut self) {
-        self.follow.get_or_insert_with(|| Collector::follow(&self.service, &self.feed));
+        self.follow.get_or_insert_with(|| Collector::follow(&self.feeds, &self.feed));
     }
 
     /// Collects until nothing is missing, or the stored events from `from` on must do for the next batch.
     pub(super) async fn collect(&mut self, from: u64, limits: ReadLimits) -> Result<Arc<ManifestVersion>> {
-        let (deadline, batch) = (self.service.deadline(), self.batch_size(limits));
-        let Self { service, feed, number, patience, .. } = self;
+        let (deadline, batch) = (self.feeds.context.deadline(), self.batch_size(limits));
+        let Self { feeds, feed, number, wait_until, .. } = self;
         let is_needed = || !feed.collector.covers(*number) && !stored_from(feed, from).exceeds(batch);
         while is_needed() {
-            let wait = if feed.obstacles.is_blocked() { Duration::ZERO } else { PATIENCE };
+            let wait = if feed.obstacles.is_blocked() { Duration::ZERO } else { END_WAIT_MAX };
             let (short, has_events) =
-                (*patience.get_or_insert(Deadline::after(wait)), stored_from(feed, from).count > 0);
+                (*wait_until.get_or_insert(Deadline::after(wait)), stored_from(feed, from).count > 0);
             if has_events && short.has_passed() {
                 break;
             }
             let longest =
                 if has_events { short.remaining().min(deadline.remaining()) } else { deadline.remaining() };
-            let error = match tokio::time::timeout(longest, Collector::step(service, feed, is_needed)).await {
+            let error = match tokio::time::timeout(longest, Collector::step(feeds, feed, is_needed)).await {
                 Ok(Ok(_)) => continue,
                 Ok(Err(error)) => error,
                 Err(_elapsed) => feed.obstacles.blocking().map_or_else(
@@ -133,9 +135,9 @@ impl FeedReading {
                 ),
             };
             if stored_from(feed, from).count == 0 {
-                return Err(Obstacle::reword(error, service.view.naming()));
+                return Err(Obstacle::reword(error, feeds.view.naming()));
             }
-            *patience = Some(Deadline::after(Duration::ZERO));
+            *wait_until = Some(Deadline::after(Duration::ZERO));
         }
         self.is_behind = !self.feed.collector.covers(self.number);
         self.feed.known()

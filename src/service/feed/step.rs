@@ -11,11 +11,11 @@ use futures::{FutureExt, StreamExt};
 
 use crate::engine::{Stream, Wanted};
 use crate::runtime::memory::Held;
+use crate::service::error::{Error, Result};
 use crate::service::feed::changes::Backlog;
-use crate::service::feed::leads::Leads;
+use crate::service::feed::hints::ChangeHints;
 use crate::service::feed::merge::{Change, Changes, Merge};
 use crate::service::feed::{Feed, STREAMS_AT_ONCE};
-use crate::service::{Error, Result};
 use crate::storage::format::amount::Amount;
 use crate::types::id::StreamHash;
 
@@ -91,10 +91,10 @@ impl Step {
         &mut self,
         feed: &Feed,
         streams: Vec<StreamHash>,
-        leads: &BTreeMap<StreamHash, Leads>,
+        hints: &BTreeMap<StreamHash, ChangeHints>,
     ) {
         let (until_ms, mut in_chunks) = (&AtomicU64::new(self.merge.until_ms()), Vec::new());
-        let load = |hash| async move { (hash, Backlog::load(feed, hash, leads.get(&hash)).await) };
+        let load = |hash| async move { (hash, Backlog::load(feed, hash, hints.get(&hash)).await) };
         let mut loads = futures::stream::iter(streams).map(load).buffer_unordered(4 * STREAMS_AT_ONCE);
         while !self.is_blocked()
             && let Some((hash, loaded)) = loads.next().await

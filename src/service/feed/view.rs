@@ -1,4 +1,4 @@
-//! Handles of the service that filter feeds, or refuse them.
+//! Views: which events of a feed a caller may see.
 //!
 //! Only its manifest tells a feed from another stream. So the handle carries the caller's rights, and they are applied to the
 //! version that a call has loaded anyway.
@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use crate::service::error::{Error, Result};
+use crate::service::feed::filter::Selection;
 use crate::service::feed::obstacles::Naming;
-use crate::service::{Service, feed::filter::Selection};
 use crate::storage::format::manifest::Manifest;
-use crate::types::feed::FeedFilter;
 
 /// What a handle of the service shows of feeds.
 #[derive(Clone, Debug)]
@@ -53,21 +52,5 @@ impl View {
     /// Whether streams other than feeds are shown, and may be created.
     pub(crate) fn has_streams(&self) -> bool {
         !matches!(self, Self::OnlyFeed(_))
-    }
-}
-
-impl Service {
-    /// A handle whose reads of a feed yield only the events that match. Other streams are read as usual.
-    ///
-    /// Positions stay those of the feed. A batch of an S2 read can contain a record that is no event, with the single header
-    /// `leat-type`: `progress` has the sequence number of the last event that did not match, and `expired` that of the last
-    /// one that is gone. A reader of a Durable Stream can yield no messages although it is not at the tail.
-    #[must_use]
-    pub fn with_feed_filter(&self, filter: FeedFilter) -> Self {
-        self.with_view(View::Filtered(Selection::new(filter, "")))
-    }
-
-    pub(crate) fn with_view(&self, view: View) -> Self {
-        Self { view, ..self.clone() }
     }
 }

@@ -9,7 +9,8 @@ use quick_cache::sync::Cache;
 
 use crate::engine::{self, Stream};
 use crate::runtime::telemetry::count_cache;
-use crate::service::{self, Service};
+use crate::service::context::Context;
+use crate::service::error::Error as ServiceError;
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::load;
@@ -18,17 +19,20 @@ use crate::storage::format::identity::Identity;
 use crate::storage::key::StreamKind;
 use crate::types::id::Incarnation;
 use crate::types::name::StreamName;
+use crate::types::name::{BasinName, BucketName, ContainerName};
 use crate::types::usage::Counter;
 
+/// Basins whose incarnations are cached, and as many buckets.
+pub(crate) const CONTAINERS_CACHED_MAX: usize = 4_096;
 /// Attempts of a call whose container is deleted and created again meanwhile.
 const ATTEMPTS_MAX: usize = 16;
 
 /// Record of a basin or a bucket.
-pub(crate) trait Container:
+pub(crate) trait ContainerRecord:
     Document<Id: Clone + Eq + Hash + Display + Send, Limits = ()> + 'static
 {
     /// Error of the API that the container belongs to.
-    type Error: From<service::Error> + From<storage::Error> + Send;
+    type Error: From<ServiceError> + From<storage::Error> + Send;
 
     /// Kind of the streams in it.
     const KIND: StreamKind;
@@ -37,7 +41,7 @@ pub(crate) trait Container:
     ///
     /// A live manifest found under a cached incarnation is valid, because a container ends only after its streams. That a
     /// stream does not exist must be checked with the record itself (I-9).
-    fn cache(service: &Service) -> &Cache<Self::Id, Incarnation>;
+    fn cache(containers: &Containers) -> &Cache<Self::Id, Incarnation>;
 
     /// The record, if its streams can be used.
     fn check_open(record: Option<Self>, name: &Self::Id) -> Result<Self, Self::Error>;
@@ -45,7 +49,7 @@ pub(crate) trait Container:
     /// Checks, by a request sent now, that this incarnation of a container still accepts new streams (I-10). Yields its
     /// header if it does.
     fn accepts_streams(
-        service: &Service,
+        containers: &Containers,
         name: &Self::Id,
         incarnation: Incarnation,
     ) -> impl Future<Output = Result<Option<DocumentHeader>, Self::Error>> + Send;
@@ -72,10 +76,44 @@ impl<T, C> Called<T, C> {
     }
 }
 
-impl Service {
+/// Loads and changes basins and buckets, and finds their streams.
+#[derive(Debug)]
+pub(crate) struct Containers {
+    pub(super) context: Arc<Context>,
+    /// Incarnations of open basins: see [`ContainerRecord::cache`].
+    pub(super) basins: Cache<BasinName, Incarnation>,
+    /// Incarnations of open buckets.
+    pub(super) buckets: Cache<BucketName, Incarnation>,
+}
+
+impl Containers {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        Self {
+            context,
+            basins: Cache::new(CONTAINERS_CACHED_MAX),
+            buckets: Cache::new(CONTAINERS_CACHED_MAX),
+        }
+    }
+
+    /// The cached incarnation of a basin or bucket.
+    pub(crate) fn cached<C: ContainerRecord>(&self, name: &C::Id) -> Option<Incarnation> {
+        C::cache(self).get(name)
+    }
+
+    /// Names and incarnations of all cached basins and buckets.
+    pub(crate) fn all_cached(&self) -> impl Iterator<Item = (ContainerName, Incarnation)> {
+        let basins = self.basins.iter().map(|(name, id)| (ContainerName::Basin(name), id));
+        basins.chain(self.buckets.iter().map(|(name, id)| (ContainerName::Bucket(name), id)))
+    }
+
+    /// Removes a basin or bucket from the cache.
+    pub(crate) fn forget<C: ContainerRecord>(&self, name: &C::Id) {
+        C::cache(self).remove(name);
+    }
+
     /// Loads the record of an open container, by a request sent now.
-    pub(crate) async fn open_container<C: Container>(&self, name: &C::Id) -> Result<C, C::Error> {
-        let found = load::<C>(self.store(), name).await?;
+    pub(crate) async fn open_container<C: ContainerRecord>(&self, name: &C::Id) -> Result<C, C::Error> {
+        let found = load::<C>(self.context.store(), name).await?;
         let opened = C::check_open(found.map(|found| found.doc), name);
         match &opened {
             Ok(record) => C::cache(self).insert(name.clone(), record.header().incarnation),
@@ -88,28 +126,28 @@ impl Service {
 
     /// Changes a container: commits what `change` makes of its record, and starts over while other writers come first.
     /// `change` returns `None` if there is nothing to change. Yields the record as it is then.
-    pub(crate) async fn change_container<C: Container>(
+    pub(crate) async fn change_container<C: ContainerRecord>(
         &self,
         name: &C::Id,
         mut change: impl FnMut(Option<&C>) -> Result<Option<C>, C::Error> + Send,
     ) -> Result<C, C::Error> {
-        let (deadline, latency) = (self.deadline(), self.engine.latency());
-        let mut base = load::<C>(self.store(), name).await?;
+        let (deadline, latency) = (self.context.deadline(), self.context.engine.latency());
+        let mut base = load::<C>(self.context.store(), name).await?;
         loop {
             let Some(next) = change(base.as_ref().map(|base| &base.doc))? else {
                 return C::check_open(base.map(|base| base.doc), name);
             };
             let commit = Commit { id: name, base: base.as_ref(), next: &next, limits: &(), deadline };
-            match commit.send(self.store(), latency).await? {
+            match commit.send(self.context.store(), latency).await? {
                 Outcome::Committed(_) => {
                     let incarnation = next.header().incarnation;
                     if base.is_none_or(|base| base.doc.header().incarnation != incarnation) {
-                        self.engine.meter().count(incarnation, &[(Counter::Created, 1)]);
+                        self.context.engine.meter().count(incarnation, &[(Counter::Created, 1)]);
                     }
                     return Ok(next);
                 }
                 Outcome::Conflict(_) if deadline.has_passed() => {
-                    return Err(service::Error::TransactionConflict(name.to_string()).into());
+                    return Err(ServiceError::TransactionConflict(name.to_string()).into());
                 }
                 Outcome::Conflict(current) => base = Some(current),
             }
@@ -117,13 +155,17 @@ impl Service {
     }
 
     /// The handle of a stream in this incarnation of a container. Sends no request.
-    pub(crate) fn stream_in<C: Container>(&self, container: Incarnation, name: &StreamName) -> Arc<Stream> {
-        self.engine.stream(&Identity { kind: C::KIND, container, name: name.clone() })
+    pub(crate) fn stream_in<C: ContainerRecord>(
+        &self,
+        container: Incarnation,
+        name: &StreamName,
+    ) -> Arc<Stream> {
+        self.context.engine.stream(&Identity { kind: C::KIND, container, name: name.clone() })
     }
 
     /// The record of a container, if a stream does not exist in it (I-9). Requests the record beside the manifest, which saves a
     /// round trip if that is so. `None` if the stream exists, or may exist.
-    pub(crate) async fn find_missing<C: Container>(
+    pub(crate) async fn find_missing<C: ContainerRecord>(
         &self,
         container: &C::Id,
         name: &StreamName,
@@ -156,7 +198,7 @@ impl Service {
         call: impl Fn(Arc<Stream>) -> F,
     ) -> Result<Called<T, C>, C::Error>
     where
-        C: Container,
+        C: ContainerRecord,
         F: Future<Output = engine::Result<T>>,
     {
         let cached = C::cache(self).get(container);
@@ -184,6 +226,6 @@ impl Service {
             incarnation = current.header().incarnation;
             record = Some(current);
         }
-        Err(service::Error::TransactionConflict(name.to_string()).into())
+        Err(ServiceError::TransactionConflict(name.to_string()).into())
     }
 }

@@ -1,17 +1,21 @@
-//! Creates streams.
+//! The steps that create a stream.
 //!
 //! The order is: marker, catalog entry, container, manifest. The marker comes first, so that the sweeper finds what an
 //! interrupted creation leaves behind. The container is checked after the entry exists, so that a deletion of the
 //! container either finds the entry or is found by this check (I-10).
+//!
+//! `Feeds::try_create` runs the steps, because a stream joins the feed of its container between them. A restore runs them
+//! with uploads before the commit.
 
 use bytes::Bytes;
 use futures::future::join;
 
 use crate::engine::{Attempt, ManifestVersion, Stream};
 use crate::runtime::freeze::Stopwatch;
-use crate::service::Service;
-use crate::service::lifecycle::container::Container;
-use crate::storage::cas::header::State;
+use crate::service::lifecycle::Lifecycle;
+use crate::service::lifecycle::container::ContainerRecord;
+use crate::storage;
+use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::{
     basin::BasinRecord, catalog_marker::CatalogMarker, expiry::next_visit_ms, manifest::Manifest,
 };
@@ -28,6 +32,7 @@ const EXTRA_VISIT_MS: u64 = 24 * 60 * 60 * 1_000;
 const UNKNOWN_VISIT_MS: u64 = 60 * 60 * 1_000;
 
 /// A stream to create.
+#[derive(Clone, Copy)]
 pub(crate) struct NewStream<'a> {
     /// Handle of the stream.
     pub(crate) stream: &'a Stream,
@@ -50,73 +55,48 @@ impl<'a> NewStream<'a> {
     }
 }
 
-impl Service {
-    /// Tries once to create a stream; `fill` completes its empty manifest. Yields `None` if another writer came first, the marker or
-    /// the catalog entry is in doubt, the container does not accept streams any more, or a feed still needed the earlier incarnation.
-    pub(crate) async fn try_create<C: Container>(
-        &self,
-        container: &C::Id,
-        new: NewStream<'_>,
+/// A stream whose creation has begun, and whose first manifest is not committed yet.
+pub(crate) struct PendingStream<'a> {
+    lifecycle: &'a Lifecycle,
+    pub(crate) stream: &'a Stream,
+    pub(crate) manifest: Manifest,
+    /// Key of its catalog entry.
+    pub(crate) entry_key: String,
+}
+
+impl<'a> PendingStream<'a> {
+    /// A creation with this first manifest. Sends no request.
+    pub(crate) fn new(lifecycle: &'a Lifecycle, stream: &'a Stream, manifest: Manifest) -> Self {
+        let identity = &stream.identity;
+        let entry_key = key::catalog_entry(identity.container, &manifest.catalog_entry(&identity.name));
+        Self { lifecycle, stream, manifest, entry_key }
+    }
+
+    /// Builds the first manifest, which `fill` completes, and writes the marker. Yields `None` if that took so long that the
+    /// sweeper may have removed the marker.
+    pub(crate) async fn begin(
+        lifecycle: &'a Lifecycle,
+        new: &NewStream<'a>,
         fill: impl FnOnce(&mut Manifest) + Send,
-    ) -> Result<Option<Manifest>, C::Error> {
-        let NewStream { stream, tombstone, incarnation, cipher } = new;
-        if tombstone.is_some_and(|earlier| earlier.doc.header.state == State::Deleting) {
-            self.settle_in_feed(stream).await?;
-            return Ok(None);
-        }
-        let (identity, now_ms) = (&stream.identity, self.engine.arrival_ms(&stream.identity.hash()).await?);
+    ) -> Result<Option<Self>, storage::Error> {
+        let (NewStream { stream, tombstone, incarnation, cipher }, engine) =
+            (*new, &lifecycle.context.engine);
+        let (identity, now_ms) = (&stream.identity, engine.arrival_ms(&stream.identity.hash()).await?);
         let entry = CatalogEntry { name: identity.name.clone(), created_at_ms: now_ms, incarnation, cipher };
-        let tombstone_doc = tombstone.map(|tombstone| &tombstone.doc);
-        let mut manifest = Manifest::new(identity, tombstone_doc, &entry, String::new());
-        fill(&mut manifest);
-        stream.choose_place(&mut manifest);
-        let step = Stopwatch::start(self.engine.clock());
-        manifest.due = self.mark_creation(stream, &manifest).await.map_err(crate::service::Error::from)?;
-        if step.is_overdue() {
-            return Ok(None);
-        }
-        let entry_key = key::catalog_entry(identity.container, &entry);
-        let is_accepted = async {
-            let store = self.engine.store_of(identity.container);
-            let (added, removed) =
-                join(store.create(&entry_key, Bytes::new()), self.remove_entry(stream, tombstone_doc)).await;
-            // The entry is sent once. A copy that arrives after the stream was deleted would pass for a lost manifest (I-20). So
-            // without a clear answer, the creation starts over with another incarnation.
-            if let Err(store::Error::Indefinite { .. } | store::Error::Conflict { .. }) = added {
-                return Ok(false);
-            }
-            added.and(removed).map_err(crate::service::Error::from)?;
-            let Some(header) = C::accepts_streams(self, container, identity.container).await? else {
-                return Ok(false);
-            };
-            Ok::<_, C::Error>(self.join_at_creation(&header, &mut manifest).await?)
-        };
-        match is_accepted.await {
-            Ok(true) => {}
-            refused => {
-                self.remove_unused(&entry_key).await;
-                return refused.map(|_| None);
-            }
-        }
-        match stream.create(tombstone, &manifest, self.deadline()).await {
-            Ok(Attempt::Committed) => Ok(Some(manifest)),
-            // The stream may exist, so its entry must stay.
-            Err(error) if error.is_indefinite() => {
-                let visit = stream.schedule_visit(incarnation, now_ms + UNKNOWN_VISIT_MS).await;
-                if let Err(error) = visit {
-                    tracing::debug!(%error, "cannot ask the sweeper to check a creation soon");
-                }
-                Err(error.into())
-            }
-            failed => {
-                self.remove_unused(&entry_key).await;
-                Ok(failed.map(|_| None)?)
-            }
-        }
+        let manifest =
+            Manifest::new(identity, tombstone.map(|tombstone| &tombstone.doc), &entry, String::new());
+        let mut pending = Self::new(lifecycle, stream, manifest);
+        fill(&mut pending.manifest);
+        stream.choose_place(&mut pending.manifest);
+
+        let step = Stopwatch::start(engine.clock());
+        pending.manifest.due = pending.mark_creation().await.map_err(storage::Error::Store)?;
+        Ok((!step.is_overdue()).then_some(pending))
     }
 
     /// Makes sure that a marker leads the sweeper to a new stream (I-13). Returns what its manifest must name.
-    async fn mark_creation(&self, stream: &Stream, manifest: &Manifest) -> store::Result<String> {
+    async fn mark_creation(&self) -> store::Result<String> {
+        let (stream, manifest) = (self.stream, &self.manifest);
         let now_ms = manifest.created_at_ms;
         if manifest.needs_marker() {
             let at_ms = match next_visit_ms(manifest, now_ms) {
@@ -127,13 +107,74 @@ impl Service {
         }
         let marker = CatalogMarker::of(stream.identity.container, now_ms);
         // Creations do not wait for each other: in an outage, each would wait for all before it.
-        if self.catalog_markers.get(&marker).is_none() {
-            let (store, key) = (self.engine.store_of(marker.basin), marker.key());
+        if self.lifecycle.catalog_markers.get(&marker).is_none() {
+            let (store, key) = (self.lifecycle.context.engine.store_of(marker.basin), marker.key());
             if store.get(&key).await?.is_none() {
                 store.put(&key, Bytes::new()).await?;
             }
-            self.catalog_markers.insert(marker, ());
+            self.lifecycle.catalog_markers.insert(marker, ());
         }
         Ok(key::NEVER_DUE.to_owned())
+    }
+
+    /// Tries to add the catalog entry, and removes that of the tombstone. Returns whether the store has confirmed the entry.
+    pub(crate) async fn try_add_entry(
+        &self,
+        tombstone: Option<&ManifestVersion>,
+    ) -> Result<bool, storage::Error> {
+        let store = self.lifecycle.context.engine.store_of(self.stream.identity.container);
+        let remove = self.lifecycle.remove_entry(self.stream, tombstone.map(|tombstone| &tombstone.doc));
+        let (added, removed) = join(store.create(&self.entry_key, Bytes::new()), remove).await;
+        // The entry is sent once. A copy that arrives after the stream was deleted would pass for a lost manifest (I-20). So
+        // without a clear answer, the creation starts over with another incarnation.
+        if let Err(store::Error::Indefinite { .. } | store::Error::Conflict { .. }) = added {
+            return Ok(false);
+        }
+        added.and(removed).map(|()| true).map_err(storage::Error::Store)
+    }
+
+    /// Loads the container after the catalog entry exists (I-10). Yields its header if it still accepts streams.
+    pub(crate) async fn check_container<C: ContainerRecord>(
+        &self,
+        name: &C::Id,
+    ) -> Result<Option<DocumentHeader>, C::Error> {
+        C::accepts_streams(&self.lifecycle.containers, name, self.stream.identity.container).await
+    }
+
+    /// Commits the first manifest. If the outcome is indefinite, the sweeper is asked to find it out soon.
+    pub(crate) async fn commit(
+        &self,
+        tombstone: Option<&ManifestVersion>,
+    ) -> Result<Attempt, storage::Error> {
+        let Self { stream, manifest, .. } = self;
+        let outcome = stream.create(tombstone, manifest, self.lifecycle.context.deadline()).await;
+        if outcome.as_ref().is_err_and(storage::Error::is_indefinite) {
+            let visit = stream
+                .schedule_visit(manifest.header.incarnation, manifest.created_at_ms + UNKNOWN_VISIT_MS)
+                .await;
+            if let Err(error) = visit {
+                tracing::debug!(%error, "cannot ask the sweeper to check a creation soon");
+            }
+        }
+        self.conclude(outcome).await
+    }
+
+    /// Abandons the creation if its commit has definitely failed. Yields the outcome.
+    pub(crate) async fn conclude(
+        &self,
+        outcome: Result<Attempt, storage::Error>,
+    ) -> Result<Attempt, storage::Error> {
+        match &outcome {
+            Ok(Attempt::Committed) => {}
+            // The stream may exist, so its entry must stay.
+            Err(error) if error.is_indefinite() => {}
+            Ok(Attempt::Conflict) | Err(_) => self.abandon().await,
+        }
+        outcome
+    }
+
+    /// Removes the catalog entry. The marker leads the sweeper to anything else.
+    pub(crate) async fn abandon(&self) {
+        self.lifecycle.context.remove_unused(&self.entry_key).await;
     }
 }

@@ -1,37 +1,183 @@
-//! The lifecycle of streams: one protocol for S2 streams and Durable Streams.
+//! The lifecycle of streams: one protocol for both APIs.
 //!
 //! | file | content |
 //! |---|---|
-//! | `container` | basins and buckets: load, change, find their streams |
-//! | `create` | marker, catalog entry, container once more, manifest |
-//! | `end` | tombstone, catalog entry; tombstones for interrupted creations |
-//! | `restore` | creation with the content of a backup |
+//! | this one | ends streams, and creations that were interrupted |
+//! | `create` | the steps of a creation: marker, catalog entry, container, manifest |
+//! | `container`, `records` | basins and buckets: load, change, find their streams |
 //! | `catalog` | pages of stream names |
+//! | `protection` | refuses removals in protected basins and buckets |
 //!
 //! A stream exists once its manifest is committed. An interrupted creation can leave behind what it wrote before. The due
 //! marker or catalog marker, which is written first, leads the sweeper there.
+//!
+//! A stream ends with its tombstone. Then its catalog entry is removed, and the sweeper is told to remove its objects. In a
+//! feed, the state `Deleting` takes the place of the tombstone until the last change is collected.
 
-mod catalog;
+pub(crate) mod catalog;
 pub(crate) mod container;
 pub(crate) mod create;
-pub(crate) mod end;
-pub(crate) mod restore;
+pub(crate) mod protection;
+pub(crate) mod records;
 
-use crate::service::Service;
-use crate::storage::key::NEVER_DUE;
-use crate::types::error::describe;
+use std::sync::Arc;
 
-impl Service {
-    /// Removes a due marker or catalog entry that is not needed any more. If that fails, it does no harm.
-    pub(crate) async fn remove_unused(&self, key: &str) {
-        if key != NEVER_DUE
-            && let Err(error) = self.store().delete(key).await
-        {
-            tracing::warn!(
-                error = describe(&error),
-                key,
-                "cannot remove an object that is not needed any more"
-            );
+use quick_cache::sync::Cache;
+
+use crate::engine::{self, Attempt, ManifestVersion, Stream, Updated};
+use crate::service::context::Context;
+use crate::service::error::{Error, Result, stream_error};
+use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
+use crate::storage::cas::header::State;
+use crate::storage::format::catalog_marker::CatalogMarker;
+use crate::storage::format::feed_position::deletion;
+use crate::storage::format::manifest::Manifest;
+use crate::storage::key::{self, CatalogEntry};
+use crate::storage::lost_stream::LostStream;
+use crate::storage::unusable_manifest::UnusableManifest;
+use crate::store;
+use crate::types::id::Incarnation;
+
+/// What a catalog entry stands for.
+pub(crate) enum EntryState {
+    /// A live stream, perhaps of another incarnation.
+    Live(Arc<ManifestVersion>),
+    /// A creation that may still be under way.
+    BeingCreated,
+    /// Nothing: the incarnation has ended, or can never begin.
+    Ended,
+    /// A stream whose manifest was lost.
+    Lost(LostStream),
+}
+
+/// Ends streams, and holds the state that creations share.
+#[derive(Debug)]
+pub(crate) struct Lifecycle {
+    pub(super) context: Arc<Context>,
+    pub(super) containers: Arc<Containers>,
+    /// Catalog markers that are known to exist.
+    catalog_markers: Cache<CatalogMarker, ()>,
+}
+
+impl Lifecycle {
+    pub(crate) fn new(context: Arc<Context>, containers: Arc<Containers>) -> Self {
+        Self { context, containers, catalog_markers: Cache::new(CONTAINERS_CACHED_MAX) }
+    }
+
+    /// Ends an incarnation of a stream and removes it from the catalog, if `may_end` still agrees when the tombstone is
+    /// written. Returns whether it did; not if another process ended it.
+    pub(crate) async fn end_stream(
+        &self,
+        stream: &Stream,
+        incarnation: Incarnation,
+        may_end: impl Fn(&Manifest) -> bool + Send + Sync,
+    ) -> Result<bool> {
+        let due = stream.schedule_removal(incarnation).await?;
+        let mut replaced = String::new();
+        let end = |manifest: &Manifest| {
+            replaced.clone_from(&manifest.due);
+            let ends = manifest.header.incarnation == incarnation && may_end(manifest);
+            ends.then(|| deletion(manifest, due.clone()))
+        };
+        match stream.update_known(end).await {
+            Ok(Updated::Changed(tombstone)) => {
+                self.context.remove_unused(&replaced).await;
+                self.unlist(stream, &tombstone).await?;
+                Ok(true)
+            }
+            Ok(Updated::Unchanged(_)) => {
+                self.context.remove_unused(&due).await;
+                Ok(false)
+            }
+            Err(engine::Error::NoStream) => Ok(false),
+            Err(error) => Err(stream_error(&stream.identity.name, error)),
         }
     }
+
+    /// Ends a stream that cannot be loaded, because its manifest or its journal is damaged. Returns whether it was such a stream.
+    pub(crate) async fn end_if_damaged(&self, stream: &Stream) -> Result<bool> {
+        let (store, now_ms) =
+            (self.context.engine.store_of(stream.identity.container), self.context.now_ms());
+        let Ok(found) = UnusableManifest::load(&*store, &stream.identity).await else { return Ok(false) };
+        if !stream.reload().await.is_err_and(|error| error.is_damage()) {
+            return Ok(false);
+        }
+        if found.is_complete() {
+            return Ok(false);
+        }
+        found.end_journals(now_ms).await?;
+        found.delete(now_ms).await?;
+        Ok(true)
+    }
+
+    /// Removes the catalog entry of a stream that has ended.
+    pub(crate) async fn unlist(&self, stream: &Stream, tombstone: &Manifest) -> Result<()> {
+        let name = &stream.identity.name;
+        self.remove_entry(stream, Some(tombstone)).await.map_err(|source| Error::Indefinite {
+            message: format!("stream `{name}` is deleted, but may still be listed: delete it once more"),
+            source: Arc::new(source),
+        })
+    }
+
+    /// Removes the catalog entry of a tombstone, if there is one. This comes before every commit over a tombstone (I-20).
+    pub(crate) async fn remove_entry(
+        &self,
+        stream: &Stream,
+        tombstone: Option<&Manifest>,
+    ) -> store::Result<()> {
+        let Some(tombstone) = tombstone else { return Ok(()) };
+        let entry = tombstone.catalog_entry(&stream.identity.name);
+        self.context.store().delete(&key::catalog_entry(stream.identity.container, &entry)).await
+    }
+
+    /// Finds out what a catalog entry stands for. A creation that is older than `abandoned_after_ms` is ended: a
+    /// tombstone over nothing, or over that of an earlier incarnation, keeps it from succeeding later (I-10).
+    pub(crate) async fn resolve_entry(
+        &self,
+        stream: &Stream,
+        entry: &CatalogEntry,
+        abandoned_after_ms: u64,
+    ) -> Result<EntryState> {
+        let deadline = self.context.deadline();
+        loop {
+            let found = stream.refresh().await.map_err(|error| stream_error(&entry.name, error))?;
+            let tombstone = match found {
+                Some(live) if live.doc.header.is_live() => return Ok(EntryState::Live(live)),
+                // No creation is based on a version in state `Deleting`.
+                Some(dead)
+                    if dead.doc.header.incarnation == entry.incarnation
+                        || dead.doc.header.state == State::Deleting =>
+                {
+                    return Ok(EntryState::Ended);
+                }
+                found => found,
+            };
+            if abandoned_after_ms > 0
+                && self.context.now_ms().saturating_sub(entry.created_at_ms) <= abandoned_after_ms
+            {
+                return Ok(EntryState::BeingCreated);
+            }
+            let store = self.context.engine.store_of(stream.identity.container);
+            if let Some(lost) = LostStream::find(&*store, &stream.identity, entry.incarnation).await? {
+                return Ok(EntryState::Lost(lost));
+            }
+            let due = stream.schedule_removal(entry.incarnation).await?;
+            let earlier = tombstone.as_ref().map(|tombstone| &tombstone.doc);
+            self.remove_entry(stream, earlier).await?;
+            let fence = Manifest::tombstone_of_creation(&stream.identity, earlier, entry, due);
+            match stream.commit(tombstone.as_deref(), &fence, deadline).await? {
+                Attempt::Committed => return Ok(EntryState::Ended),
+                Attempt::Conflict if deadline.has_passed() => {
+                    return Err(Error::TransactionConflict(entry.name.to_string()));
+                }
+                Attempt::Conflict => {}
+            }
+        }
+    }
+}
+
+/// The current version of a stream, if it exists.
+pub(crate) async fn live_version(stream: &Stream) -> Result<Option<Arc<ManifestVersion>>> {
+    let found = stream.refresh().await.map_err(|error| stream_error(&stream.identity.name, error))?;
+    Ok(found.filter(|found| found.doc.header.is_live()))
 }

@@ -1,78 +1,72 @@
 //! Basins: list, create, ensure, read and change their configuration.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future::BoxFuture};
-use quick_cache::sync::Cache;
 
-use crate::engine;
-use crate::service::Service;
-use crate::service::error::{Error, Result, stream_error};
-use crate::service::lifecycle::container::Container;
-use crate::service::protection::check_basin_config;
+use crate::service::context::Context;
+use crate::service::error::{Error, Result};
+use crate::service::lifecycle::container::{ContainerRecord, Containers};
+use crate::service::lifecycle::protection::check_basin_config;
+use crate::storage::basin_catalog::BasinCatalog;
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::format::basin::BasinRecord;
-use crate::storage::key::{self, StreamKind, creation_digest};
+use crate::storage::key::{self, creation_digest};
 use crate::store::ListQuery;
+use crate::store::Pages;
+use crate::types::config::Protection;
 use crate::types::config::{BasinConfig, BasinConfigPatch};
-use crate::types::name::{BasinName, BasinNamePart, RequestToken, StreamName};
+use crate::types::name::{BasinName, BasinNamePart, RequestToken};
 use crate::types::stream::{BasinInfo, ListRequest, Page, Provision};
 use crate::types::{error::describe, id::Incarnation, limits::LIST_PAGE_NAMES_MAX};
 
 /// Basin records that a listing loads at the same time.
 const LOADS_AT_ONCE: usize = 16;
 
-impl Container for BasinRecord {
-    type Error = Error;
-
-    const KIND: StreamKind = StreamKind::S2;
-
-    fn cache(service: &Service) -> &Cache<BasinName, Incarnation> {
-        &service.basins
-    }
-
-    fn check_open(record: Option<Self>, name: &BasinName) -> Result<Self> {
-        match record {
-            Some(basin) if basin.header.state == State::Live => Ok(basin),
-            Some(basin) if basin.header.state == State::Deleting => {
-                Err(Error::BasinDeletionPending(name.to_string()))
-            }
-            _ => Err(Error::BasinNotFound(name.to_string())),
-        }
-    }
-
-    async fn accepts_streams(
-        service: &Service,
-        name: &BasinName,
-        incarnation: Incarnation,
-    ) -> Result<Option<DocumentHeader>> {
-        Ok(Some(service.open_container::<Self>(name).await?.header)
-            .filter(|header| header.incarnation == incarnation))
-    }
-
-    fn stream_error(name: &StreamName, error: engine::Error) -> Error {
-        stream_error(name, error)
-    }
+/// Operations on basins, except their deletion.
+#[derive(Debug)]
+pub(crate) struct Basins {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
+    basin_catalog: BasinCatalog,
 }
 
-impl Service {
+impl Basins {
+    pub(crate) fn new(context: Arc<Context>, containers: Arc<Containers>) -> Self {
+        Self { context, containers, basin_catalog: BasinCatalog::default() }
+    }
+
+    /// Returns the protection of a basin.
+    pub(crate) async fn basin_protection(&self, name: &BasinName) -> Result<Protection> {
+        Ok(Protection {
+            protected: self.containers.open_container::<BasinRecord>(name).await?.header.is_protected(),
+        })
+    }
+
+    /// Protects a basin, or lifts its protection.
+    pub(crate) async fn set_basin_protection(&self, name: &BasinName, wanted: Protection) -> Result<()> {
+        let changed = self.containers.change_container(name, |current: Option<&BasinRecord>| {
+            let next = BasinRecord::check_open(current.cloned(), name)?.next(State::Live);
+            let differs = next.header.is_protected() != wanted.protected;
+            Ok(differs.then_some(BasinRecord { header: next.header.with_protection(wanted), ..next }))
+        });
+        changed.await.map(drop)
+    }
+
     /// Lists one page of basins, including those that are being deleted.
-    pub async fn list_basins(&self, request: ListRequest<BasinNamePart>) -> Result<Page<BasinInfo>> {
+    pub(crate) async fn list_basins(&self, request: ListRequest<BasinNamePart>) -> Result<Page<BasinInfo>> {
         self.complete_basin_catalog(0).await?;
         let ListRequest { prefix, start_after, limit } = request;
-        let mut after = (!start_after.as_str().is_empty()).then(|| key::basin_entries_after(&start_after));
-        let mut items: Vec<BasinInfo> = Vec::new();
-        loop {
+        let mut pages = Pages::new(ListQuery {
+            prefix: format!("{}{prefix}", key::BASIN_ENTRIES),
+            start_after: (!start_after.as_str().is_empty()).then(|| key::basin_entries_after(&start_after)),
             // One more than requested shows whether more follow.
-            let page_keys = (limit + 1).min(LIST_PAGE_NAMES_MAX);
-            let query = ListQuery {
-                prefix: format!("{}{prefix}", key::BASIN_ENTRIES),
-                start_after: after.clone(),
-                limit: page_keys,
-            };
-            let listed = self.store().list(query).await?;
-            let is_last = listed.len() < page_keys;
-            after = listed.last().map(|listed| listed.key.clone());
+            limit: (limit + 1).min(LIST_PAGE_NAMES_MAX),
+        });
+        let mut items: Vec<BasinInfo> = Vec::new();
+        while let Some(listed) = pages.next(self.context.store()).await? {
             let mut names: Vec<_> = listed
                 .iter()
                 .filter_map(|listed| Some((key::parse_basin_entry(&listed.key)?, listed.last_modified_ms)))
@@ -91,21 +85,19 @@ impl Service {
                 }
                 items.push(basin);
             }
-            if is_last {
-                return Ok(Page { items, has_more: false });
-            }
         }
+        Ok(Page { items, has_more: false })
     }
 
     /// Adds missing entries to the list of basins, unless a process has done so since this time.
     pub(crate) async fn complete_basin_catalog(&self, since_ms: u64) -> Result<()> {
-        Ok(self.basin_catalog.complete(self.store(), since_ms, self.now_ms()).await?)
+        Ok(self.basin_catalog.complete(self.context.store(), since_ms, self.context.now_ms()).await?)
     }
 
     /// Loads a listed basin. Returns `None` if it was deleted, or never created.
     fn load_listed(&self, name: BasinName, listed_ms: u64) -> BoxFuture<'_, Result<Option<BasinInfo>>> {
         Box::pin(async move {
-            match load::<BasinRecord>(self.store(), &name).await {
+            match load::<BasinRecord>(self.context.store(), &name).await {
                 Ok(found) => {
                     let found = found.filter(|found| found.doc.header.state != State::Tombstone);
                     Ok(found.map(|found| info(&found.doc)))
@@ -121,7 +113,7 @@ impl Service {
     }
 
     /// Creates a basin. Repeating the request with the same token and configuration is a `Noop`.
-    pub async fn create_basin(
+    pub(crate) async fn create_basin(
         &self,
         name: &BasinName,
         config: BasinConfig,
@@ -148,7 +140,7 @@ impl Service {
     }
 
     /// Creates a basin, or gives an existing one exactly this configuration.
-    pub async fn ensure_basin(
+    pub(crate) async fn ensure_basin(
         &self,
         name: &BasinName,
         config: BasinConfig,
@@ -165,11 +157,11 @@ impl Service {
         creation_digest: Option<[u8; 16]>,
         existing: impl Fn(&BasinRecord) -> Result<Option<BasinRecord>> + Send + Sync,
     ) -> Result<(BasinInfo, Provision)> {
-        self.check_class(config.default_stream_config.storage_class)?;
+        self.context.check_class(config.default_stream_config.storage_class)?;
         let new = BasinRecord {
             header: DocumentHeader::of_new_incarnation(None, Incarnation::fresh(), State::Live),
             name: name.clone(),
-            created_at_ms: self.now_ms(),
+            created_at_ms: self.context.now_ms(),
             deleted_at_ms: None,
             creation_digest,
             config,
@@ -179,26 +171,27 @@ impl Service {
         let mut has_entry = false;
         loop {
             let mut provision = Provision::Noop;
-            let changed = self.change_container(name, |current: Option<&BasinRecord>| match current {
-                Some(basin) if basin.header.is_live() => {
-                    let next = existing(basin)?;
-                    provision = if next.is_some() { Provision::Updated } else { Provision::Noop };
-                    Ok(next)
-                }
-                Some(basin) if basin.header.state == State::Deleting => {
-                    Err(Error::BasinDeletionPending(name.to_string()))
-                }
-                tombstone => {
-                    provision = Provision::Created;
-                    let tombstone = tombstone.map(|basin| &basin.header);
-                    let header = DocumentHeader::of_new_incarnation(tombstone, incarnation, State::Live);
-                    Ok(has_entry.then(|| BasinRecord { header, ..new.clone() }))
-                }
-            });
+            let changed =
+                self.containers.change_container(name, |current: Option<&BasinRecord>| match current {
+                    Some(basin) if basin.header.is_live() => {
+                        let next = existing(basin)?;
+                        provision = if next.is_some() { Provision::Updated } else { Provision::Noop };
+                        Ok(next)
+                    }
+                    Some(basin) if basin.header.state == State::Deleting => {
+                        Err(Error::BasinDeletionPending(name.to_string()))
+                    }
+                    tombstone => {
+                        provision = Provision::Created;
+                        let tombstone = tombstone.map(|basin| &basin.header);
+                        let header = DocumentHeader::of_new_incarnation(tombstone, incarnation, State::Live);
+                        Ok(has_entry.then(|| BasinRecord { header, ..new.clone() }))
+                    }
+                });
             match changed.await {
                 // It must be listed before it exists. Otherwise an interruption could leave a basin that nobody sees.
                 Err(Error::BasinNotFound(_)) if !has_entry => {
-                    self.store().put(&entry, Bytes::new()).await?;
+                    self.context.store().put(&entry, Bytes::new()).await?;
                     has_entry = true;
                 }
                 changed => {
@@ -207,7 +200,7 @@ impl Service {
                         Err(error) => !error.is_indefinite(),
                     };
                     if has_entry && is_unused {
-                        self.remove_unused(&entry).await;
+                        self.context.remove_unused(&entry).await;
                     }
                     return Ok((info(&changed?), provision));
                 }
@@ -216,8 +209,8 @@ impl Service {
     }
 
     /// Returns the configuration of a basin.
-    pub async fn basin_config(&self, name: &BasinName) -> Result<BasinConfig> {
-        match self.open_container::<BasinRecord>(name).await {
+    pub(crate) async fn basin_config(&self, name: &BasinName) -> Result<BasinConfig> {
+        match self.containers.open_container::<BasinRecord>(name).await {
             Ok(basin) => Ok(basin.config),
             Err(Error::BasinDeletionPending(name)) => Err(Error::BasinNotFound(name)),
             Err(error) => Err(error),
@@ -225,9 +218,13 @@ impl Service {
     }
 
     /// Changes the configuration of a basin and returns the new one.
-    pub async fn reconfigure_basin(&self, name: &BasinName, patch: BasinConfigPatch) -> Result<BasinConfig> {
-        self.check_class(patch.apply(BasinConfig::default()).default_stream_config.storage_class)?;
-        let basin = self.change_container(name, |current: Option<&BasinRecord>| {
+    pub(crate) async fn reconfigure_basin(
+        &self,
+        name: &BasinName,
+        patch: BasinConfigPatch,
+    ) -> Result<BasinConfig> {
+        self.context.check_class(patch.apply(BasinConfig::default()).default_stream_config.storage_class)?;
+        let basin = self.containers.change_container(name, |current: Option<&BasinRecord>| {
             let basin = BasinRecord::check_open(current.cloned(), name)?;
             reconfigured(&basin, patch.apply(basin.config))
         });

@@ -3,13 +3,18 @@
 //! The order is: due marker, state `Deleting`, then every stream, then the basin's own tombstone. A deletion can stop at
 //! any point and continues with the next DELETE or sweep, in any process. Several at once do no harm.
 
+use std::sync::Arc;
+
 use futures::{StreamExt, TryStreamExt};
 
 use crate::runtime::freeze::Stopwatch;
-use crate::service::Service;
+use crate::service::context::Context;
 use crate::service::error::{Error, Result};
-use crate::service::lifecycle::end::EntryState;
-use crate::service::protection::Removal;
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::catalog::list_catalog;
+use crate::service::lifecycle::container::Containers;
+use crate::service::lifecycle::protection::Removal;
+use crate::service::lifecycle::{EntryState, Lifecycle};
 use crate::storage::cas::{document::load, header::State};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::{basin::BasinRecord, due_marker::DueMarker};
@@ -21,7 +26,7 @@ use crate::types::{id::Incarnation, name::BasinName, stream::ListRequest, time::
 /// Streams that are deleted at the same time.
 const STREAMS_AT_ONCE: usize = 16;
 
-/// How far the deletion of a basin is after [`Service::continue_basin_deletion`].
+/// How far the deletion of a basin is after [`Service::continue_basin_deletion`](crate::service::Service::continue_basin_deletion).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeletionProgress {
     /// The basin had ended before.
@@ -32,18 +37,32 @@ pub enum DeletionProgress {
     NotBegun,
 }
 
-impl Service {
+/// Deletes basins.
+#[derive(Clone, Debug)]
+pub(crate) struct BasinDeletion {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
+    lifecycle: Arc<Lifecycle>,
+    feeds: Feeds,
+}
+
+impl BasinDeletion {
+    pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
+        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        Self { context, containers, lifecycle: lifecycle.clone(), feeds }
+    }
+
     /// Accepts the deletion of a basin and continues it in the background.
-    pub async fn delete_basin(&self, name: &BasinName) -> Result<()> {
+    pub(crate) async fn delete_basin(&self, name: &BasinName) -> Result<()> {
         let incarnation = Purpose::Reclaim.scope(self.begin_basin_deletion(name)).await?;
-        let (service, name) = (self.clone(), name.clone());
-        self.tasks.spawn(async move { service.try_finish_basin_deletion(&name, incarnation).await });
+        let (deletion, name) = (self.clone(), name.clone());
+        self.context.tasks.spawn(async move { deletion.try_finish_basin_deletion(&name, incarnation).await });
         Ok(())
     }
 
     /// Accepts the deletion of a basin and works on it until the deadline, for processes in which nothing may run after
     /// the answer.
-    pub async fn delete_basin_within(&self, name: &BasinName, deadline: Deadline) -> Result<()> {
+    pub(crate) async fn delete_basin_within(&self, name: &BasinName, deadline: Deadline) -> Result<()> {
         let incarnation = Purpose::Reclaim.scope(self.begin_basin_deletion(name)).await?;
         let work = self.try_finish_basin_deletion(name, incarnation);
         if tokio::time::timeout(deadline.remaining(), work).await.is_err() {
@@ -55,7 +74,7 @@ impl Service {
     /// Sets a basin to `Deleting`, unless it is already.
     async fn begin_basin_deletion(&self, name: &BasinName) -> Result<Incarnation> {
         let not_found = || Error::BasinNotFound(name.to_string());
-        let found = load::<BasinRecord>(self.store(), name).await?.ok_or_else(not_found)?.doc;
+        let found = load::<BasinRecord>(self.context.store(), name).await?.ok_or_else(not_found)?.doc;
         Removal::Container.check(&found, name)?;
         let incarnation = found.header.incarnation;
         match found.header.state {
@@ -63,15 +82,16 @@ impl Service {
             State::Tombstone => return Err(not_found()),
             State::Live => {
                 let marker = DueMarker::Basin { name: name.clone(), incarnation };
-                let (key, step) = (marker.key(self.now_ms()), Stopwatch::start(self.engine.clock()));
-                self.store().put(&key, marker.encode()).await?;
+                let (key, step) =
+                    (marker.key(self.context.now_ms()), Stopwatch::start(self.context.engine.clock()));
+                self.context.store().put(&key, marker.encode()).await?;
                 if step.is_overdue() {
                     return Err(crate::storage::Error::Expired { key }.into());
                 }
                 self.move_basin(name, incarnation, State::Live, State::Deleting).await?;
             }
         }
-        self.basins.remove(name);
+        self.containers.forget::<BasinRecord>(name);
         Ok(incarnation)
     }
 
@@ -83,8 +103,8 @@ impl Service {
         from: State,
         to: State,
     ) -> Result<()> {
-        let now_ms = self.now_ms();
-        let moved = self.change_container(name, |current: Option<&BasinRecord>| {
+        let now_ms = self.context.now_ms();
+        let moved = self.containers.change_container(name, |current: Option<&BasinRecord>| {
             let basin =
                 current.filter(|basin| basin.header.incarnation == incarnation && basin.header.state == from);
             basin.map_or(Ok(()), |basin| Removal::Container.check(basin, name))?;
@@ -106,15 +126,15 @@ impl Service {
     }
 
     /// Continues the deletion of a basin, if it was accepted.
-    pub async fn continue_basin_deletion(
+    pub(crate) async fn continue_basin_deletion(
         &self,
         name: &BasinName,
         incarnation: Incarnation,
     ) -> Result<DeletionProgress> {
-        let found = load::<BasinRecord>(self.store(), name).await?.map(|found| found.doc.header);
+        let found = load::<BasinRecord>(self.context.store(), name).await?.map(|found| found.doc.header);
         match found {
             Some(found) if found.incarnation != incarnation || found.state == State::Tombstone => {
-                self.store().delete(&key::basin_entry(name, incarnation)).await?;
+                self.context.store().delete(&key::basin_entry(name, incarnation)).await?;
                 Ok(DeletionProgress::AlreadyCompleted)
             }
             Some(found) if found.state == State::Deleting => {
@@ -130,7 +150,7 @@ impl Service {
         let mut first = None;
         loop {
             // Every page begins at the start: ended streams are not listed any more.
-            let entries = self.list_catalog(incarnation, &ListRequest::after(None)).await?.items;
+            let entries = list_catalog(&self.context, incarnation, &ListRequest::after(None)).await?.items;
             if entries.is_empty() {
                 break;
             }
@@ -143,16 +163,16 @@ impl Service {
             futures::stream::iter(ends).buffer_unordered(STREAMS_AT_ONCE).try_collect::<()>().await?;
         }
         self.move_basin(name, incarnation, State::Deleting, State::Tombstone).await?;
-        Ok(self.store().delete(&key::basin_entry(name, incarnation)).await?)
+        Ok(self.context.store().delete(&key::basin_entry(name, incarnation)).await?)
     }
 
     /// Ends the stream of a catalog entry, or the creation that wrote the entry.
     async fn end_entry(&self, basin: Incarnation, entry: CatalogEntry) -> Result<()> {
-        let stream = self.stream_in::<BasinRecord>(basin, &entry.name);
-        let deadline = self.deadline();
+        let stream = self.containers.stream_in::<BasinRecord>(basin, &entry.name);
+        let deadline = self.context.deadline();
         loop {
-            let state = self.resolve_entry(&stream, &entry, 0).await;
-            if matches!(state, Err(Error::Storage { .. })) && self.end_if_damaged(&stream).await? {
+            let state = self.lifecycle.resolve_entry(&stream, &entry, 0).await;
+            if matches!(state, Err(Error::Storage { .. })) && self.lifecycle.end_if_damaged(&stream).await? {
                 break;
             }
             match state? {
@@ -160,13 +180,13 @@ impl Service {
                 _ if deadline.has_passed() => return Err(Error::TransactionConflict(entry.name.to_string())),
                 EntryState::Live(found) => {
                     if let Some(FeedRole::Events { feed, .. }) = found.doc.header.feed_role() {
-                        self.mark_feed(feed).await?;
+                        self.feeds.markers().mark_feed(feed).await?;
                     }
-                    self.end_stream(&stream, found.doc.header.incarnation, |_| true).await?;
+                    self.lifecycle.end_stream(&stream, found.doc.header.incarnation, |_| true).await?;
                 }
-                EntryState::Lost(lost) => lost.remove(self.store()).await?,
+                EntryState::Lost(lost) => lost.remove(self.context.store()).await?,
             }
         }
-        Ok(self.store().delete(&key::catalog_entry(basin, &entry)).await?)
+        Ok(self.context.store().delete(&key::catalog_entry(basin, &entry)).await?)
     }
 }

@@ -8,8 +8,12 @@ mod read_session;
 mod records;
 mod streams;
 
+pub(crate) use basins::Basins;
 pub(crate) use creation_rate::CreationRate;
+pub(crate) use delete_basin::BasinDeletion;
 pub use delete_basin::DeletionProgress;
 pub use read_session::{ReadEvent, ReadSession};
+pub(crate) use records::Records;
 pub(super) use records::record_cipher;
 pub use records::{AppendSession, PreparedBatch, StreamRef};
+pub(crate) use streams::Streams;

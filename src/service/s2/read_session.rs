@@ -7,8 +7,8 @@ use crate::engine::{self, Batch, Reader};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
 use crate::service::error::{Error, Result, stream_error};
+use crate::service::feed::{FeedReading, Notice, Scanned};
 use crate::service::s2::encryption::{BatchPlace, RecordCipher, work_bytes};
-use crate::service::{FeedReading, Notice, Scanned};
 use crate::types::id::{Incarnation, random_below};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
 use crate::types::record::{ReadBatch, ReadLimits, ReadRequest, StreamPosition};
@@ -40,7 +40,7 @@ pub struct ReadSession {
     last_batch: Option<BatchPlace>,
     /// Why the last batch does not end with a match.
     notice: Option<Notice>,
-    /// What a single read yields if it waits in vain.
+    /// What a single read yields if no matching event arrives in time.
     progress: ReadBatch,
     limits: ReadLimits,
     /// Size of a batch, unless its first record alone is larger.

@@ -6,20 +6,22 @@ use std::sync::Arc;
 use crate::engine::{self, ManifestVersion, Reader, Session, Stream};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
-use crate::service::FeedReading;
-use crate::service::Service;
+use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::lifecycle::{container::Called, create::NewStream};
-use crate::service::protection::{SessionGuard, check_batch};
+use crate::service::feed::{FeedReading, Feeds};
+use crate::service::lifecycle::container::{Called, Containers};
+use crate::service::lifecycle::create::NewStream;
+use crate::service::lifecycle::protection::{SessionGuard, check_batch};
 use crate::service::s2::encryption::{RecordCipher, work_bytes};
 use crate::service::s2::read_session::ReadSession;
+use crate::service::s2::{CreationRate, Streams};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::types::config::{BasinConfig, StreamConfigLayer};
 use crate::types::encryption::{Cipher, EncryptionKey};
 use crate::types::error::Invalid;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, StreamName};
-use crate::types::record::{AppendAck, AppendInput, ReadBatch, ReadRequest, Rejection, StreamPosition};
+use crate::types::record::{AppendAck, AppendInput, ReadRequest, Rejection, StreamPosition};
 use crate::types::time::Deadline;
 
 /// Attempts of a call whose stream is deleted after it was created for the call.
@@ -116,22 +118,43 @@ impl AppendSession {
     }
 }
 
-impl Service {
+/// Appends and reads the records of S2 streams.
+#[derive(Debug)]
+pub(crate) struct Records {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
+    feeds: Feeds,
+    streams: Streams,
+    /// Streams that reads have created.
+    creations_by_reads: Arc<CreationRate>,
+}
+
+impl Records {
+    pub(crate) fn new(streams: Streams, creations_by_reads: Arc<CreationRate>) -> Self {
+        let (context, containers) = (streams.context.clone(), streams.containers.clone());
+        Self { context, containers, feeds: streams.feeds.clone(), streams, creations_by_reads }
+    }
+
+    /// A handle that shares the state of this one, and has the rights of `streams`.
+    pub(crate) fn with_streams(&self, streams: Streams) -> Self {
+        Self::new(streams, self.creations_by_reads.clone())
+    }
+
     /// Appends a batch whole or not at all.
-    pub async fn append(&self, target: &StreamRef, input: AppendInput) -> Result<AppendAck> {
+    pub(crate) async fn append(&self, target: &StreamRef, input: AppendInput) -> Result<AppendAck> {
         // Loads before the commit count, too: the SDKs give up after 5 s. A creation has a deadline of its own.
-        let deadline = self.deadline();
-        check_batch(self.store(), &target.basin, &input).await?;
+        let deadline = self.context.deadline();
+        check_batch(self.context.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
         // A batch for the first position is likely to create its stream.
         if input.match_seq_num == Some(0)
             && let Some(basin) =
-                Box::pin(self.find_missing::<BasinRecord>(&target.basin, &target.name)).await?
+                Box::pin(self.containers.find_missing::<BasinRecord>(&target.basin, &target.name)).await?
         {
             return Box::pin(self.append_to_missing(basin, target, &input)).await;
         }
         let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
-        match self.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append).await? {
+        match self.containers.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append).await? {
             Called::Done(outcome) => outcome,
             Called::NoStream(basin) => Box::pin(self.append_to_missing(basin, target, &input)).await,
         }
@@ -150,7 +173,7 @@ impl Service {
         if let Some(ack) = self.create_with_batch(&basin, target, input).await? {
             return Ok(ack);
         }
-        let append = |stream| append(stream, target.key.clone(), input.clone(), self.deadline());
+        let append = |stream| append(stream, target.key.clone(), input.clone(), self.context.deadline());
         Box::pin(self.call_or_create(target, Use::Append, append)).await?
     }
 
@@ -162,8 +185,8 @@ impl Service {
         target: &StreamRef,
         input: &Arc<AppendInput>,
     ) -> Result<Option<AppendAck>> {
-        self.check_class(target.config.storage_class)?;
-        let stream = self.stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
+        self.context.check_class(target.config.storage_class)?;
+        let stream = self.containers.stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
         let known = stream.known();
         if known.as_ref().is_some_and(|known| known.doc.header.is_live()) {
             return Ok(None);
@@ -175,12 +198,12 @@ impl Service {
         };
         let mut ack = None;
         let fill = |first: &mut Manifest| ack = batch.and_then(|batch| stream.add_first_batch(first, batch));
-        let created = self.try_create_in(basin, new, target.config, fill).await?;
+        let created = self.streams.try_create_in(basin, new, target.config, fill).await?;
         Ok(created.and(ack))
     }
 
     /// Opens a session of appends.
-    pub async fn append_session(&self, target: &StreamRef) -> Result<AppendSession> {
+    pub(crate) async fn append_session(&self, target: &StreamRef) -> Result<AppendSession> {
         let open = |stream: Arc<Stream>| async move {
             let version = stream.refresh_live().await?;
             if version.doc.is_feed() {
@@ -188,33 +211,33 @@ impl Service {
             }
             Ok(record_cipher(&version, target.key.as_ref()).map(|cipher| {
                 let session = Session::begin(version.doc.header.incarnation);
-                AppendSession { stream, session, cipher, guard: SessionGuard::new(self, &target.basin) }
+                AppendSession {
+                    stream,
+                    session,
+                    cipher,
+                    guard: SessionGuard::new(&self.context, &target.basin),
+                }
             }))
         };
         self.call_or_create(target, Use::Append, open).await?
     }
 
     /// Returns the position of the next record. Linearizable.
-    pub async fn check_tail(&self, target: &StreamRef) -> Result<StreamPosition> {
+    pub(crate) async fn check_tail(&self, target: &StreamRef) -> Result<StreamPosition> {
         let refresh = |stream: Arc<Stream>| async move { stream.refresh_live().await };
         let version = self.call_or_create(target, Use::Read, refresh).await?;
-        Ok(self.caught_up(version).await?.doc.tail_position())
-    }
-
-    /// Reads one batch, and waits at the tail if the request allows that.
-    pub async fn read(&self, target: &StreamRef, request: ReadRequest) -> Result<ReadBatch> {
-        self.read_session(target, request).await?.first_batch().await
+        Ok(self.feeds.caught_up(version).await?.doc.tail_position())
     }
 
     /// Opens a read session. Errors of the start position are reported at once.
-    pub async fn read_session(&self, target: &StreamRef, request: ReadRequest) -> Result<ReadSession> {
+    pub(crate) async fn read_session(&self, target: &StreamRef, request: ReadRequest) -> Result<ReadSession> {
         let open = |stream: Arc<Stream>| async move {
             let version = stream.refresh_live().await?;
             let cipher = match record_cipher(&version, target.key.as_ref()) {
                 Ok(cipher) => cipher,
                 Err(error) => return Ok(Err(error)),
             };
-            let (version, feed) = match FeedReading::begin_at(self, version, &request).await {
+            let (version, feed) = match FeedReading::begin_at(&self.feeds, version, &request).await {
                 Ok(begun) => begun,
                 Err(error) => return Ok(Err(error)),
             };
@@ -240,10 +263,10 @@ impl Service {
     {
         let StreamRef { basin, name, config, .. } = target;
         for _ in 0..ATTEMPTS_MAX {
-            match self.call_stream::<BasinRecord, _, _>(basin, name, &call).await? {
+            match self.containers.call_stream::<BasinRecord, _, _>(basin, name, &call).await? {
                 Called::Done(done) => return Ok(done),
                 Called::NoStream(record)
-                    if used_for.creates_stream(&record.config) && self.view.has_streams() =>
+                    if used_for.creates_stream(&record.config) && self.feeds.view().has_streams() =>
                 {
                     if used_for == Use::Read && !self.creations_by_reads.allows(basin) {
                         let why = format!(
@@ -251,7 +274,7 @@ impl Service {
                         );
                         return Err(Error::RateLimited(why));
                     }
-                    self.provision(basin, name, *config, None).await?;
+                    self.streams.provision(basin, name, *config, None).await?;
                 }
                 Called::NoStream(_) => return Err(Error::StreamNotFound(name.to_string())),
             }

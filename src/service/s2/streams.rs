@@ -3,11 +3,16 @@
 use std::sync::Arc;
 
 use crate::engine::{ManifestVersion, Stream, Updated};
-use crate::service::Service;
+use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::lifecycle::{container::Called, create::NewStream};
-use crate::service::protection::{Removal, check_not_feed, check_stream_config};
-use crate::storage::cas::{backoff::Backoff, document::load, header::State};
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::Lifecycle;
+use crate::service::lifecycle::catalog::list_catalog;
+use crate::service::lifecycle::container::{Called, Containers};
+use crate::service::lifecycle::create::NewStream;
+use crate::service::lifecycle::protection::{Removal, check_not_feed, check_stream_config};
+use crate::storage::cas::document::load;
+use crate::storage::cas::header::State;
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::storage::key::{CatalogEntry, creation_digest};
 use crate::store::Purpose;
@@ -16,18 +21,32 @@ use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, RequestToken, StreamName, StreamNamePart};
 use crate::types::stream::{ListRequest, Page, Provision, StreamInfo};
 
-impl Service {
+/// Operations on the streams of basins.
+#[derive(Clone, Debug)]
+pub(crate) struct Streams {
+    pub(super) context: Arc<Context>,
+    pub(super) containers: Arc<Containers>,
+    lifecycle: Arc<Lifecycle>,
+    pub(super) feeds: Feeds,
+}
+
+impl Streams {
+    pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
+        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        Self { context, containers, lifecycle: lifecycle.clone(), feeds }
+    }
+
     /// Lists one page of streams.
-    pub async fn list_streams(
+    pub(crate) async fn list_streams(
         &self,
         basin: &BasinName,
         request: ListRequest<StreamNamePart>,
     ) -> Result<Page<StreamInfo>> {
         // A basin that is being deleted lists the streams that are left.
-        let found = load::<BasinRecord>(self.store(), basin).await?.map(|found| found.doc.header);
+        let found = load::<BasinRecord>(self.context.store(), basin).await?.map(|found| found.doc.header);
         let found = found.filter(|header| matches!(header.state, State::Live | State::Deleting));
         let incarnation = found.ok_or_else(|| Error::BasinNotFound(basin.to_string()))?.incarnation;
-        let Page { items, has_more } = self.list_catalog(incarnation, &request).await?;
+        let Page { items, has_more } = list_catalog(&self.context, incarnation, &request).await?;
         let items = items.into_iter();
         let items = items.map(|CatalogEntry { name, created_at_ms, cipher, .. }| StreamInfo {
             name,
@@ -38,7 +57,7 @@ impl Service {
     }
 
     /// Creates a stream. Repeating the request with the same token and configuration is a `Noop`.
-    pub async fn create_stream(
+    pub(crate) async fn create_stream(
         &self,
         basin: &BasinName,
         name: &StreamName,
@@ -53,32 +72,22 @@ impl Service {
         Ok((info(name, &found), provision))
     }
 
-    /// Creates a stream, or gives an existing one this configuration over the basin's default.
-    pub async fn ensure_stream(
-        &self,
-        basin: &BasinName,
-        name: &StreamName,
-        config: StreamConfigLayer,
-    ) -> Result<(StreamInfo, Provision)> {
-        self.ensure_config(basin, name, config).await.map(|(info, provision, _)| (info, provision))
-    }
-
-    /// The same, and returns the resolved configuration.
+    /// Creates a stream, or gives an existing one this configuration over the basin's default. Also yields the resolved configuration.
     pub(crate) async fn ensure_config(
         &self,
         basin: &BasinName,
         name: &StreamName,
         config: StreamConfigLayer,
     ) -> Result<(StreamInfo, Provision, StreamConfig)> {
-        let deadline = self.deadline();
+        let deadline = self.context.deadline();
         loop {
             let (found, provision) = self.provision(basin, name, config, None).await?;
             if provision == Provision::Created {
                 return Ok((info(name, &found), provision, found.config));
             }
-            let record = self.open_container::<BasinRecord>(basin).await?;
+            let record = self.containers.open_container::<BasinRecord>(basin).await?;
             let default = record.config.default_stream_config;
-            let resolved = config.merge(default).resolve(self.default_storage_class);
+            let resolved = config.merge(default).resolve(self.context.default_storage_class);
             match self.set_config(&record, name, |_| resolved).await {
                 Ok((manifest, provision)) => return Ok((info(name, &manifest), provision, resolved)),
                 Err(Error::StreamNotFound(_)) if deadline.has_passed() => {
@@ -92,48 +101,49 @@ impl Service {
     }
 
     /// Returns the resolved configuration of a stream.
-    pub async fn stream_config(&self, basin: &BasinName, name: &StreamName) -> Result<StreamConfig> {
+    pub(crate) async fn stream_config(&self, basin: &BasinName, name: &StreamName) -> Result<StreamConfig> {
         Ok(self.live_stream(basin, name).await?.1.doc.config)
     }
 
     /// Changes the configuration of a stream and returns the new one. A cleared field takes the basin's current default.
-    pub async fn reconfigure_stream(
+    pub(crate) async fn reconfigure_stream(
         &self,
         basin: &BasinName,
         name: &StreamName,
         patch: StreamConfigPatch,
     ) -> Result<StreamConfig> {
-        self.check_class(patch.storage_class.apply(None))?;
-        let record = self.open_container::<BasinRecord>(basin).await?;
+        self.context.check_class(patch.storage_class.apply(None))?;
+        let record = self.containers.open_container::<BasinRecord>(basin).await?;
         let default = record.config.default_stream_config;
-        let storage_class = self.default_storage_class;
+        let storage_class = self.context.default_storage_class;
         let apply = |current: StreamConfig| patch.apply(current.into()).merge(default).resolve(storage_class);
         // A shorter retention frees space.
         Ok(Purpose::Reclaim.scope(self.set_config(&record, name, apply)).await?.0.config)
     }
 
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
-    pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
+    pub(crate) async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         Purpose::Reclaim.scope(self.end_named_stream(basin, name)).await
     }
 
     async fn end_named_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         let not_found = || Error::StreamNotFound(name.to_string());
-        let record = self.open_container::<BasinRecord>(basin).await?;
+        let record = self.containers.open_container::<BasinRecord>(basin).await?;
         check_not_feed(&record.header, name)?;
         Removal::Stream.check(&record, basin)?;
         let basin = record.header.incarnation;
-        let stream = self.stream_in::<BasinRecord>(basin, name);
+        let stream = self.containers.stream_in::<BasinRecord>(basin, name);
         let found = match stream.refresh().await {
-            Err(error) if error.is_damage() && self.end_if_damaged(&stream).await? => return Ok(()),
+            Err(error) if error.is_damage() && self.lifecycle.end_if_damaged(&stream).await? => return Ok(()),
             found => found.map_err(|error| stream_error(name, error))?.ok_or_else(not_found)?,
         };
         if !found.doc.header.is_live() {
             // An earlier deletion may have been interrupted before it removed the catalog entry.
-            self.unlist(&stream, &found.doc).await?;
+            self.lifecycle.unlist(&stream, &found.doc).await?;
             return Err(not_found());
         }
-        let has_ended = self.end_stream(&stream, found.doc.header.incarnation, |now| !now.is_feed()).await?;
+        let has_ended =
+            self.lifecycle.end_stream(&stream, found.doc.header.incarnation, |now| !now.is_feed()).await?;
         if has_ended { Ok(()) } else { Err(not_found()) }
     }
 
@@ -145,11 +155,11 @@ impl Service {
         config: StreamConfigLayer,
         digest: Option<[u8; 16]>,
     ) -> Result<(Manifest, Provision)> {
-        self.check_class(config.storage_class)?;
-        let mut backoff = Backoff::new(self.engine.latency().estimate(), self.deadline());
+        self.context.check_class(config.storage_class)?;
+        let mut backoff = self.context.backoff();
         loop {
-            let record = self.open_container::<BasinRecord>(basin).await?;
-            let stream = self.stream_in::<BasinRecord>(record.header.incarnation, name);
+            let record = self.containers.open_container::<BasinRecord>(basin).await?;
+            let stream = self.containers.stream_in::<BasinRecord>(record.header.incarnation, name);
             let found = stream.refresh().await.map_err(|error| stream_error(name, error))?;
             if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
                 return Ok((live.doc.clone(), Provision::Noop));
@@ -176,10 +186,10 @@ impl Service {
     ) -> Result<Option<Manifest>> {
         let fill = |manifest: &mut Manifest| {
             manifest.config =
-                config.merge(basin.config.default_stream_config).resolve(self.default_storage_class);
+                config.merge(basin.config.default_stream_config).resolve(self.context.default_storage_class);
             fill(manifest);
         };
-        self.try_create::<BasinRecord>(&basin.name, new, fill).await
+        self.feeds.try_create::<BasinRecord>(&basin.name, new, fill).await
     }
 
     async fn set_config(
@@ -189,7 +199,7 @@ impl Service {
         apply: impl Fn(StreamConfig) -> StreamConfig,
     ) -> Result<(Manifest, Provision)> {
         let (stream, _) = self.live_stream(&basin.name, name).await?;
-        let deadline = self.deadline();
+        let deadline = self.context.deadline();
         let mut due: Option<(Incarnation, String)> = None;
         loop {
             // A change of retention needs a new due marker for now, which must exist before the commit that names it.
@@ -210,14 +220,14 @@ impl Service {
                 }
                 let due = due.filter(|_| needs_visit).map(|(_, due)| due.clone());
                 replaced.clone_from(&manifest.due);
-                Some(manifest.reconfigured(config, due, self.now_ms()))
+                Some(manifest.reconfigured(config, due, self.context.now_ms()))
             };
             let updated = stream.update(change).await.map_err(|error| stream_error(name, error))?;
             allowed?;
             match updated {
                 Updated::Changed(manifest) => {
                     if manifest.due != replaced {
-                        self.remove_unused(&replaced).await;
+                        self.context.remove_unused(&replaced).await;
                     }
                     return Ok((*manifest, Provision::Updated));
                 }
@@ -226,7 +236,7 @@ impl Service {
                 }
                 Updated::Unchanged(found) if lacks_due => {
                     let incarnation = found.doc.header.incarnation;
-                    let key = stream.schedule_visit(incarnation, self.now_ms()).await?;
+                    let key = stream.schedule_visit(incarnation, self.context.now_ms()).await?;
                     due = Some((incarnation, key));
                 }
                 Updated::Unchanged(found) => return Ok((found.doc.clone(), Provision::Noop)),
@@ -244,7 +254,7 @@ impl Service {
             let version = stream.refresh_live().await?;
             Ok((stream, version))
         };
-        match self.call_stream::<BasinRecord, _, _>(basin, name, refresh).await? {
+        match self.containers.call_stream::<BasinRecord, _, _>(basin, name, refresh).await? {
             Called::Done(found) => Ok(found),
             Called::NoStream(_) => Err(Error::StreamNotFound(name.to_string())),
         }

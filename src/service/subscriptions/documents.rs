@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
+use crate::service::error::Error as ServiceError;
+use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::{self, Service};
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::{Versioned, load};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
@@ -19,11 +20,11 @@ pub(super) type Stored = Versioned<Subscription>;
 
 /// The documents of a store.
 #[derive(Clone, Copy)]
-pub(super) struct Documents<'a>(pub(super) &'a Service);
+pub(super) struct Documents<'a>(pub(super) &'a Subscriptions);
 
 impl Documents<'_> {
     pub(super) async fn load(self, key: &SubscriptionKey) -> Result<Option<Stored>> {
-        Ok(load(self.0.store(), key).await?)
+        Ok(load(self.0.context.store(), key).await?)
     }
 
     /// Loads this incarnation.
@@ -33,9 +34,14 @@ impl Documents<'_> {
     }
 
     async fn commit(self, base: Option<&Stored>, next: &Subscription) -> Result<Outcome<Subscription>> {
-        let commit =
-            Commit { id: &next.entry().document(), base, next, limits: &(), deadline: self.0.deadline() };
-        Ok(Box::pin(commit.send(self.0.store(), self.0.engine.latency())).await?)
+        let commit = Commit {
+            id: &next.entry().document(),
+            base,
+            next,
+            limits: &(),
+            deadline: self.0.context.deadline(),
+        };
+        Ok(Box::pin(commit.send(self.0.context.store(), self.0.context.engine.latency())).await?)
     }
 
     /// Commits a changed copy of `base`, and gives it its header.
@@ -78,10 +84,10 @@ impl Documents<'_> {
             }
             let tombstone = base.as_ref().map(|base| &base.doc.header);
             new.header = DocumentHeader::of_new_incarnation(tombstone, Incarnation::fresh(), State::Live);
-            self.0.store().put(&new.entry().key(), Bytes::new()).await?;
+            self.0.context.store().put(&new.entry().key(), Bytes::new()).await?;
             match self.commit(base.as_ref(), new).await? {
                 Outcome::Committed(_) => return Ok(new.clone()),
-                Outcome::Conflict(_) => self.0.store().delete(&new.entry().key()).await?,
+                Outcome::Conflict(_) => self.0.context.store().delete(&new.entry().key()).await?,
             }
         }
         Err(busy(&new.entry()))
@@ -89,7 +95,7 @@ impl Documents<'_> {
 
     /// Ends an incarnation, even if its document is damaged.
     pub(super) async fn end(self, entry: &Entry) -> Result<()> {
-        let (store, id) = (self.0.store(), entry.document());
+        let (store, id) = (self.0.context.store(), entry.document());
         let key = Subscription::key(&id);
         for _ in 0..ATTEMPTS_MAX {
             let found = store.get(&key).await?.map(|object| {
@@ -115,7 +121,7 @@ impl Documents<'_> {
         if !has_ended && let Outcome::Conflict(_) = self.commit(found, &entry.tombstone(header)).await? {
             return Ok(None);
         }
-        self.0.store().delete(&entry.key()).await?;
+        self.0.context.store().delete(&entry.key()).await?;
         Ok(Some(()))
     }
 
@@ -125,14 +131,14 @@ impl Documents<'_> {
         self.0.request_delivery(container).await;
     }
 
-    /// The same, and makes them load all documents again.
+    /// Makes all processes list and load the subscriptions of a container again, and asks for a delivery.
     pub(super) async fn announce_revision(self, container: &ContainerName) {
         self.touch(&revised_key(container)).await;
         self.announce(container).await;
     }
 
     async fn touch(self, key: &str) {
-        if let Err(error) = self.0.store().put(key, random_hex().into()).await {
+        if let Err(error) = self.0.context.store().put(key, random_hex().into()).await {
             let error = describe(&error);
             tracing::warn!(error, key, "a change of a subscription may take effect with the next sweep only");
         }
@@ -140,5 +146,5 @@ impl Documents<'_> {
 }
 
 fn busy(entry: &Entry) -> Error {
-    service::Error::TransactionConflict(entry.name.to_string()).into()
+    ServiceError::TransactionConflict(entry.name.to_string()).into()
 }

@@ -1,6 +1,7 @@
 //! Errors of subscriptions.
 
-use crate::service::{self, durable};
+use crate::service::durable;
+use crate::service::error::Error as ServiceError;
 use crate::types::{name::ContainerName, subscription::SubscriptionName};
 use crate::{storage, store};
 
@@ -37,7 +38,7 @@ impl Error {
 
     /// Whether stored data cannot be used.
     pub(super) fn is_damage(&self) -> bool {
-        matches!(self, Self::Other(durable::Error::Other(service::Error::Storage { .. })))
+        matches!(self, Self::Other(durable::Error::Other(ServiceError::Storage { .. })))
     }
 }
 
@@ -50,8 +51,8 @@ impl From<Error> for durable::Error {
     }
 }
 
-impl From<service::Error> for Error {
-    fn from(error: service::Error) -> Self {
+impl From<ServiceError> for Error {
+    fn from(error: ServiceError) -> Self {
         Self::Other(error.into())
     }
 }

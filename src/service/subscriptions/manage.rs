@@ -3,9 +3,14 @@
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 
+use crate::service::context::Context;
+use crate::service::durable;
+use crate::service::durable::DurableStreams;
+use crate::service::feed::Feeds;
+use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::{documents::Documents, durable_ref, source::Source};
-use crate::service::{Service, durable};
+use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::{Subscriptions, durable_ref};
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::format::subscription::{
     Delivery, Entry, Failure, NAMED_STREAMS_MAX, Progress, Settings, Subscription, SubscriptionKey,
@@ -36,7 +41,7 @@ impl Status {
     }
 
     async fn new(source: &Source, mut doc: Subscription) -> Result<Self> {
-        let (now_ms, mut scanned) = (source.service.now_ms(), doc.clone());
+        let (now_ms, mut scanned) = (source.subscriptions.context.now_ms(), doc.clone());
         // A feed that only needs more time has not failed.
         let blocked = source.failure.as_ref().filter(|error| !error.is_unfinished()).map(ToString::to_string);
         let (since_ms, problem) = match source.scan(&mut scanned).await {
@@ -75,7 +80,7 @@ impl Change {
     async fn apply(&self, source: &Source, mut doc: Subscription) -> Result<Subscription> {
         if !self.add.is_empty() || self.remove.is_some() {
             source.scan(&mut doc).await?;
-            add_streams(&source.service, &mut doc, &self.add).await?;
+            add_streams(&source.subscriptions, &mut doc, &self.add).await?;
         }
         let Subscription { settings, progress, .. } = &mut doc;
         if let Some(stream) = &self.remove {
@@ -99,7 +104,7 @@ impl Change {
         settings.timeout_ms = self.timeout_ms.unwrap_or(settings.timeout_ms);
         progress.is_paused = self.paused.unwrap_or(progress.is_paused);
         if let Some(wake) = progress.wake.as_mut().filter(|wake| wake.has_failed) {
-            wake.due_ms = source.service.now_ms();
+            wake.due_ms = source.subscriptions.context.now_ms();
         }
         Ok(doc)
     }
@@ -111,7 +116,7 @@ async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Resu
     // The stored tails of the named streams lack the events that were skipped. So they begin at their ends again, and the
     // first event from the position on lowers the offset of its stream.
     let named: Vec<String> = std::mem::take(&mut doc.progress.links).into_keys().collect();
-    add_streams(&source.service, doc, &named).await
+    add_streams(&source.subscriptions, doc, &named).await
 }
 
 /// Checks the position of a client. 0 stands for the oldest event that is kept.
@@ -148,13 +153,17 @@ fn check_named(bucket: &str, settings: &Settings, streams: &[String], others: us
 }
 
 /// Names streams. New ones begin at their tails.
-async fn add_streams(service: &Service, doc: &mut Subscription, streams: &[String]) -> Result<()> {
+async fn add_streams(
+    subscriptions: &Subscriptions,
+    doc: &mut Subscription,
+    streams: &[String],
+) -> Result<()> {
     let bucket = doc.container.as_str();
     let others = doc.progress.links.iter().filter(|(name, link)| link.is_named && !streams.contains(name));
     check_named(bucket, &doc.settings, streams, others.count())?;
     let targets: Vec<_> = streams.iter().filter_map(|name| durable_ref(bucket, name)).collect();
     let loads = futures::stream::iter(targets).map(|target| async move {
-        match Box::pin(service.durable_properties(&target)).await {
+        match Box::pin(subscriptions.durable.durable_properties(&target)).await {
             Err(durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_)) => {
                 Ok((target.name, 0))
             }
@@ -169,10 +178,19 @@ async fn add_streams(service: &Service, doc: &mut Subscription, streams: &[Strin
     Ok(())
 }
 
-impl Service {
+/// Creates, shows, changes, deletes and restores subscriptions.
+#[derive(Clone, Copy)]
+pub(crate) struct Management<'a> {
+    pub(super) context: &'a Context,
+    pub(super) feeds: &'a Feeds,
+    pub(super) durable: &'a DurableStreams,
+    pub(super) subscriptions: &'a Subscriptions,
+}
+
+impl Management<'_> {
     /// Creates a subscription unless it exists. A bucket and its feed are created if they are missing.
     pub(crate) async fn subscribe(
-        &self,
+        self,
         container: &ContainerName,
         name: &SubscriptionName,
         settings: Settings,
@@ -187,17 +205,17 @@ impl Service {
             false => Err(Error::Taken(name.clone())),
         };
         if let ContainerName::Bucket(bucket) = container
-            && self.source(container).await?.is_none()
+            && self.subscriptions.source(container).await?.is_none()
         {
             self.durable_subscription(name).await?.as_ref().map_or(Ok(()), check_is_same)?;
-            self.ensure_bucket(bucket).await?;
-            let begun = self.feed(container).await?.map(|feed| feed.config);
+            self.durable.buckets().ensure_bucket(bucket).await?;
+            let begun = self.feeds.setup().feed(container).await?.map(|feed| feed.config);
             let config = begun.unwrap_or_else(|| FeedConfig {
                 bodies: false,
                 retention_policy: Some(IMPLICIT_FEED_RETENTION),
                 ..FeedConfig::default()
             });
-            Box::pin(self.enable_feed(container, &config)).await?;
+            Box::pin(self.feeds.setup().enable_feed(container, &config)).await?;
         }
         let source = self.required_source(container).await?.collected().await?;
         let tail = source.tail()?;
@@ -213,63 +231,65 @@ impl Service {
             container: container.clone(),
             name: name.clone(),
             feed: source.id,
-            created_at_ms: self.now_ms(),
+            created_at_ms: self.context.now_ms(),
             settings: settings.clone(),
             progress: Progress {
                 position: resolve_position(&source, position.unwrap_or(tail)).await?,
                 ..Progress::default()
             },
         };
-        add_streams(self, &mut new, &settings.streams).await?;
-        let stored = Documents(self).create(&mut new).await?;
+        add_streams(self.subscriptions, &mut new, &settings.streams).await?;
+        let stored = Documents(self.subscriptions).create(&mut new).await?;
         check_is_same(&stored)?;
         let provision = if stored == new { Provision::Created } else { Provision::Noop };
-        Documents(self).announce(container).await;
+        Documents(self.subscriptions).announce(container).await;
         Ok((Status::committed(&source, stored, tail).await, provision))
     }
 
-    async fn check_receiver(&self, url: Option<&str>) -> Result<()> {
+    async fn check_receiver(self, url: Option<&str>) -> Result<()> {
         let Some(url) = url else { return Ok(()) };
-        self.webhooks()?.check(url).await.map_err(Error::UrlRejected)
+        self.subscriptions.webhooks()?.check(url).await.map_err(Error::UrlRejected)
     }
 
-    async fn required_source(&self, container: &ContainerName) -> Result<Source> {
-        if let Some(source) = self.source(container).await? {
+    async fn required_source(self, container: &ContainerName) -> Result<Source> {
+        if let Some(source) = self.subscriptions.source(container).await? {
             return Ok(source);
         }
         // Fails if the container is missing.
-        self.feed(container).await?;
+        self.feeds.setup().feed(container).await?;
         Err(Error::NoFeed(container.clone()))
     }
 
     /// Finds a subscription of any bucket.
-    pub(crate) async fn durable_subscription(&self, name: &SubscriptionName) -> Result<Option<Subscription>> {
-        let found = Documents(self).load(&SubscriptionKey::durable(name)).await?;
+    pub(crate) async fn durable_subscription(self, name: &SubscriptionName) -> Result<Option<Subscription>> {
+        let found = Documents(self.subscriptions).load(&SubscriptionKey::durable(name)).await?;
         let Some(found) = found.filter(|found| found.doc.header.is_live()) else { return Ok(None) };
-        Ok(self.subscribed_feed(&found.doc).await?.map(|_| found.doc))
+        Ok(self.subscriptions.subscribed_feed(&found.doc).await?.map(|_| found.doc))
     }
 
     /// Loads a subscription of this container. Its feed may have ended.
     pub(crate) async fn subscription(
-        &self,
+        self,
         container: &ContainerName,
         name: &SubscriptionName,
     ) -> Result<Subscription> {
-        let found =
-            Documents(self).load(&SubscriptionKey::new(container, name)).await?.map(|found| found.doc);
+        let found = Documents(self.subscriptions)
+            .load(&SubscriptionKey::new(container, name))
+            .await?
+            .map(|found| found.doc);
         found
             .filter(|doc| doc.header.is_live() && doc.container == *container)
             .ok_or_else(|| Error::NotFound(name.clone()))
     }
 
     /// Compares a subscription with its feed.
-    pub(crate) async fn subscription_status(&self, doc: Subscription) -> Result<Status> {
-        Status::new(&self.collected_feed(&doc).await?, doc).await
+    pub(crate) async fn subscription_status(self, doc: Subscription) -> Result<Status> {
+        Status::new(&self.subscriptions.collected_feed(&doc).await?, doc).await
     }
 
     /// Lists subscriptions by name. Those with a damaged document appear as failed, without settings.
     pub(crate) async fn list_subscriptions(
-        &self,
+        self,
         container: &ContainerName,
         after: &str,
         limit: usize,
@@ -279,20 +299,20 @@ impl Service {
             Err(Error::NoFeed(_)) => return Ok(page),
             source => source?,
         };
-        let mut entries = entries(self.store(), container).await?;
+        let mut entries = entries(self.context.store(), container).await?;
         entries.retain(|entry| entry.name.as_str() > after);
         if !entries.is_empty() {
             source = source.collected().await?;
         }
         let source = &source;
         let loads = futures::stream::iter(entries).map(|entry: Entry| async move {
-            match load_listed(self.store(), &entry, source.id).await {
+            match load_listed(self.context.store(), &entry, source.id).await {
                 Ok(Some(doc)) => Status::new(source, doc).await.map(Some),
                 Ok(None) => Ok(None),
                 Err(error) if error.is_damaged() => {
                     tracing::error!(error = describe(&error), subscription = %entry.name, "listing a damaged subscription");
 let (mut doc, message) = (entry.tombstone(None), "it is damaged: delete it and create it again");
-doc.progress.fail(message, self.now_ms());
+doc.progress.fail(message, self.context.now_ms());
 Ok(Some(Status { doc, tail: 0, lag_ms: 0 }))
                 }
                 Err(error) => Err(error.into()),
@@ -306,36 +326,37 @@ Ok(Some(Status { doc, tail: 0, lag_ms: 0 }))
     }
 
     /// Changes this incarnation of a subscription.
-    pub(crate) async fn change_subscription(&self, doc: &Subscription, change: &Change) -> Result<Status> {
+    pub(crate) async fn change_subscription(self, doc: &Subscription, change: &Change) -> Result<Status> {
         self.check_receiver(change.url.as_deref()).await?;
-        let source = self.collected_feed(doc).await?;
+        let source = self.subscriptions.collected_feed(doc).await?;
         let tail = source.tail()?;
-        let changed = Documents(self).change(&doc.entry(), |doc| change.apply(&source, doc)).await?;
-        Documents(self).announce_revision(&doc.container).await;
+        let changed =
+            Documents(self.subscriptions).change(&doc.entry(), |doc| change.apply(&source, doc)).await?;
+        Documents(self.subscriptions).announce_revision(&doc.container).await;
         Ok(Status::committed(&source, changed, tail).await)
     }
 
     /// Deletes a subscription if it exists.
-    pub(crate) async fn unsubscribe(&self, container: &ContainerName, name: &SubscriptionName) -> Result<()> {
+    pub(crate) async fn unsubscribe(self, container: &ContainerName, name: &SubscriptionName) -> Result<()> {
         let ending = match self.subscription(container, name).await {
             Ok(doc) => vec![doc.entry()],
             Err(Error::NotFound(_)) => return Ok(()),
-            Err(error) if error.is_damage() => entries(self.store(), container).await?,
+            Err(error) if error.is_damage() => entries(self.context.store(), container).await?,
             Err(error) => return Err(error),
         };
         for entry in ending {
             if entry.name == *name {
-                Documents(self).end(&entry).await?;
+                Documents(self.subscriptions).end(&entry).await?;
             }
         }
-        Documents(self).announce(container).await;
+        Documents(self.subscriptions).announce(container).await;
         Ok(())
     }
 
     /// Creates a paused subscription from a backup, at its saved position or another one. Returns whether the container has a
     /// subscription of its name afterwards: another bucket may use the name.
     pub(crate) async fn restore_subscription(
-        &self,
+        self,
         container: &ContainerName,
         saved: &Bytes,
         position: Option<u64>,
@@ -351,6 +372,6 @@ Ok(Some(Status { doc, tail: 0, lag_ms: 0 }))
         new.progress.is_paused = true;
         position.into_iter().for_each(|position| new.progress.move_to(position));
         new.progress.position = new.progress.position.min(source.refresh().await?);
-        Ok(Documents(self).create(&mut new).await?.container == *container)
+        Ok(Documents(self.subscriptions).create(&mut new).await?.container == *container)
     }
 }

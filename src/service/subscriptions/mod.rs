@@ -36,12 +36,22 @@ pub(crate) use error::{Error, Result};
 pub(crate) use manage::{Change, Status};
 pub(crate) use payload::{listed_streams, woken_streams};
 pub use scheduler::Remaining;
+pub(super) use scheduler::deliver;
+pub(super) use server::run_deliveries;
 pub(crate) use signing::{Keys, Ticket};
 pub(crate) use workers::{Lease, Report};
 
-use crate::service::Service;
-use crate::service::durable::{DurableRef, MissingBucket};
+use crate::service::context::Context;
+use crate::service::durable::{DurableRef, DurableStreams, MissingBucket};
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::Lifecycle;
+use crate::service::lifecycle::container::Containers;
+use crate::service::subscriptions::manage::Management;
+use crate::service::subscriptions::signing::ensure_signing_seed;
+use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::workers::Workers;
 pub(crate) use crate::storage::format::subscription::{Delivery, Settings, Subscription};
+use crate::types::time::Deadline;
 use crate::types::{name::ContainerName, secret::SigningKey};
 
 /// Longest time for the answer of a receiver.
@@ -78,7 +88,7 @@ pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
 
 /// What the subscriptions of a process share.
 #[derive(Debug)]
-pub(super) struct Shared {
+struct Shared {
     webhooks: SetOnce<Arc<dyn Webhooks>>,
     queue: OnceLock<Arc<dyn DeliveryQueue>>,
     signing_seed: OnceCell<Bytes>,
@@ -102,26 +112,85 @@ impl Default for Shared {
     }
 }
 
-impl Service {
+/// The subscriptions of a store. Clones share their state.
+#[derive(Clone, Debug)]
+pub(crate) struct Subscriptions {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
+    feeds: Feeds,
+    durable: DurableStreams,
+    shared: Arc<Shared>,
+}
+
+impl Subscriptions {
+    pub(crate) fn new(lifecycle: &Lifecycle, feeds: Feeds, durable: DurableStreams) -> Self {
+        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        Self { context, containers, feeds, durable, shared: Arc::default() }
+    }
+
+    /// A handle that shares the state of this one, and reads feeds and streams with the rights of another caller.
+    pub(crate) fn with_readers(&self, feeds: Feeds, durable: DurableStreams) -> Self {
+        Self { feeds, durable, ..self.clone() }
+    }
+
+    /// Does the part of a sweep that concerns subscriptions. Yields the number of failures.
+    pub(crate) async fn sweep(&self, deadline: Option<Deadline>) -> u64 {
+        sweep::sweep_subscriptions(self, deadline).await
+    }
+
+    pub(crate) fn manage(&self) -> Management<'_> {
+        Management { context: &self.context, feeds: &self.feeds, durable: &self.durable, subscriptions: self }
+    }
+
+    pub(crate) fn workers(&self) -> Workers<'_> {
+        Workers { context: &self.context, subscriptions: self }
+    }
+
     /// Sets how webhooks are sent. Only the first call counts, and `api::router` makes one, for public addresses.
-    pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
-        drop(self.subscriptions.webhooks.set(webhooks));
+    pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
+        drop(self.shared.webhooks.set(webhooks));
     }
 
     /// Sets where this process asks for deliveries. Only the first call counts.
     pub(crate) fn set_delivery_queue(&self, queue: Arc<dyn DeliveryQueue>) {
-        self.subscriptions.queue.get_or_init(|| queue);
+        self.shared.queue.get_or_init(|| queue);
     }
 
     fn webhooks(&self) -> Result<&dyn Webhooks> {
-        let webhooks = self.subscriptions.webhooks.get().map(|webhooks| &**webhooks);
+        let webhooks = self.shared.webhooks.get().map(|webhooks| &**webhooks);
         webhooks.ok_or_else(|| Error::invalid("this process is not set up for webhooks"))
     }
 
     async fn request_delivery(&self, container: &ContainerName) {
-        if let Some(queue) = self.subscriptions.queue.get() {
+        if let Some(queue) = self.shared.queue.get() {
             queue.request(container).await;
         }
+    }
+
+    /// Derives the keys. Neither the store nor the root token alone is enough for that.
+    pub(crate) async fn webhook_keys(&self) -> Result<Keys> {
+        let seed = self.shared.signing_seed.get_or_try_init(|| ensure_signing_seed(&self.context)).await?;
+        Ok(Keys::derive(seed, &self.webhooks()?.root_keys().await))
+    }
+
+    /// The feed of a container, by a request sent now. `None` also if the container does not exist.
+    async fn source(&self, container: &ContainerName) -> Result<Option<Source>> {
+        Ok(self.feeds.open_feed(container).await?.map(|feed| Source {
+            subscriptions: self.clone(),
+            id: feed.id(),
+            feed,
+            failure: None,
+        }))
+    }
+
+    /// The feed of a subscription. Without it, the subscription has ended.
+    async fn subscribed_feed(&self, doc: &Subscription) -> Result<Option<Source>> {
+        Ok(self.source(&doc.container).await?.filter(|source| source.id == doc.feed))
+    }
+
+    /// The feed of a subscription, after an attempt to collect all changes that were acknowledged until now.
+    async fn collected_feed(&self, doc: &Subscription) -> Result<Source> {
+        self.subscribed_feed(doc).await?.ok_or_else(|| Error::NotFound(doc.name.clone()))?.collected().await
     }
 }
 

@@ -5,9 +5,11 @@ use std::time::{Duration, Instant};
 
 use tokio::{sync::mpsc, task::JoinSet};
 
+use crate::service::durable;
+use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::sender::{Next, Sender};
-use crate::service::subscriptions::{error::Result, source::Source};
-use crate::service::{Service, durable};
+use crate::service::subscriptions::source::Source;
 use crate::storage::format::subscription::{Entry, changed_key, retry_pause_ms, revised_key};
 use crate::storage::subscriptions::entries;
 use crate::store::ETag;
@@ -46,12 +48,12 @@ struct Ran {
 
 /// Scheduler of one container. Each sender has its own task, so a slow receiver delays no other.
 pub(super) struct Scheduler {
-    service: Service,
+    subscriptions: Subscriptions,
     container: ContainerName,
     source: Option<Source>,
     /// Version of the object under [`changed_key`] when the subscriptions were listed.
     listed: Option<ETag>,
-    /// The same for [`revised_key`].
+    /// Version of the object under [`revised_key`] when the subscriptions were listed.
     revised: Option<ETag>,
     slots: BTreeMap<Incarnation, Slot>,
     running: JoinSet<Ran>,
@@ -60,7 +62,7 @@ pub(super) struct Scheduler {
     tail: u64,
 }
 
-/// What is left after [`Service::deliver`].
+/// What is left after [`Service::deliver`](crate::service::Service::deliver).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Remaining {
     /// Time until a retry is due or a lease ends.
@@ -77,27 +79,29 @@ impl Remaining {
     }
 }
 
-impl Service {
-    /// Delivers the subscriptions of a basin or bucket, for a process that cannot run in the background. Starts no attempt
-    /// after the deadline, and waits for the running ones, which can take 35 s. It must be called again
-    /// if a lease, a retry or a stream that is being written remains.
-    pub async fn deliver(&self, container: &ContainerName, deadline: Deadline) -> durable::Result<Remaining> {
-        let mut scheduler = Scheduler::new(self.clone(), container.clone());
-        Box::pin(scheduler.finish(deadline)).await?;
-        let due = scheduler.next_sender().map(|due| due.saturating_duration_since(monotonic()));
-        let Some(source) = scheduler.active_source() else { return Ok(Remaining { due, needs_poll: false }) };
-        // Appends to a stream that has a marker cause no notification. Another process may have collected them meanwhile.
-        let needs_poll =
-            self.has_feed_markers(&source.feed).await? || source.refresh().await? > scheduler.tail;
-        Ok(Remaining { due, needs_poll })
-    }
+/// Delivers the subscriptions of a basin or bucket, for a process that cannot run in the background. Starts no attempt
+/// after the deadline, and waits for the running ones, which can take 35 s. It must be called again
+/// if a lease, a retry or a stream that is being written remains.
+pub(crate) async fn deliver(
+    subscriptions: &Subscriptions,
+    container: &ContainerName,
+    deadline: Deadline,
+) -> durable::Result<Remaining> {
+    let mut scheduler = Scheduler::new(subscriptions.clone(), container.clone());
+    Box::pin(scheduler.finish(deadline)).await?;
+    let due = scheduler.next_sender().map(|due| due.saturating_duration_since(monotonic()));
+    let Some(source) = scheduler.active_source() else { return Ok(Remaining { due, needs_poll: false }) };
+    // Appends to a stream that has a marker cause no notification. Another process may have collected them meanwhile.
+    let needs_poll = subscriptions.feeds.markers().has_feed_markers(&source.feed).await?
+        || source.refresh().await? > scheduler.tail;
+    Ok(Remaining { due, needs_poll })
 }
 
 impl Scheduler {
-    pub(super) fn new(service: Service, container: ContainerName) -> Self {
+    pub(super) fn new(subscriptions: Subscriptions, container: ContainerName) -> Self {
         let (slots, running) = Default::default();
         Self {
-            service,
+            subscriptions,
             container,
             source: None,
             listed: None,
@@ -139,7 +143,7 @@ impl Scheduler {
             }
         }
         if self.finish(Deadline::after(LAST_ATTEMPTS)).await.is_err() || self.next_sender().is_some() {
-            self.service.request_delivery(&self.container).await;
+            self.subscriptions.request_delivery(&self.container).await;
         }
     }
 
@@ -160,7 +164,7 @@ impl Scheduler {
         }
         if !self.running.is_empty() {
             // Another process must serve the other subscriptions meanwhile.
-            self.service.request_delivery(&self.container).await;
+            self.subscriptions.request_delivery(&self.container).await;
         }
         while !self.running.is_empty() {
             self.wait(monotonic() + IDLE_MAX).await;
@@ -170,8 +174,13 @@ impl Scheduler {
 
     /// Finds the subscriptions, collects, and makes their senders due.
     async fn round(&mut self) -> Result<()> {
-        let changed =
-            self.service.store().get(&changed_key(&self.container)).await?.map(|object| object.etag);
+        let changed = self
+            .subscriptions
+            .context
+            .store()
+            .get(&changed_key(&self.container))
+            .await?
+            .map(|object| object.etag);
         if changed != self.listed {
             self.list().await?;
             self.listed = changed;
@@ -194,10 +203,16 @@ impl Scheduler {
     }
 
     async fn list(&mut self) -> Result<()> {
-        let revised =
-            self.service.store().get(&revised_key(&self.container)).await?.map(|object| object.etag);
-        let entries = entries(self.service.store(), &self.container).await?;
-        self.source = if entries.is_empty() { None } else { self.service.source(&self.container).await? };
+        let revised = self
+            .subscriptions
+            .context
+            .store()
+            .get(&revised_key(&self.container))
+            .await?
+            .map(|object| object.etag);
+        let entries = entries(self.subscriptions.context.store(), &self.container).await?;
+        self.source =
+            if entries.is_empty() { None } else { self.subscriptions.source(&self.container).await? };
         let mut former = std::mem::take(&mut self.slots);
         for entry in entries.into_iter().filter(|_| self.source.is_some()) {
             let slot = match former.remove(&entry.incarnation) {

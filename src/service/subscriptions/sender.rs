@@ -9,7 +9,8 @@ use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
 use crate::service::durable::{Append, DurableRef};
 use crate::service::subscriptions::documents::{Documents, Stored};
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::{OVERSIZED_BYTES_MAX, payload, source::Source, wake_stream};
+use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::{OVERSIZED_BYTES_MAX, payload, wake_stream};
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
     Delivery, Entry, Phase, Subscription, retry_pause_ms, wake_stream_key,
@@ -19,7 +20,7 @@ use crate::types::{error::describe, id::Incarnation, limits::BATCH_METERED_BYTES
 /// Time for the two commits of an attempt, after which other processes may repeat it.
 const COMMITS_MS: u64 = 2_000;
 /// Time after which a sender starts no further attempt without asking its scheduler.
-const TURN: Duration = Duration::from_secs(1);
+const RUN_MAX: Duration = Duration::from_secs(1);
 /// Events of no interest after which the position is stored. Sweeps store it, too.
 const SKIPPED_MAX: u64 = 4_096;
 /// Size of a batch while the process holds many large ones.
@@ -58,7 +59,7 @@ enum Sent {
 pub(super) struct Sender {
     source: Source,
     entry: Entry,
-    /// A version without work, and the same after the events that were scanned since. Only a matching event or a client can
+    /// A stored version without work, and its state after the events that were scanned since. Only a matching event or a client can
     /// give it work, so other events need no request.
     idle: Option<(Stored, Subscription)>,
     /// The wake stream, if it is known to be marked.
@@ -74,7 +75,7 @@ impl Sender {
 
     /// Delivers what the feed has.
     pub(super) async fn run(&mut self) -> Next {
-        let turn = Deadline::after(TURN);
+        let deadline = Deadline::after(RUN_MAX);
         loop {
             let next = match Box::pin(self.step()).await {
                 Ok(next) => next,
@@ -86,7 +87,7 @@ impl Sender {
                 }
             };
             self.errors = 0;
-            if next != Next::After(Duration::ZERO) || turn.has_passed() {
+            if next != Next::After(Duration::ZERO) || deadline.has_passed() {
                 return next;
             }
         }
@@ -102,20 +103,20 @@ impl Sender {
         let mut idle = self.idle.take();
         if let Some((base, scanned)) = &mut idle
             && self.source.scan(scanned).await?.is_none()
-            && self.may_rest(base, scanned)?
+            && self.can_stay_idle(base, scanned)?
         {
             self.idle = idle;
             return Ok(Next::OnEvent);
         }
-        let service = self.source.service.clone();
-        let documents = Documents(&service);
-        let turn = service.subscriptions.loads.acquire().await;
+        let subscriptions = self.source.subscriptions.clone();
+        let documents = Documents(&subscriptions);
+        let permit = subscriptions.shared.loads.acquire().await;
         // A process that has collected during the last attempt has left its events to this one.
         let (base, _) = futures::try_join!(documents.load_live(&self.entry), self.source.refresh())?;
         if base.doc.feed != self.source.id || base.doc.progress.is_paused {
             return Ok(Next::OnChange);
         }
-        let now_ms = service.now_ms();
+        let now_ms = subscriptions.context.now_ms();
         match &base.doc.progress.wake {
             Some(wake) if wake.phase() == Phase::Announced => return Ok(Next::OnEvent),
             Some(wake) if wake.due_ms > now_ms => {
@@ -129,23 +130,23 @@ impl Sender {
         next.progress.expire_lease(now_ms);
         let has_work = self.source.scan(&mut next).await?.is_some();
         if has_work {
-            let now_ms = service.now_ms();
+            let now_ms = subscriptions.context.now_ms();
             next.progress.start_attempt(now_ms, now_ms + next.settings.timeout_ms + COMMITS_MS);
-        } else if self.may_rest(&base, &next)? {
+        } else if self.can_stay_idle(&base, &next)? {
             self.idle = Some((base, next));
             return Ok(Next::OnEvent);
         } else {
             next.progress.end_wake();
         }
         if matches!(documents.replace(&base, &mut next).await?, Outcome::Committed(_)) && has_work {
-            drop(turn);
+            drop(permit);
             self.attempt(&next).await?;
         }
         Ok(Next::After(Duration::ZERO))
     }
 
     /// Whether a subscription without work needs neither a commit nor another scan.
-    fn may_rest(&self, base: &Stored, scanned: &Subscription) -> Result<bool> {
+    fn can_stay_idle(&self, base: &Stored, scanned: &Subscription) -> Result<bool> {
         let (stored, position) = (&base.doc.progress, scanned.progress.position);
         Ok(stored.wake.is_none()
             && position >= self.source.tail()?
@@ -167,9 +168,10 @@ impl Sender {
             "delivered"
         };
         metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => outcome).increment(1);
-        let service = &self.source.service;
-        let record = |current| std::future::ready(Ok(sent.record(doc, current, service.now_ms())));
-        Documents(service).change(&self.entry, record).await.map(drop)
+        let subscriptions = &self.source.subscriptions;
+        let record =
+            |current| std::future::ready(Ok(sent.record(doc, current, subscriptions.context.now_ms())));
+        Documents(subscriptions).change(&self.entry, record).await.map(drop)
     }
 
     async fn send(&mut self, doc: &Subscription) -> Result<Sent> {
@@ -178,14 +180,14 @@ impl Sender {
             let failed = |error| Sent::Failed(format!("cannot append to the wake stream: {error}"));
             return Ok(appended.map_or_else(failed, |()| Sent::Woken(Phase::Announced)));
         }
-        let service = &self.source.service;
-        let keys = service.webhook_keys().await?;
+        let subscriptions = &self.source.subscriptions;
+        let keys = subscriptions.webhook_keys().await?;
         let (body, sent, _memory) = match doc.settings.delivery() {
             Delivery::Events => Box::pin(self.fitting_batch(doc)).await?,
             _ => (payload::wake(doc, &keys.token(doc)), Sent::Woken(Phase::Leased), None),
         };
-        let signature = keys.sign(&body, service.now_ms());
-        Ok(match (service.webhooks()?.post(doc.settings.url(), &signature, body).await, sent) {
+        let signature = keys.sign(&body, subscriptions.context.now_ms());
+        Ok(match (subscriptions.webhooks()?.post(doc.settings.url(), &signature, body).await, sent) {
             (Err(why), _) => Sent::Failed(why),
             (Ok(answer), Sent::Woken(_)) if payload::is_done(&answer) => Sent::Done,
             (Ok(_), sent) => sent,
@@ -194,7 +196,7 @@ impl Sender {
 
     /// The next batch for which the process has memory, and the permit to hold during its call.
     async fn fitting_batch(&self, doc: &Subscription) -> Result<(Bytes, Sent, Option<SemaphorePermit<'_>>)> {
-        let shared = &self.source.service.subscriptions;
+        let shared = &self.source.subscriptions.shared;
         let large = shared.large_batches.try_acquire().ok();
         let bytes_max = if large.is_some() { BATCH_METERED_BYTES_MAX } else { SMALL_BATCH_BYTES };
         let (body, sent) = self.batch(doc, bytes_max).await?;
@@ -208,8 +210,8 @@ impl Sender {
         }
         drop(body);
         // The receiver needs time, too.
-        let patience = Duration::from_millis(doc.settings.timeout_ms / 2);
-        let waited = tokio::time::timeout(patience, shared.oversized_bytes.acquire_many(permits)).await;
+        let wait_max = Duration::from_millis(doc.settings.timeout_ms / 2);
+        let waited = tokio::time::timeout(wait_max, shared.oversized_bytes.acquire_many(permits)).await;
         let Ok(Ok(memory)) = waited else {
             return Err(Error::invalid("not called: slow receivers hold all memory for large events"));
         };
@@ -233,18 +235,18 @@ impl Sender {
     }
 
     async fn append_wake_event(&mut self, doc: &Subscription, stream: &DurableRef) -> Result<()> {
-        let service = &self.source.service;
-        let properties = service.durable_properties(stream).await?;
+        let subscriptions = &self.source.subscriptions;
+        let properties = subscriptions.durable.durable_properties(stream).await?;
         if !properties.content_type.is_json() {
             return Err(Error::invalid("its content type must be `application/json`"));
         }
         if self.marked != Some(properties.incarnation) {
-            service.store().put(&wake_stream_key(properties.incarnation), Bytes::new()).await?;
+            subscriptions.context.store().put(&wake_stream_key(properties.incarnation), Bytes::new()).await?;
             self.marked = Some(properties.incarnation);
         }
-        let body = payload::wake_event(doc, service.now_ms());
+        let body = payload::wake_event(doc, subscriptions.context.now_ms());
         let append = Append { content_type: Some(properties.content_type), body, ..Append::default() };
-        service.append_durable(stream, append).await?;
+        subscriptions.durable.append(stream, append).await?;
         Ok(())
     }
 }

@@ -5,8 +5,9 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 
+use crate::service::context::Context;
+use crate::service::error::Error as ServiceError;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::{self, Service};
 use crate::storage::format::subscription::{SIGNING_SEED, Subscription};
 use crate::store;
 use crate::types::id::{Incarnation, random};
@@ -51,34 +52,30 @@ pub(crate) struct Keys {
     others: Vec<SigningKey>,
 }
 
-impl Service {
-    /// Derives the keys. Neither the store nor the root token alone is enough for that.
-    pub(crate) async fn webhook_keys(&self) -> Result<Keys> {
-        let seed = self.subscriptions.signing_seed.get_or_try_init(|| self.ensure_signing_seed()).await?;
-        let message = [b"leat webhooks\0", &seed[..]].concat();
-        let roots = self.webhooks()?.root_keys().await;
-        let mut keys = roots.iter().map(|root| SigningKey::of_token(&root.sign(&message)));
-        let current = keys.next().unwrap_or_else(|| SigningKey::of_token(&message));
-        Ok(Keys { current, others: keys.collect() })
-    }
-
-    async fn ensure_signing_seed(&self) -> Result<Bytes> {
-        for _ in 0..3 {
-            if let Some(object) = self.store().get(SIGNING_SEED).await? {
-                return Ok(object.bytes);
-            }
-            let seed = Bytes::copy_from_slice(&random::<32>());
-            match self.store().create(SIGNING_SEED, seed.clone()).await {
-                Ok(_) => return Ok(seed),
-                Err(store::Error::Conflict { .. } | store::Error::Indefinite { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
+pub(super) async fn ensure_signing_seed(context: &Context) -> Result<Bytes> {
+    for _ in 0..3 {
+        if let Some(object) = context.store().get(SIGNING_SEED).await? {
+            return Ok(object.bytes);
         }
-        Err(service::Error::TransactionConflict("signing key".to_owned()).into())
+        let seed = Bytes::copy_from_slice(&random::<32>());
+        match context.store().create(SIGNING_SEED, seed.clone()).await {
+            Ok(_) => return Ok(seed),
+            Err(store::Error::Conflict { .. } | store::Error::Indefinite { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
+    Err(ServiceError::TransactionConflict("signing key".to_owned()).into())
 }
 
 impl Keys {
+    /// Derives one key from each root key and the seed of the store.
+    pub(super) fn derive(seed: &[u8], roots: &[SigningKey]) -> Self {
+        let message = [b"leat webhooks\0", seed].concat();
+        let mut keys = roots.iter().map(|root| SigningKey::of_token(&root.sign(&message)));
+        let current = keys.next().unwrap_or_else(|| SigningKey::of_token(&message));
+        Self { current, others: keys.collect() }
+    }
+
     fn all(&self) -> impl Iterator<Item = &SigningKey> {
         std::iter::once(&self.current).chain(&self.others)
     }

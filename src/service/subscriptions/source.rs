@@ -5,14 +5,15 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use crate::engine::{self, ManifestVersion};
+use crate::service::error::{Error as ServiceError, stream_error};
 use crate::service::feed::Feed;
+use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::{self, Service};
 use crate::storage::format::subscription::{Delivery, Subscription, wake_stream_key};
 use crate::types::feed::{EventKind, FeedEvent};
+use crate::types::id::Incarnation;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::record::{ReadLimits, SequencedRecord};
-use crate::types::{id::Incarnation, name::ContainerName};
 
 /// Reads in one scan.
 const PAGES_MAX: usize = 32;
@@ -31,44 +32,22 @@ pub(super) struct Page {
 /// The active feed of a container.
 #[derive(Clone)]
 pub(super) struct Source {
-    pub(super) service: Service,
+    pub(super) subscriptions: Subscriptions,
     pub(super) feed: Arc<Feed>,
     pub(super) id: Incarnation,
     /// Why the feed lacks acknowledged changes after [`Source::collected`].
-    pub(super) failure: Option<service::Error>,
-}
-
-impl Service {
-    /// The feed of a container, by a request sent now. `None` also if the container does not exist.
-    pub(super) async fn source(&self, container: &ContainerName) -> Result<Option<Source>> {
-        Ok(self.open_feed(container).await?.map(|feed| Source {
-            service: self.clone(),
-            id: feed.id(),
-            feed,
-            failure: None,
-        }))
-    }
-
-    /// The feed of a subscription. Without it, the subscription has ended.
-    pub(super) async fn subscribed_feed(&self, doc: &Subscription) -> Result<Option<Source>> {
-        Ok(self.source(&doc.container).await?.filter(|source| source.id == doc.feed))
-    }
-
-    /// The feed of a subscription, after an attempt to collect all changes that were acknowledged until now.
-    pub(super) async fn collected_feed(&self, doc: &Subscription) -> Result<Source> {
-        self.subscribed_feed(doc).await?.ok_or_else(|| Error::NotFound(doc.name.clone()))?.collected().await
-    }
+    pub(super) failure: Option<ServiceError>,
 }
 
 impl Source {
     /// Adds all acknowledged changes to the feed. Yields its tail.
     pub(super) async fn collect(&self) -> Result<u64> {
-        Ok(self.service.catch_up(&self.feed).boxed().await?.doc.log.next_seq_num)
+        Ok(self.subscriptions.feeds.catch_up(&self.feed).boxed().await?.doc.log.next_seq_num)
     }
 
     /// Tries to add all acknowledged changes to the feed, for a request that can do with the stored events.
     pub(super) async fn collected(self) -> Result<Self> {
-        let (_, failure) = self.service.try_catch_up(&self.feed).boxed().await?;
+        let (_, failure) = self.subscriptions.feeds.try_catch_up(&self.feed).boxed().await?;
         Ok(Self { failure, ..self })
     }
 
@@ -95,7 +74,7 @@ impl Source {
     fn failed(&self, error: engine::Error) -> Error {
         match error {
             engine::Error::NoStream => Error::NoFeed(self.feed.container().clone()),
-            error => service::stream_error(&self.feed.stream().identity.name, error).into(),
+            error => stream_error(&self.feed.stream().identity.name, error).into(),
         }
     }
 
@@ -118,7 +97,7 @@ impl Source {
             if doc.progress.position >= tail {
                 break;
             }
-            let _turn = self.service.subscriptions.scans.acquire().await;
+            let _permit = self.subscriptions.shared.scans.acquire().await;
             let page = Box::pin(self.read(doc.progress.position, BATCH_METERED_BYTES_MAX)).await?;
             if doc.settings.delivery() != Delivery::Events {
                 self.track(doc, &page).await?;
@@ -126,7 +105,7 @@ impl Source {
                 // They are at least as old as the retention.
                 let age_ms =
                     self.version()?.doc.config.retention_policy.age_secs().unwrap_or(0).saturating_mul(1_000);
-                return Ok(Some(self.service.now_ms().saturating_sub(age_ms)));
+                return Ok(Some(self.subscriptions.context.now_ms().saturating_sub(age_ms)));
             } else if let Some((_, record)) =
                 page.events.iter().find(|(event, _)| doc.settings.selects(event))
             {
@@ -157,7 +136,7 @@ impl Source {
             }
         }
         let matches = self.without_wake_streams(matches).await?;
-        progress.miss(page.expired, self.service.now_ms());
+        progress.miss(page.expired, self.subscriptions.context.now_ms());
         for (event, record) in &page.events {
             let is_named = progress.links.get(event.stream.as_str()).is_some_and(|link| link.is_named);
             if event.kind == EventKind::Deleted {
@@ -177,7 +156,14 @@ impl Source {
     /// Subscriptions that match wake streams could wake each other forever.
     async fn without_wake_streams(&self, streams: BTreeSet<Incarnation>) -> Result<BTreeSet<Incarnation>> {
         let lookups = futures::stream::iter(streams).map(|stream| async move {
-            Ok(self.service.store().get(&wake_stream_key(stream)).await?.is_none().then_some(stream))
+            Ok(self
+                .subscriptions
+                .context
+                .store()
+                .get(&wake_stream_key(stream))
+                .await?
+                .is_none()
+                .then_some(stream))
         });
         lookups
             .buffered(LOOKUPS_AT_ONCE)

@@ -5,9 +5,10 @@ use std::time::Duration;
 use futures::StreamExt;
 
 use crate::runtime::telemetry::SUBSCRIPTION_LAG;
-use crate::service::Service;
+use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::{documents::Documents, source::Source};
+use crate::service::subscriptions::source::Source;
 use crate::storage::format::subscription::{ENTRIES, Entry, Phase};
 use crate::storage::key;
 use crate::store::list_all;
@@ -44,52 +45,48 @@ impl Found {
     }
 }
 
-impl Service {
-    /// Ends subscriptions without a feed, stores positions, reports the lag, and asks for the deliveries that are left.
-    /// Yields the number of failures.
-    pub(crate) async fn sweep_subscriptions(&self, deadline: Option<Deadline>) -> u64 {
-        // The rest of the sweep needs time, too.
-        let time = deadline.map_or(Duration::MAX, |deadline| (deadline.remaining() / 2).max(TIME_MIN));
-        let late = |_| Found::failure(&Error::invalid("the time is over"), "all subscriptions").failures;
-        tokio::time::timeout(time, self.visit_subscriptions()).await.unwrap_or_else(late)
-    }
+/// Ends subscriptions without a feed, stores positions, reports the lag, and asks for the deliveries that are left.
+/// Yields the number of failures.
+pub(crate) async fn sweep_subscriptions(subscriptions: &Subscriptions, deadline: Option<Deadline>) -> u64 {
+    // The rest of the sweep needs time, too.
+    let time = deadline.map_or(Duration::MAX, |deadline| (deadline.remaining() / 2).max(TIME_MIN));
+    let late = |_| Found::failure(&Error::invalid("the time is over"), "all subscriptions").failures;
+    tokio::time::timeout(time, visit_subscriptions(subscriptions)).await.unwrap_or_else(late)
+}
 
-    async fn visit_subscriptions(&self) -> u64 {
-        let listed = match list_all(self.store(), ENTRIES.to_owned()).await {
-            Ok(listed) => listed,
-            Err(error) => return Found::failure(&error.into(), "the subscriptions").failures,
-        };
-        let entries: Vec<_> = listed
-            .into_iter()
-            .filter_map(|listed| Some((Entry::parse(&listed.key)?, listed.last_modified_ms)))
-            .collect();
-        let mut visits = Vec::new();
-        for entries in entries.chunk_by(|a, b| a.0.container == b.0.container) {
-            let Some((Entry { container, .. }, _)) = entries.first() else { continue };
-            visits.push(Box::pin(async move {
-                let found = visit_container(self, container, entries).await;
-                found.unwrap_or_else(|error| {
-                    Found::failure(&error, &format!("the subscriptions of {container}"))
-                })
-            }));
-        }
-        let found = Found::sum(visits).await;
-        let subscription_lag_seconds = found.lag_ms / 1_000;
-        metrics::gauge!(SUBSCRIPTION_LAG).set(subscription_lag_seconds as f64);
-        if !entries.is_empty() {
-            tracing::info!(subscriptions = entries.len(), subscription_lag_seconds, "swept subscriptions");
-        }
-        found.failures
+async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
+    let listed = match list_all(subscriptions.context.store(), ENTRIES.to_owned()).await {
+        Ok(listed) => listed,
+        Err(error) => return Found::failure(&error.into(), "the subscriptions").failures,
+    };
+    let entries: Vec<_> = listed
+        .into_iter()
+        .filter_map(|listed| Some((Entry::parse(&listed.key)?, listed.last_modified_ms)))
+        .collect();
+    let mut visits = Vec::new();
+    for entries in entries.chunk_by(|a, b| a.0.container == b.0.container) {
+        let Some((Entry { container, .. }, _)) = entries.first() else { continue };
+        visits.push(Box::pin(async move {
+            let found = visit_container(subscriptions, container, entries).await;
+            found.unwrap_or_else(|error| Found::failure(&error, &format!("the subscriptions of {container}")))
+        }));
     }
+    let found = Found::sum(visits).await;
+    let subscription_lag_seconds = found.lag_ms / 1_000;
+    metrics::gauge!(SUBSCRIPTION_LAG).set(subscription_lag_seconds as f64);
+    if !entries.is_empty() {
+        tracing::info!(subscriptions = entries.len(), subscription_lag_seconds, "swept subscriptions");
+    }
+    found.failures
 }
 
 async fn visit_container(
-    service: &Service,
+    subscriptions: &Subscriptions,
     container: &ContainerName,
     entries: &[(Entry, u64)],
 ) -> Result<Found> {
     // An entry is written while its feed is active. So a feed that is missing after the listing has ended.
-    let source = service.source(container).await?;
+    let source = subscriptions.source(container).await?;
     let source = source.as_ref();
     let mut failures = 0;
     if let Some(source) = source {
@@ -104,7 +101,8 @@ async fn visit_container(
             ContainerName::Bucket(name) => key::bucket(name),
         };
         // A deletion leaves a tombstone.
-        service
+        subscriptions
+            .context
             .store()
             .get(&record)
             .await?
@@ -113,7 +111,7 @@ async fn visit_container(
     let mut visits = Vec::new();
     for (entry, written_ms) in entries {
         visits.push(async move {
-            let found = Box::pin(visit(service, source, entry, *written_ms)).await;
+            let found = Box::pin(visit(subscriptions, source, entry, *written_ms)).await;
             found.unwrap_or_else(|error| {
                 Found::failure(&error, &format!("subscription `{}` of {container}", entry.name))
             })
@@ -121,18 +119,23 @@ async fn visit_container(
     }
     let found = Found::sum(visits).await;
     if found.needs_delivery {
-        Documents(service).announce_revision(container).await;
+        Documents(subscriptions).announce_revision(container).await;
     }
     Ok(Found { failures: found.failures + failures, ..found })
 }
 
-async fn visit(service: &Service, source: Option<&Source>, entry: &Entry, written_ms: u64) -> Result<Found> {
-    let documents = Documents(service);
+async fn visit(
+    subscriptions: &Subscriptions,
+    source: Option<&Source>,
+    entry: &Entry,
+    written_ms: u64,
+) -> Result<Found> {
+    let documents = Documents(subscriptions);
     let Some(source) = source else { return documents.end(entry).await.map(|()| Found::default()) };
     let base = match documents.load(&entry.document()).await? {
         Some(base) if base.doc.is_live_as(entry) && base.doc.feed == source.id => base,
         found => {
-            if written_ms + ABANDONED_MS < service.now_ms() {
+            if written_ms + ABANDONED_MS < subscriptions.context.now_ms() {
                 documents.end_version(entry, found.as_ref()).await?;
             }
             return Ok(Found::default());
@@ -148,7 +151,7 @@ async fn visit(service: &Service, source: Option<&Source>, entry: &Entry, writte
         .progress
         .wake
         .as_ref()
-        .is_some_and(|wake| wake.phase() == Phase::Announced && wake.due_ms < service.now_ms())
+        .is_some_and(|wake| wake.phase() == Phase::Announced && wake.due_ms < subscriptions.context.now_ms())
     {
         next.progress.enter(Phase::Sending, 0);
     }
@@ -158,7 +161,7 @@ async fn visit(service: &Service, source: Option<&Source>, entry: &Entry, writte
     }
     let has_work = waits_since_ms.is_some() || next.progress.position < source.tail()?;
     Ok(Found {
-        lag_ms: waits_since_ms.map_or(0, |since_ms| service.now_ms().saturating_sub(since_ms)),
+        lag_ms: waits_since_ms.map_or(0, |since_ms| subscriptions.context.now_ms().saturating_sub(since_ms)),
         needs_delivery: next.progress.phase().map_or(has_work, |phase| phase != Phase::Announced),
         failures: 0,
     })

@@ -1,9 +1,11 @@
 //! Requests of workers: claim a wake, acknowledge offsets, and end the wake.
 
-use crate::service::Service;
+use crate::service::context::Context;
 use crate::service::durable::DurableRef;
+use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::{documents::Documents, signing::Ticket};
+use crate::service::subscriptions::signing::Ticket;
 use crate::storage::format::subscription::{Delivery, Phase, Subscription, SubscriptionKey};
 use crate::types::subscription::stream_path;
 
@@ -55,19 +57,23 @@ impl Report {
     }
 }
 
-impl Service {
+/// Handles the requests of workers.
+#[derive(Clone, Copy)]
+pub(crate) struct Workers<'a> {
+    pub(super) context: &'a Context,
+    pub(super) subscriptions: &'a Subscriptions,
+}
+
+impl Workers<'_> {
     /// Gives the lease of a subscription to a worker. Yields the subscription, and the token of its wake.
-    pub(crate) async fn claim_wake(
-        &self,
-        doc: &Subscription,
-        worker: &str,
-    ) -> Result<(Subscription, String)> {
+    pub(crate) async fn claim_wake(self, doc: &Subscription, worker: &str) -> Result<(Subscription, String)> {
         if doc.settings.delivery() != Delivery::PullWake {
             return Err(Error::invalid("only a subscription of type `pull-wake` can be claimed"));
         }
-        let (source, keys) = (&self.collected_feed(doc).await?, self.webhook_keys().await?);
+        let (source, keys) =
+            (&self.subscriptions.collected_feed(doc).await?, self.subscriptions.webhook_keys().await?);
         let claim = |mut doc: Subscription| async move {
-            doc.progress.expire_lease(self.now_ms());
+            doc.progress.expire_lease(self.context.now_ms());
             if let Some(wake) = doc.progress.wake.as_ref().filter(|wake| wake.phase() == Phase::Leased) {
                 return Err(Error::Claimed {
                     worker: wake.worker.clone(),
@@ -79,14 +85,14 @@ impl Service {
                 // This claim may have used up the wake event, so later work needs another.
                 doc.progress.end_wake();
             } else {
-                doc.progress.claim(worker, self.now_ms(), doc.settings.lease_ms);
+                doc.progress.claim(worker, self.context.now_ms(), doc.settings.lease_ms);
             }
             Ok(doc)
         };
-        let claimed = Documents(self).change(&doc.entry(), claim).await;
+        let claimed = Documents(self.subscriptions).change(&doc.entry(), claim).await;
         // A lease needs a timer, even if the outcome is unknown.
         if !matches!(claimed, Err(Error::Claimed { .. })) {
-            self.request_delivery(&doc.container).await;
+            self.subscriptions.request_delivery(&doc.container).await;
         }
         let claimed = Some(claimed?).filter(|doc| doc.progress.wake.is_some()).ok_or(Error::NoWork)?;
         let token = keys.token(&claimed);
@@ -94,15 +100,15 @@ impl Service {
     }
 
     /// Applies the report of a worker in one commit. Yields the subscription.
-    pub(crate) async fn report_wake(&self, report: &Report) -> Result<Subscription> {
-        let (name, arrived_ms) = (&report.ticket.name, self.now_ms());
-        let found = Documents(self).load(&SubscriptionKey::durable(name)).await?;
+    pub(crate) async fn report_wake(self, report: &Report) -> Result<Subscription> {
+        let (name, arrived_ms) = (&report.ticket.name, self.context.now_ms());
+        let found = Documents(self.subscriptions).load(&SubscriptionKey::durable(name)).await?;
         let mut doc = found
             .filter(|found| found.doc.header.is_live())
             .ok_or_else(|| Error::NotFound(name.clone()))?
             .doc;
         report.check_is_current(&mut doc, arrived_ms)?;
-        let source = &self.collected_feed(&doc).await?;
+        let source = &self.subscriptions.collected_feed(&doc).await?;
         // Without the end of the feed, any offset may be that of a message which is not collected yet.
         let tail = if source.failure.is_some() { u64::MAX } else { source.tail()? };
         let apply = |mut doc: Subscription| async move {
@@ -112,15 +118,17 @@ impl Service {
             // There may be room for more streams now.
             source.scan(&mut doc).await?;
             match report.lease {
-                Lease::Extend => doc.progress.enter(Phase::Leased, self.now_ms() + doc.settings.lease_ms),
+                Lease::Extend => {
+                    doc.progress.enter(Phase::Leased, self.context.now_ms() + doc.settings.lease_ms)
+                }
                 Lease::End => doc.progress.end_wake(),
             }
             Ok(doc)
         };
-        let applied = Documents(self).change(&doc.entry(), apply).await;
+        let applied = Documents(self.subscriptions).change(&doc.entry(), apply).await;
         // The timer of the former lease finds the new one.
         if report.lease == Lease::End {
-            self.request_delivery(&doc.container).await;
+            self.subscriptions.request_delivery(&doc.container).await;
         }
         applied
     }

@@ -2,86 +2,71 @@
 
 use futures::StreamExt;
 
-use crate::service::error::stream_error;
-use crate::service::{Result, Service};
+use crate::service::context::Context;
+use crate::service::error::{Error as ServiceError, Result, stream_error};
+use crate::service::lifecycle::catalog::scan_catalog;
 use crate::storage::format::arrivals::Arrivals;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::usage::Contents;
 use crate::storage::key::StreamKind;
 use crate::types::error::describe;
 use crate::types::id::Incarnation;
-use crate::types::name::{ContainerName, StreamName};
+use crate::types::name::ContainerName;
 use crate::types::sample::Sample;
-use crate::types::stream::{ListRequest, Page};
 
 /// Manifests to load at the same time.
 const LOADS_AT_ONCE: usize = 64;
 /// Streams to load. If there are more, a part of them stands for all.
 const STREAMS_LOADED_MAX: usize = 100_000;
 
-impl Service {
-    /// Counts the streams and bytes of a basin or bucket as they were at this time. Yields `None` if that fails.
-    pub(crate) async fn count_container(
-        &self,
-        container: Incarnation,
-        name: &ContainerName,
-        at_secs: u64,
-    ) -> Option<Contents> {
-        let kind = match name {
-            ContainerName::Basin(_) => StreamKind::S2,
-            ContainerName::Bucket(_) => StreamKind::Durable,
+/// Counts the streams and bytes of a basin or bucket as they were at this time. Yields `None` if that fails.
+pub(crate) async fn count_container(
+    context: &Context,
+    container: Incarnation,
+    name: &ContainerName,
+    at_secs: u64,
+) -> Option<Contents> {
+    let kind = match name {
+        ContainerName::Basin(_) => StreamKind::S2,
+        ContainerName::Bucket(_) => StreamKind::Durable,
+    };
+    let counted = count_streams(context, kind, container, at_secs).await;
+    counted
+        .inspect_err(|error| tracing::warn!(%name, error = %describe(error), "cannot count stored data"))
+        .ok()
+}
+
+async fn count_streams(
+    context: &Context,
+    kind: StreamKind,
+    container: Incarnation,
+    at_secs: u64,
+) -> Result<Contents> {
+    let mut sample = Sample::new(STREAMS_LOADED_MAX);
+    scan_catalog(context, container, |entry| sample.add(entry.name)).await?;
+    let Sample { items, added, .. } = sample;
+    let (loaded, at_ms) = (items.len().max(1) as i128, at_secs * 1_000);
+    let loads = futures::stream::iter(items).map(|name| async move {
+        let identity = Identity { kind, container, name };
+        let found = match context.engine.load_stream(&identity).await {
+            Err(error) if error.is_damage() => return Ok(None),
+            found => found.map_err(|error| stream_error(&identity.name, error))?,
         };
-        let counted = self.count_streams(kind, container, at_secs).await;
-        counted
-            .inspect_err(|error| tracing::warn!(%name, error = %describe(error), "cannot count stored data"))
-            .ok()
-    }
-
-    async fn count_streams(
-        &self,
-        kind: StreamKind,
-        container: Incarnation,
-        at_secs: u64,
-    ) -> Result<Contents> {
-        let Sample { items, added, .. } = self.sample_streams(container).await?;
-        let (loaded, at_ms) = (items.len().max(1) as i128, at_secs * 1_000);
-        let loads = futures::stream::iter(items).map(|name| async move {
-            let identity = Identity { kind, container, name };
-            let found = match self.engine.load_stream(&identity).await {
-                Err(error) if error.is_damage() => return Ok(None),
-                found => found.map_err(|error| stream_error(&identity.name, error))?,
-            };
-            let existed = found.filter(|of| of.doc.header.is_live() && of.doc.created_at_ms < at_ms);
-            let bytes = existed.map(|found| Arrivals::of_held(&found.doc).arrived_before(at_ms));
-            Ok::<_, crate::service::Error>(bytes)
-        });
-        let (mut bytes, mut existing) = (0, 0);
-        let mut loads = std::pin::pin!(loads.buffer_unordered(LOADS_AT_ONCE));
-        while let Some(found) = loads.next().await {
-            match found {
-                Ok(found) => {
-                    bytes += i128::from(found.unwrap_or(0));
-                    existing += i128::from(found.is_some());
-                }
-                Err(error) => return Err(error),
+        let existed = found.filter(|of| of.doc.header.is_live() && of.doc.created_at_ms < at_ms);
+        let bytes = existed.map(|found| Arrivals::of_held(&found.doc).arrived_before(at_ms));
+        Ok::<_, ServiceError>(bytes)
+    });
+    let (mut bytes, mut existing) = (0, 0);
+    let mut loads = std::pin::pin!(loads.buffer_unordered(LOADS_AT_ONCE));
+    while let Some(found) = loads.next().await {
+        match found {
+            Ok(found) => {
+                bytes += i128::from(found.unwrap_or(0));
+                existing += i128::from(found.is_some());
             }
-        }
-        let of_all = |sum: i128| i64::try_from(sum * i128::from(added) / loaded).unwrap_or(i64::MAX);
-        Ok(Contents { bytes: of_all(bytes), streams: of_all(existing), counted_secs: at_secs })
-    }
-
-    /// Names of the listed streams, or of a part of them.
-    async fn sample_streams(&self, container: Incarnation) -> Result<Sample<StreamName>> {
-        let mut sample = Sample::new(STREAMS_LOADED_MAX);
-        let mut after: Option<StreamName> = None;
-        loop {
-            let Page { items, has_more } =
-                self.list_catalog(container, &ListRequest::after(after.as_ref())).await?;
-            after = items.last().map(|entry| entry.name.clone());
-            items.into_iter().for_each(|entry| sample.add(entry.name));
-            if !has_more {
-                return Ok(sample);
-            }
+            Err(error) => return Err(error),
         }
     }
+    let of_all = |sum: i128| i64::try_from(sum * i128::from(added) / loaded).unwrap_or(i64::MAX);
+    Ok(Contents { bytes: of_all(bytes), streams: of_all(existing), counted_secs: at_secs })
 }

@@ -21,6 +21,58 @@ mod streams;
 mod sum_up;
 mod write;
 
+use std::sync::Arc;
+use std::time::Duration;
+
 pub use history::{History, Scope};
 pub use prices::Prices;
-pub(crate) use write::UsageWriter;
+pub(super) use sum_up::sum_up_usage;
+
+use crate::service::context::Context;
+use crate::service::lifecycle::container::Containers;
+use crate::service::usage::query::UsageQuery;
+use crate::service::usage::write::UsageWriter;
+use crate::storage::format::basin::BasinRecord;
+use crate::storage::format::bucket::BucketRecord;
+use crate::storage::format::identity::INTERNAL;
+use crate::types::name::ContainerName;
+use crate::types::usage::Counter;
+
+/// Counts, writes and reads the usage of a store.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
+    pub(super) writer: Arc<UsageWriter>,
+    prices: Prices,
+}
+
+impl Usage {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        containers: Arc<Containers>,
+        interval: Duration,
+        prices: Prices,
+    ) -> Self {
+        let writer = Arc::new(UsageWriter::new(context.clone(), containers.clone(), interval));
+        Self { context, containers, writer, prices }
+    }
+
+    pub(crate) fn query(&self) -> UsageQuery<'_> {
+        UsageQuery { context: &self.context, containers: &self.containers, writer: &self.writer }
+    }
+
+    /// Counts a request of a client: for a basin or bucket that was just used, or for the account.
+    pub(crate) fn count_operation(&self, counter: Counter, container: Option<&ContainerName>) {
+        let container = container.and_then(|name| match name {
+            ContainerName::Basin(name) => self.containers.cached::<BasinRecord>(name),
+            ContainerName::Bucket(name) => self.containers.cached::<BucketRecord>(name),
+        });
+        self.context.engine.meter().count(container.unwrap_or(INTERNAL), &[(counter, 1)]);
+    }
+
+    /// Prices of requests and storage.
+    pub(crate) fn prices(&self) -> &Prices {
+        &self.prices
+    }
+}

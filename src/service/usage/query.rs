@@ -2,57 +2,48 @@
 
 use std::ops::Range;
 
-use crate::service::error::{Result, stream_error};
-use crate::service::lifecycle::container::Container;
+use crate::engine;
+use crate::service::context::Context;
+use crate::service::error::{Error as ServiceError, Result, stream_error};
+use crate::service::feed::View;
+use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::usage::history::{History, Scope};
-use crate::service::usage::streams::RecordAt;
-use crate::service::usage::write::LATE_SECS_MAX;
-use crate::service::{Service, usage::Prices};
+use crate::service::usage::streams::{RecordAt, read_usage};
+use crate::service::usage::write::{LATE_SECS_MAX, UsageWriter};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::State;
 use crate::storage::format::arrivals::{Arrivals, size_known_since_ms};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
-use crate::storage::format::identity::INTERNAL;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::usage::{Usage, UsageRecord, UsageStream};
-use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
+use crate::types::name::{BasinName, BucketName, StreamName};
 use crate::types::record::ReadLimits;
-use crate::types::usage::{Counter, Interval};
-use crate::{engine, service};
+use crate::types::usage::Interval;
 
-impl Service {
-    /// Counts a request of a client: for a basin or bucket that was just used, or for the account.
-    pub fn count_operation(&self, counter: Counter, container: Option<&ContainerName>) {
-        let container = container.and_then(|name| match name {
-            ContainerName::Basin(name) => self.basins.get(name),
-            ContainerName::Bucket(name) => self.buckets.get(name),
-        });
-        self.engine.meter().count(container.unwrap_or(INTERNAL), &[(counter, 1)]);
-    }
+/// Reads usage and the sizes of streams for metrics.
+#[derive(Clone, Copy)]
+pub(crate) struct UsageQuery<'a> {
+    pub(super) context: &'a Context,
+    pub(super) containers: &'a Containers,
+    pub(super) writer: &'a UsageWriter,
+}
 
-    /// Prices of requests and storage.
-    #[must_use]
-    pub fn prices(&self) -> &Prices {
-        &self.prices
-    }
-
+impl UsageQuery<'_> {
     /// The usage of a period, in seconds since the Unix epoch.
-    ///
-    /// It contains everything that this process has counted, and what others have written.
-    pub async fn usage(&self, scope: Scope, period: Range<u64>, interval: Interval) -> Result<History> {
+    pub(crate) async fn usage(self, scope: Scope, period: Range<u64>, interval: Interval) -> Result<History> {
         let mut history = History::new(scope, &period, interval);
         let read = async {
             // Until the end, nothing moves from the pending usage to the stream.
-            let _not_writing = self.usage.writing.read().await;
+            let _not_writing = self.writer.writing.read().await;
             let from = match interval {
                 Interval::Minute => None,
                 Interval::Hour | Interval::Day => self.add_hours(&mut history).await?,
             };
             self.add_minutes(from, &mut history).await?;
-            let mut pending: Usage = self.engine.meter().pending();
-            self.name_containers(&mut pending);
-            history.add(self.now_ms() / 1_000, pending);
+            let mut pending: Usage = self.context.engine.meter().pending();
+            self.writer.name_containers(&mut pending);
+            history.add(self.context.now_ms() / 1_000, pending);
             Ok(())
         };
         read.await.map_err(|error| stream_error(&UsageStream::Minutes.identity().name, error))?;
@@ -60,8 +51,8 @@ impl Service {
     }
 
     /// Adds hourly sums. Returns the first record of `minutes` after them.
-    async fn add_hours(&self, history: &mut History) -> engine::Result<Option<u64>> {
-        let Some(hours) = self.read_usage(UsageStream::Hours).await? else { return Ok(Some(0)) };
+    async fn add_hours(self, history: &mut History) -> engine::Result<Option<u64>> {
+        let Some(hours) = read_usage(self.context, UsageStream::Hours).await? else { return Ok(Some(0)) };
         let first = hours.first_since(history.period().start).await?.min(hours.end().saturating_sub(1));
         let Some((_, first)) = hours.record(first).await? else { return Ok(Some(0)) };
         let mut summed_up_to = 0;
@@ -75,8 +66,8 @@ impl Service {
     }
 
     /// Adds usage by minute, from a record on or from the start of the period.
-    async fn add_minutes(&self, from: Option<u64>, history: &mut History) -> engine::Result<()> {
-        let Some(minutes) = self.read_usage(UsageStream::Minutes).await? else { return Ok(()) };
+    async fn add_minutes(self, from: Option<u64>, history: &mut History) -> engine::Result<()> {
+        let Some(minutes) = read_usage(self.context, UsageStream::Minutes).await? else { return Ok(()) };
         let from = match from {
             Some(from) => from,
             None => minutes.first_since(history.period().start).await?,
@@ -89,8 +80,9 @@ impl Service {
 
     /// Metered bytes of the records of a stream at the end of each minute of a period, since they are known. The present
     /// minute shows the present size. Yields nothing if there is no such stream.
-    pub async fn stream_sizes(
-        &self,
+    pub(crate) async fn stream_sizes(
+        self,
+        view: &View,
         container: &str,
         stream: &StreamName,
         period: Range<u64>,
@@ -103,8 +95,8 @@ impl Service {
             found = self.find_stream::<BucketRecord>(&bucket, stream).await?;
         }
         let Some(manifest) = found else { return Ok(Vec::new()) };
-        self.view.check(&manifest)?;
-        let now_ms = self.now_ms();
+        view.check(&manifest)?;
+        let now_ms = self.context.now_ms();
         let arrivals = Arrivals::of_readable(&manifest, now_ms);
         let since_secs = Interval::Minute.start_of(size_known_since_ms(&manifest, now_ms) / 1_000);
         let last_secs = period.end.saturating_sub(1).max(period.start).min(now_ms / 1_000);
@@ -117,16 +109,16 @@ impl Service {
         Ok(minutes.map(size).collect())
     }
 
-    async fn find_stream<C: Container>(
-        &self,
+    async fn find_stream<C: ContainerRecord>(
+        self,
         container: &C::Id,
         name: &StreamName,
     ) -> Result<Option<Manifest>> {
-        let found = load::<C>(self.store(), container).await.map_err(service::Error::from)?;
+        let found = load::<C>(self.context.store(), container).await.map_err(ServiceError::from)?;
         let Some(found) = found.filter(|found| found.doc.header().state != State::Tombstone) else {
             return Ok(None);
         };
-        let stream = self.stream_in::<C>(found.doc.header().incarnation, name);
+        let stream = self.containers.stream_in::<C>(found.doc.header().incarnation, name);
         let version = stream.refresh().await.map_err(|error| stream_error(name, error))?;
         Ok(version.filter(|version| version.doc.header.is_live()).map(|version| version.doc.clone()))
     }

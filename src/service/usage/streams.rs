@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::engine::{self, Attempt, ManifestVersion, Stream};
-use crate::service::Service;
+use crate::service::context::Context;
 use crate::storage;
 use crate::storage::format::expiry::next_visit_ms;
 use crate::storage::format::manifest::Manifest;
@@ -40,49 +40,47 @@ pub(crate) struct RecordAt {
     pub(crate) secs: u64,
 }
 
-impl Service {
-    /// Appends a record. With `expected`, it must get this sequence number, and gets the timestamp.
-    pub(crate) async fn append_usage(
-        &self,
-        to: UsageStream,
-        record: &UsageRecord,
-        expected: Option<RecordAt>,
-    ) -> engine::Result<()> {
-        let stream = self.engine.stream(&to.identity());
-        let timestamp = expected.map(|at| at.secs * 1_000);
-        let record = Record { timestamp, headers: Vec::new(), body: record.encode() };
-        let input = Arc::new(AppendInput::internal(record, expected.map(|at| at.seq_num)));
-        match stream.append(input.clone(), None).await {
-            Err(engine::Error::NoStream) => {
-                self.create_usage_stream(&stream, to).await?;
-                stream.append(input, None).await.map(drop)
-            }
-            outcome => outcome.map(drop),
+/// Appends a record. With `expected`, it must get this sequence number, and gets the timestamp.
+pub(crate) async fn append_usage(
+    context: &Context,
+    to: UsageStream,
+    record: &UsageRecord,
+    expected: Option<RecordAt>,
+) -> engine::Result<()> {
+    let stream = context.engine.stream(&to.identity());
+    let timestamp = expected.map(|at| at.secs * 1_000);
+    let record = Record { timestamp, headers: Vec::new(), body: record.encode() };
+    let input = Arc::new(AppendInput::internal(record, expected.map(|at| at.seq_num)));
+    match stream.append(input.clone(), None).await {
+        Err(engine::Error::NoStream) => {
+            create_usage_stream(context, &stream, to).await?;
+            stream.append(input, None).await.map(drop)
         }
+        outcome => outcome.map(drop),
     }
+}
 
-    /// Creates a usage stream, unless another process does.
-    async fn create_usage_stream(&self, stream: &Stream, which: UsageStream) -> engine::Result<()> {
-        let tombstone = stream.refresh().await?.filter(|found| !found.doc.header.is_live());
-        let (name, created_at_ms) = (stream.identity.name.clone(), self.now_ms());
-        let entry = CatalogEntry { name, created_at_ms, incarnation: Incarnation::fresh(), cipher: None };
-        let earlier = tombstone.as_ref().map(|tombstone| &tombstone.doc);
-        let mut manifest = Manifest::new(&stream.identity, earlier, &entry, String::new());
-        manifest.config = StreamConfig { retention_policy: retention(which), ..StreamConfig::default() };
-        let visit_at_ms = key::due_not_before(next_visit_ms(&manifest, created_at_ms));
-        manifest.due = stream.schedule_visit(entry.incarnation, visit_at_ms).await?;
-        if stream.commit(tombstone.as_deref(), &manifest, self.deadline()).await? == Attempt::Conflict {
-            self.remove_unused(&manifest.due).await;
-        }
-        Ok(())
+/// Creates a usage stream, unless another process does.
+async fn create_usage_stream(context: &Context, stream: &Stream, which: UsageStream) -> engine::Result<()> {
+    let tombstone = stream.refresh().await?.filter(|found| !found.doc.header.is_live());
+    let (name, created_at_ms) = (stream.identity.name.clone(), context.now_ms());
+    let entry = CatalogEntry { name, created_at_ms, incarnation: Incarnation::fresh(), cipher: None };
+    let earlier = tombstone.as_ref().map(|tombstone| &tombstone.doc);
+    let mut manifest = Manifest::new(&stream.identity, earlier, &entry, String::new());
+    manifest.config = StreamConfig { retention_policy: retention(which), ..StreamConfig::default() };
+    let visit_at_ms = key::due_not_before(next_visit_ms(&manifest, created_at_ms));
+    manifest.due = stream.schedule_visit(entry.incarnation, visit_at_ms).await?;
+    if stream.commit(tombstone.as_deref(), &manifest, context.deadline()).await? == Attempt::Conflict {
+        context.remove_unused(&manifest.due).await;
     }
+    Ok(())
+}
 
-    /// Opens a usage stream for reading. Yields `None` if nothing was written to it yet.
-    pub(crate) async fn read_usage(&self, from: UsageStream) -> engine::Result<Option<UsageReader>> {
-        let stream = self.engine.stream(&from.identity());
-        let version = stream.refresh().await?.filter(|found| found.doc.header.is_live());
-        Ok(version.map(|version| UsageReader { stream, version }))
-    }
+/// Opens a usage stream for reading. Yields `None` if nothing was written to it yet.
+pub(crate) async fn read_usage(context: &Context, from: UsageStream) -> engine::Result<Option<UsageReader>> {
+    let stream = context.engine.stream(&from.identity());
+    let version = stream.refresh().await?.filter(|found| found.doc.header.is_live());
+    Ok(version.map(|version| UsageReader { stream, version }))
 }
 
 impl UsageReader {

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use crate::engine;
-use crate::service::Service;
-use crate::service::usage::streams::{RecordAt, UsageReader};
+use crate::service::context::Context;
+use crate::service::usage::count::count_container;
+use crate::service::usage::streams::{RecordAt, UsageReader, append_usage, read_usage};
 use crate::storage::format::identity::INTERNAL;
 use crate::storage::format::usage::{
     CONTAINERS_MAX, ContainerUsage, Contents, Usage, UsageRecord, UsageStream,
@@ -44,86 +45,84 @@ struct Hour {
     end: u64,
 }
 
-impl Service {
-    /// Sums up the usage of all hours that are over.
-    pub async fn sum_up_usage(&self) -> engine::Result<()> {
-        let Some(minutes) = self.read_usage(UsageStream::Minutes).await? else { return Ok(()) };
-        let mut sums = self.load_sums().await?;
-        while let Some(hour) = self.next_hour(&minutes, sums.summed_up_to).await? {
-            let at = RecordAt {
-                seq_num: sums.next_seq_num,
-                // Its last second, so that a search by time finds the hour.
-                secs: hour.start_secs + Interval::Hour.secs() - 1,
-            };
-            let mut record = sums.record(hour);
-            record.usage.limit(CONTAINERS_MAX);
-            self.count_contents(&mut record.usage).await;
-            match self.append_usage(UsageStream::Hours, &record, Some(at)).await {
-                Ok(()) => sums.add(at.seq_num, record),
-                // Another sweeper came first.
-                Err(engine::Error::Rejected(Rejection::SeqNumMismatch { .. })) => {
-                    sums = self.load_sums().await?;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    async fn load_sums(&self) -> engine::Result<Sums> {
-        let mut sums = Sums::default();
-        let Some(hours) = self.read_usage(UsageStream::Hours).await? else { return Ok(sums) };
-        let mut back = 1;
-        let last = loop {
-            match hours.record(hours.end().saturating_sub(back)).await {
-                // Hours whose sums are damaged are summed up again.
-                Err(engine::Error::Unreadable { .. }) if back < hours.end() => back *= 2,
-                last => break last?,
-            }
+/// Sums up the usage of all hours that are over.
+pub(crate) async fn sum_up_usage(context: &Context) -> engine::Result<()> {
+    let Some(minutes) = read_usage(context, UsageStream::Minutes).await? else { return Ok(()) };
+    let mut sums = load_sums(context).await?;
+    while let Some(hour) = next_hour(context, &minutes, sums.summed_up_to).await? {
+        let at = RecordAt {
+            seq_num: sums.next_seq_num,
+            // Its last second, so that a search by time finds the hour.
+            secs: hour.start_secs + Interval::Hour.secs() - 1,
         };
-        if let Some((_, last)) = last {
-            let add = |at: RecordAt, record| sums.add(at.seq_num, record);
-            hours.scan(last.complete_at, ReadLimits::default(), add).await?;
+        let mut record = sums.record(hour);
+        record.usage.limit(CONTAINERS_MAX);
+        count_contents(context, &mut record.usage).await;
+        match append_usage(context, UsageStream::Hours, &record, Some(at)).await {
+            Ok(()) => sums.add(at.seq_num, record),
+            // Another sweeper came first.
+            Err(engine::Error::Rejected(Rejection::SeqNumMismatch { .. })) => {
+                sums = load_sums(context).await?;
+            }
+            Err(error) => return Err(error),
         }
-        sums.next_seq_num = hours.end();
-        Ok(sums)
     }
+    Ok(())
+}
 
-    /// The first hour from this record of `minutes` on, if it is over.
-    async fn next_hour(&self, minutes: &UsageReader, mut from: u64) -> engine::Result<Option<Hour>> {
-        let first = loop {
-            match minutes.record(from).await {
-                Err(engine::Error::Unreadable { resume_at, .. }) if resume_at > from => from = resume_at,
-                first => break first?,
-            }
-        };
-        let Some((first, _)) = first else { return Ok(None) };
-        let start_secs = Interval::Hour.start_of(first.secs);
-        let end_secs = start_secs + Interval::Hour.secs();
-        if end_secs > self.now_ms() / 1_000 {
-            return Ok(None);
+async fn load_sums(context: &Context) -> engine::Result<Sums> {
+    let mut sums = Sums::default();
+    let Some(hours) = read_usage(context, UsageStream::Hours).await? else { return Ok(sums) };
+    let mut back = 1;
+    let last = loop {
+        match hours.record(hours.end().saturating_sub(back)).await {
+            // Hours whose sums are damaged are summed up again.
+            Err(engine::Error::Unreadable { .. }) if back < hours.end() => back *= 2,
+            last => break last?,
         }
-        let mut usage = Usage::default();
-        let limits = ReadLimits { until: Some(end_secs * 1_000), ..ReadLimits::default() };
-        let add = |_, record: UsageRecord| usage.add(record.usage, Interval::Minute);
-        let end = minutes.scan(first.seq_num, limits, add).await?;
-        Ok(Some(Hour { start_secs, usage, end }))
+    };
+    if let Some((_, last)) = last {
+        let add = |at: RecordAt, record| sums.add(at.seq_num, record);
+        hours.scan(last.complete_at, ReadLimits::default(), add).await?;
     }
+    sums.next_seq_num = hours.end();
+    Ok(sums)
+}
 
-    /// Counts what the containers contain for which that is unknown, or was counted long ago. Later hours continue.
-    async fn count_contents(&self, usage: &mut Usage) {
-        let now_secs = Interval::Minute.start_of(self.now_ms() / 1_000);
-        let mut left = STREAMS_COUNTED_MAX;
-        for (incarnation, ContainerUsage { name, contents, .. }) in &mut usage.0 {
-            let (Some(name), Some(contents)) = (name, contents) else { continue };
-            if left <= 0 || now_secs.saturating_sub(contents.counted_secs) < COUNT_EVERY_SECS {
-                continue;
-            }
-            left -= STREAMS_PER_LIST;
-            if let Some(counted) = self.count_container(*incarnation, name, now_secs).await {
-                left -= counted.streams;
-                *contents = counted;
-            }
+/// The first hour from this record of `minutes` on, if it is over.
+async fn next_hour(context: &Context, minutes: &UsageReader, mut from: u64) -> engine::Result<Option<Hour>> {
+    let first = loop {
+        match minutes.record(from).await {
+            Err(engine::Error::Unreadable { resume_at, .. }) if resume_at > from => from = resume_at,
+            first => break first?,
+        }
+    };
+    let Some((first, _)) = first else { return Ok(None) };
+    let start_secs = Interval::Hour.start_of(first.secs);
+    let end_secs = start_secs + Interval::Hour.secs();
+    if end_secs > context.now_ms() / 1_000 {
+        return Ok(None);
+    }
+    let mut usage = Usage::default();
+    let limits = ReadLimits { until: Some(end_secs * 1_000), ..ReadLimits::default() };
+    let add = |_, record: UsageRecord| usage.add(record.usage, Interval::Minute);
+    let end = minutes.scan(first.seq_num, limits, add).await?;
+    Ok(Some(Hour { start_secs, usage, end }))
+}
+
+/// Counts what the containers contain for which that is unknown, or was counted long ago. Later hours continue.
+async fn count_contents(context: &Context, usage: &mut Usage) {
+    let now_secs = Interval::Minute.start_of(context.now_ms() / 1_000);
+    let mut left = STREAMS_COUNTED_MAX;
+    for (incarnation, ContainerUsage { name, contents, .. }) in &mut usage.0 {
+        let (Some(name), Some(contents)) = (name, contents) else { continue };
+        if left <= 0 || now_secs.saturating_sub(contents.counted_secs) < COUNT_EVERY_SECS {
+            continue;
+        }
+        left -= STREAMS_PER_LIST;
+        if let Some(counted) = count_container(context, *incarnation, name, now_secs).await {
+            left -= counted.streams;
+            *contents = counted;
         }
     }
 }

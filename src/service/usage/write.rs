@@ -1,85 +1,87 @@
 //! Appends what this process has counted to the stream `minutes`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::RwLock;
 
 use crate::engine;
-use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::lifecycle::container::Containers;
+use crate::service::usage::streams::append_usage;
 use crate::storage::format::usage::{CONTAINERS_MAX, Usage, UsageRecord, UsageStream};
 use crate::types::error::describe;
 use crate::types::id::random_below;
-use crate::types::name::ContainerName;
 
 /// What happened earlier than this counts as if it had happened then. Requests to the store alone are written after this time.
 pub(crate) const LATE_SECS_MAX: u64 = 60 * 60;
 /// Writing takes at most this part of the time, so that thousands of functions do not wait for each other.
 const WRITING_PART: u64 = 60;
 
-/// When this process writes its usage.
+/// Writes the usage of this process when that is due.
 #[derive(Debug)]
 pub(crate) struct UsageWriter {
+    context: Arc<Context>,
+    containers: Arc<Containers>,
     interval_ms: u64,
     next_ms: AtomicU64,
     /// Locked while usage is written. Readers share it, so that usage is either pending or in the stream.
-    pub(crate) writing: RwLock<()>,
+    pub(super) writing: RwLock<()>,
 }
 
 impl UsageWriter {
-    pub(crate) fn new(interval: Duration, now_ms: u64) -> Self {
+    pub(super) fn new(context: Arc<Context>, containers: Arc<Containers>, interval: Duration) -> Self {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
-        let next_ms = AtomicU64::new(now_ms.saturating_add(interval_ms));
-        Self { interval_ms, next_ms, writing: RwLock::default() }
+        let next_ms = AtomicU64::new(context.now_ms().saturating_add(interval_ms));
+        Self { context, containers, interval_ms, next_ms, writing: RwLock::default() }
     }
-}
 
-impl Service {
     /// Writes the usage of this process regularly, forever.
-    pub async fn write_usage_regularly(&self) {
+    pub(crate) async fn write_usage_regularly(&self) {
         // Servers that were started together do not write at the same time.
-        let mut pause_ms = random_below(self.usage.interval_ms);
+        let mut pause_ms = random_below(self.interval_ms);
         loop {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             let late_secs = self.late_secs();
-            if self.engine.meter().is_worth_writing(late_secs) {
+            if self.context.engine.meter().is_worth_writing(late_secs) {
                 self.write_usage().await;
             } else {
-                self.engine.meter().move_late(late_secs);
+                self.context.engine.meter().move_late(late_secs);
             }
-            let next_ms = self.usage.next_ms.load(Ordering::Relaxed);
-            pause_ms = next_ms.saturating_sub(self.now_ms()).max(self.usage.interval_ms);
+            let next_ms = self.next_ms.load(Ordering::Relaxed);
+            pause_ms = next_ms.saturating_sub(self.context.now_ms()).max(self.interval_ms);
         }
     }
 
     /// Writes the usage of this process beside the current request, if that is due. For functions, in which nothing runs
     /// between requests.
-    pub fn write_usage_if_due(&self) {
-        let is_due = self.now_ms() >= self.usage.next_ms.load(Ordering::Relaxed);
-        if is_due && self.engine.meter().is_worth_writing(self.late_secs()) {
-            let service = self.clone();
-            self.tasks.spawn(async move { service.write_usage().await });
+    pub(crate) fn write_usage_if_due(self: &Arc<Self>) {
+        let is_due = self.context.now_ms() >= self.next_ms.load(Ordering::Relaxed);
+        if is_due && self.context.engine.meter().is_worth_writing(self.late_secs()) {
+            let writer = self.clone();
+            self.context.tasks.spawn(async move { writer.write_usage().await });
         }
     }
 
     fn late_secs(&self) -> u64 {
-        (self.now_ms() / 1_000).saturating_sub(LATE_SECS_MAX)
+        (self.context.now_ms() / 1_000).saturating_sub(LATE_SECS_MAX)
     }
 
     /// Writes the usage of this process, if there is any. If that fails, it is written later.
-    pub async fn write_usage(&self) {
-        let _writing = self.usage.writing.write().await;
-        let (meter, began_ms) = (self.engine.meter(), self.now_ms());
+    pub(crate) async fn write_usage(&self) {
+        let _writing = self.writing.write().await;
+        let (meter, began_ms) = (self.context.engine.meter(), self.context.now_ms());
         if !meter.is_worth_writing(began_ms / 1_000) {
             return;
         }
-        self.usage.next_ms.store(began_ms.saturating_add(self.usage.interval_ms), Ordering::Relaxed);
+        self.next_ms.store(began_ms.saturating_add(self.interval_ms), Ordering::Relaxed);
         let mut usage = meter.take();
         usage.move_late(self.late_secs());
         self.name_containers(&mut usage);
         usage.limit(CONTAINERS_MAX);
         let record = UsageRecord { usage, ..UsageRecord::default() };
-        match self.append_usage(UsageStream::Minutes, &record, None).await {
+        match append_usage(&self.context, UsageStream::Minutes, &record, None).await {
             Ok(()) => {}
             Err(error @ engine::Error::Indefinite { .. }) => {
                 tracing::warn!(error = %describe(&error), "some usage of this process may be missing in metrics");
@@ -89,16 +91,14 @@ impl Service {
                 meter.put_back(record.usage);
             }
         }
-        let now_ms = self.now_ms();
+        let now_ms = self.context.now_ms();
         let pause_ms = now_ms.saturating_sub(began_ms).saturating_mul(WRITING_PART);
-        self.usage.next_ms.fetch_max(now_ms.saturating_add(pause_ms), Ordering::Relaxed);
+        self.next_ms.fetch_max(now_ms.saturating_add(pause_ms), Ordering::Relaxed);
     }
 
     /// Adds the names of the basins and buckets that this process knows.
     pub(crate) fn name_containers(&self, usage: &mut Usage) {
-        let basins = self.basins.iter().map(|(name, id)| (id, ContainerName::Basin(name)));
-        let buckets = self.buckets.iter().map(|(name, id)| (id, ContainerName::Bucket(name)));
-        for (incarnation, name) in basins.chain(buckets) {
+        for (name, incarnation) in self.containers.all_cached() {
             if let Some(container) = usage.0.get_mut(&incarnation) {
                 container.name = Some(name);
             }

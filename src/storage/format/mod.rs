@@ -24,6 +24,7 @@ pub mod maintenance;
 pub mod manifest;
 pub mod manifest_limits;
 mod manifest_stored;
+mod marker_use;
 pub(crate) mod placeholder;
 pub mod producers;
 pub mod record;

@@ -89,7 +89,7 @@ impl SavedFeed {
             return Ok(());
         }
         if restorer.mode == Mode::Apply {
-            match Box::pin(restorer.target.rebuild_feed(container, &self.link.config, None)).await {
+            match Box::pin(restorer.target.feeds().rebuild(container, &self.link.config, None)).await {
                 Err(durable::Error::Other(
                     why @ (service::Error::AlreadyExists { .. } | service::Error::Storage { .. }),
                 )) => {
@@ -136,7 +136,9 @@ impl SavedFeed {
                 continue;
             }
             let saved = Bytes::copy_from_slice(saved);
-            let created = Box::pin(restorer.target.restore_subscription(container, &saved, position));
+            let created = Box::pin(
+                restorer.target.subscriptions().manage().restore_subscription(container, &saved, position),
+            );
             if restorer.mode == Mode::DryRun
                 || created.await.map_err(|error| Error::Creation(error.into()))?
             {

@@ -136,9 +136,11 @@ impl Pass {
                 self.report.containers += 1;
                 let created = match saved {
                     _ if *mode == Mode::DryRun => None,
-                    Container::Basin(saved) => Some(target.restore_basin(&saved).await.map(Container::Basin)),
+                    Container::Basin(saved) => {
+                        Some(target.restore().restore_basin(&saved).await.map(Container::Basin))
+                    }
                     Container::Bucket(saved) => {
-                        Some(target.restore_bucket(&saved).await.map(Container::Bucket))
+                        Some(target.restore().restore_bucket(&saved).await.map(Container::Bucket))
                     }
                 };
                 created.transpose().map_err(Error::Creation)?

@@ -127,13 +127,22 @@ impl Restorer {
                 return Box::pin(self.compare(job, &stream, &live.doc)).await;
             }
             if self.mode == Mode::Apply {
-                self.target.end_if_unusable(&stream, live, 0).await.map_err(|e| Error::Creation(e.into()))?;
+                self.target
+                    .durable()
+                    .deletion()
+                    .end_if_unusable(&stream, live, 0)
+                    .await
+                    .map_err(|e| Error::Creation(e.into()))?;
                 found = stream.known();
             }
         }
         if self.mode == Mode::Apply && found.as_ref().is_some_and(|of| of.doc.header.state == State::Deleting)
         {
-            self.target.settle_in_feed(&stream).await.map_err(|error| Error::Creation(error.into()))?;
+            self.target
+                .feeds()
+                .settle_in_feed(&stream)
+                .await
+                .map_err(|error| Error::Creation(error.into()))?;
             found = stream.known();
         }
         let blocked = |why: &str| Ok(Some(Outcome::Blocked(why.to_owned())));
@@ -158,7 +167,7 @@ impl Restorer {
         }
 
         let content = content(job.saved.clone(), expired.as_ref().map(|_| self.expired), now_ms);
-        let begun = Restoration::begin(&self.target, &job.container, &stream, found, &content).await;
+        let begun = Restoration::begin(self.target.restore(), &job.container, &stream, found, &content).await;
         let Some(mut restoration) = begun.map_err(Error::Creation)? else { return Ok(None) };
         let chunks: Vec<_> = backup::chunks(&content).collect();
         let copies = stream::iter(chunks).map(|chunk| self.copy_chunk(job, &restoration, chunk));
@@ -170,7 +179,10 @@ impl Restorer {
                 return Err(error);
             }
         };
-        replace_objects(&mut restoration.manifest, &mended.iter().map(|of| (of.damaged, of.chunk)).collect());
+        replace_objects(
+            &mut restoration.pending.manifest,
+            &mended.iter().map(|of| (of.damaged, of.chunk)).collect(),
+        );
         let Some(manifest) = restoration.commit().await? else { return Ok(None) };
         let losses = mended.into_iter().flat_map(|mended| mended.losses).collect();
         restored(Some(self.link(job, &stream, &manifest).await?), losses, has_remains)
@@ -252,7 +264,7 @@ impl Restorer {
             let why = "the generation has left the backup during the restore: check the backup, and run the restore again";
             return Err(Error::Refused(why.to_owned()));
         }
-        let Rebuilt { mut chunk, bytes, mut lost } = rebuild(&restoration.manifest, r, slots);
+        let Rebuilt { mut chunk, bytes, mut lost } = rebuild(&restoration.pending.manifest, r, slots);
         let cause = format!("because `{key}` is damaged or missing in the backup");
         if job.saved.log.durable.iter().flat_map(|durable| durable.objects()).any(|of| of.id == r.id) {
             if !lost.is_empty() {

@@ -42,11 +42,16 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
     let options = Options { engine: work.engine.options().clone(), ..Options::default() };
     let service = Service::new(Arc::new(work.placement.clone()), work.engine.clock().clone(), options);
     let failed = |error: durable::Error| Error::Impossible(describe(&error));
-    let rebuilt = service.rebuild_feed(container, &lost.config, Some(lost.feed.id)).await.map_err(failed)?;
+    let rebuilt =
+        service.feeds().rebuild(container, &lost.config, Some(lost.feed.id)).await.map_err(failed)?;
     for document in &documents {
-        Box::pin(service.restore_subscription(container, document, Some(rebuilt.first_seq_num)))
-            .await
-            .map_err(failed)?;
+        Box::pin(service.subscriptions().manage().restore_subscription(
+            container,
+            document,
+            Some(rebuilt.first_seq_num),
+        ))
+        .await
+        .map_err(failed)?;
     }
     Ok(())
 }

@@ -211,7 +211,7 @@ async fn begin(
 ) -> Result<Option<Begun>, Failure> {
     let Some(version) = version.filter(|version| is_usable(service, version)) else { return Ok(None) };
     let mut session =
-        Service::read_version(service.engine().stream(identity), version.clone(), 0, key.as_ref())?;
+        crate::service::read_version(service.engine().stream(identity), version.clone(), 0, key.as_ref())?;
     let records = session.first_batch().await?.records;
     // Streams that wait for their turn must not use up the memory budget of the current one.
     drop(session.take_held());

@@ -86,9 +86,11 @@ async fn open_container(
                     None,
                 )
                 .await?;
-            Container::Basin(service.open_container(basin).await?)
+            Container::Basin(service.containers().open_container(basin).await?)
         }
-        ContainerName::Bucket(bucket) => Container::Bucket(service.ensure_bucket(bucket).await?),
+        ContainerName::Bucket(bucket) => {
+            Container::Bucket(service.durable().buckets().ensure_bucket(bucket).await?)
+        }
     };
     summary.lock().new_container = Some(name.clone());
     Ok(created)
@@ -166,10 +168,11 @@ impl Import<'_> {
         entries: &[Entry],
     ) -> Result<Arc<ManifestVersion>, Failure> {
         let failed = |why| Failure(first.line, why);
-        let version = match Service::live_version(stream).await.map_err(|error| failed(explain(&error)))? {
-            Some(version) => version,
-            None => self.create(stream, first, entries).await?,
-        };
+        let version =
+            match crate::service::live_version(stream).await.map_err(|error| failed(explain(&error)))? {
+                Some(version) => version,
+                None => self.create(stream, first, entries).await?,
+            };
         if version.doc.is_feed() {
             return Err(failed(
                 "it is a feed, which gets its events from the other streams: import those".to_owned(),
@@ -205,6 +208,7 @@ impl Import<'_> {
                 }
                 self.check(empty.cipher, None, entries)?;
                 self.service
+                    .transfer()
                     .create_empty::<BasinRecord>(&basin.name, stream, &empty)
                     .await
                     .map_err(|error| explain(&error))
@@ -214,6 +218,7 @@ impl Import<'_> {
                     first.content_type.clone().or_else(|| ContentType::new("application/json").ok());
                 self.check(None, empty.content_type.as_ref(), entries)?;
                 self.service
+                    .transfer()
                     .create_empty::<BucketRecord>(&bucket.name, stream, &empty)
                     .await
                     .map_err(|error| describe(&error))
@@ -254,7 +259,7 @@ impl Import<'_> {
         let version = target.stream.known().filter(|known| known.doc.header.is_live());
         let version = version.unwrap_or_else(|| target.version.clone());
         let Some(first) = batch.first() else { return Ok(()) };
-        let session = Service::read_version(
+        let session = crate::service::read_version(
             target.stream.clone(),
             version,
             first.seq_num,
@@ -321,7 +326,7 @@ impl Import<'_> {
                     tail: tail.seq_num,
                     is_closed: false,
                 };
-                Service::append_messages(stream, state, records).await.map_err(|error| match error {
+                crate::service::append_messages(stream, state, records).await.map_err(|error| match error {
                     durable::Error::StateMismatch => "another writer has changed it meanwhile".to_owned(),
                     error => describe(&error),
                 })

@@ -94,8 +94,8 @@ async fn create(State(api): State<Api>, access: Access, request: Request) -> Res
     let (bucket, settings) = body.check(format!("{origin}{SUBSCRIPTIONS}{name}/callback"))?;
     let service = authorize(&access, Operation::ReconfigureBasin, &bucket)?;
     authorize_wakes(&access, &settings)?;
-    let key_id = service.webhook_keys().await?.current_id();
-    let create = Box::pin(service.subscribe(&bucket, &name, settings, None));
+    let key_id = service.subscriptions().webhook_keys().await?.current_id();
+    let create = Box::pin(service.subscriptions().manage().subscribe(&bucket, &name, settings, None));
     let (status, provision) = audit(&access, "create-subscription", &bucket, &name).run(create).await?;
     let code = if provision == Provision::Created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(present(code, &status, &origin, &key_id))
@@ -103,7 +103,10 @@ async fn create(State(api): State<Api>, access: Access, request: Request) -> Res
 
 async fn show(State(api): State<Api>, access: Access, uri: Uri, headers: HeaderMap) -> Result<Response> {
     let (service, doc) = find(&api, &access, Operation::GetBasinConfig, &uri).await?;
-    let (status, keys) = (service.subscription_status(doc).await?, service.webhook_keys().await?);
+    let (status, keys) = (
+        service.subscriptions().manage().subscription_status(doc).await?,
+        service.subscriptions().webhook_keys().await?,
+    );
     Ok(present(StatusCode::OK, &status, &origin(&uri, &headers, api.options.scheme), &keys.current_id()))
 }
 
@@ -112,7 +115,7 @@ async fn remove(State(api): State<Api>, access: Access, uri: Uri) -> Result<Stat
     {
         let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
         audit(&access, "delete-subscription", &container, &name)
-            .run(service.unsubscribe(&container, &name))
+            .run(service.subscriptions().manage().unsubscribe(&container, &name))
             .await?;
     }
     Ok(StatusCode::NO_CONTENT)
@@ -145,7 +148,7 @@ async fn change(
 ) -> Result<StatusCode> {
     authorize_wakes(access, &doc.settings)?;
     let audit = audit(access, "change-subscription", &doc.container, &doc.name);
-    audit.run(Box::pin(service.change_subscription(doc, change))).await?;
+    audit.run(Box::pin(service.subscriptions().manage().change_subscription(doc, change))).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -154,7 +157,7 @@ async fn claim(State(api): State<Api>, access: Access, uri: Uri, request: Reques
     check_length("`worker`", worker.len(), 1..=256)?;
     let (service, doc) = find(&api, &access, Operation::Read, &uri).await?;
     authorize_wakes(&access, &doc.settings)?;
-    let (doc, token) = service.claim_wake(&doc, &worker).await?;
+    let (doc, token) = service.subscriptions().workers().claim_wake(&doc, &worker).await?;
     let claimed = json!({
         "wake_id": doc.progress.wake.as_ref().map(|wake| &wake.id),
         "generation": doc.progress.generation,

@@ -6,17 +6,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::service::Service;
+use crate::service::context::Context;
 use crate::service::error::{Error, Result};
-use crate::service::lifecycle::container::Container;
-use crate::storage::cas::{
-    document::load,
-    header::{DocumentHeader, State},
-};
+use crate::service::lifecycle::container::ContainerRecord;
+use crate::storage::cas::document::load;
+use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::key::StreamKind;
 use crate::store::Store;
-use crate::types::config::{BasinConfig, Protection, StorageClass, StreamConfig};
+use crate::types::config::{BasinConfig, StorageClass, StreamConfig};
 use crate::types::display::duration;
 use crate::types::name::{BasinName, ContainerName, StreamName};
 use crate::types::record::AppendInput;
@@ -42,11 +40,11 @@ pub(crate) enum Removal {
 
 impl Removal {
     /// Fails if this record of a container is protected.
-    pub(crate) fn check<C: Container>(self, record: &C, name: &C::Id) -> Result<()> {
+    pub(crate) fn check<C: ContainerRecord>(self, record: &C, name: &C::Id) -> Result<()> {
         self.refuse(record.header(), if C::KIND == StreamKind::S2 { "basin" } else { "bucket" }, name)
     }
 
-    /// The same for the header of a record.
+    /// Fails if this header of a container record is protected.
     pub(crate) fn check_header(self, header: &DocumentHeader, name: &ContainerName) -> Result<()> {
         self.refuse(header, name.kind(), name.as_str())
     }
@@ -59,7 +57,7 @@ impl Removal {
     }
 
     /// Fails if a container is protected, by a request sent now.
-    pub(crate) async fn check_now<C: Container>(self, store: &dyn Store, name: &C::Id) -> Result<()> {
+    pub(crate) async fn check_now<C: ContainerRecord>(self, store: &dyn Store, name: &C::Id) -> Result<()> {
         load::<C>(store, name).await?.map_or(Ok(()), |found| self.check(&found.doc, name))
     }
 }
@@ -82,7 +80,7 @@ pub(crate) fn check_stream_config(basin: &BasinRecord, old: StreamConfig, new: S
     removal.map_or(Ok(()), |removal| removal.check(basin, &basin.name))
 }
 
-/// The same for the defaults of new streams.
+/// Fails if a basin is protected, and its new defaults for streams remove anything sooner than the old ones.
 pub(crate) fn check_basin_config(basin: &BasinRecord, new: BasinConfig) -> Result<()> {
     let defaults = |config: BasinConfig| config.default_stream_config.resolve(StorageClass::default());
     check_stream_config(basin, defaults(basin.config), defaults(new))
@@ -107,8 +105,8 @@ pub(crate) struct SessionGuard {
 }
 
 impl SessionGuard {
-    pub(crate) fn new(service: &Service, basin: &BasinName) -> Arc<Self> {
-        let store = service.engine.store().clone();
+    pub(crate) fn new(context: &Context, basin: &BasinName) -> Arc<Self> {
+        let store = context.engine.store().clone();
         Arc::new(Self { store, basin: basin.clone(), has_refused: AtomicBool::new(false) })
     }
 
@@ -124,22 +122,5 @@ impl SessionGuard {
             return Err(Error::session_ended());
         }
         checked
-    }
-}
-
-impl Service {
-    /// Returns the protection of a basin.
-    pub(crate) async fn basin_protection(&self, name: &BasinName) -> Result<Protection> {
-        Ok(Protection { protected: self.open_container::<BasinRecord>(name).await?.header.is_protected() })
-    }
-
-    /// Protects a basin, or lifts its protection.
-    pub(crate) async fn set_basin_protection(&self, name: &BasinName, wanted: Protection) -> Result<()> {
-        let changed = self.change_container(name, |current: Option<&BasinRecord>| {
-            let next = BasinRecord::check_open(current.cloned(), name)?.next(State::Live);
-            let differs = next.header.is_protected() != wanted.protected;
-            Ok(differs.then_some(BasinRecord { header: next.header.with_protection(wanted), ..next }))
-        });
-        changed.await.map(drop)
     }
 }

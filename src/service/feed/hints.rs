@@ -1,6 +1,6 @@
-//! What leads a collection to a stream: its markers, and its entries in journals.
+//! The markers and journal entries that show a stream has changed.
 
-use crate::service::Result;
+use crate::service::error::Result;
 use crate::service::feed::Feed;
 use crate::storage::feed_role::MarkerId;
 use crate::storage::format::feed_marker::{FeedMarker, Marked};
@@ -20,9 +20,9 @@ pub(super) struct ListedMarker {
     pub(super) is_abandoned: bool,
 }
 
-/// The leads to one stream.
+/// The markers and the journal entry which show that one stream may have changes.
 #[derive(Debug, Default)]
-pub(super) struct Leads {
+pub(super) struct ChangeHints {
     /// Oldest first.
     pub(super) markers: Vec<ListedMarker>,
     /// Its newest entry in a journal.
@@ -31,14 +31,14 @@ pub(super) struct Leads {
 
 /// Changes when a stream gets another marker or entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct NewestLead {
+pub(super) struct NewestHint {
     marker: Option<MarkerId>,
     entry: Option<u64>,
 }
 
-impl Leads {
-    pub(super) fn newest(&self) -> NewestLead {
-        NewestLead { marker: self.markers.last().map(|marker| marker.id), entry: self.entry }
+impl ChangeHints {
+    pub(super) fn newest(&self) -> NewestHint {
+        NewestHint { marker: self.markers.last().map(|marker| marker.id), entry: self.entry }
     }
 
     /// The name of a stream whose manifest may be unreadable, if this process or a marker knows it.

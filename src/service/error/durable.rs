@@ -1,8 +1,10 @@
 //! Errors of Durable Streams.
 
+use crate::engine;
+use crate::service::error::Error as ServiceError;
+use crate::types::durable::Unusable;
 use crate::types::durable::{Refusal, Refused};
 use crate::types::{limits::FORK_REFS_BYTES_MAX, name::StreamName, record::Rejection};
-use crate::{engine, service};
 
 /// Result of a call.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -91,7 +93,7 @@ pub enum Error {
     Invalid(String),
     /// An error that every kind of stream has.
     #[error(transparent)]
-    Other(#[from] service::Error),
+    Other(#[from] ServiceError),
 }
 
 impl Error {
@@ -124,7 +126,7 @@ pub(crate) fn stream_error(name: &StreamName, error: engine::Error) -> Error {
     match error {
         engine::Error::NoStream => Error::StreamNotFound(name.to_string()),
         engine::Error::Rejected(Rejection::Refused(Refused { why, tail, is_closed, .. })) => match why {
-            Refusal::Unusable(why) => super::unusable(name, why),
+            Refusal::Unusable(why) => unusable(name, why),
             Refusal::StateMismatch => Error::StateMismatch,
             why => Error::Refused { why, tail, is_closed },
         },
@@ -133,8 +135,16 @@ pub(crate) fn stream_error(name: &StreamName, error: engine::Error) -> Error {
                 "the message at offset {seq_num:016x} cannot be read, because stored data is damaged or missing; \
                  the stream can be read again from offset {resume_at:016x}"
             );
-            Error::Other(service::Error::Storage { message, source })
+            Error::Other(ServiceError::Storage { message, source })
         }
-        error => Error::Other(service::error::stream_error(name, error)),
+        error => Error::Other(super::stream_error(name, error)),
+    }
+}
+
+/// The error for a stream that cannot be used.
+pub(crate) fn unusable(name: &StreamName, why: Unusable) -> Error {
+    match why {
+        Unusable::BeingCreated | Unusable::Expired => Error::StreamNotFound(name.to_string()),
+        Unusable::Deleted => Error::DeletedWithForks(name.to_string()),
     }
 }

@@ -1,5 +1,7 @@
 //! Errors of the service.
 
+pub(super) mod durable;
+
 use std::sync::Arc;
 
 use crate::storage::placement::is_lost;

@@ -1,4 +1,4 @@
-//! Creates basins, buckets and streams with the content that a backup has.
+//! Creates basins, buckets and streams from a backup.
 //!
 //! Each gets a new incarnation, so nothing that is pending for the former one can touch it. A stream appears whole, with one
 //! commit. Its chunks are uploaded before that, but after its catalog entry: from then on, the sweeper removes them only after
@@ -10,7 +10,12 @@ use bytes::Bytes;
 
 use crate::engine::{self, Attempt, ManifestVersion, Stream};
 use crate::runtime::freeze::Stopwatch;
-use crate::service::{Error, Service, lifecycle::container::Container};
+use crate::service::context::Context;
+use crate::service::error::Error;
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::Lifecycle;
+use crate::service::lifecycle::container::Containers;
+use crate::service::lifecycle::create::PendingStream;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::feed_position::returning_member;
@@ -28,26 +33,35 @@ const FIRST_VISIT_MS_MAX: u64 = 30 * DAY_MS;
 /// Slowest upload that is complete before that visit.
 const BYTES_PER_MS_MIN: u64 = 1_000;
 
-impl Service {
+/// Creates basins and buckets from a backup.
+#[derive(Clone, Copy)]
+pub(crate) struct Restore<'a> {
+    pub(super) context: &'a Context,
+    pub(super) containers: &'a Containers,
+    pub(super) lifecycle: &'a Lifecycle,
+    pub(super) feeds: &'a Feeds,
+}
+
+impl Restore<'_> {
     /// Creates a basin like the saved one, unless the name is in use. Yields the basin that has the name.
-    pub(crate) async fn restore_basin(&self, saved: &BasinRecord) -> Result<BasinRecord, Source> {
+    pub(crate) async fn restore_basin(self, saved: &BasinRecord) -> Result<BasinRecord, Source> {
         let incarnation = Incarnation::fresh();
         let entry = key::basin_entry(&saved.name, incarnation);
-        self.store().put(&entry, Bytes::new()).await?;
-        let created = self.change_container(&saved.name, |current: Option<&BasinRecord>| {
+        self.context.store().put(&entry, Bytes::new()).await?;
+        let created = self.containers.change_container(&saved.name, |current: Option<&BasinRecord>| {
             let header = restored_header(current.map(|basin| &basin.header), &saved.header, incarnation);
             Ok::<_, Error>(header.map(|header| BasinRecord { header, ..saved.clone() }))
         });
         let basin = created.await?;
         if basin.header.incarnation != incarnation {
-            self.remove_unused(&entry).await;
+            self.context.remove_unused(&entry).await;
         }
         Ok(basin)
     }
 
-    /// The same for a bucket.
-    pub(crate) async fn restore_bucket(&self, saved: &BucketRecord) -> Result<BucketRecord, Source> {
-        let created = self.change_container(&saved.name, |current: Option<&BucketRecord>| {
+    /// Creates a bucket like the saved one, unless the name is in use. Yields the bucket that has the name.
+    pub(crate) async fn restore_bucket(self, saved: &BucketRecord) -> Result<BucketRecord, Source> {
+        let created = self.containers.change_container(&saved.name, |current: Option<&BucketRecord>| {
             let header =
                 restored_header(current.map(|bucket| &bucket.header), &saved.header, Incarnation::fresh());
             Ok(header.map(|header| BucketRecord { header, ..saved.clone() }))
@@ -68,18 +82,17 @@ fn restored_header(
 
 /// A stream that is listed, and waits for its chunks and its first commit.
 pub(crate) struct Restoration<'a> {
-    service: &'a Service,
-    stream: &'a Stream,
+    restore: Restore<'a>,
     tombstone: Option<Arc<ManifestVersion>>,
-    /// It names all chunks in level 0.
-    pub(crate) manifest: Manifest,
+    /// Its manifest names all chunks in level 0.
+    pub(crate) pending: PendingStream<'a>,
 }
 
 impl<'a> Restoration<'a> {
     /// Writes the due marker and the catalog entry. `current` is the stream as it was just loaded. Yields `None` if the restore must
     /// start over.
     pub(crate) async fn begin(
-        service: &'a Service,
+        restore: Restore<'a>,
         container: &ContainerName,
         stream: &'a Stream,
         current: Option<Arc<ManifestVersion>>,
@@ -89,16 +102,17 @@ impl<'a> Restoration<'a> {
         if tombstone.is_some_and(|current| current.header.state != State::Tombstone) {
             return Ok(None);
         }
-        let (mut manifest, now_ms) = (successor(saved, stream, tombstone), service.now_ms());
+        let (mut manifest, now_ms) = (successor(saved, stream, tombstone), restore.context.now_ms());
         let uploaded_ms = now_ms + DAY_MS + saved.metered_bytes() / BYTES_PER_MS_MIN;
         let visit_ms = next_visit_ms(&manifest, now_ms).min(now_ms + FIRST_VISIT_MS_MAX).max(uploaded_ms);
-        let step = Stopwatch::start(service.engine.clock());
+        let step = Stopwatch::start(restore.context.engine.clock());
         manifest.due = stream.schedule_visit(manifest.header.incarnation, visit_ms).await?;
-        service.remove_entry(stream, tombstone).await?;
+        restore.lifecycle.remove_entry(stream, tombstone).await?;
         if step.is_overdue() {
             return Ok(None);
         }
-        let mut restoration = Self { service, stream, tombstone: current, manifest };
+        let pending = PendingStream::new(restore.lifecycle, stream, manifest);
+        let mut restoration = Self { restore, tombstone: current, pending };
         match restoration.list(container).await {
             Ok(true) if !step.is_overdue() => Ok(Some(restoration)),
             refused => {
@@ -110,64 +124,60 @@ impl<'a> Restoration<'a> {
 
     /// Adds the catalog entry, and then checks that the basin or bucket accepts streams (I-10). Joins its feed.
     async fn list(&mut self, container: &ContainerName) -> Result<bool, Source> {
-        let (service, id) = (self.service, self.stream.identity.container);
         if let Some(note) = self.note() {
             self.put(note, Bytes::new()).await?;
         }
-        self.check_time(self.entry())?;
-        service.store().create(&self.entry(), Bytes::new()).await?;
-        let header = match container {
-            ContainerName::Basin(name) => BasinRecord::accepts_streams(service, name, id).await?,
-            ContainerName::Bucket(name) => BucketRecord::accepts_streams(service, name, id).await?,
+        self.check_time(self.pending.entry_key.clone())?;
+        let (Restore { context, feeds, .. }, pending) = (self.restore, &mut self.pending);
+        context.store().create(&pending.entry_key, Bytes::new()).await?;
+        let is_accepted = match container {
+            ContainerName::Basin(name) => feeds.try_admit::<BasinRecord, Source>(name, pending).await?,
+            ContainerName::Bucket(name) => feeds.try_admit::<BucketRecord, Source>(name, pending).await?,
         };
-        let Some(header) = header else { return Ok(false) };
-        let is_accepted = service.join_at_creation(&header, &mut self.manifest).await?;
-        if let Some(new) = self.manifest.header.membership() {
-            let member = returning_member(&self.manifest, new.feed.clone(), new.created_ms);
-            self.manifest.header.set_feed_role(Some(FeedRole::Member(member)));
+        if let Some(new) = self.pending.manifest.header.membership() {
+            let member = returning_member(&self.pending.manifest, new.feed.clone(), new.created_ms);
+            self.pending.manifest.header.set_feed_role(Some(FeedRole::Member(member)));
         }
         Ok(is_accepted)
     }
 
     /// Uploads a chunk of the saved manifest.
     pub(crate) async fn put_chunk(&self, chunk: Ref, bytes: Bytes) -> Result<(), storage::Error> {
-        let Manifest { hash, header, .. } = &self.manifest;
-        self.put(key::chunk(self.manifest.data_class(), hash, header.incarnation, chunk.id), bytes).await
+        let Manifest { hash, header, .. } = &self.pending.manifest;
+        self.put(key::chunk(self.pending.manifest.data_class(), hash, header.incarnation, chunk.id), bytes)
+            .await
     }
 
     /// Commits the stream, after all chunks were uploaded. Yields `None` if another writer came first.
     pub(crate) async fn commit(mut self) -> engine::Result<Option<Manifest>> {
         let committed = async {
-            self.manifest.levels = self.put_index().await?;
-            self.check_time(key::manifest(&self.manifest.hash))?;
-            self.stream.commit(self.tombstone.as_deref(), &self.manifest, self.service.deadline()).await
+            self.pending.manifest.levels = self.put_index().await?;
+            self.check_time(key::manifest(&self.pending.manifest.hash))?;
+            self.pending
+                .stream
+                .commit(self.tombstone.as_deref(), &self.pending.manifest, self.restore.context.deadline())
+                .await
         };
-        match committed.await {
-            Ok(Attempt::Committed) => {
-                if let Some(note) = self.note() {
-                    self.service.remove_unused(&note).await;
-                }
-                Ok(Some(self.manifest))
-            }
-            // The stream may exist, so its entry must stay.
-            Err(error) if error.is_indefinite() => Err(error.into()),
-            failed => {
-                self.abandon().await;
-                Ok(failed.map(|_| None)?)
-            }
+        let outcome = committed.await;
+        if self.pending.conclude(outcome).await? == Attempt::Conflict {
+            return Ok(None);
         }
+        if let Some(note) = self.note() {
+            self.restore.context.remove_unused(&note).await;
+        }
+        Ok(Some(self.pending.manifest))
     }
 
     /// Removes the catalog entry. The due marker leads the sweeper to the uploads.
     pub(crate) async fn abandon(self) {
-        self.service.remove_unused(&self.entry()).await;
+        self.pending.abandon().await;
     }
 
     /// Moves refs into pages until each level has room for appends.
     async fn put_index(&self) -> Result<Vec<Vec<Ref>>, storage::Error> {
-        let limits = self.service.engine.options().manifest_limits;
-        let (hash, incarnation) = (&self.manifest.hash, self.manifest.header.incarnation);
-        let (mut levels, mut refs, mut level) = (Vec::new(), self.manifest.levels.concat(), 0);
+        let limits = self.restore.context.engine.options().manifest_limits;
+        let (hash, incarnation) = (&self.pending.manifest.hash, self.pending.manifest.header.incarnation);
+        let (mut levels, mut refs, mut level) = (Vec::new(), self.pending.manifest.levels.concat(), 0);
         while refs.len() > limits.refs_max / 2 {
             levels.push(refs.split_off(refs.len() - 1));
             for refs_of_page in std::mem::take(&mut refs).chunks(limits.page_refs_max) {
@@ -184,22 +194,17 @@ impl<'a> Restoration<'a> {
 
     async fn put(&self, key: String, bytes: Bytes) -> Result<(), storage::Error> {
         self.check_time(key.clone())?;
-        self.service.store().put(&key, bytes).await.map(drop).map_err(storage::Error::Store)
+        self.restore.context.store().put(&key, bytes).await.map(drop).map_err(storage::Error::Store)
     }
 
     /// Fails once the marker is due. After its visit, nothing would remove what is written.
     fn check_time(&self, key: String) -> Result<(), storage::Error> {
-        let is_due = key::due_at_ms(&self.manifest.due) <= Some(self.service.now_ms());
+        let is_due = key::due_at_ms(&self.pending.manifest.due) <= Some(self.restore.context.now_ms());
         if is_due { Err(storage::Error::Expired { key }) } else { Ok(()) }
     }
 
-    fn entry(&self) -> String {
-        let identity = &self.stream.identity;
-        key::catalog_entry(identity.container, &self.manifest.catalog_entry(&identity.name))
-    }
-
     fn note(&self) -> Option<String> {
-        key::restore_note(&self.manifest.hash, self.manifest.header.incarnation)
+        key::restore_note(&self.pending.manifest.hash, self.pending.manifest.header.incarnation)
     }
 }
 

@@ -1,0 +1,65 @@
+//! The engine and the settings that all parts of the service use.
+
+use tokio_util::task::TaskTracker;
+
+use crate::engine::Engine;
+use crate::service::error::{Error, Result};
+use crate::storage::cas::backoff::Backoff;
+use crate::storage::key::NEVER_DUE;
+use crate::store::Store;
+use crate::types::config::StorageClass;
+use crate::types::error::describe;
+use crate::types::time::Deadline;
+
+/// What all parts of the service share.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(super) engine: Engine,
+    /// Storage class of streams whose configuration names none.
+    pub(super) default_storage_class: StorageClass,
+    /// Whether streams of class `express` are accepted.
+    pub(super) accepts_express: bool,
+    /// Work that continues after its request: deletions of basins, collections of feeds, writes of usage.
+    pub(super) tasks: TaskTracker,
+}
+
+impl Context {
+    /// Pauses between the attempts of a change, which end at its deadline.
+    pub(crate) fn backoff(&self) -> Backoff {
+        Backoff::new(self.engine.latency().estimate(), self.deadline())
+    }
+
+    /// Removes a due marker or catalog entry that is not needed any more. If that fails, it does no harm.
+    pub(crate) async fn remove_unused(&self, key: &str) {
+        if key != NEVER_DUE
+            && let Err(error) = self.store().delete(key).await
+        {
+            tracing::warn!(
+                error = describe(&error),
+                key,
+                "cannot remove an object that is not needed any more"
+            );
+        }
+    }
+
+    /// Rejects a storage class that this server does not accept.
+    pub(crate) fn check_class(&self, class: Option<StorageClass>) -> Result<()> {
+        if class == Some(StorageClass::Express) && !self.accepts_express {
+            let message = "storage_class `express` is not available here, because there is no express store: use `standard`";
+            return Err(Error::Invalid(message.to_owned()));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn store(&self) -> &dyn Store {
+        &**self.engine.store()
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.engine.clock().now_ms()
+    }
+
+    pub(crate) fn deadline(&self) -> Deadline {
+        Deadline::after(self.engine.options().write_timeout)
+    }
+}

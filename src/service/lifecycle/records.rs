@@ -1,0 +1,100 @@
+//! Differences between the records of basins and those of buckets.
+
+use quick_cache::sync::Cache;
+
+use crate::engine;
+use crate::service::error::{Error, Result, durable, stream_error};
+use crate::service::lifecycle::container::{ContainerRecord, Containers};
+use crate::service::lifecycle::protection::Removal;
+use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::format::basin::BasinRecord;
+use crate::storage::format::bucket::BucketRecord;
+use crate::storage::key::StreamKind;
+use crate::types::id::Incarnation;
+use crate::types::name::{BasinName, BucketName, StreamName};
+
+impl ContainerRecord for BasinRecord {
+    type Error = Error;
+
+    const KIND: StreamKind = StreamKind::S2;
+
+    fn cache(containers: &Containers) -> &Cache<BasinName, Incarnation> {
+        &containers.basins
+    }
+
+    fn check_open(record: Option<Self>, name: &BasinName) -> Result<Self> {
+        match record {
+            Some(basin) if basin.header.state == State::Live => Ok(basin),
+            Some(basin) if basin.header.state == State::Deleting => {
+                Err(Error::BasinDeletionPending(name.to_string()))
+            }
+            _ => Err(Error::BasinNotFound(name.to_string())),
+        }
+    }
+
+    async fn accepts_streams(
+        containers: &Containers,
+        name: &BasinName,
+        incarnation: Incarnation,
+    ) -> Result<Option<DocumentHeader>> {
+        Ok(Some(containers.open_container::<Self>(name).await?.header)
+            .filter(|header| header.incarnation == incarnation))
+    }
+
+    fn stream_error(name: &StreamName, error: engine::Error) -> Error {
+        stream_error(name, error)
+    }
+}
+
+impl ContainerRecord for BucketRecord {
+    type Error = durable::Error;
+
+    const KIND: StreamKind = StreamKind::Durable;
+
+    fn cache(containers: &Containers) -> &Cache<BucketName, Incarnation> {
+        &containers.buckets
+    }
+
+    fn check_open(record: Option<Self>, name: &BucketName) -> durable::Result<Self> {
+        let open = record.filter(|bucket| matches!(bucket.header.state, State::Live | State::Deleting));
+        open.ok_or_else(|| durable::Error::BucketNotFound(name.to_string()))
+    }
+
+    /// Sets a bucket that is being checked for its deletion back to `Live`.
+    async fn accepts_streams(
+        containers: &Containers,
+        name: &BucketName,
+        incarnation: Incarnation,
+    ) -> durable::Result<Option<DocumentHeader>> {
+        match set_bucket_state(containers, name, incarnation, State::Live).await {
+            Ok(bucket) => Ok(Some(bucket.header)),
+            Err(durable::Error::BucketNotFound(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn stream_error(name: &StreamName, error: engine::Error) -> durable::Error {
+        durable::stream_error(name, error)
+    }
+}
+
+/// Moves an incarnation of a bucket into this state, unless it has ended. Yields the record as it is then.
+pub(crate) async fn set_bucket_state(
+    containers: &Containers,
+    name: &BucketName,
+    incarnation: Incarnation,
+    state: State,
+) -> durable::Result<BucketRecord> {
+    let changed = containers.change_container(name, |current: Option<&BucketRecord>| match current {
+        Some(bucket)
+            if bucket.header.incarnation == incarnation && bucket.header.state != State::Tombstone =>
+        {
+            if state != State::Live {
+                Removal::Container.check(bucket, name)?;
+            }
+            Ok((bucket.header.state != state).then(|| bucket.next(state)))
+        }
+        _ => Err(durable::Error::BucketNotFound(name.to_string())),
+    });
+    changed.await
+}
