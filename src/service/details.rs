@@ -1,4 +1,4 @@
-//! Details of streams of both APIs, for people who look at a store.
+//! Details of streams of both APIs, for operators.
 
 use std::sync::Arc;
 

@@ -29,8 +29,7 @@ use crate::types::name::{
 };
 use crate::types::record::{AppendAck, AppendInput, ReadBatch, ReadRequest, StreamPosition};
 use crate::types::secret::PublicKey;
-use crate::types::stream::Page;
-use crate::types::stream::{BasinInfo, ListRequest, ListedBucket, Provision, StreamInfo};
+use crate::types::stream::{BasinInfo, ListRequest, ListedBucket, Page, Provision, StreamInfo};
 use crate::types::time::Deadline;
 use crate::types::usage::{Counter, Interval};
 

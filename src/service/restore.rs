@@ -20,8 +20,9 @@ use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::feed_position::returning_member;
 use crate::storage::format::index::{Page, Ref, Target};
-use crate::storage::format::{backup, basin::BasinRecord, bucket::BucketRecord};
-use crate::storage::format::{expiry::next_visit_ms, manifest::Manifest};
+use crate::storage::format::{
+    backup, basin::BasinRecord, bucket::BucketRecord, expiry::next_visit_ms, manifest::Manifest,
+};
 use crate::storage::{self, key};
 use crate::store::Source;
 use crate::types::id::{Incarnation, ObjectId};
@@ -84,8 +85,7 @@ fn restored_header(
 pub(crate) struct Restoration<'a> {
     restore: Restore<'a>,
     tombstone: Option<Arc<ManifestVersion>>,
-    /// Its manifest names all chunks in level 0.
-    pub(crate) pending: PendingStream<'a>,
+    pending: PendingStream<'a>,
 }
 
 impl<'a> Restoration<'a> {
@@ -139,6 +139,16 @@ impl<'a> Restoration<'a> {
             self.pending.manifest.header.set_feed_role(Some(FeedRole::Member(member)));
         }
         Ok(is_accepted)
+    }
+
+    /// The manifest to commit. It names all chunks in level 0.
+    pub(crate) fn manifest(&self) -> &Manifest {
+        &self.pending.manifest
+    }
+
+    /// The manifest to commit, for replacing refs to damaged chunks.
+    pub(crate) fn manifest_mut(&mut self) -> &mut Manifest {
+        &mut self.pending.manifest
     }
 
     /// Uploads a chunk of the saved manifest.

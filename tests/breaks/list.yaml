@@ -163,17 +163,17 @@
   description: A creation does not check again whether its basin or bucket accepts streams.
   edits:
     - file: src/service/lifecycle/create.rs
-      old: C::accepts_streams(self, container, identity.container).await?
+      old: C::accepts_streams(&self.lifecycle.containers, name, self.stream.identity.container).await
       new: >-
-        crate::storage::cas::document::load::<C>(self.store(), container).await?.map(|found| found.doc.header().clone())
+        Ok(crate::storage::cas::document::load::<C>(self.lifecycle.context.store(), name).await?.map(|found| found.doc.header().clone()))
 
 - name: creation-outlives-basin
   invariant: I-10
   description: The deletion of a basin removes the entry of an unfinished creation without a tombstone.
   edits:
     - file: src/service/s2/delete_basin.rs
-      old: self.resolve_entry(&stream, &entry, 0)
-      new: self.resolve_entry(&stream, &entry, u64::MAX)
+      old: self.lifecycle.resolve_entry(&stream, &entry, 0)
+      new: self.lifecycle.resolve_entry(&stream, &entry, u64::MAX)
 
 - name: bucket-ends-over-any-version
   invariant: I-10
@@ -181,7 +181,7 @@
   edits:
     - file: src/service/durable/buckets.rs
       old: self.replace_bucket(&deleting, State::Tombstone).await?
-      new: self.set_bucket_state(name, incarnation, State::Tombstone).await.map(|_| true)?
+      new: set_bucket_state(self.containers, name, incarnation, State::Tombstone).await.map(|_| true)?
     - *unchecked-commits
 
 - name: chunk-key-from-content
@@ -217,7 +217,7 @@
   description: A creation writes no catalog marker.
   edits:
     - file: src/service/lifecycle/create.rs
-      old: self.catalog_markers.get(&marker).is_none()
+      old: self.lifecycle.catalog_markers.get(&marker).is_none()
       new: 'false'
 
 - name: upload-without-marker
@@ -314,16 +314,16 @@
   description: A creation replaces a tombstone whose catalog entry still exists.
   edits:
     - file: src/service/lifecycle/create.rs
-      old: self.remove_entry(stream, tombstone_doc)
-      new: self.remove_entry(stream, None)
+      old: self.lifecycle.remove_entry(self.stream, tombstone.map(|tombstone| &tombstone.doc))
+      new: self.lifecycle.remove_entry(self.stream, tombstone.and(None))
 
 - name: entry-sent-twice
   invariant: I-20
   description: A catalog entry is sent again after an error, so a late copy can follow the deletion.
   edits:
     - file: src/service/lifecycle/create.rs
-      old: store.create(&entry_key, Bytes::new())
-      new: store.put(&entry_key, Bytes::new())
+      old: store.create(&self.entry_key, Bytes::new())
+      new: store.put(&self.entry_key, Bytes::new())
 
 - name: journal-after-manifest
   invariant: I-21

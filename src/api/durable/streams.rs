@@ -188,13 +188,7 @@ pub(crate) async fn delete(
 ) -> Result<Response> {
     let (service, stream) = authorize(&access, &[Operation::DeleteStream], stream)?;
     let audit = Audit::stream(&access, Operation::DeleteStream, &stream.bucket, &stream.name);
-    audit
-        .run(
-            service
-                .durable()
-                .deletion()
-                .delete_durable_if(&stream, &precondition::of_deletion(&uri, &headers)?),
-        )
-        .await?;
+    let condition = precondition::of_deletion(&uri, &headers)?;
+    audit.run(service.durable().deletion().delete_durable_if(&stream, &condition)).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }

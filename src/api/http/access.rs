@@ -56,7 +56,7 @@ impl Protected {
         self.all.check_store().await
     }
 
-    /// The same by new requests, for another server.
+    /// Checks the stores by new requests, for another server.
     pub(crate) async fn check_stores_now(&self) -> service::Result<()> {
         self.all.readiness().check_stores_now().await
     }

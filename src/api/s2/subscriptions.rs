@@ -120,11 +120,8 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
 async fn show(access: Access, uri: Uri) -> Result<Response> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;
-    let status = service
-        .subscriptions()
-        .manage()
-        .subscription_status(service.subscriptions().manage().subscription(&container, &name).await?)
-        .await?;
+    let manage = service.subscriptions().manage();
+    let status = manage.subscription_status(manage.subscription(&container, &name).await?).await?;
     Ok(respond::json(StatusCode::OK, &describe(&status)))
 }
 

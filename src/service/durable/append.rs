@@ -1,4 +1,4 @@
-//! Appends to a Durable Stream: messages, closing, producer and `Stream-Seq` in one commit.
+//! Appends to a Durable Stream and closes it, in one commit.
 
 use std::sync::Arc;
 

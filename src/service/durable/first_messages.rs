@@ -1,4 +1,4 @@
-//! First content of a Durable Stream: messages of the request, after those of the source of a fork.
+//! The first content of a new Durable Stream or fork.
 
 use std::sync::Arc;
 

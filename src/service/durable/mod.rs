@@ -1,4 +1,4 @@
-//! Durable Streams: streams with a content type, an end, a lifetime and producers, in buckets of their own.
+//! Durable Streams: streams with a content type, a lifetime and producers.
 //!
 //! They share the engine and the lifecycle with S2 streams. What they keep beside their records is their durable state,
 //! which is committed together with the records.
@@ -8,7 +8,6 @@ mod buckets;
 mod create;
 mod create_request;
 mod delete;
-
 mod first_messages;
 mod forks;
 mod messages;

@@ -1,4 +1,4 @@
-//! Reads of a Durable Stream: messages from an offset on, and waiting for more.
+//! Reads the messages of a Durable Stream, and waits for more.
 
 use std::time::Duration;
 

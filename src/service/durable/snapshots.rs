@@ -1,4 +1,4 @@
-//! Snapshots: an object that an application makes of the first messages, and that replaces them.
+//! Snapshots: objects that replace the first messages of a stream.
 
 use bytes::Bytes;
 

@@ -2,8 +2,7 @@
 
 use crate::engine;
 use crate::service::error::Error as ServiceError;
-use crate::types::durable::Unusable;
-use crate::types::durable::{Refusal, Refused};
+use crate::types::durable::{Refusal, Refused, Unusable};
 use crate::types::{limits::FORK_REFS_BYTES_MAX, name::StreamName, record::Rejection};
 
 /// Result of a call.

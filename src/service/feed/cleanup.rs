@@ -1,4 +1,4 @@
-//! Saves collected positions in the manifests of their streams, and removes markers (I-24, I-27).
+//! Saves collected positions in manifests, and removes markers (I-24, I-27).
 
 use std::sync::Arc;
 

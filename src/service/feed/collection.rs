@@ -1,4 +1,4 @@
-//! One collection: appends to the feed all changes that arrived before its cutoff.
+//! One collection: appends all changes before a cutoff to the feed.
 //!
 //! It works in steps of one append, each with the streams whose changes are the oldest. It remembers of every other stream
 //! only a time before which nothing is left. That stays true whatever other collectors do.
@@ -19,8 +19,7 @@ use crate::service::feed::merge::Change;
 use crate::service::feed::obstacles::{Obstacle, Subject};
 use crate::service::feed::step::Step;
 use crate::storage::format::{feed_marker::Marked, manifest::Manifest};
-use crate::store::Pages;
-use crate::store::{ListQuery, Listed};
+use crate::store::{ListQuery, Listed, Pages};
 use crate::types::id::StreamHash;
 use crate::types::record::{AppendInput, Rejection};
 

@@ -1,4 +1,4 @@
-//! Runs the collections of one feed, one after the other, for all requests of a process.
+//! Runs the collections of one feed, one after the other.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

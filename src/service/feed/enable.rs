@@ -23,8 +23,7 @@ use crate::storage::format::{
     manifest::Manifest,
 };
 use crate::storage::key::{self, CatalogEntry, StreamKind};
-use crate::store::ListQuery;
-use crate::store::Purpose;
+use crate::store::{ListQuery, Purpose};
 use crate::types::config::{
     RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer, TimestampingMode,
 };

@@ -1,4 +1,4 @@
-//! The journals of a collection: which of their streams may have changes left, and how far they are collected.
+//! Tracks how far a feed has collected each journal.
 
 use std::collections::{BTreeSet, HashMap};
 

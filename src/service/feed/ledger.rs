@@ -1,4 +1,4 @@
-//! What a feed has collected already: its checkpoint, updated by the later events (I-25).
+//! The positions that a feed has collected (I-25).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

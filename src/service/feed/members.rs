@@ -1,7 +1,6 @@
 //! Streams join a feed and leave it.
 
-use futures::FutureExt;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use crate::engine::{self, Attempt, ManifestVersion, Stream};
 use crate::service::context::Context;

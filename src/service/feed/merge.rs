@@ -1,4 +1,4 @@
-//! Merges the changes of several streams by arrival time, within the size of one append (*pure*).
+//! Merges the changes of several streams by arrival time (*pure*).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Feeds: one ordered stream with the changes of all streams of a basin or bucket.
+//! Feeds: all changes of a basin or bucket in one stream.
 //!
 //! The engine writes a marker before it changes a stream. A process that reads the feed first *collects*: it lists the
 //! markers, reads their streams, and appends the changes to the feed. `docs/design/feeds.md` has the rules.
@@ -47,8 +47,7 @@ pub(crate) use filter::{Notice, Scanned, Selection};
 pub(crate) use reading::FeedReading;
 pub(crate) use view::View;
 
-use crate::engine::Attempt;
-use crate::engine::{self, Engine, ManifestVersion, Stream};
+use crate::engine::{self, Attempt, Engine, ManifestVersion, Stream};
 use crate::runtime::memory::Share;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, Unfinished, durable, stream_error};
@@ -72,8 +71,7 @@ use crate::storage::format::{
 };
 use crate::storage::key::StreamKind;
 use crate::store::Store;
-use crate::types::feed::FeedConfig;
-use crate::types::feed::FeedState;
+use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::id::Incarnation;
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::record::ReadLimits;

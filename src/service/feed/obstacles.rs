@@ -1,4 +1,4 @@
-//! What keeps changes out of a feed, and what the operator can do about it.
+//! Failures that keep changes out of a feed, and their remedies.
 //!
 //! Damage lasts, so the feed goes on without that stream or journal, and tries it again with back-off. Every other failure may
 //! end at any moment. It blocks all later changes, so that they keep their order.
@@ -146,7 +146,7 @@ impl Obstacle {
         }
     }
 
-    /// The same error for one caller.
+    /// Rewrites the message of an error, so that it names streams only if the caller may see them.
     pub(super) fn reword(mut error: Error, naming: Naming) -> Error {
         if let Error::Unavailable { message, source } | Error::Storage { message, source } = &mut error
             && let Some(obstacle) = source.downcast_ref::<Self>()

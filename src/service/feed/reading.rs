@@ -1,4 +1,4 @@
-//! Collects for a reader of a feed, so that the end it reports includes all earlier changes.
+//! Collects changes for a reader before it reports a feed's end.
 //!
 //! A reader needs a collection only for the end. It gets stored events even if collecting is slow or fails.
 

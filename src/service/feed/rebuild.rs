@@ -1,4 +1,4 @@
-//! Builds a feed again from its streams, after a restore or the loss of its events.
+//! Rebuilds a feed from its streams after a restore or loss.
 //!
 //! The former feed may have had any number of events that are gone. If the new one used their sequence numbers, a reader with a
 //! stored position would skip events. So it begins above all of them, where that reader finds its position expired.

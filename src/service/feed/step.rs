@@ -1,4 +1,4 @@
-//! Reads the streams of one step of a collection, and merges their changes.
+//! Reads and merges the changes for one step of a collection.
 //!
 //! It first loads all manifests. They tell how many records wait in chunks, so that a step can grow with them, and each
 //! stream can load its share of the step at once.

@@ -1,4 +1,4 @@
-//! The sweeper's work on feeds: collect without readers, finish what was interrupted, release old events.
+//! The sweeper's work on feeds: collect, finish changes, release old events.
 
 use std::time::Duration;
 

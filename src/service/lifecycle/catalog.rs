@@ -3,8 +3,7 @@
 use crate::service::context::Context;
 use crate::service::error::Result;
 use crate::storage::key::{self, CatalogEntry};
-use crate::store::ListQuery;
-use crate::store::Pages;
+use crate::store::{ListQuery, Pages};
 use crate::types::id::Incarnation;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::StreamNamePart;

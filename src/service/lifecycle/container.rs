@@ -18,8 +18,7 @@ use crate::storage::cas::header::{Document, DocumentHeader};
 use crate::storage::format::identity::Identity;
 use crate::storage::key::StreamKind;
 use crate::types::id::Incarnation;
-use crate::types::name::StreamName;
-use crate::types::name::{BasinName, BucketName, ContainerName};
+use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 use crate::types::usage::Counter;
 
 /// Basins whose incarnations are cached, and as many buckets.

@@ -1,4 +1,4 @@
-//! Encrypts records before they are appended, and decrypts them after they were read (*pure*).
+//! Encrypts records for appends, and decrypts them for reads (*pure*).
 //!
 //! The key of a stream is derived from the client's key and the incarnation of the stream. So a record cannot be moved to
 //! another stream, and clients may use one key for many streams without using up its random nonces.

@@ -1,4 +1,4 @@
-//! Streams of a basin: list, create, ensure, read and change their configuration, delete.
+//! Lists, creates, configures and deletes the streams of a basin.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Subscriptions: calls a receiver, or wakes a worker, when the feed of a basin or bucket has new events.
+//! Subscriptions: deliver the new events of feeds to receivers and workers.
 //!
 //! `docs/design/subscriptions.md` has the rules.
 //!

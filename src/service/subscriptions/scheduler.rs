@@ -1,4 +1,4 @@
-//! Collects the feed of one basin or bucket, and runs the senders of its subscriptions.
+//! Collects one feed, and runs the senders of its subscriptions.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -68,9 +68,9 @@ impl Schedulers {
 /// It begins after [`Subscriptions::set_webhooks`].
 pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watch::Receiver<bool>) {
     tokio::select! {
-    biased;
-    _ = subscriptions.shared.webhooks.wait() => {}
-    _ = stop.wait_for(|stop| *stop) => return,
+        biased;
+        _ = subscriptions.shared.webhooks.wait() => {}
+        _ = stop.wait_for(|stop| *stop) => return,
     }
     let requests = Arc::new(Requests::default());
     subscriptions.set_delivery_queue(requests.clone());

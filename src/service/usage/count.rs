@@ -1,4 +1,4 @@
-//! Counts what a basin or bucket contains, by the manifests of its streams.
+//! Counts the streams and bytes of a basin or bucket.
 
 use futures::StreamExt;
 

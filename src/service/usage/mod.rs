@@ -1,4 +1,4 @@
-//! Usage: what processes count for metrics, and the two streams in which Leat keeps it.
+//! Usage figures for metrics, and the two streams that store them.
 //!
 //! | file | content |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Sums up each hour of the stream `minutes` in one record of the stream `hours`.
+//! Sums up the stream `minutes` into the stream `hours`.
 //!
 //! The record says where the next one continues, and expects to be the next record of the stream. So it may be made by any
 //! number of sweepers, and each hour counts once.

@@ -127,22 +127,14 @@ impl Restorer {
                 return Box::pin(self.compare(job, &stream, &live.doc)).await;
             }
             if self.mode == Mode::Apply {
-                self.target
-                    .durable()
-                    .deletion()
-                    .end_if_unusable(&stream, live, 0)
-                    .await
-                    .map_err(|e| Error::Creation(e.into()))?;
+                let ended = self.target.durable().deletion().end_if_unusable(&stream, live, 0).await;
+                ended.map_err(|e| Error::Creation(e.into()))?;
                 found = stream.known();
             }
         }
         if self.mode == Mode::Apply && found.as_ref().is_some_and(|of| of.doc.header.state == State::Deleting)
         {
-            self.target
-                .feeds()
-                .settle_in_feed(&stream)
-                .await
-                .map_err(|error| Error::Creation(error.into()))?;
+            self.target.feeds().settle_in_feed(&stream).await.map_err(|e| Error::Creation(e.into()))?;
             found = stream.known();
         }
         let blocked = |why: &str| Ok(Some(Outcome::Blocked(why.to_owned())));
@@ -180,7 +172,7 @@ impl Restorer {
             }
         };
         replace_objects(
-            &mut restoration.pending.manifest,
+            restoration.manifest_mut(),
             &mended.iter().map(|of| (of.damaged, of.chunk)).collect(),
         );
         let Some(manifest) = restoration.commit().await? else { return Ok(None) };
@@ -264,7 +256,7 @@ impl Restorer {
             let why = "the generation has left the backup during the restore: check the backup, and run the restore again";
             return Err(Error::Refused(why.to_owned()));
         }
-        let Rebuilt { mut chunk, bytes, mut lost } = rebuild(&restoration.pending.manifest, r, slots);
+        let Rebuilt { mut chunk, bytes, mut lost } = rebuild(restoration.manifest(), r, slots);
         let cause = format!("because `{key}` is damaged or missing in the backup");
         if job.saved.log.durable.iter().flat_map(|durable| durable.objects()).any(|of| of.id == r.id) {
             if !lost.is_empty() {
