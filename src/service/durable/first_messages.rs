@@ -1,9 +1,9 @@
-//! First content of a Durable Stream: messages of the request, after those of the source of a fork.
+//! The first content of a new Durable Stream or fork.
 
 use std::sync::Arc;
 
 use crate::engine::{Batch, ManifestVersion, Stream};
-use crate::service::durable::error::{Error, Result, stream_error};
+use crate::service::error::durable::{Error, Result, stream_error};
 use crate::storage::format::record::{RunWriter, encoded_len};
 use crate::storage::format::{durable_state::DurableState, tail::InlineCommit};
 use crate::types::record::{ReadLimits, Record, SequencedRecord};

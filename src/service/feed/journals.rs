@@ -1,9 +1,9 @@
-//! The journals of a collection: which of their streams may have changes left, and how far they are collected.
+//! Tracks how far a feed has collected each journal.
 
 use std::collections::{BTreeSet, HashMap};
 
 use crate::engine::JournalChanges;
-use crate::service::Result;
+use crate::service::error::Result;
 use crate::service::feed::Feed;
 use crate::storage::format::feed_checkpoint::JournalEnd;
 use crate::types::id::{Incarnation, StreamHash};

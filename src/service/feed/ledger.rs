@@ -1,4 +1,4 @@
-//! What a feed has collected already: its checkpoint, updated by the later events (I-25).
+//! The positions that a feed has collected (I-25).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::engine::{self, Arrived, ManifestVersion, Wanted};
+use crate::service::error::{Error, Result};
 use crate::service::feed::Feed;
-use crate::service::{Error, Result};
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::{Versioned, load};
