@@ -1,6 +1,7 @@
 //! Methods that Leat itself no longer calls.
 
 use crate::config::{Config, Invocation, UsageError};
+use crate::storage::format::{journal::Portion, manifest::Manifest};
 use crate::tools::inspect::{Inspector, Report, Result, Verification};
 use crate::tools::progress::Progress;
 use crate::types::name::{ContainerName, StreamName};
@@ -9,6 +10,23 @@ impl Config {
     /// Reads the flags and environment variables of this process. Fails for a command that is no [`Role`](crate::config::Role).
     pub fn from_process() -> std::result::Result<Self, UsageError> {
         Invocation::from_process()?.try_into()
+    }
+}
+
+impl Manifest {
+    /// Whether `next` differs from this version only by one commit in the inline tail.
+    #[must_use]
+    pub fn adds_commit_only(&self, next: &Self) -> bool {
+        next.tail.0.len() == self.tail.0.len() + 1
+            && next.levels == self.levels
+            && next.inbox == self.inbox
+            && next.due == self.due
+            && next.header.feed_role() == self.header.feed_role()
+            && next.config == self.config
+            && next.maintenance == self.maintenance
+            && next.collection_epoch == self.collection_epoch
+            && next.classes_used == self.classes_used
+            && Portion::can_have(&self.log, &next.log)
     }
 }
 

@@ -69,7 +69,7 @@
     - file: src/engine/append/admission.rs
       old: assign_timestamps(log.last_timestamp, self.timestamping, batch, self.now_ms)
       new: assign_timestamps(0, self.timestamping, batch, self.now_ms)
-    - file: src/engine/append/group.rs
+    - file: src/engine/append/group_chunk.rs
       old: base.log.last_timestamp
       new: '0'
     - *unchecked-commits
@@ -101,7 +101,7 @@
   invariant: I-6
   description: An append does not wait for room in a full inline tail.
   edits:
-    - file: src/engine/append/commit.rs
+    - file: src/engine/append/next_version.rs
       old: tail_bytes > Some(inline_max)
       new: 'false'
     - *unchecked-commits
@@ -110,10 +110,9 @@
   invariant: I-7
   description: A commit answers a tail check that arrived after the commit was sent.
   edits:
-    - file: src/engine/versions/mod.rs
-      function: commit
-      old: self.newest.freshness.answer(sent)
-      new: self.newest.freshness.answer(Ticket::take())
+    - file: src/engine/versions/commit.rs
+      old: newest.freshness.answer(sent)
+      new: newest.freshness.answer(Ticket::take())
 
 - name: tail-from-earlier-load
   invariant: I-7
@@ -279,7 +278,7 @@
   invariant: I-17
   description: A submission whose outcome was lost with its deleted stream is repeated.
   edits:
-    - file: src/engine/append/inbox.rs
+    - file: src/engine/contention/submission.rs
       old: Err(unknown("the stream was deleted before the append was seen to be committed"))
       new: Ok(())
 
@@ -295,7 +294,7 @@
   invariant: I-19
   description: A process commits a stream without releasing it from the journal of another one.
   edits:
-    - file: src/engine/versions/attached.rs
+    - file: src/engine/versions/attachment.rs
       function: release
       old: self.shared.journals.writer_of(attached.journal).is_none()
       new: 'false'
@@ -304,8 +303,8 @@
   invariant: I-19
   description: A server goes on appending to its journal after a commit of the manifest whose outcome is unknown.
   edits:
-    - file: src/engine/versions/attached.rs
-      function: route
+    - file: src/engine/versions/attachment.rs
+      function: destination
       old: self.leave()
       new: ()
 
@@ -337,11 +336,11 @@
   invariant: I-22
   description: The sweeper removes the releases and the end of a journal, so its idle server appends into the gap.
   edits:
-    - file: src/engine/versions/journal/settle.rs
+    - file: src/engine/stream/settle.rs
       old: '*number < last'
       new: '*number != last'
     - &releases-removed
-      file: src/engine/versions/journal/settle.rs
+      file: src/engine/stream/settle.rs
       old: Entry::may_be_release(id, log.written_ms(), size)
       new: 'false'
 
@@ -365,7 +364,7 @@
   invariant: I-24
   description: A commit to a journal leaves no marker for its feed.
   edits:
-    - file: src/engine/versions/attached.rs
+    - file: src/engine/versions/attachment.rs
       old: writer.feeds.mark(&*shared.store, writer.log.id, next).await
       new: Ok(())
 
@@ -511,7 +510,7 @@
   description: The streams of a journal without any object are read without their newest records.
   test: *damage
   edits:
-    - file: src/engine/versions/journal/log.rs
+    - file: src/engine/journal/log.rs
       old: known.role == Role::Reader
       function: load_index
       new: 'false'

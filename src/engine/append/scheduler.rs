@@ -230,3 +230,71 @@ async fn poll_beside<T>(
     })
     .await
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::time::Duration;
+
+    use super::*;
+    use crate::engine::append::Queue;
+    use crate::engine::versions::Versions;
+    use crate::engine::{Engine, Error, JournalOptions, Options, Stream};
+    use crate::storage::format::{identity::Identity, manifest::Manifest};
+    use crate::storage::key::{CatalogEntry, StreamKind};
+    use crate::types::name::StreamName;
+    use crate::types::record::{AppendInput, Record};
+    use crate::types::time::Clock;
+
+    /// A stream whose writer panics once the flag is set.
+    struct Panicking(Arc<Stream>, AtomicBool);
+
+    impl Writable for Panicking {
+        fn versions(&self) -> &Versions {
+            assert!(!self.1.load(Ordering::SeqCst), "the writer fails on purpose");
+            self.0.versions()
+        }
+
+        fn queue(&self) -> &Queue {
+            self.0.queue()
+        }
+    }
+
+    fn batch() -> Arc<AppendInput> {
+        AppendInput::new(vec![Record::new("r")], None, None).unwrap().into()
+    }
+
+    async fn stream_in_journal(engine: &Engine, name: &str) -> Arc<Stream> {
+        let name = StreamName::try_from(name).unwrap();
+        let identity = Identity { kind: StreamKind::S2, container: Incarnation::fresh(), name: name.clone() };
+        let entry = CatalogEntry { name, created_at_ms: 0, incarnation: Incarnation::fresh(), cipher: None };
+        let stream = engine.stream(&identity);
+        let first = Manifest::new(&identity, None, &entry, "due".to_owned());
+        stream.commit(None, &first, engine.shared.deadline()).await.unwrap();
+        for _ in 0..4 {
+            stream.append(batch(), None).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(stream.versions().own_journal().is_some());
+        stream
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_panic_of_one_writer_leaves_the_others_and_their_journal_at_work() {
+        let journal = Some(JournalOptions { appends_min: 0, ..JournalOptions::default() });
+        let engine =
+            Engine::new(crate::store::memory(), Clock::system(), Options { journal, ..Options::default() });
+        let (failing, other) = (stream_in_journal(&engine, "a").await, stream_in_journal(&engine, "b").await);
+        let journal = other.versions().own_journal().unwrap();
+
+        let lost = failing.queue().push(batch(), None, None, engine.shared.deadline()).unwrap();
+        let panicking = Arc::new(Panicking(failing.clone(), AtomicBool::new(false)));
+        engine.shared.scheduler.write_in_background(&panicking);
+        panicking.1.store(true, Ordering::SeqCst);
+
+        assert_eq!(other.append(batch(), None).await.unwrap().start.seq_num, 4);
+        assert!(matches!(lost.outcome().await, Err(Error::Indefinite { .. })));
+        assert!(journal.is_open());
+        assert_eq!(failing.append(batch(), None).await.unwrap().start.seq_num, 4);
+    }
+}

@@ -104,6 +104,10 @@ const LOGS_REQUESTS: &str = "lambda_runtime";
 const MOVED_MODULES: &[(&str, &str)] = &[
     ("leat::backup", "leat::tools::backup"),
     ("leat::cpu", "leat::runtime::cpu"),
+    ("leat::engine::append::combine", "leat::engine::contention"),
+    ("leat::engine::append::inbox", "leat::engine::contention"),
+    ("leat::engine::versions::journal", "leat::engine::journal"),
+    ("leat::engine::versions::places", "leat::engine::places"),
     ("leat::freeze", "leat::runtime::freeze"),
     ("leat::inspect", "leat::tools::inspect"),
     ("leat::memory", "leat::runtime::memory"),

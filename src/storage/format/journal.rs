@@ -140,22 +140,6 @@ impl Manifest {
         next.log.pending_trims.retain(|trim| trim.to > trim_point);
         Ok(next)
     }
-
-    /// Whether `next` differs from this version only by one commit in the inline tail, so that it can be committed to a
-    /// journal.
-    #[must_use]
-    pub fn adds_commit_only(&self, next: &Self) -> bool {
-        next.tail.0.len() == self.tail.0.len() + 1
-            && next.levels == self.levels
-            && next.inbox == self.inbox
-            && next.due == self.due
-            && next.header.feed_role() == self.header.feed_role()
-            && next.config == self.config
-            && next.maintenance == self.maintenance
-            && next.collection_epoch == self.collection_epoch
-            && next.classes_used == self.classes_used
-            && Portion::can_have(&self.log, &next.log)
-    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
