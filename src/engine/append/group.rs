@@ -275,7 +275,7 @@ mod tests {
     use crate::storage::key::{CatalogEntry, StreamKind};
     use crate::store::memory;
     use crate::types::name::StreamName;
-    use crate::types::record::Record;
+    use crate::types::record::{AppendInput, Record};
     use crate::types::time::Clock;
 
     fn input(body: &'static str) -> AppendInput {
