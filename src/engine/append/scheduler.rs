@@ -163,13 +163,7 @@ impl Scheduler {
                 continue;
             }
             let collecting = poll_beside(&mut committing, self.wait_for_start(&journal, &arrived)).await;
-            for writer in self.take_waiting(id) {
-                match writer.has_large_group() {
-                    // The other streams should not wait while its chunk is encoded.
-                    true => self.schedule(Some(Ready::Now(writer))),
-                    false => committing.push(self.commit_once(writer)),
-                }
-            }
+            committing.extend(self.take_waiting(id).into_iter().map(|writer| self.commit_once(writer)));
             // Each writer runs until it waits, usually for this entry.
             poll_beside(&mut committing, ready(())).await;
             drop(collecting);
@@ -194,8 +188,12 @@ impl Scheduler {
 
     /// Commits one group of a writer that shares its task with others.
     async fn commit_once(self: &Arc<Self>, writer: Writer) {
+        let commit = async {
+            // The other streams should not wait while a chunk is encoded.
+            if writer.has_large_group() { Some(Ready::Now(writer)) } else { writer.commit_next().await }
+        };
         // Many writers would use up the budget of the task. A panic ends one writer only.
-        let ready = AssertUnwindSafe(unconstrained(writer.commit_next())).catch_unwind().await;
+        let ready = AssertUnwindSafe(unconstrained(commit)).catch_unwind().await;
         self.schedule(ready.unwrap_or_default());
     }
 
