@@ -335,10 +335,6 @@ fn memory(id: u32) -> (u64, u64) {
 
 #[tokio::test]
 async fn bodies_with_too_many_tiny_parts_are_refused_with_little_memory() {
-    let server = ServerOptions::on("memory:").start();
-    let client = Client::with_basin_on(&server, "tiny-parts").await;
-    client.stream("s").await;
-    let (before, _) = memory(server.id());
     let repeated = |head: &str, part: &str, tail: &str| {
         let count = (BODY_BYTES_MAX - head.len() - tail.len()) / part.len() - 1;
         let mut body = head.to_owned();
@@ -363,6 +359,11 @@ async fn bodies_with_too_many_tiny_parts_are_refused_with_little_memory() {
         (proto, headers_proto, 256),
     ];
     for (kind, body, more_mib_max) in &cases {
+        // A server of its own: whether the allocator has returned the memory of the last case is a matter of time.
+        let server = ServerOptions::on("memory:").start();
+        let client = Client::with_basin_on(&server, "tiny-parts").await;
+        client.stream("s").await;
+        let (before, _) = memory(server.id());
         let calls = (0..2).map(|_| {
             let call = client.post(&records("s")).header("content-type", kind);
             call.header("content-encoding", "zstd").body(zstd(body)).send()
@@ -374,6 +375,6 @@ async fn bodies_with_too_many_tiny_parts_are_refused_with_little_memory() {
         let (now, peak) = memory(server.id());
         println!("{kind}, {} bytes: {before} MiB before, {now} MiB after, at most {peak} MiB", body.len());
         assert!(peak < before + more_mib_max, "from {before} MiB to {peak} MiB");
+        assert_eq!(client.tail("s").await, 0);
     }
-    assert_eq!(client.tail("s").await, 0);
 }
