@@ -61,9 +61,13 @@ pub use service::{Error, Result};
 pub use types::{
     config::{BasinConfig, RetentionPolicy, StorageClass, StreamConfigLayer, TimestampingMode},
     encryption::Cipher,
+    event::{
+        Appended, Condition, Declined, Direction, EventRead, History, IndexStatus, NewEvent, StoredEvent,
+    },
     feed::{EventKind, FeedConfig, FeedEvent, FeedFilter, FeedInfo, FeedState},
     id::Incarnation,
     name::StreamName,
+    query::{Query, QueryItem},
     record::{AppendAck, Header, Record, SequencedRecord, StreamPosition},
 };
 

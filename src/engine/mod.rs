@@ -8,6 +8,7 @@
 //! | `stream/` | the handle of a stream, its readers and followers, and the handles in memory |
 //! | `append/` | group commit: queue, writer, admission of batches, the next manifest |
 //! | `contention/` | one commit for many processes: the inbox, and when to use it |
+//! | `query/` | the event index: its segments, and searches |
 //! | `read/` | the records of a version: locate, fetch, decode |
 //! | `versions/` | the one place that loads and commits a stream |
 //! | `journal/` | one PUT for many streams |
@@ -27,6 +28,7 @@ mod journal;
 mod objects;
 mod options;
 mod places;
+mod query;
 mod read;
 mod stream;
 mod usage;
@@ -44,9 +46,12 @@ pub use error::{Error, Result};
 pub(crate) use journal::JournalChanges;
 pub use journal::{JournalOptions, JournalSummary};
 pub use options::Options;
+pub(crate) use query::{Limit, SegmentFault};
 pub(crate) use read::held::{Arrived, Wanted};
 pub use read::records::Batch;
 pub use stream::Stream;
+pub(crate) use stream::events::{Events, Page};
+pub(crate) use stream::index::StreamIndex;
 pub use stream::reader::Reader;
 pub use stream::settle::Settled;
 pub use usage::meter::Meter;
@@ -56,6 +61,7 @@ use crate::engine::append::Scheduler;
 use crate::engine::journal::Journals;
 use crate::engine::objects::cache::ObjectCache;
 use crate::engine::places::Places;
+use crate::engine::query::Indexer;
 use crate::engine::stream::registry::{InUse, Registry};
 use crate::engine::usage::counted_store::CountedStore;
 use crate::engine::usage::meter::ContainerMeter;
@@ -87,6 +93,7 @@ pub(crate) struct Shared {
     objects: Arc<ObjectCache>,
     journals: Arc<Journals>,
     scheduler: Arc<Scheduler>,
+    indexer: Arc<Indexer>,
     /// The container of each commit that adds a change to a feed.
     feed_changes: broadcast::Sender<Incarnation>,
     /// Uploads, pollers, and writers that outlived their callers.
@@ -167,6 +174,7 @@ impl Engine {
             stale_share: Arc::default(),
             objects,
             journals,
+            indexer: Arc::default(),
             scheduler: Arc::new(Scheduler::new(tasks.clone())),
             feed_changes: broadcast::Sender::new(FEED_CHANGES_MAX),
             tasks,

@@ -48,7 +48,7 @@ use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
 use crate::service::readiness::Readiness;
 use crate::service::restore::Restore;
-use crate::service::s2::{BasinDeletion, Basins, CreationRate, Records, Streams};
+use crate::service::s2::{BasinDeletion, Basins, CreationRate, Events, Records, Streams};
 use crate::service::subscriptions::Subscriptions;
 use crate::service::transfer::Transfer;
 use crate::service::usage::{Prices, Usage};
@@ -119,6 +119,7 @@ struct Parts {
     feeds: Feeds,
     streams: Streams,
     records: Records,
+    events: Events,
     durable: DurableStreams,
     subscriptions: Subscriptions,
 }
@@ -141,6 +142,7 @@ impl Service {
             readiness: Arc::new(Readiness::new(context.clone())),
             usage: Arc::new(Usage::new(context.clone(), containers.clone(), usage_interval, prices)),
             basins: Arc::new(Basins::new(context.clone(), containers.clone())),
+            events: Events(streams.clone()),
             records: Records::new(streams.clone(), creations_by_reads),
             subscriptions: Subscriptions::new(&lifecycle, feeds.clone(), durable.clone()),
             context,
@@ -167,6 +169,7 @@ impl Service {
             readiness: own.readiness.clone(),
             usage: own.usage.clone(),
             basins: own.basins.clone(),
+            events: Events(streams.clone()),
             records: own.records.with_streams(streams.clone()),
             subscriptions: own.subscriptions.with_readers(feeds.clone(), durable.clone()),
             feeds,
@@ -252,6 +255,12 @@ impl Service {
     #[must_use]
     pub fn has_express_store(&self) -> bool {
         self.parts.context.engine.options().has_express_store
+    }
+
+    /// The events of S2 streams: appends with conditions, and reads by query.
+    #[must_use]
+    pub fn events(&self) -> &Events {
+        &self.parts.events
     }
 
     pub(crate) fn engine(&self) -> &Engine {

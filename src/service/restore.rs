@@ -17,6 +17,7 @@ use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::PendingStream;
 use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::event_index::EventIndex;
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::feed_position::returning_member;
 use crate::storage::format::index::{Page, Ref, Target};
@@ -226,6 +227,8 @@ fn successor(saved: &Manifest, stream: &Stream, tombstone: Option<&Manifest>) ->
     let Manifest { config, creation_digest, log, tail, levels, .. } = saved.clone();
     let new = Manifest::new(&stream.identity, tombstone, &entry, String::new());
     let mut next = Manifest { config, creation_digest, log, tail, levels, ..new };
+    // A backup has no segments.
+    next.header.set_event_index(saved.header.event_index().map(EventIndex::renewed));
     if saved.cipher.is_some() {
         next.header.set_origin(saved.header.origin());
     }

@@ -32,10 +32,13 @@ pub const FORMAT: u8 = 6;
 /// | 3 | producer page of durable states |
 /// | 4 | outcomes of the inbox in manifests, checksums of footers in refs to chunks |
 /// | 5 | pending trims and visits of the sweeper in manifests |
-/// | 6 | protection of basins and buckets. Only protected records have this version, so the next one is 7 |
+/// | 6 | protection of basins and buckets. Only protected records have this version |
+/// | 7 | the event index in manifests, and conditions on events in submissions. Only those with one have this version |
 pub const WRITER: u8 = 5;
 /// Writer version of protected records. Older processes read them, but can neither change nor delete them.
 pub(crate) const PROTECTED_WRITER: u8 = 6;
+/// Writer version of streams with an event index. Older processes read them, but would append without checking conditions.
+pub(crate) const INDEXED_WRITER: u8 = 7;
 
 const MAGIC: &[u8; 4] = b"LEAT";
 pub(super) const HEADER_BYTES: usize = 12;
@@ -147,7 +150,7 @@ pub fn seal(kind: Kind, payload: &[u8]) -> Bytes {
     build((kind, 1, Place::Main), payload.len(), |out| out.put_slice(payload))
 }
 
-/// Like [`seal`], for a document of a feed. Its kind is a lowercase letter.
+/// Like [`seal`], for a document of a feed or a segment of an event index. Its kind is a lowercase letter.
 pub(crate) fn seal_as(kind: u8, payload: &[u8]) -> Bytes {
     build_with([kind, 1, WRITER, Place::Main as u8], payload.len(), |out| out.put_slice(payload))
 }

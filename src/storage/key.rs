@@ -16,6 +16,7 @@
 //! | `data/<class>/<hh>/<incarnation>/<id>` | chunk: records of a stream |
 //! | `index/<hh>/<incarnation>/<id>` | index page: references to chunks or other pages |
 //! | `index/<hh>/<incarnation>/00…0` | empty; the stream is being restored |
+//! | `index/<hh>/<incarnation>/events/<id>/<size>/<start>-<level>-<shard>` | segment of an event index: the positions of types, tags and ids |
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `due/<slot>/basin-<incarnation>-<nonce>` | due marker of a basin that is being deleted |
 //! | `due/<slot>/journal-<id>-<nonce>` | due marker of a journal |
@@ -127,6 +128,15 @@ pub fn creation_digest(token: &str, config: &[u8]) -> [u8; 16] {
     let mut digest = [0; 16];
     hasher.finalize_xof().fill(&mut digest);
     digest
+}
+
+/// A hash of 64 bits that is the same in every version of the program.
+pub(crate) fn short_hash(parts: &[&[u8]]) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(part);
+    }
+    u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
 /// Data class of a chunk: a key prefix for which a lifecycle rule of the bucket deletes objects by age.

@@ -18,6 +18,7 @@
 pub(crate) mod basin_catalog;
 pub mod cas;
 pub(crate) mod damaged;
+pub(crate) mod event_index;
 pub(crate) mod feed_marking;
 pub(crate) mod feed_role;
 pub(crate) mod folder_guard;

@@ -17,6 +17,7 @@ use futures::{StreamExt, TryStreamExt, future::BoxFuture};
 use crate::storage::format::durable_state::DurableState;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::format::segment_set::SegmentKeys;
 use crate::storage::key::{self, DataClass};
 use crate::store::{Listed, Store, list_all};
 use crate::sweeper::compaction::{CONCURRENT_REQUESTS, UnusedObject, load_page};
@@ -29,7 +30,7 @@ pub(crate) const GRACE_MS: u64 = 60 * 60 * 1_000;
 /// First writer version whose tombstones say whether the stream had index pages.
 const INDEX_USED_SINCE: u8 = 5;
 
-/// Lists all chunks, index pages and submissions of an incarnation. `manifest` is the current manifest of the stream name,
+/// Lists all chunks, index pages, segments and submissions of an incarnation. `manifest` is the current manifest of the stream name,
 /// possibly of a later incarnation.
 pub(crate) async fn list_incarnation(
     store: &dyn Store,
@@ -63,7 +64,7 @@ pub(crate) async fn list_incarnation(
 }
 
 /// Selects the listed objects that are older than the grace period and that this version of the manifest does not refer
-/// to, neither directly nor through index pages.
+/// to, neither directly nor through index pages. Segments count if they belong to a former event index.
 pub(crate) async fn orphans(
     store: &dyn Store,
     manifest: &Manifest,
@@ -81,10 +82,10 @@ pub(crate) async fn orphans(
     for refs in &manifest.levels {
         add_used(store, manifest, refs, &mut used).await?;
     }
-    let unused = listed
-        .iter()
-        .filter(is_old)
-        .filter(|listed| key::object_id(&listed.key).is_some_and(|id| !used.contains(&id)));
+    let unused = listed.iter().filter(is_old).filter(|listed| {
+        key::object_id(&listed.key).is_some_and(|id| !used.contains(&id))
+            || SegmentKeys::is_of_former_index(manifest, &listed.key)
+    });
     Ok(unused.cloned().map(UnusedObject::from).collect())
 }
 

@@ -16,6 +16,7 @@
 
 mod catalog;
 mod compaction;
+mod event_index;
 mod garbage;
 mod plan;
 mod report;

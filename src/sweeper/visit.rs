@@ -5,7 +5,9 @@ use std::sync::Arc;
 use crate::engine::{self, ManifestVersion, Stream, Updated};
 use crate::service::EntryState;
 use crate::storage::cas::header::State;
-use crate::storage::format::expiry::{Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms};
+use crate::storage::format::expiry::{
+    MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
+};
 use crate::storage::format::feed_position::kept_from;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::frame::Place;
@@ -14,6 +16,7 @@ use crate::storage::lost_stream::LostStream;
 use crate::storage::placement::OUTDATED_MS;
 use crate::store::{Store, list_all};
 use crate::sweeper::compaction::{Compaction, UnusedObject};
+use crate::sweeper::event_index::IndexWork;
 use crate::sweeper::garbage::{self, GRACE_MS};
 use crate::sweeper::plan::{Progress, has_late_copies};
 use crate::sweeper::{Error, Result, Sweeper, report::Report};
@@ -280,7 +283,12 @@ impl Sweeper {
             garbage::count(&orphans, report);
             return Ok(Attempt::Finished);
         }
-        let next = self.schedule_next_visit(due, base, progress, !orphans.is_empty());
+        let mut index = IndexWork::default();
+        if base.header.event_index().is_some() {
+            index = Box::pin(IndexWork::run(&due.stream, started_ms)).await.map_err(|e| due.failed(e))?;
+            garbage::remove(&*due.store, &index.unused, report).await?;
+        }
+        let next = self.schedule_next_visit(due, base, (progress, &index), !orphans.is_empty());
         let Some(committed) = next.await? else { return Ok(Attempt::Changed) };
         if !orphans.is_empty() {
             // Writers may have committed some of them before that.
@@ -380,12 +388,13 @@ impl Sweeper {
         &self,
         due: &DueStream,
         base: &Manifest,
-        progress: Progress,
+        (progress, index): (Progress, &IndexWork),
         ends_uploads: bool,
     ) -> Result<Option<Box<Manifest>>> {
         let now_ms = self.clock.now_ms();
         let visited = |now: &Manifest| {
             let mut next = Manifest { maintenance: progress.update(now.maintenance), ..now.next() };
+            index.update(&mut next);
             next.log.settle_trims(now_ms);
             Removable::new(now, now_ms).remove_inline(&mut next);
             next.maintenance.trimmed_to = next.log.trim_point.min(kept_from(now));
@@ -393,10 +402,13 @@ impl Sweeper {
         };
         let newest = due.stream.known();
         let newest = newest.as_ref().map_or(base, |newest| &newest.doc);
-        let mut at_ms = match progress.is_unfinished {
+        let mut at_ms = match progress.is_unfinished || index.is_unfinished {
             true => now_ms,
             false => next_visit_ms(&visited(newest), now_ms),
         };
+        if index.has_merged {
+            at_ms = at_ms.min(now_ms + MERGED_SEGMENTS_MS);
+        }
         if newest.place == Place::Express {
             // This visit moves the stream to the main store. What that leaves behind can be removed later.
             at_ms = at_ms.min(now_ms + OUTDATED_MS + SLACK_MS);

@@ -27,6 +27,17 @@ pub const BATCH_METERED_BYTES_MAX: u64 = 1024 * 1024;
 /// Metered bytes of one record.
 pub const RECORD_METERED_BYTES_MAX: u64 = 1024 * 1024;
 
+/// Longest type, tag or id of an event.
+pub(crate) const TERM_BYTES_MAX: usize = 512;
+/// Tags of one event.
+pub(crate) const EVENT_TAGS_MAX: usize = 100;
+/// Items of one query.
+pub(crate) const QUERY_ITEMS_MAX: usize = 256;
+/// Types, tags and streams in all items of one query.
+pub(crate) const QUERY_TERMS_MAX: usize = 1_024;
+/// Their total size.
+pub(crate) const QUERY_BYTES_MAX: usize = 64 * 1024;
+
 /// Messages in one append to a Durable Stream.
 pub const DURABLE_APPEND_RECORDS_MAX: usize = 100_000;
 /// Total size of the messages in one append to a Durable Stream, and of its request body.

@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`record`] | records, positions, and the requests and results of appends and reads |
+//! | [`event`], [`query`] | events, their conditions and reads; queries |
 //! | [`name`] | names of basins, buckets and streams |
 //! | [`config`] | configuration of streams and basins |
 //! | [`stream`] | listings of basins and streams |
@@ -26,12 +27,14 @@ pub mod display;
 pub mod durable;
 pub mod encryption;
 pub mod error;
+pub mod event;
 pub mod feed;
 pub mod id;
 pub mod limits;
 #[doc(hidden)]
 pub mod machine;
 pub mod name;
+pub mod query;
 pub mod record;
 pub mod sample;
 pub mod secret;

@@ -17,6 +17,7 @@ use crate::types::limits::{
     BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX, DURABLE_APPEND_RECORDS_MAX,
     FENCING_TOKEN_BYTES_MAX, RECORD_METERED_BYTES_MAX,
 };
+use crate::types::query::{Guard, Source, Terms};
 
 /// Header of a record. Names may repeat; their order is kept.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -27,6 +28,13 @@ pub struct Header {
     /// Header value.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
+}
+
+impl Header {
+    /// The terms in the headers of a record, or `None` if it is a command.
+    pub(crate) fn terms(headers: &[Self], source: Source) -> Option<Terms<'_>> {
+        Terms::parse(headers.iter().map(|header| (&*header.name, &*header.value)), source)
+    }
 }
 
 /// Record to append.
@@ -176,6 +184,8 @@ pub struct AppendInput {
     metered_bytes: u64,
     is_encrypted: bool,
     is_for_feed: bool,
+    /// Condition on the events of the stream.
+    pub(crate) guard: Option<Box<Guard>>,
     /// Sequence number that the first record must get.
     pub match_seq_num: Option<u64>,
     /// Must be the current fencing token of the stream; `None` skips the check.
@@ -216,6 +226,7 @@ impl AppendInput {
             match_seq_num,
             fencing_token,
             conditions: None,
+            guard: None,
         })
     }
 
@@ -236,6 +247,7 @@ impl AppendInput {
             match_seq_num,
             fencing_token,
             conditions: None,
+            guard: None,
         }
     }
 
@@ -264,6 +276,7 @@ impl AppendInput {
             match_seq_num: None,
             fencing_token: None,
             conditions,
+            guard: None,
         })
     }
 
@@ -280,6 +293,7 @@ impl AppendInput {
             match_seq_num,
             fencing_token: None,
             conditions: None,
+            guard: None,
         }
     }
 
@@ -299,7 +313,13 @@ impl AppendInput {
             match_seq_num,
             fencing_token: None,
             conditions,
+            guard: None,
         }
+    }
+
+    /// A copy with this guard.
+    pub(crate) fn with_guard(&self, guard: Option<Guard>) -> Self {
+        Self { guard: guard.map(Box::new), ..self.clone() }
     }
 
     pub(crate) fn is_for_feed(&self) -> bool {

@@ -6,27 +6,73 @@
 use crate::engine::Shared;
 use crate::engine::append::admission::{Admission, Admitted};
 use crate::engine::append::group::BatchGroup;
+use crate::engine::append::guards::NewestEvents;
 use crate::engine::append::producers::log_with_producers;
 use crate::engine::error::{Error, Result};
+use crate::engine::read::runs::{RunLoader, Runs};
 use crate::engine::versions::Versions;
 use crate::storage::format::manifest::{LogState, Manifest};
-use crate::types::record::{AppendAck, Rejection};
+use crate::types::event::Direction;
+use crate::types::query::Terms;
+use crate::types::record::{AppendAck, Header, Rejection};
 use crate::types::time::UNCERTAIN_MS_MAX;
+
+/// Loads of a few MiB each, with which a commit reads the records since the searches of its batches.
+const NEWEST_LOADS_MAX: usize = 4;
 
 /// What the conditions of a group are checked against. Some of it may lie in other objects than the manifest.
 pub(super) struct Facts {
     log: LogState,
+    /// The newest records, from the position on up to which the batches were searched.
+    newest: Vec<Runs>,
 }
 
 impl Facts {
     pub(super) async fn load(versions: &Versions, base: &Manifest, group: &BatchGroup) -> Result<Self> {
-        Ok(Self { log: log_with_producers(versions, base, group.conditions()).await? })
+        let log = log_with_producers(versions, base, group.conditions()).await?;
+        let index = base.header.event_index().map(|index| index.id);
+        let searched_to =
+            group.guards().filter(|guard| Some(guard.index) == index).map(|guard| guard.searched_to).min();
+        let newest = match searched_to.filter(|from| *from < base.log.next_seq_num) {
+            Some(from) => Box::pin(load_newest(&versions.shared, base, from)).await,
+            None => Vec::new(),
+        };
+        Ok(Self { log, newest })
     }
 
     /// The facts of a stream that is being created. It has no other objects.
     pub(super) fn of_new_stream(first: &Manifest) -> Self {
-        Self { log: first.log.clone() }
+        Self { log: first.log.clone(), newest: Vec::new() }
     }
+}
+
+/// Loads the records from a position on, newest first. It stops early if they are too many or cannot be loaded: the batches that
+/// need them are then searched again, and all others are not affected.
+async fn load_newest(shared: &Shared, manifest: &Manifest, from: u64) -> Vec<Runs> {
+    let loader = RunLoader { shared, manifest, direction: Direction::Backwards, missing: None };
+    let (mut rest, mut all) = (from.max(manifest.first_held())..manifest.log.next_seq_num, Vec::new());
+    while !rest.is_empty() && all.len() < NEWEST_LOADS_MAX {
+        let Ok(loaded) = loader.load(std::slice::from_ref(&rest)).await else { break };
+        rest.end = loaded.runs.last().map_or(rest.start, |oldest| oldest.positions.start);
+        all.push(loaded);
+    }
+    all
+}
+
+/// The events of these records, which end at the tail.
+fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> NewestEvents<'a> {
+    let (index, tail) = (base.header.event_index().map(|index| index.id), base.log.next_seq_num);
+    let runs = || newest.iter().flat_map(|loaded| &loaded.runs);
+    let from = runs().last().map_or(tail, |oldest| oldest.positions.start.max(wanted_from));
+    let mut events = NewestEvents::new(index, from, tail);
+    let added = runs().rev().try_for_each(|run| {
+        run.for_each(base, &(from..tail), |position, record| {
+            Terms::parse(record.headers(), base.source())
+                .into_iter()
+                .for_each(|terms| events.push(position, terms));
+        })
+    });
+    if added.is_ok() { events } else { NewestEvents::new(index, tail, tail) }
 }
 
 /// Decides which batches this version of the stream accepts.
@@ -35,10 +81,31 @@ pub(super) fn admit(shared: &Shared, base: &Manifest, facts: Facts, group: &Batc
     let mut admission = Admission::new(facts.log, incarnation, base.config.timestamping, group.arrival_ms)
         .with_cipher(base.cipher)
         .with_lifetimes_until(shared.clock.now_ms() + UNCERTAIN_MS_MAX);
+    let searched_to = group.guards().map(|guard| guard.searched_to).min();
+    let mut events = searched_to.map(|from| newest_events(base, &facts.newest, from));
     for batch in &group.batches {
-        match batch.input.is_for_feed() == base.is_feed() {
-            true => admission.admit(&batch.input, batch.session(incarnation)),
-            false => admission.outcomes.push(Err(Rejection::OtherKind)),
+        let next = admission.log.next_seq_num;
+        if batch.input.is_for_feed() != base.is_feed() {
+            admission.outcomes.push(Err(Rejection::OtherKind));
+        } else if batch
+            .input
+            .guard
+            .as_ref()
+            .zip(events.as_ref())
+            .is_some_and(|(guard, events)| !events.permit(guard))
+        {
+            // Its caller searches again, and finds the reason among the committed events.
+            admission.outcomes.push(Err(Rejection::SeqNumMismatch { next }));
+        } else {
+            admission.admit(&batch.input, batch.session(incarnation));
+        }
+        if let Some(events) = &mut events {
+            // Plain appends count, too.
+            for (position, record) in (next..admission.log.next_seq_num).zip(batch.input.records()) {
+                Header::terms(&record.headers, base.source())
+                    .into_iter()
+                    .for_each(|terms| events.push(position, terms));
+            }
         }
     }
     admission

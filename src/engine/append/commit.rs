@@ -16,7 +16,9 @@ use crate::engine::append::route::Route;
 use crate::engine::deadline::{in_time, unless_late};
 use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
+use crate::engine::query::Indexer;
 use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Start, Versions};
+use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::frequent::{BATCHES_OF_COMMITS, RECORDS_OF_COMMITS};
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
@@ -66,6 +68,7 @@ impl Committer<'_> {
             let may_fill = base.doc.place == Place::Main && matches!(route, Route::Owned(_));
             self.memory.roller.start_ahead(versions, &next, may_fill);
         }
+        let indexed = next.header.event_index().map(|_| Stopwatch::start(&shared.clock));
         let change = Change { purpose: Purpose::Append, base: Some(&base), next: &mut next, deadline };
         let attempt = self.prepare_next_during(pin!(lock.commit(change)), &base.doc).await;
         self.memory.has_failed = attempt.is_err();
@@ -78,6 +81,9 @@ impl Committer<'_> {
                 count_commit(shared, &next, admission.accepted().count(), records);
                 self.memory.committed(shared, &base.doc, &next, group.taken.len());
                 group.chunk.discard(shared, Some(&next));
+                if let Some((age, committed)) = indexed.and_then(|age| Some((age, versions.known()?))) {
+                    Indexer::committed(shared, base.doc.log.next_seq_num, committed, age);
+                }
                 // The commit proves that its base was current, so rejections by that base are valid, too.
                 group.answer(outcomes(admission, Some(&next)));
                 versions.recycle(base);

@@ -20,6 +20,7 @@ use crate::storage::format::submission::{self, SubmittedBatch};
 use crate::storage::format::tail::InlineCommit;
 use crate::types::durable::AppendConditions;
 use crate::types::id::{Incarnation, ObjectId};
+use crate::types::query::Guard;
 use crate::types::record::AppendAck;
 use crate::types::time::Deadline;
 
@@ -88,6 +89,11 @@ impl BatchGroup {
     /// Conditions of the batches for Durable Streams.
     pub(crate) fn conditions(&self) -> impl Iterator<Item = &AppendConditions> {
         self.batches.iter().filter_map(|batch| batch.input.conditions.as_deref())
+    }
+
+    /// Conditions of the batches on events.
+    pub(crate) fn guards(&self) -> impl Iterator<Item = &Guard> {
+        self.batches.iter().filter_map(|batch| batch.input.guard.as_deref())
     }
 
     /// Latest deadline of its batches.

@@ -9,7 +9,7 @@
 //! | `submit`, `first` | commits through the inbox, and with the creation of the stream |
 //! | `commit` | one attempt to commit |
 //! | `route` | journal, manifest or inbox |
-//! | `admit`, `admission`, `conditions` | which batches are accepted |
+//! | `admit`, `admission`, `conditions`, `guards` | which batches are accepted |
 //! | `next_version` | the version that contains them |
 //! | `group`, `group_chunk`, `queue` | the batches |
 //! | `roll` | moves full parts of a manifest into objects |
@@ -23,6 +23,7 @@ mod copy_chunks;
 mod first;
 mod group;
 mod group_chunk;
+mod guards;
 mod next_version;
 mod producers;
 mod queue;

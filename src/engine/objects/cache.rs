@@ -12,9 +12,11 @@ use crate::runtime::telemetry::count_cache;
 use crate::storage;
 use crate::storage::format::chunk::{Encoded, Footer, open_block};
 use crate::storage::format::index::Page;
+use crate::storage::format::segment::{Filter, Segment};
 use crate::types::id::{Incarnation, ObjectId};
 
-/// Index pages, chunk footers and chunk blocks by object id. Ids are never used twice, so no entry is ever stale.
+/// Index pages, chunk footers, chunk blocks and segments by object id. An id always stands for the same content, so no entry is
+/// ever stale.
 #[derive(Debug)]
 pub(crate) struct ObjectCache(BoundedCache<(ObjectId, u32), Part, ByBytes>);
 
@@ -23,6 +25,10 @@ enum Part {
     Page(Arc<Page>),
     Footer(Arc<Footer>),
     Block(Bytes),
+    Segment(Arc<Segment>),
+    Filter(Arc<Filter>),
+    /// Time at which the store did not have a segment.
+    Absent(u64),
 }
 
 #[derive(Clone, Debug)]
@@ -34,6 +40,9 @@ impl Weighter<(ObjectId, u32), Part> for ByBytes {
             Part::Page(page) => page.refs.len() * 120,
             Part::Footer(footer) => footer.blocks.len() * 48 + footer.commits.len() * 16,
             Part::Block(run) => run.len(),
+            Part::Segment(segment) => segment.bytes(),
+            Part::Filter(filter) => filter.bytes(),
+            Part::Absent(_) => 0,
         };
         bytes as u64 + 128
     }
@@ -43,6 +52,9 @@ impl Weighter<(ObjectId, u32), Part> for ByBytes {
 const SHARDS: usize = 8;
 /// Part number of a page or a footer. Blocks are numbered from 0.
 const WHOLE: u32 = u32::MAX;
+/// Part numbers of what is known about a segment.
+const FILTER: u32 = 0;
+const ABSENT: u32 = 1;
 
 /// A cache that is bounded by bytes. Its keys are random, so that its hash needs no seed, and it evicts the same in each run of a
 /// simulation.
@@ -141,6 +153,42 @@ impl ObjectCache {
                 Err(storage::Error::Invariant { key: "block".to_owned(), why }.into())
             }
         }
+    }
+
+    pub(crate) fn filter(&self, id: ObjectId) -> Option<Arc<Filter>> {
+        if let Part::Filter(filter) = self.0.get(&(id, FILTER))? { Some(filter) } else { None }
+    }
+
+    /// Returns a segment, and loads it if it is not in memory. Others that need it meanwhile wait for the same load.
+    pub(crate) async fn load_segment<E: From<Error>>(
+        &self,
+        id: ObjectId,
+        load: impl Future<Output = std::result::Result<(Segment, Filter), E>>,
+    ) -> std::result::Result<Arc<Segment>, E> {
+        let load = async {
+            let (segment, filter) = load.await?;
+            self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
+            Ok::<_, E>(Part::Segment(Arc::new(segment)))
+        };
+        match self.0.get_or_insert_async(&(id, WHOLE), load).await? {
+            Part::Segment(segment) => Ok(segment),
+            _ => Err(Error::invariant("segment", "another part of an object has its key").into()),
+        }
+    }
+
+    pub(crate) fn keep_segment(&self, id: ObjectId, segment: Arc<Segment>, filter: Filter) {
+        self.0.insert((id, WHOLE), Part::Segment(segment));
+        self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
+        self.0.remove(&(id, ABSENT));
+    }
+
+    /// The last time at which the store did not have a segment.
+    pub(crate) fn absent_ms(&self, id: ObjectId) -> Option<u64> {
+        if let Part::Absent(at_ms) = self.0.get(&(id, ABSENT))? { Some(at_ms) } else { None }
+    }
+
+    pub(crate) fn note_absent(&self, id: ObjectId, at_ms: u64) {
+        self.0.insert((id, ABSENT), Part::Absent(at_ms));
     }
 
     /// Keeps the footer and the blocks of a chunk that this process has written.

@@ -58,6 +58,7 @@ pub(crate) struct UploadContext {
     pub(crate) class: DataClass,
     began_at_ms: u64,
     is_feed: bool,
+    has_event_index: bool,
 }
 
 impl UploadContext {
@@ -68,6 +69,7 @@ impl UploadContext {
             class: manifest.data_class(),
             began_at_ms: now_ms,
             is_feed: manifest.is_feed(),
+            has_event_index: manifest.header.event_index().is_some(),
         }
     }
 
@@ -89,7 +91,8 @@ pub(crate) async fn put_chunk(
     let key = key::chunk(context.class, hash, context.incarnation, id);
     shared.store.put(&key, encoded.bytes.clone()).await?;
     // A process appends to a feed because it reads it, and would need several requests in a row for a large chunk.
-    if context.is_feed && encoded.bytes.len() as u64 > BATCH_METERED_BYTES_MAX {
+    // Conditions and the next segment of an event index need the newest records.
+    if context.has_event_index || context.is_feed && encoded.bytes.len() as u64 > BATCH_METERED_BYTES_MAX {
         shared.objects.keep_chunk(id, context.incarnation, encoded);
     }
     Ok((id, encoded.target(context.class)))

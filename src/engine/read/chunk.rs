@@ -57,6 +57,8 @@ pub(crate) struct ChunkReader<'a> {
     bytes: u64,
     /// Incarnation that the footer must name.
     writer: Incarnation,
+    /// Size up to which it is fetched whole.
+    whole_bytes_max: u64,
 }
 
 impl<'a> ChunkReader<'a> {
@@ -65,7 +67,22 @@ impl<'a> ChunkReader<'a> {
         let Target::Chunk { first, footer_at, footer_crc, bytes, .. } = r.target else { return None };
         let writer = r.target.written_by(manifest.header.incarnation);
         let key = r.key(&manifest.hash, manifest.header.incarnation);
-        Some(Self { shared, key, id: r.id, first, footer_at, footer_crc, bytes, writer })
+        Some(Self {
+            shared,
+            key,
+            id: r.id,
+            first,
+            footer_at,
+            footer_crc,
+            bytes,
+            writer,
+            whole_bytes_max: WHOLE_CHUNK_BYTES_MAX,
+        })
+    }
+
+    /// Fetches the chunk whole only up to this size, for a reader that needs few of its records.
+    pub(crate) fn whole_up_to(self, whole_bytes_max: u64) -> Self {
+        Self { whole_bytes_max, ..self }
     }
 
     async fn get(&self, range: Range<u64>) -> Result<Bytes> {
@@ -93,7 +110,7 @@ impl<'a> ChunkReader<'a> {
     }
 
     async fn load_footer(&self) -> Result<Arc<Footer>> {
-        let is_small = self.bytes <= WHOLE_CHUNK_BYTES_MAX;
+        let is_small = self.bytes <= self.whole_bytes_max;
         let from = if is_small { 0 } else { self.footer_at };
         let object = self.get(from..self.bytes).await?;
         let at = usize::try_from(self.footer_at - from).map_err(|_large| {

@@ -4,3 +4,4 @@ mod bounds;
 mod chunk;
 pub(crate) mod held;
 pub(crate) mod records;
+pub(crate) mod runs;

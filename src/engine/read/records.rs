@@ -23,7 +23,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::{StampedRecord, decode_run};
 use crate::storage::key;
 use crate::types::config::RetentionPolicy;
-use crate::types::id::StreamHash;
+use crate::types::id::{ObjectId, StreamHash};
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart, SequencedRecord};
 
@@ -201,6 +201,28 @@ impl<'v> Records<'v> {
             Ok(None) => Err(Error::invariant("side object", "it has no record")),
             Err(Error::Unreadable { source, .. }) => Err(Error::Storage(source)),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Sequence number of the first record that is neither trimmed nor expired, or the tail.
+    pub(crate) async fn oldest(&self, manifest: &Manifest, missing: Option<ObjectId>) -> Result<u64> {
+        let trimmed_to = manifest.log.trimmed_to(self.shared.clock.now_ms());
+        let in_chunk = manifest.levels.iter().rev().flatten().next().map(|r| r.first_arrival_ms);
+        let first_ms = in_chunk.or_else(|| manifest.tail.0.first().map(|commit| commit.arrival_ms));
+        if first_ms.is_none_or(|first_ms| first_ms >= self.oldest_arrival_ms(manifest)) {
+            return Ok(trimmed_to);
+        }
+        let one = Amount { count: 1, bytes: 1 };
+        let bounds = Bounds { missing, ..Bounds::default().loading(one) };
+        let mut from = trimmed_to;
+        loop {
+            let limits = ReadLimits { count: Some(1), ..ReadLimits::default() };
+            let batch = Box::pin(self.try_read(manifest, Bounds { seq_num: from, ..bounds }, limits)).await?;
+            match batch.records.first() {
+                Some(first) => return Ok(first.seq_num),
+                None if batch.next_seq_num > from => from = batch.next_seq_num,
+                None => return Ok(from),
+            }
         }
     }
 

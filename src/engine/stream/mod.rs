@@ -2,12 +2,15 @@
 //!
 //! It joins the parts that do the work: `versions/`, `append/` and `read/`.
 
+pub(super) mod events;
 mod follow;
+pub(super) mod index;
 pub(crate) mod reader;
 pub(crate) mod registry;
 pub(super) mod settle;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -87,6 +90,11 @@ impl Stream {
     /// Like [`Stream::refresh`], but fails unless the stream is live.
     pub async fn refresh_live(&self) -> Result<Arc<ManifestVersion>> {
         self.versions.refresh_live().await
+    }
+
+    /// Like [`Stream::refresh_live`], but needs no request if the known version was current less than `max_age` ago.
+    pub(crate) async fn live_within(&self, max_age: Duration) -> Result<Arc<ManifestVersion>> {
+        self.versions.live_within(max_age).await
     }
 
     /// Like [`Stream::refresh`], but also loads the manifest if this process alone appends to the stream. A sweeper may have

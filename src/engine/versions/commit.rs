@@ -13,6 +13,7 @@ use crate::engine::places;
 use crate::engine::versions::attachment::{Base, Destination, keeps_journal};
 use crate::engine::versions::commit_times::CommitTimes;
 use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions, due};
+use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::{COMMITS, frequent};
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::Versioned;
@@ -62,7 +63,7 @@ impl<'a> CommitLock<'a> {
             Box::pin(versions.in_time(deadline, destination.mark(shared, next, at_ms))).await?;
         }
 
-        let sent = Ticket::take();
+        let (sent, age) = (Ticket::take(), Stopwatch::start(&shared.clock));
         let written = self.write(&destination, base, next, deadline).await;
         count(&destination, &written);
         let Written { attempt, current } = written.inspect_err(|_| newest.doubt())?;
@@ -89,6 +90,7 @@ impl<'a> CommitLock<'a> {
         if current.is_some_and(|current| newest.offer(current)) {
             // Only calls that came before the PUT was sent: another process may have committed after it.
             newest.freshness.answer(sent);
+            newest.set_age(age);
             if attempt == Attempt::Committed {
                 journal.committed(destination);
             }

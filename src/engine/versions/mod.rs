@@ -47,6 +47,7 @@ use crate::engine::versions::commit::CommitLock;
 use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::spare::SpareTail;
+use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::count_cache;
 use crate::runtime::timeout::until;
 use crate::storage;
@@ -165,6 +166,14 @@ impl Versions {
         self.known_live()
     }
 
+    /// Like [`Versions::refresh_live`], but needs no request if the known version was current less than `max_age` ago.
+    pub(crate) async fn live_within(&self, max_age: Duration) -> Result<Arc<ManifestVersion>> {
+        match self.newest.is_younger_than(max_age).then(|| self.known_live()) {
+            Some(Ok(known)) => Ok(known),
+            Some(Err(_)) | None => self.refresh_live().await,
+        }
+    }
+
     /// Like [`Versions::refresh`], but also finds the changes of a sweeper to a stream that this process owns.
     pub(crate) async fn reload(&self) -> Result<Option<Arc<ManifestVersion>>> {
         self.newest.doubt();
@@ -207,7 +216,7 @@ impl Versions {
 
     /// Reads the journal that a version names, *and then* the manifest (I-21), until both belong together.
     async fn load_from(&self, mut version: Option<Arc<ManifestVersion>>) -> StorageResult<()> {
-        let sent = Ticket::take();
+        let (sent, age) = (Ticket::take(), Stopwatch::start(&self.shared.clock));
         for _ in 0..VERSIONS_MAX {
             let read = self.journal.read(version.as_deref()).await?;
             let requested = Ticket::take();
@@ -225,6 +234,7 @@ impl Versions {
                 self.newest.confirm(requested);
             }
             self.newest.freshness.answer(sent);
+            self.newest.set_age(age);
             return Ok(());
         }
         let source = "the stream changes faster than it can be read".into();

@@ -3,12 +3,14 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::engine::freshness::{Freshness, Ticket};
 use crate::engine::versions::ManifestVersion;
+use crate::runtime::freeze::Stopwatch;
 use crate::storage::format::inbox::BatchOutcome;
 use crate::storage::format::index::Ref;
 use crate::storage::format::journal::Portion;
@@ -31,6 +33,8 @@ pub(super) struct Newest {
     version: watch::Sender<Option<Arc<ManifestVersion>>>,
     /// When it was current.
     pub(super) freshness: Freshness,
+    /// Time since then, including freezes.
+    age: Mutex<Option<Stopwatch>>,
     /// Since when the stored manifest is likely to be another one.
     doubted: Mutex<Option<Ticket>>,
     /// Memory of the version.
@@ -48,8 +52,8 @@ impl fmt::Debug for Newest {
 
 impl Newest {
     pub(super) fn new(on_resize: OnResize) -> Self {
-        let (version, freshness, doubted, bytes, tail_bytes) = Default::default();
-        Self { version, freshness, doubted, bytes, tail_bytes, on_resize }
+        let (version, freshness, age, doubted, bytes, tail_bytes) = Default::default();
+        Self { version, freshness, age, doubted, bytes, tail_bytes, on_resize }
     }
 
     pub(super) fn get(&self) -> Option<Arc<ManifestVersion>> {
@@ -123,6 +127,16 @@ impl Newest {
     /// Remembers that it was loaded, by a request with this ticket.
     pub(super) fn confirm(&self, sent: Ticket) {
         self.doubted.lock().take_if(|since| *since < sent);
+    }
+
+    /// Remembers that the version was current after this stopwatch was started.
+    pub(super) fn set_age(&self, age: Stopwatch) {
+        *self.age.lock() = Some(age);
+    }
+
+    /// Whether the version was current less than `max_age` ago. Ask before you take the version.
+    pub(super) fn is_younger_than(&self, max_age: Duration) -> bool {
+        !self.is_in_doubt() && self.age.lock().as_ref().is_some_and(|age| age.elapsed() < max_age)
     }
 
     pub(super) fn is_in_doubt(&self) -> bool {

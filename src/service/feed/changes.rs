@@ -4,6 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
+
 use crate::engine::{Arrived, Error, FoundByHash, ManifestVersion, Result, Stream, Wanted};
 use crate::service::error::{Result as ServiceResult, stream_error};
 use crate::service::feed::Feed;
@@ -17,6 +19,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::id::{ObjectId, StreamHash};
 use crate::types::limits::RECORD_METERED_BYTES_MAX;
+use crate::types::query::{ID, TAG, TYPE};
 use crate::types::record::SequencedRecord;
 
 /// Versions that a read tries while the sweeper replaces the objects under it.
@@ -231,12 +234,30 @@ impl ChangeReader<'_> {
             next_seq_num: records.end,
             timestamp: source.map_or(self.at_ms, |source| source.timestamp),
         };
-        let mut record = event
-            .encode(form, source.filter(|_| kind != EventKind::Reference && self.feed.link.config.bodies));
+        // A reference keeps the headers by which queries find it, unless they are encrypted.
+        let is_queryable = form == EventForm::Headers && self.manifest.cipher.is_none();
+        let terms =
+            source.filter(|_| is_queryable && matches!(kind, EventKind::Record | EventKind::Reference));
+        let reference = |event: &FeedEvent| event.encode(form, terms.map(terms_only).as_ref());
+        let mut record = match kind {
+            EventKind::Reference => reference(&event),
+            _ => event.encode(form, source.filter(|_| self.feed.link.config.bodies)),
+        };
         if record.metered_bytes() > RECORD_METERED_BYTES_MAX {
             event.kind = EventKind::Reference;
-            record = event.encode(form, None);
+            record = Some(reference(&event))
+                .filter(|record| record.metered_bytes() <= RECORD_METERED_BYTES_MAX)
+                .unwrap_or_else(|| event.encode(form, None));
         }
         self.next.push(Change { at_ms: self.at_ms, event, record });
     }
+}
+
+/// A record with only its type, tags and id. A placeholder also keeps its mark.
+fn terms_only(record: &SequencedRecord) -> SequencedRecord {
+    let headers = record
+        .headers
+        .iter()
+        .filter(|header| [TYPE, TAG, ID, "leat-lost"].iter().any(|name| header.name == name));
+    SequencedRecord { headers: headers.cloned().collect(), body: Bytes::new(), ..*record }
 }

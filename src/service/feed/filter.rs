@@ -75,6 +75,11 @@ impl Selection {
         Arc::new(Self { filter, hidden_bytes: hidden.len(), hidden_json_bytes })
     }
 
+    /// The text that is removed from the names of streams.
+    pub(crate) fn hidden_prefix(&self) -> &str {
+        self.filter.prefix.get(..self.hidden_bytes).unwrap_or_default()
+    }
+
     /// Looks for matches from the position of a reader on, without moving it. `limits` count the matches. They have at most
     /// `bytes_max` metered bytes, unless the first alone is larger.
     pub(crate) async fn scan(
@@ -119,7 +124,7 @@ impl Selection {
     }
 
     /// An event as the reader gets it, if it matches. It is a copy, because a slice would keep its whole chunk in memory.
-    fn select(&self, record: &SequencedRecord) -> Option<SequencedRecord> {
+    pub(crate) fn select(&self, record: &SequencedRecord) -> Option<SequencedRecord> {
         let Some(event) = FeedEvent::parse(record) else {
             // `leat repair` has replaced an event that may have matched.
             let is_lost = match &*record.headers {

@@ -75,7 +75,7 @@ impl FeedReading {
     }
 
     /// Starts a read if a stream is a feed. Fails if the caller may not see the stream.
-    pub(super) async fn open(feeds: &Feeds, version: &ManifestVersion) -> Result<Option<Box<Self>>> {
+    pub(crate) async fn open(feeds: &Feeds, version: &ManifestVersion) -> Result<Option<Box<Self>>> {
         feeds.view.check(&version.doc)?;
         let Some(role) = version.doc.header.feed_role().filter(|_| version.doc.is_feed()) else {
             return Ok(None);

@@ -37,7 +37,7 @@ impl View {
     }
 
     /// The filter for reads of a feed.
-    pub(super) fn selection(&self) -> Option<&Selection> {
+    pub(crate) fn selection(&self) -> Option<&Selection> {
         match self {
             Self::Filtered(selection) | Self::OnlyFeed(selection) => Some(selection),
             _ => None,

@@ -1,9 +1,11 @@
-//! The S2 service: basins, streams, records.
+//! The S2 service: basins, streams, records, events.
 
 mod basins;
 mod creation_rate;
 mod delete_basin;
 mod encryption;
+mod event_reader;
+mod events;
 mod read_session;
 mod records;
 mod streams;
@@ -12,6 +14,8 @@ pub(crate) use basins::Basins;
 pub(crate) use creation_rate::CreationRate;
 pub(crate) use delete_basin::BasinDeletion;
 pub use delete_basin::DeletionProgress;
+pub use event_reader::EventReader;
+pub use events::Events;
 pub use read_session::{ReadEvent, ReadSession};
 pub(crate) use records::Records;
 pub(super) use records::record_cipher;

@@ -2,6 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::engine::{self, ManifestVersion, Reader, Session, Stream};
 use crate::runtime::cpu;
@@ -21,7 +22,7 @@ use crate::types::encryption::{Cipher, EncryptionKey};
 use crate::types::error::Invalid;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, StreamName};
-use crate::types::record::{AppendAck, AppendInput, ReadRequest, Rejection, StreamPosition};
+use crate::types::record::{AppendAck, AppendInput, ReadRequest, ReadStart, Rejection, StreamPosition};
 use crate::types::time::Deadline;
 
 /// Attempts of a call whose stream is deleted after it was created for the call.
@@ -231,8 +232,24 @@ impl Records {
 
     /// Opens a read session. Errors of the start position are reported at once.
     pub(crate) async fn read_session(&self, target: &StreamRef, request: ReadRequest) -> Result<ReadSession> {
+        self.read_session_within(target, request, Duration::ZERO).await
+    }
+
+    /// Like [`Records::read_session`], but may miss what other processes have appended within `max_age`.
+    pub(crate) async fn read_session_within(
+        &self,
+        target: &StreamRef,
+        request: ReadRequest,
+        max_age: Duration,
+    ) -> Result<ReadSession> {
         let open = |stream: Arc<Stream>| async move {
-            let version = stream.refresh_live().await?;
+            let mut version = stream.live_within(max_age).await?;
+            // The caller knows a later version.
+            if !max_age.is_zero()
+                && matches!(request.start, ReadStart::SeqNum(start) if start > version.doc.log.next_seq_num)
+            {
+                version = stream.refresh_live().await?;
+            }
             let cipher = match record_cipher(&version, target.key.as_ref()) {
                 Ok(cipher) => cipher,
                 Err(error) => return Ok(Err(error)),

@@ -8,9 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::storage::event_index::{EventIndex, EventIndexProto};
 use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
-use crate::storage::frame::{Damaged, PROTECTED_WRITER, WRITER};
+use crate::storage::frame::{Damaged, INDEXED_WRITER, PROTECTED_WRITER, WRITER};
+use crate::storage::key;
 use crate::types::config::Protection;
+use crate::types::event::History;
 use crate::types::id::{CommitId, Incarnation, Lineage};
 use crate::types::limits::RING_COMMITS_MAX;
 
@@ -83,6 +86,10 @@ pub struct DocumentHeader {
     feed_role: Option<Arc<FeedRole>>,
     /// Only manifests have one, and not those that an earlier release has written.
     lineage: Option<Lineage>,
+    /// Index of the events of this incarnation of a stream.
+    event_index: Option<EventIndex>,
+    /// Repairs after which positions may have got other records.
+    shortenings: u32,
 }
 
 /// Stored form: field 1 of every document.
@@ -104,6 +111,10 @@ pub struct DocumentHeaderProto {
     feed_role: Option<FeedRoleProto>,
     #[prost(bytes = "bytes", tag = "8")]
     lineage: Bytes,
+    #[prost(message, optional, tag = "9")]
+    event_index: Option<EventIndexProto>,
+    #[prost(uint32, tag = "10")]
+    shortenings: u32,
 }
 
 impl DocumentHeader {
@@ -120,6 +131,8 @@ impl DocumentHeader {
             origin: None,
             feed_role: None,
             lineage: None,
+            event_index: None,
+            shortenings: 0,
         }
     }
 
@@ -130,7 +143,17 @@ impl DocumentHeader {
         let ring = self.ring.iter().skip(skip).copied().chain([CommitId::fresh()]).collect();
         let origin = self.origin.filter(|_| state != State::Tombstone);
         let feed_role = self.feed_role.clone().filter(|_| state != State::Tombstone);
-        let next = Self { version: self.version + 1, incarnation, state, ring, origin, feed_role, ..*self };
+        let event_index = self.event_index.filter(|_| state != State::Tombstone);
+        let next = Self {
+            version: self.version + 1,
+            incarnation,
+            state,
+            ring,
+            origin,
+            feed_role,
+            event_index,
+            ..*self
+        };
         next.with_protection(Protection { protected: self.is_protected && incarnation == self.incarnation })
     }
 
@@ -155,7 +178,11 @@ impl DocumentHeader {
 
     /// Writer version of this process for a document with this header.
     pub(crate) fn writer(&self) -> u8 {
-        if self.is_protected { WRITER.max(PROTECTED_WRITER) } else { WRITER }
+        match self.event_index {
+            Some(_) => INDEXED_WRITER,
+            None if self.is_protected => WRITER.max(PROTECTED_WRITER),
+            None => WRITER,
+        }
     }
 
     /// Header of a new incarnation, over nothing or over the tombstone of an earlier one.
@@ -166,10 +193,49 @@ impl DocumentHeader {
     }
 
     /// Header for an earlier version that replaces newer ones, which were lost. It is newer than all of them, and a writer cannot
-    /// find out by it what became of its commit.
+    /// find out by it what became of its commit. Its positions may get other records, so an event index begins again (I-34).
     #[must_use]
     pub fn restored(&self) -> Self {
-        Self { version: self.version + LOST_VERSIONS_MAX, ring: vec![CommitId::fresh()], ..self.clone() }
+        let event_index = self.event_index.map(EventIndex::renewed);
+        Self {
+            version: self.version + LOST_VERSIONS_MAX,
+            ring: vec![CommitId::fresh()],
+            event_index,
+            ..self.clone()
+        }
+    }
+
+    /// What the positions of a stream mean. It changes with the incarnation, and whenever versions were lost.
+    pub(crate) fn history(&self) -> History {
+        let lineage = self.lineage.as_ref().map_or(&[][..], Lineage::as_bytes);
+        let losses = (self.version / LOST_VERSIONS_MAX).to_le_bytes();
+        History(key::short_hash(&[
+            self.incarnation.as_bytes(),
+            lineage,
+            &losses,
+            &self.shortenings.to_le_bytes(),
+        ]))
+    }
+
+    pub(crate) fn event_index(&self) -> Option<EventIndex> {
+        self.event_index
+    }
+
+    /// Gives a stream its event index. Earlier releases cannot change it afterwards (I-37).
+    pub(crate) fn set_event_index(&mut self, index: Option<EventIndex>) {
+        self.event_index = index;
+        self.min_writer = self.writer();
+    }
+
+    /// Begins another history, because the newest records may be lost, and their positions will be used again (I-34).
+    pub(crate) fn begin_history(&mut self) {
+        self.shortenings = self.shortenings.wrapping_add(1);
+        self.renew_event_index();
+    }
+
+    /// Lets an event index begin again, because records have been replaced (I-34).
+    pub(crate) fn renew_event_index(&mut self) {
+        self.event_index = self.event_index.map(EventIndex::renewed);
     }
 
     /// Incarnation from which the key of an encrypted stream is derived: its own, unless it comes from a backup.
@@ -220,7 +286,16 @@ impl DocumentHeader {
 
     /// This header without what each commit changes.
     pub(crate) fn without_history(&self) -> Self {
-        Self { version: 1, ring: vec![CommitId::from_bytes([0; CommitId::BYTES])], ..self.clone() }
+        let event_index = self.event_index.map(|mut index| {
+            index.is_incomplete = false;
+            index
+        });
+        Self {
+            version: 1,
+            ring: vec![CommitId::from_bytes([0; CommitId::BYTES])],
+            event_index,
+            ..self.clone()
+        }
     }
 
     /// Commit id of this version.
@@ -278,6 +353,8 @@ impl DocumentHeader {
             is_protected: self.is_protected,
             feed_role: self.feed_role().map(FeedRole::to_proto),
             origin: self.origin.map(|origin| Bytes::copy_from_slice(origin.as_bytes())).unwrap_or_default(),
+            event_index: self.event_index.map(EventIndex::to_proto),
+            shortenings: self.shortenings,
             lineage: self.lineage.map(|id| Bytes::copy_from_slice(id.as_bytes())).unwrap_or_default(),
         }
     }
@@ -294,12 +371,19 @@ impl DocumentHeader {
             origin,
             feed_role,
             lineage,
+            event_index,
+            shortenings,
         } = proto.ok_or_else(|| damaged("missing"))?;
         let ring: Option<Vec<_>> = ring.chunks(CommitId::BYTES).map(CommitId::from_slice).collect();
         let ring = ring.filter(|ring| !ring.is_empty()).ok_or_else(|| damaged("invalid commit ids"))?;
         let feed_role =
             feed_role.as_ref().map(|role| FeedRole::from_proto(role).ok_or_else(|| damaged("invalid feed")));
+        let event_index = event_index
+            .as_ref()
+            .map(|index| EventIndex::from_proto(index).ok_or_else(|| damaged("invalid event index")));
         Ok(Self {
+            event_index: event_index.transpose()?,
+            shortenings: *shortenings,
             version: *version,
             incarnation: Incarnation::from_slice(incarnation)
                 .ok_or_else(|| damaged("invalid incarnation"))?,

@@ -26,6 +26,8 @@ const VISIT_MS_MAX: u64 = 365 * DAY_MS;
 const EXPRESS_MS: u64 = DAY_MS;
 /// Time until the search for orphans after the last append.
 const ORPHANS_MS: u64 = 30 * DAY_MS;
+/// Time until a visit that removes the segments of an event index which larger ones have replaced.
+pub(crate) const MERGED_SEGMENTS_MS: u64 = 2 * HOUR_MS;
 
 /// Records of a stream that are trimmed or expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +134,7 @@ pub fn next_visit_ms(manifest: &Manifest, now_ms: u64) -> u64 {
         end_ms(manifest, now_ms),
         end_of_usage_ms(manifest, now_ms),
         (trim > done.trimmed_to && trim > manifest.first_held()).then_some(now_ms + DAY_MS),
+        event_index_ms(manifest, now_ms),
         has_chunks_to_merge(manifest).then_some(now_ms + DAY_MS),
         (manifest.place == Place::Express).then_some(last_write_ms(manifest).saturating_add(EXPRESS_MS)),
         has_new_chunks(manifest).then_some(last_write_ms(manifest).saturating_add(ORPHANS_MS)),
@@ -201,6 +204,14 @@ fn end_of_usage_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
     let end_ms = (manifest.log.last_arrival_ms / HOUR_MS + 1) * HOUR_MS;
     // A commit may take a moment longer than the hour.
     identity.filter(|_| end_ms + MINUTE_MS > now_ms).map(|_| end_ms)
+}
+
+/// Time at which an event index is built for older records, or at which its many merged segments are removed.
+fn event_index_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
+    let index = manifest.header.event_index()?;
+    let has_grown =
+        manifest.log.next_seq_num >= index.span(index.whole_level + 1, manifest.maintenance.visited_to).end;
+    if index.is_incomplete { Some(now_ms) } else { has_grown.then_some(now_ms + MERGED_SEGMENTS_MS) }
 }
 
 /// Whether enough chunks were added since the last visit.

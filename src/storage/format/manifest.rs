@@ -25,6 +25,7 @@ use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, Lineage, StreamHash};
 use crate::types::limits::INDEX_LEVELS_MAX;
 use crate::types::name::StreamName;
+use crate::types::query::Source;
 use crate::types::record::{FencingToken, SequencedRecord, StreamPosition};
 
 /// Bit in [`Manifest::classes_used`]: the stream had chunks, so there may be index pages.
@@ -274,11 +275,12 @@ impl Manifest {
         }
     }
 
-    /// Whether the stream has or had chunks. Also true if its name was used before, or its retention was changed.
+    /// Whether the stream has or had chunks. Also true if it has an event index, if its name was used before, or if its
+    /// retention was changed.
     #[must_use]
     pub fn may_have_chunks(&self) -> bool {
         let any = if self.header.state == State::Tombstone { INDEX_USED } else { !EXPRESS_USED };
-        self.classes_used & any != 0
+        self.classes_used & any != 0 || self.header.event_index().is_some()
     }
 
     /// Whether the manifest names a due marker. Once a stream has one, it always has one.
@@ -295,6 +297,7 @@ impl Manifest {
             || self.log.durable.is_some()
             || self.classes_used != 0
             || self.inbox.epoch > 0
+            || self.header.event_index().is_some()
     }
 
     /// Checks I-13.
@@ -362,6 +365,11 @@ impl Manifest {
     /// Whether the stream has the events of a feed.
     pub(crate) fn is_feed(&self) -> bool {
         matches!(self.header.feed_role(), Some(FeedRole::Events { .. }))
+    }
+
+    /// How the headers of its records are read as events.
+    pub(crate) fn source(&self) -> Source {
+        if self.is_feed() { Source::Feed } else { Source::Stream }
     }
 
     /// Metered bytes that a record has for clients.

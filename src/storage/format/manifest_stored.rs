@@ -167,14 +167,19 @@ impl Manifest {
             // Every version can read a tombstone.
             None => frame::format_for(self.cipher.filter(|_| self.header.is_live())),
         };
-        frame::build((Kind::Manifest, self.header.format(format), self.place), bytes, |out| {
-            write(&before_tail, out);
-            if tail_bytes > 0 {
-                encode_key(TAIL_FIELD, WireType::LengthDelimited, out);
-                encode_varint(tail_bytes as u64, out);
-                self.tail.encode(out);
-            }
-            write(&after_tail, out);
-        })
+        frame::build_for(
+            self.header.writer(),
+            (Kind::Manifest, self.header.format(format), self.place),
+            bytes,
+            |out| {
+                write(&before_tail, out);
+                if tail_bytes > 0 {
+                    encode_key(TAIL_FIELD, WireType::LengthDelimited, out);
+                    encode_varint(tail_bytes as u64, out);
+                    self.tail.encode(out);
+                }
+                write(&after_tail, out);
+            },
+        )
     }
 }

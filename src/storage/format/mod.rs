@@ -30,6 +30,8 @@ pub(crate) mod placeholder;
 pub mod producers;
 pub mod record;
 pub(crate) mod salvage;
+pub(crate) mod segment;
+pub(crate) mod segment_set;
 pub mod store_record;
 pub mod submission;
 pub(crate) mod subscription;

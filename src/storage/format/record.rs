@@ -136,6 +136,46 @@ pub fn decode_run(run: &Bytes, count: u64) -> Result<Vec<StampedRecord>, Damaged
     Ok(records)
 }
 
+/// A record in a run, which is decoded only as far as necessary.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RawRecord<'a> {
+    pub(crate) timestamp: u64,
+    /// Encoded names and values. Their lengths were checked.
+    headers: &'a [u8],
+    pub(crate) body: &'a [u8],
+}
+
+impl<'a> RawRecord<'a> {
+    /// Names and values.
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        let mut rest = self.headers;
+        std::iter::from_fn(move || Some((take_field(&mut rest)?, take_field(&mut rest)?)))
+    }
+
+    /// Reads the record at the start of `rest`, which follows one with this timestamp. It allocates nothing.
+    pub(crate) fn take(rest: &mut &'a [u8], last_timestamp: u64) -> Option<Self> {
+        let timestamp = last_timestamp.checked_add(take_varint(rest)?)?;
+        let header_count = take_varint(rest)?;
+        let start = *rest;
+        for _ in 0..header_count.checked_mul(2)? {
+            take_field(rest)?;
+        }
+        let headers = start.get(..start.len() - rest.len())?;
+        Some(Self { timestamp, headers, body: take_field(rest)? })
+    }
+}
+
+/// Reads a varint from a slice.
+pub(crate) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    decode_varint(rest).ok()
+}
+
+/// Reads a length and as many bytes.
+pub(crate) fn take_field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_varint(rest)?).ok()?;
+    rest.split_off(..length)
+}
+
 /// Reads a varint.
 pub(crate) fn get_varint(rest: &mut Bytes) -> Result<u64, Damaged> {
     decode_varint(rest).map_err(|e| Damaged::new("number", e.to_string()))

@@ -8,11 +8,12 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::frame::{self, Damaged, Kind, WRITER};
+use crate::storage::frame::{self, Damaged, INDEXED_WRITER, Kind, Place, WRITER};
 use crate::types::durable::{
     AppendConditions, Closing, ContentType, CreationPart, Producer, StateTag, WriterSeq,
 };
-use crate::types::id::Incarnation;
+use crate::types::id::{Incarnation, ObjectId};
+use crate::types::query::Guard;
 use crate::types::record::{AppendInput, FencingToken, Record};
 
 /// A batch in a submission.
@@ -47,6 +48,21 @@ struct BatchProto {
     /// Only if the records are encrypted.
     #[prost(uint64, optional, tag = "6")]
     metered_bytes: Option<u64>,
+    #[prost(message, optional, tag = "7")]
+    guard: Option<GuardProto>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct GuardProto {
+    #[prost(bytes = "bytes", tag = "1")]
+    index: Bytes,
+    #[prost(uint64, tag = "2")]
+    searched_to: u64,
+    /// As JSON.
+    #[prost(string, optional, tag = "3")]
+    query: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    id: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -98,16 +114,22 @@ pub fn encode<'a>(
         conditions: input.conditions.as_deref().map(ConditionsProto::from),
         session,
         metered_bytes: input.is_encrypted().then(|| input.metered_bytes()),
+        guard: input.guard.as_deref().map(GuardProto::from),
     });
     let proto = SubmissionProto { incarnation: to_bytes(incarnation), batches: batches.collect() };
-    frame::seal(Kind::Submission, &proto.encode_to_vec())
+    // An earlier release would commit the batch without its guard (I-37).
+    let min_writer =
+        if proto.batches.iter().any(|batch| batch.guard.is_some()) { INDEXED_WRITER } else { WRITER };
+    frame::build_for(min_writer, (Kind::Submission, 1, Place::Main), proto.encoded_len(), |out| {
+        proto.encode(out).expect("a growing buffer has room");
+    })
 }
 
 /// Reads the stored form, and checks that it belongs to this incarnation. A newer version may have conditions that this one
 /// does not know.
 pub fn decode(bytes: &Bytes, incarnation: Incarnation) -> Result<Vec<SubmittedBatch<AppendInput>>, Damaged> {
     let opened = frame::open(Kind::Submission, "submission", bytes)?;
-    if opened.min_writer > WRITER {
+    if opened.min_writer > INDEXED_WRITER {
         return Err(damaged("it was written by a newer version: update Leat"));
     }
     let proto = SubmissionProto::decode(opened.payload).map_err(damaged)?;
@@ -127,7 +149,9 @@ pub fn decode(bytes: &Bytes, incarnation: Incarnation) -> Result<Vec<SubmittedBa
                 }
             }
         };
-        Ok(SubmittedBatch { input: input.map_err(damaged)?, session: batch.session })
+        let mut input = input.map_err(damaged)?;
+        input.guard = batch.guard.map(Guard::try_from).transpose()?.map(Box::new);
+        Ok(SubmittedBatch { input, session: batch.session })
     };
     proto.batches.into_iter().map(batch).collect()
 }
@@ -142,6 +166,27 @@ fn to_bytes(incarnation: Incarnation) -> Bytes {
 
 fn to_incarnation(bytes: &Bytes) -> Result<Incarnation, Damaged> {
     Incarnation::from_slice(bytes).ok_or_else(|| damaged("invalid incarnation"))
+}
+
+impl From<&Guard> for GuardProto {
+    fn from(Guard { index, searched_to, query, id }: &Guard) -> Self {
+        Self {
+            index: Bytes::copy_from_slice(index.as_bytes()),
+            searched_to: *searched_to,
+            query: query.as_ref().map(|query| serde_json::to_string(query).expect("a query is JSON")),
+            id: id.clone(),
+        }
+    }
+}
+
+impl TryFrom<GuardProto> for Guard {
+    type Error = Damaged;
+
+    fn try_from(GuardProto { index, searched_to, query, id }: GuardProto) -> Result<Self, Damaged> {
+        let index = ObjectId::from_slice(&index).ok_or_else(|| damaged("invalid id of an index"))?;
+        let query = query.as_deref().map(serde_json::from_str).transpose().map_err(damaged)?;
+        Ok(Self { index, searched_to, query, id })
+    }
 }
 
 impl From<&AppendConditions> for ConditionsProto {

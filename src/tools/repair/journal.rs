@@ -215,14 +215,18 @@ pub(super) async fn detach(
     if !work.may_commit()? {
         return Ok(());
     }
-    if next.levels != base.doc.levels || next.log.last_trim() > base.doc.log.last_trim() {
+    let has_index = next.header.event_index().is_some();
+    if has_index || next.levels != base.doc.levels || next.log.last_trim() > base.doc.log.last_trim() {
         // The sweeper has new work (I-13).
         next.due =
             work.engine.stream(identity).schedule_visit(next.header.incarnation, work.now_ms()).await?;
     }
     if may_be_shorter {
+        next.header.begin_history();
         mark_shortened(work.store(), &mut next).await?;
     } else {
+        // Records may have become placeholders.
+        next.header.renew_event_index();
         mark_repaired(work.store(), &mut next).await?;
     }
     let options = work.engine.options();

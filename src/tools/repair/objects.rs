@@ -54,6 +54,7 @@ pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &
 fn edit(base: &Manifest, now: &Manifest, replaced: &HashMap<ObjectId, Option<Ref>>) -> Option<Manifest> {
     let mut next = now.next();
     let found = replace_objects(&mut next, replaced);
+    next.header.renew_event_index();
     next.classes_used |= base.data_class().bit();
     let context = |of: &Manifest| (of.header.incarnation, of.collection_epoch);
     (context(now) == context(base) && found == replaced.len()).then_some(next)

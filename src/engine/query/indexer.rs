@@ -1,0 +1,143 @@
+//! Builds segments in the background: those that a commit completes or a search misses.
+
+use std::collections::HashSet;
+use std::collections::hash_map::{Entry, HashMap};
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+
+use crate::engine::Shared;
+use crate::engine::deadline::in_time;
+use crate::engine::error::Result;
+use crate::engine::query::builder::Builder;
+use crate::engine::query::segments::Segments;
+use crate::engine::versions::ManifestVersion;
+use crate::runtime::freeze::Stopwatch;
+use crate::storage::cas::document::load;
+use crate::storage::event_index::{EventIndex, LEVEL_MAX};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::format::segment_set::SegmentSet;
+use crate::types::error::describe;
+use crate::types::id::ObjectId;
+use crate::types::time::Deadline;
+
+/// The indexes for which this process is building segments, by their ids. Each has one task of either kind at most.
+#[derive(Debug, Default)]
+pub(crate) struct Indexer {
+    newest: Mutex<HashMap<ObjectId, Backlog>>,
+    completing: Mutex<HashSet<ObjectId>>,
+}
+
+/// Committed records that have no segments yet.
+#[derive(Clone, Debug)]
+struct Backlog {
+    built_to: u64,
+    version: Arc<ManifestVersion>,
+    /// Time since the commit of the version.
+    age: Stopwatch,
+}
+
+impl Indexer {
+    /// Position from which on this process is still building segments, so that searches need not request them.
+    pub(super) fn building_from(&self, index: EventIndex) -> Option<u64> {
+        self.newest.lock().get(&index.id).map(|backlog| backlog.built_to)
+    }
+
+    /// Builds the segments that a commit has completed. `age` has run since before it was sent.
+    pub(crate) fn committed(
+        shared: &Arc<Shared>,
+        tail_before: u64,
+        version: Arc<ManifestVersion>,
+        age: Stopwatch,
+    ) {
+        let Some(index) = version.doc.header.event_index() else { return };
+        let built_to = index.covered_end(tail_before);
+        if index.covered_end(version.doc.log.next_seq_num) <= built_to {
+            return;
+        }
+        match shared.indexer.newest.lock().entry(index.id) {
+            Entry::Occupied(mut running) => {
+                let built_to = running.get().built_to;
+                running.insert(Backlog { built_to, version, age });
+                return;
+            }
+            Entry::Vacant(idle) => drop(idle.insert(Backlog { built_to, version, age })),
+        }
+        shared.tasks.spawn(build_newest(shared.clone(), index));
+    }
+
+    /// Builds what is missing of the largest segments from a position on, for as long as a function can afford it. Later searches
+    /// and the sweeper continue.
+    pub(super) fn complete(shared: &Arc<Shared>, version: &Arc<ManifestVersion>, from: u64) {
+        let Some(index) = version.doc.header.event_index() else { return };
+        if !shared.indexer.completing.lock().insert(index.id) {
+            return;
+        }
+        let (own, version) = (shared.clone(), version.clone());
+        shared.tasks.spawn(async move {
+            run(&own, complete(&own, &version.doc, from)).await;
+            own.indexer.completing.lock().remove(&index.id);
+        });
+    }
+}
+
+/// Builds whole segments until the backlog is empty.
+async fn build_newest(shared: Arc<Shared>, index: EventIndex) {
+    let mut built = None;
+    while let Some(Backlog { built_to, version, age }) = next_backlog(&shared.indexer, index, built) {
+        let (segments, tail) =
+            (Segments { shared: &shared, manifest: &version.doc, index }, version.doc.log.next_seq_num);
+        let mut builder = Builder::new(segments, SegmentSet::new(index), age, shared.deadline());
+        run(&shared, builder.build_newest(built_to)).await;
+        if index.span(index.whole_level + 1, built_to).end <= tail {
+            Indexer::complete(&shared, &version, built_to);
+        }
+        built = Some(index.covered_end(tail));
+    }
+}
+
+/// Remembers how far segments were built, and returns what is left. If nothing is, the task must end.
+fn next_backlog(indexer: &Indexer, index: EventIndex, built_to: Option<u64>) -> Option<Backlog> {
+    let mut all = indexer.newest.lock();
+    let backlog = all.get_mut(&index.id)?;
+    backlog.built_to = built_to.unwrap_or(backlog.built_to);
+    if index.covered_end(backlog.version.doc.log.next_seq_num) > backlog.built_to {
+        return Some(backlog.clone());
+    }
+    all.remove(&index.id);
+    None
+}
+
+async fn complete(shared: &Arc<Shared>, manifest: &Manifest, from: u64) -> Result<bool> {
+    let (Some(segments), Some(identity)) = (Segments::of(shared, manifest), &manifest.identity) else {
+        return Ok(true);
+    };
+    let Some(first) = segments.index.cover(LEVEL_MAX, from..manifest.log.next_seq_num).first().copied()
+    else {
+        return Ok(true);
+    };
+    let (age, deadline) =
+        (Stopwatch::start(&shared.clock), Deadline::after(shared.options.write_timeout / 2));
+    // The version may be old. Nothing would remove the segments of a stream that was deleted and swept.
+    let stored = load::<Manifest>(&*shared.store, identity).await?;
+    if stored
+        .and_then(|stored| stored.doc.header.event_index())
+        .is_none_or(|index| index.id != segments.index.id)
+    {
+        return Ok(true);
+    }
+    Builder::new(segments, segments.list_from(first).await?, age, deadline).build_from(first.start).await
+}
+
+/// Runs a build with a time limit. Whatever becomes of it, also a panic, its task goes on.
+async fn run(shared: &Shared, build: impl Future<Output = Result<bool>>) {
+    let build = in_time(Deadline::after(shared.options.write_timeout * 2), build);
+    if let Ok(Err(error)) = AssertUnwindSafe(build).catch_unwind().await {
+        tracing::warn!(
+            error = describe(&error),
+            "building a segment of an event index failed; searches read its records"
+        );
+    }
+}

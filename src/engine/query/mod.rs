@@ -1,0 +1,25 @@
+//! The event index: its segments, and searches with them.
+//!
+//! The index is derived from the records, and no commit depends on it. `docs/design/events.md` has its rules.
+//!
+//! | file | content |
+//! |---|---|
+//! | `search` | finds the records that match, with the segments that exist and without them |
+//! | `indexer` | decides which segments this process builds, in the background |
+//! | `builder` | builds segments from records and from smaller segments |
+//! | `segments` | loads, lists and writes segments |
+//! | `verify` | compares segments with the records |
+
+mod builder;
+mod indexer;
+mod search;
+mod segments;
+mod verify;
+
+pub(super) use builder::Builder;
+pub(super) use indexer::Indexer;
+pub(crate) use search::Limit;
+pub(super) use search::{Found, Search};
+pub(super) use segments::Segments;
+pub(crate) use verify::SegmentFault;
+pub(super) use verify::verify;

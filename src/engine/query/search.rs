@@ -1,0 +1,422 @@
+//! Finds the records that match a pattern, with bounded time and memory.
+//!
+//! The index names candidates, and the record decides. Where a segment is missing, every record is a candidate (I-35).
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
+use roaring::RoaringBitmap;
+
+use crate::engine::Shared;
+use crate::engine::error::Result;
+use crate::engine::query::indexer::Indexer;
+use crate::engine::query::segments::{NotLoaded, Segments};
+use crate::engine::read::runs::{Run, RunLoader};
+use crate::engine::versions::ManifestVersion;
+use crate::storage::event_index::{LEVEL_MAX, Span};
+use crate::storage::format::record::RawRecord;
+use crate::storage::format::segment::Term;
+use crate::types::event::Direction;
+use crate::types::id::ObjectId;
+use crate::types::query::{Pattern, QueryItem, Terms};
+use crate::types::record::{Header, SequencedRecord};
+use crate::types::time::Deadline;
+
+/// Spans that are looked up at the same time, and items of a query in each.
+const SPANS_AT_ONCE: usize = 16;
+const ITEMS_AT_ONCE: usize = 4;
+/// Steps of one search. Each loads some segments and a few MiB of records.
+const STEPS_MAX: u32 = 32;
+/// Time after which a search that has made progress begins no further step.
+const TIME_MAX: Duration = Duration::from_secs(1);
+/// Records that the first step reads where there is no segment. Each further step reads twice as many.
+const SCAN_FIRST: u64 = 1_024;
+
+/// The most that a search returns.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limit {
+    pub(crate) count: usize,
+    /// Metered bytes, unless the first record alone has more.
+    pub(crate) bytes: u64,
+}
+
+/// Result of a search.
+#[derive(Debug)]
+pub(crate) struct Found {
+    /// The matches, in the order of the search.
+    pub(crate) records: Vec<SequencedRecord>,
+    /// Positions that may have further ones.
+    pub(crate) rest: Range<u64>,
+    is_full: bool,
+    bytes: u64,
+}
+
+/// A search in one version.
+#[derive(Clone, Copy)]
+pub(crate) struct Search<'a> {
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) version: &'a Arc<ManifestVersion>,
+    pub(crate) pattern: Pattern<'a>,
+    pub(crate) direction: Direction,
+    /// Object that was already missing before the manifest was loaded again.
+    pub(crate) missing: Option<ObjectId>,
+}
+
+/// What is known about the matches in a range.
+struct Part {
+    range: Range<u64>,
+    candidates: Candidates,
+}
+
+enum Candidates {
+    /// The segments of this span have them. `is_last_try` if records are read should these be missing.
+    In {
+        span: Span,
+        is_last_try: bool,
+    },
+    /// These offsets from the start of a span.
+    Listed(u64, RoaringBitmap),
+    All,
+}
+
+/// Hashes of terms: a match has all of `all`, and one of `any` unless that is empty.
+#[derive(Default)]
+struct Hashes {
+    all: Vec<u64>,
+    any: Vec<u64>,
+}
+
+impl Hashes {
+    fn of(pattern: Pattern<'_>) -> Vec<Self> {
+        let of_item = |QueryItem { types, tags, stream }: &QueryItem| {
+            let tags = tags.iter().map(|tag| Term::Tag.hash(tag.as_bytes()));
+            let all = tags.chain(stream.iter().map(|stream| Term::Stream.hash(stream.as_bytes()))).collect();
+            Self { all, any: types.iter().map(|of| Term::Type.hash(of.as_bytes())).collect() }
+        };
+        match pattern {
+            Pattern::Query(query) => query.items().iter().map(of_item).collect(),
+            Pattern::Id(id) => vec![Self { all: vec![Term::Id.hash(id.as_bytes())], any: Vec::new() }],
+            Pattern::BareReference => {
+                vec![Self { all: vec![Term::BareReference.hash(&[])], any: Vec::new() }]
+            }
+        }
+    }
+}
+
+impl Part {
+    /// Up to `count` ranges or positions that are candidates, in the order of the search; `None` if they are not known yet.
+    fn next_candidates(&self, direction: Direction, count: usize, scanned: u64) -> Option<Vec<Range<u64>>> {
+        let Range { start, end } = self.range;
+        Some(match (&self.candidates, direction) {
+            (Candidates::In { .. }, _) => return None,
+            (Candidates::All, Direction::Forwards) => {
+                std::iter::once(start..end.min(start + scanned)).collect()
+            }
+            (Candidates::All, Direction::Backwards) => {
+                std::iter::once(start.max(end.saturating_sub(scanned))..end).collect()
+            }
+            (Candidates::Listed(first, offsets), _) => {
+                let offset = |position: u64| u32::try_from(position - first).unwrap_or(u32::MAX);
+                let positions = offsets
+                    .range(offset(start)..offset(end))
+                    .map(|offset| first + u64::from(offset))
+                    .map(|at| at..at + 1);
+                match direction {
+                    Direction::Forwards => positions.take(count).collect(),
+                    Direction::Backwards => positions.rev().take(count).collect(),
+                }
+            }
+        })
+    }
+}
+
+impl Search<'_> {
+    /// Searches a range that the version holds, until it has enough or has done enough work. It fails only if it cannot get beyond
+    /// the start; otherwise the next search begins with the error.
+    pub(crate) async fn run(&self, range: Range<u64>, limit: Limit) -> Result<Found> {
+        let mut found =
+            Found { records: Vec::new(), rest: range.clone(), is_full: limit.count == 0, bytes: 0 };
+        let (mut parts, deadline) = (self.plan(&range), Deadline::after(TIME_MAX));
+        let has_spans = parts.iter().any(|part| matches!(part.candidates, Candidates::In { .. }));
+        let hashes = if has_spans { Hashes::of(self.pattern) } else { Vec::new() };
+        for step in 0..STEPS_MAX {
+            if found.is_full || found.rest.is_empty() || found.rest != range && deadline.has_passed() {
+                break;
+            }
+            if step > 0 {
+                // Cached objects would keep the thread.
+                tokio::task::yield_now().await;
+            }
+            let mut outcome = self.look_up(&mut parts, &hashes).await;
+            self.drop_done(&mut parts, &mut found.rest);
+            if outcome.is_ok() {
+                outcome = self.check_candidates(&parts, &mut found, limit, SCAN_FIRST << step).await;
+                self.drop_done(&mut parts, &mut found.rest);
+            }
+            match outcome {
+                Err(error) if found.rest == range => return Err(error),
+                Err(_) => break,
+                Ok(()) => {}
+            }
+        }
+        Ok(found)
+    }
+
+    fn segments(&self) -> Option<Segments<'_>> {
+        Segments::of(self.shared, &self.version.doc)
+    }
+
+    /// Divides a range into the spans of the largest segments, and the newest records. The order is that of the search.
+    fn plan(&self, range: &Range<u64>) -> VecDeque<Part> {
+        let index = self.version.doc.header.event_index().filter(|_| !self.pattern.is_unrestricted());
+        // A few records are read faster than a segment.
+        let index = index.filter(|index| range.end.saturating_sub(range.start) > index.span(0, 0).end);
+        let cover = index.map_or_else(Vec::new, |index| {
+            let tail = self.version.doc.log.next_seq_num;
+            index.cover(
+                LEVEL_MAX,
+                range.start..tail.min(self.shared.indexer.building_from(index).unwrap_or(tail)),
+            )
+        });
+        let newest = Part {
+            range: cover.last().map_or(range.start, |last| last.end)..range.end,
+            candidates: Candidates::All,
+        };
+        let spans = cover.into_iter().map(|span| Part {
+            range: span.within(range),
+            candidates: Candidates::In { span, is_last_try: false },
+        });
+        self.ordered(spans.chain([newest])).collect()
+    }
+
+    /// The parts that are not empty, in the order of the search.
+    fn ordered(&self, ascending: impl Iterator<Item = Part>) -> impl Iterator<Item = Part> {
+        let mut parts: Vec<_> = ascending.filter(|part| !part.range.is_empty()).collect();
+        if self.direction == Direction::Backwards {
+            parts.reverse();
+        }
+        parts.into_iter()
+    }
+
+    /// Leaves out the positions before `rest`, and moves that beyond the positions without a candidate.
+    fn drop_done(&self, parts: &mut VecDeque<Part>, rest: &mut Range<u64>) {
+        while let Some(part) = parts.front_mut() {
+            let whole = part.range.clone();
+            part.range = whole.start.max(rest.start)..whole.end.min(rest.end);
+            if !part.range.is_empty()
+                && part.next_candidates(self.direction, 1, 1).is_none_or(|next| !next.is_empty())
+            {
+                return;
+            }
+            self.advance(rest, &whole);
+            parts.pop_front();
+        }
+    }
+
+    /// Moves the start of the search beyond a range.
+    fn advance(&self, rest: &mut Range<u64>, done: &Range<u64>) {
+        match self.direction {
+            Direction::Forwards => rest.start = done.end.clamp(rest.start, rest.end),
+            Direction::Backwards => rest.end = done.start.clamp(rest.start, rest.end),
+        }
+    }
+
+    /// Looks up the first spans, if the search has reached one. Smaller spans take the place of one whose segment is missing.
+    async fn look_up(&self, parts: &mut VecDeque<Part>, hashes: &[Hashes]) -> Result<()> {
+        let (Some(segments), Some(Candidates::In { .. })) =
+            (self.segments(), parts.front().map(|part| &part.candidates))
+        else {
+            return Ok(());
+        };
+        let look_up = async |part: &Part| match part.candidates {
+            Candidates::In { span, .. } => Some(candidates_in(segments, span, hashes).await),
+            _ => None,
+        };
+        let outcomes = join_all(parts.iter().take(SPANS_AT_ONCE).map(look_up)).await;
+        let first: Vec<_> = parts.drain(..outcomes.len()).collect();
+        let (mut known, mut failure) = (Vec::new(), None);
+        for (part, outcome) in first.into_iter().zip(outcomes) {
+            let (&Candidates::In { span, is_last_try }, Some(outcome)) = (&part.candidates, outcome) else {
+                known.push(part);
+                continue;
+            };
+            if let Err(NotLoaded::Lost) = outcome {
+                Indexer::complete(self.shared, self.version, span.start);
+            }
+            match outcome {
+                Ok(offsets) => {
+                    known.push(Part { candidates: Candidates::Listed(span.start, offsets), ..part })
+                }
+                Err(NotLoaded::Failed(error)) => {
+                    failure = failure.or(known.is_empty().then_some(error));
+                    known.push(part);
+                }
+                Err(_) if is_last_try || span.level == 0 => {
+                    known.push(Part { candidates: Candidates::All, ..part })
+                }
+                Err(_) => {
+                    // If a whole segment and its children are missing, smaller ones hardly exist.
+                    let is_last_try = span.level <= segments.index.whole_level;
+                    let child = |span: Span| Part {
+                        range: span.within(&part.range),
+                        candidates: Candidates::In { span, is_last_try },
+                    };
+                    known.extend(self.ordered(span.children().map(child)));
+                }
+            }
+        }
+        known.into_iter().rev().for_each(|part| parts.push_front(part));
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Reads the first candidates, as many as the search may need, and adds those that match.
+    async fn check_candidates(
+        &self,
+        parts: &VecDeque<Part>,
+        found: &mut Found,
+        limit: Limit,
+        scanned: u64,
+    ) -> Result<()> {
+        let needed = limit.count - found.records.len();
+        let scanned =
+            if self.pattern.is_unrestricted() { (needed as u64).max(scanned / SCAN_FIRST) } else { scanned };
+        let mut wanted = Vec::new();
+        for part in parts {
+            let Some(next) = part.next_candidates(self.direction, needed - wanted.len(), scanned) else {
+                break;
+            };
+            let is_cut = matches!(part.candidates, Candidates::All) && next.first() != Some(&part.range);
+            wanted.extend(next);
+            if is_cut || wanted.len() >= needed {
+                break;
+            }
+        }
+        if self.direction == Direction::Backwards {
+            wanted.reverse();
+        }
+        let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { return Ok(()) };
+        let (shared, manifest, within) = (&**self.shared, &self.version.doc, first.start..last.end);
+        let loaded = RunLoader { shared, manifest, direction: self.direction, missing: self.missing }
+            .load(&wanted)
+            .await?;
+        for run in &loaded.runs {
+            if !found.is_full {
+                self.check_run(run, (&wanted, &within), found, limit)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the wanted records of a run that match.
+    fn check_run(
+        &self,
+        run: &Run,
+        (wanted, within): (&[Range<u64>], &Range<u64>),
+        found: &mut Found,
+        limit: Limit,
+    ) -> Result<()> {
+        let (manifest, mut matches) = (&self.version.doc, Vec::new());
+        let range = run.positions.start.max(within.start)..run.positions.end.min(within.end);
+        let mut wanted =
+            wanted.get(wanted.partition_point(|wanted| wanted.end <= range.start)..).unwrap_or_default();
+        let last_wanted =
+            wanted.iter().take_while(|wanted| wanted.start < range.end).last().map_or(0, |last| last.end);
+        run.for_each(manifest, &(range.start..range.end.min(last_wanted)), |position, record| {
+            if wanted.first().is_some_and(|first| first.end <= position) {
+                wanted.split_off_first();
+            }
+            if wanted.first().is_some_and(|first| first.contains(&position))
+                && Terms::parse(record.headers(), manifest.source())
+                    .is_some_and(|terms| self.pattern.matches(&terms))
+            {
+                matches.push((position, record));
+            }
+        })?;
+        if self.direction == Direction::Backwards {
+            matches.reverse();
+        }
+        for (position, record) in matches {
+            let record = copy(position, record);
+            found.bytes += record.metered_bytes();
+            if found.bytes > limit.bytes && !found.records.is_empty() {
+                found.is_full = true;
+                return Ok(());
+            }
+            found.records.push(record);
+            self.advance(&mut found.rest, &(position..position + 1));
+            if found.records.len() >= limit.count {
+                found.is_full = true;
+                return Ok(());
+            }
+        }
+        self.advance(&mut found.rest, &range);
+        Ok(())
+    }
+}
+
+/// The candidates that the segments of a span name.
+async fn candidates_in(
+    segments: Segments<'_>,
+    span: Span,
+    items: &[Hashes],
+) -> std::result::Result<RoaringBitmap, NotLoaded> {
+    // The positions of a term, and those that are always candidates.
+    let positions = async |hash: u64| {
+        let id = segments.index.segment_of(span, hash);
+        if let Some(filter) = segments.filter(id).filter(|filter| !filter.may_have(hash)) {
+            return Ok::<_, NotLoaded>((RoaringBitmap::new(), filter.always.clone()));
+        }
+        let segment = segments.load(id).await?;
+        Ok((segment.positions(hash), segment.always.clone()))
+    };
+    let of_item = async |Hashes { all, any }: &Hashes| {
+        let (mut common, mut always) = (None::<RoaringBitmap>, RoaringBitmap::new());
+        for hash in all {
+            let found;
+            (found, always) = positions(*hash).await?;
+            let found = if let Some(common) = common { common & found } else { found };
+            if found.is_empty() {
+                return Ok(always);
+            }
+            common = Some(found);
+        }
+        let mut united = RoaringBitmap::new();
+        for hash in any {
+            let found;
+            (found, always) = positions(*hash).await?;
+            united |= found;
+        }
+        Ok::<_, NotLoaded>(
+            match common {
+                Some(common) if any.is_empty() => common,
+                Some(common) => common & united,
+                None => united,
+            } | always,
+        )
+    };
+    if let [item] = items {
+        return of_item(item).await;
+    }
+    let lookups: Vec<_> = items.iter().map(of_item).collect();
+    stream::iter(lookups)
+        .buffer_unordered(ITEMS_AT_ONCE)
+        .try_fold(RoaringBitmap::new(), async |all, more| Ok(all | more))
+        .await
+}
+
+/// A record with its own memory. A slice would keep its whole block in memory.
+fn copy(seq_num: u64, record: RawRecord<'_>) -> SequencedRecord {
+    let header =
+        |(name, value)| Header { name: Bytes::copy_from_slice(name), value: Bytes::copy_from_slice(value) };
+    SequencedRecord {
+        seq_num,
+        timestamp: record.timestamp,
+        headers: record.headers().map(header).collect(),
+        body: Bytes::copy_from_slice(record.body),
+    }
+}

@@ -1,0 +1,115 @@
+//! Compares the segments of an event index with the records.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::engine::error::Result;
+use crate::engine::query::segments::Segments;
+use crate::engine::read::runs::RunLoader;
+use crate::storage::event_index::{LEVEL_MAX, SegmentId, Span};
+use crate::storage::format::segment::{Segment, hashes};
+use crate::types::event::Direction;
+use crate::types::query::Terms;
+
+/// Segments that are loaded at the same time.
+const LOADS_AT_ONCE: usize = 8;
+
+/// What is wrong with a segment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SegmentFault {
+    /// It cannot be decoded. The next search that needs it has it built again.
+    Damaged { key: String },
+    /// It does not have exactly the terms of its records, so searches may miss events.
+    Wrong { key: String },
+}
+
+/// Sum of the digests of entries. It does not depend on their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Sum(u64);
+
+impl Sum {
+    /// Adds a position of a term, or one that is always a candidate.
+    fn add(&mut self, hash: Option<u64>, position: u64) {
+        let mixed = (hash.map_or(u64::MAX, |hash| hash << 24) ^ position).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = self.0.wrapping_add((mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9));
+    }
+}
+
+/// Reads all segments and all records. Segments beyond the version are left out.
+pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> {
+    let (keys, manifest) = (segments.keys(), segments.manifest);
+    let held = manifest.first_held()..manifest.log.next_seq_num;
+    let listed = segments.list_all().await?.1.into_iter().filter_map(|listed| keys.parse(&listed.key));
+    let listed = listed.filter(|id| id.span.end <= held.end && id.span.end > held.start);
+    let mut expected: BTreeMap<_, _> = listed.map(|id| (id, Sum::default())).collect();
+    add_records(segments, &mut expected).await?;
+    let check = |(id, expected): (SegmentId, Sum)| {
+        let (key, first_held) = (keys.key(id), held.start);
+        async move {
+            // The sweeper may have removed it.
+            let Some(bytes) = segments.get(&key).await? else { return Ok(None) };
+            let Ok((segment, _)) = Segment::decode(&bytes, segments.index, id) else {
+                return Ok(Some(SegmentFault::Damaged { key }));
+            };
+            let mut sum = Sum::default();
+            let mut add = |hash, offset: u32| {
+                Some(id.span.start + u64::from(offset))
+                    .filter(|at| *at >= first_held)
+                    .into_iter()
+                    .for_each(|at| sum.add(hash, at));
+            };
+            segment.always.iter().for_each(|offset| add(None, offset));
+            segment.for_each(|hash, offset| add(Some(hash), offset));
+            Ok((sum != expected).then_some(SegmentFault::Wrong { key }))
+        }
+    };
+    stream::iter(expected)
+        .map(check)
+        .buffered(LOADS_AT_ONCE)
+        .try_filter_map(|fault| std::future::ready(Ok(fault)))
+        .try_collect()
+        .await
+}
+
+/// Adds the terms of all records to the sums of the segments that should have them.
+async fn add_records(
+    Segments { shared, manifest, index }: Segments<'_>,
+    sums: &mut BTreeMap<SegmentId, Sum>,
+) -> Result<()> {
+    let loader = RunLoader { shared, manifest, direction: Direction::Forwards, missing: None };
+    let mut rest = manifest.first_held()..sums.keys().map(|id| id.span.end).max().unwrap_or(0);
+    let mut spans: Vec<Span> = Vec::new();
+    while !rest.is_empty() {
+        for run in &loader.load(std::slice::from_ref(&rest)).await?.runs {
+            run.for_each(manifest, &rest, |position, record| {
+                if position == index.covered_end(position) || position == manifest.first_held() {
+                    let has_segments = |span: &Span| {
+                        sums.range(
+                            SegmentId { span: *span, shard: 0 }..=SegmentId { span: *span, shard: u16::MAX },
+                        )
+                        .next()
+                        .is_some()
+                    };
+                    spans = (0..=LEVEL_MAX)
+                        .map(|level| index.span(level, position))
+                        .filter(has_segments)
+                        .collect();
+                }
+                let Some(terms) = Terms::parse(record.headers(), manifest.source()) else { return };
+                let mut add =
+                    |id, hash| sums.get_mut(&id).into_iter().for_each(|sum| sum.add(hash, position));
+                let Some(mut hashes) = hashes(&terms).map(Vec::from_iter) else {
+                    return spans.iter().flat_map(|span| index.segments(*span)).for_each(|id| add(id, None));
+                };
+                hashes.sort_unstable();
+                hashes.dedup();
+                for span in &spans {
+                    hashes.iter().for_each(|hash| add(index.segment_of(*span, *hash), Some(*hash)));
+                }
+            })?;
+            rest.start = run.positions.end;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! Loads the encoded records at scattered positions, in either direction.
+//!
+//! Trimmed and expired records count as long as the version holds them.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use crate::engine::Shared;
+use crate::engine::error::{Error, Result};
+use crate::engine::objects::upload::load_page;
+use crate::engine::read::bounds::Bounds;
+use crate::engine::read::chunk::ChunkReader;
+use crate::engine::read::records::FETCHES_AT_ONCE;
+use crate::runtime::memory::Held;
+use crate::storage;
+use crate::storage::format::chunk::Block;
+use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::format::record::RawRecord;
+use crate::storage::frame::Damaged;
+use crate::storage::key;
+use crate::types::event::Direction;
+use crate::types::id::ObjectId;
+use crate::types::limits::BLOCK_BYTES_TARGET;
+
+/// Size of the blocks from which on one load takes no further ones.
+const LOAD_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Chunks up to this size are fetched whole. Of a larger one, a second request for one block is cheaper.
+const WHOLE_CHUNK_BYTES_MAX: u64 = 2 * BLOCK_BYTES_TARGET as u64;
+
+/// Consecutive encoded records: a block of a chunk, or a commit of the inline tail.
+#[derive(Debug)]
+pub(crate) struct Run {
+    /// Positions of its records.
+    pub(crate) positions: Range<u64>,
+    pub(crate) bytes: Bytes,
+    /// Records at its start that the stream does not have, because their batches were rejected or trimmed.
+    skipped: u64,
+    timestamp_floor: u64,
+}
+
+impl Run {
+    /// Passes the records within a range to `each`, oldest first.
+    pub(crate) fn for_each<'a>(
+        &'a self,
+        manifest: &Manifest,
+        range: &Range<u64>,
+        mut each: impl FnMut(u64, RawRecord<'a>),
+    ) -> Result<()> {
+        let (mut rest, mut timestamp) = (&*self.bytes, 0);
+        let damaged = || {
+            storage::Error::damaged(
+                key::manifest(&manifest.hash),
+                Damaged::new("run", "a record is malformed"),
+            )
+        };
+        for index in 0..self.skipped + self.positions.end.min(range.end).saturating_sub(self.positions.start)
+        {
+            let mut record = RawRecord::take(&mut rest, timestamp).ok_or_else(damaged)?;
+            (timestamp, record.timestamp) = (record.timestamp, record.timestamp.max(self.timestamp_floor));
+            let position = index.checked_sub(self.skipped).map(|offset| self.positions.start + offset);
+            if let Some(position) = position.filter(|position| *position >= range.start) {
+                each(position, record);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs in the order of the read, and their memory.
+#[derive(Debug, Default)]
+pub(crate) struct Runs {
+    pub(crate) runs: Vec<Run>,
+    _memory: Option<Held>,
+}
+
+/// Loads the runs of one version that have wanted positions.
+#[derive(Clone, Copy)]
+pub(crate) struct RunLoader<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) direction: Direction,
+    /// Object that was already missing before the manifest was loaded again.
+    pub(crate) missing: Option<ObjectId>,
+}
+
+/// Blocks of one chunk that one request loads, in the order of the chunk.
+struct Fetch<'a> {
+    chunk: &'a ChunkReader<'a>,
+    r: &'a Ref,
+    blocks: Vec<(usize, Block)>,
+}
+
+/// How many of the wanted positions lie in a range.
+fn count_within(wanted: &[Range<u64>], range: Range<u64>) -> u64 {
+    let from = wanted.partition_point(|wanted| wanted.end <= range.start);
+    let overlapping = wanted.iter().skip(from).take_while(|wanted| wanted.start < range.end);
+    overlapping.map(|wanted| wanted.end.min(range.end) - wanted.start.max(range.start)).sum()
+}
+
+/// The values before the first error. It is an error itself only if there are none. The flag says that there was no error.
+fn until_error<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<(Vec<T>, bool)> {
+    let mut values = Vec::new();
+    for result in results {
+        match result {
+            Ok(value) => values.push(value),
+            Err(error) if values.is_empty() => return Err(error),
+            Err(_) => return Ok((values, false)),
+        }
+    }
+    Ok((values, true))
+}
+
+impl RunLoader<'_> {
+    /// Loads at least one run, and a few MiB at most. No wanted position before the last run is left out. `wanted` must ascend, and
+    /// be held by the version.
+    pub(crate) async fn load(&self, wanted: &[Range<u64>]) -> Result<Runs> {
+        let inline = self.inline(wanted);
+        let has_chunks = wanted.first().is_some_and(|first| first.start < self.manifest.tail_base());
+        let loaded =
+            if has_chunks { Box::pin(self.load_chunks(wanted)).await } else { Ok((Runs::default(), true)) };
+        let loaded = match (loaded, self.direction) {
+            (Ok((mut loaded, true)), Direction::Forwards) => {
+                loaded.runs.extend(inline);
+                loaded
+            }
+            (Ok((loaded, false)), Direction::Forwards) => loaded,
+            (Ok((mut loaded, _)), Direction::Backwards) => {
+                loaded.runs.splice(..0, inline);
+                loaded
+            }
+            (Err(_), Direction::Backwards) if !inline.is_empty() => Runs { runs: inline, _memory: None },
+            (Err(error), _) => return Err(error),
+        };
+        match loaded.runs.is_empty() {
+            true => Err(Error::invariant("search", "the version does not hold the wanted records")),
+            false => Ok(loaded),
+        }
+    }
+
+    fn ordered<T>(&self, mut ascending: Vec<T>) -> Vec<T> {
+        if self.direction == Direction::Backwards {
+            ascending.reverse();
+        }
+        ascending
+    }
+
+    fn inline(&self, wanted: &[Range<u64>]) -> Vec<Run> {
+        let mut end = self.manifest.tail_base();
+        let runs = self.manifest.tail.0.iter().filter_map(|commit| {
+            let positions = end..end + commit.count;
+            end = positions.end;
+            let is_wanted = count_within(wanted, positions.clone()) > 0;
+            is_wanted.then(|| Run { positions, bytes: commit.run.clone(), skipped: 0, timestamp_floor: 0 })
+        });
+        self.ordered(runs.collect())
+    }
+
+    fn error(&self, positions: Range<u64>, error: Error) -> Error {
+        Bounds::from_seq_num(0, u64::MAX, self.missing).error(positions, error)
+    }
+
+    /// The first chunks with wanted positions, and whether they are all.
+    async fn locate(&self, wanted: &[Range<u64>]) -> Result<(Vec<Ref>, bool)> {
+        let select = |refs: &mut dyn Iterator<Item = &Ref>| {
+            self.ordered(
+                refs.filter(|r| count_within(wanted, r.base_seq..r.end_seq()) > 0).copied().collect(),
+            )
+        };
+        let (mut refs, mut is_all) = (select(&mut self.manifest.levels.iter().rev().flatten()), true);
+        loop {
+            is_all &= refs.len() <= FETCHES_AT_ONCE;
+            refs.truncate(FETCHES_AT_ONCE);
+            if refs.iter().all(|r| matches!(r.target, Target::Chunk { .. })) {
+                return Ok((refs, is_all));
+            }
+            // A page with many wanted positions has enough chunks by itself.
+            let is_dense = |r: &Ref| {
+                matches!(r.target, Target::Page { .. })
+                    && count_within(wanted, r.base_seq..r.end_seq()) > r.count / 2
+            };
+            let needed = refs.iter().position(is_dense).map_or(refs.len(), |at| at + 1);
+            is_all &= needed == refs.len();
+            let open = async |r: &Ref| {
+                let Target::Page { .. } = r.target else { return Ok(vec![*r]) };
+                let page =
+                    load_page(self.shared, &self.manifest.hash, self.manifest.header.incarnation, r).await;
+                Ok(select(&mut page.map_err(|error| self.error(r.base_seq..r.end_seq(), error))?.refs.iter()))
+            };
+            let (opened, is_whole) = until_error(join_all(refs.iter().take(needed).map(open)).await)?;
+            (refs, is_all) = (opened.concat(), is_all && is_whole);
+        }
+    }
+
+    /// The first blocks with wanted positions, and whether they are all.
+    async fn load_chunks(&self, wanted: &[Range<u64>]) -> Result<(Runs, bool)> {
+        let (refs, has_all_refs) = self.locate(wanted).await?;
+        let memory = self.hold_memory(&refs, wanted).await?;
+        let chunks: Vec<_> = refs
+            .iter()
+            .filter_map(|r| ChunkReader::of(self.shared, self.manifest, r))
+            .map(|chunk| chunk.whole_up_to(WHOLE_CHUNK_BYTES_MAX))
+            .collect();
+        let footers = join_all(chunks.iter().map(ChunkReader::footer)).await.into_iter().zip(&refs);
+        let (footers, has_all_footers) = until_error(
+            footers.map(|(footer, r)| footer.map_err(|error| self.error(r.base_seq..r.end_seq(), error))),
+        )?;
+
+        let (mut fetches, mut bytes, mut has_all_blocks) = (Vec::<Fetch<'_>>::new(), 0, true);
+        'chunks: for ((chunk, r), footer) in chunks.iter().zip(&refs).zip(&footers) {
+            let blocks = footer.blocks_of(chunk.first..chunk.first + r.count);
+            let blocks = blocks.filter(|(_, block)| count_within(wanted, positions_of(chunk, r, block)) > 0);
+            for (index, block) in self.ordered(blocks.collect()) {
+                if bytes >= LOAD_BYTES_MAX {
+                    has_all_blocks = false;
+                    break 'chunks;
+                }
+                bytes += block.len;
+                let is_adjacent = |fetch: &&mut Fetch<'_>| {
+                    std::ptr::eq(fetch.r, r)
+                        && fetch.blocks.iter().any(|(other, _)| other.abs_diff(index) == 1)
+                };
+                match (fetches.last_mut().filter(is_adjacent), self.direction) {
+                    (Some(fetch), Direction::Forwards) => fetch.blocks.push((index, *block)),
+                    (Some(fetch), Direction::Backwards) => fetch.blocks.insert(0, (index, *block)),
+                    (None, _) => fetches.push(Fetch { chunk, r, blocks: vec![(index, *block)] }),
+                }
+            }
+        }
+        let fetched = join_all(fetches.iter().map(|fetch| self.fetch(fetch))).await;
+        let (runs, has_all_runs) = until_error(fetched.into_iter().flatten())?;
+        Ok((
+            Runs { runs, _memory: Some(memory) },
+            has_all_refs && has_all_footers && has_all_blocks && has_all_runs,
+        ))
+    }
+
+    /// Waits for the memory that these chunks are likely to need.
+    async fn hold_memory(&self, refs: &[Ref], wanted: &[Range<u64>]) -> Result<Held> {
+        let needed = |r: &Ref| {
+            r.metered_bytes
+                .min(count_within(wanted, r.base_seq..r.end_seq()).saturating_mul(WHOLE_CHUNK_BYTES_MAX))
+        };
+        let bytes =
+            usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX)).unwrap_or(usize::MAX);
+        let (memory, longest) = (self.shared.options.memory.share(), self.shared.options.write_timeout / 2);
+        let held = match memory.try_take(bytes) {
+            Some(held) => Ok(held),
+            None => memory.take_within(bytes, longest).await,
+        };
+        held.map_err(|_out_of_memory| Error::Overloaded("the server has no memory left for this search"))
+    }
+
+    async fn fetch(&self, Fetch { chunk, r, blocks }: &Fetch<'_>) -> Vec<Result<Run>> {
+        let runs = blocks.iter().zip(chunk.blocks(blocks).await).map(|((_, block), bytes)| {
+            let positions = positions_of(chunk, r, block);
+            let bytes = bytes.map_err(|error| self.error(positions.clone(), error))?;
+            Ok(Run {
+                positions,
+                bytes,
+                skipped: chunk.first.saturating_sub(block.first),
+                timestamp_floor: r.timestamp_floor,
+            })
+        });
+        self.ordered(runs.collect())
+    }
+}
+
+/// Positions of the records in a block that a ref names.
+fn positions_of(chunk: &ChunkReader<'_>, r: &Ref, block: &Block) -> Range<u64> {
+    let position = |index: u64| r.base_seq + index.saturating_sub(chunk.first).min(r.count);
+    position(block.first)..position(block.first + block.count)
+}

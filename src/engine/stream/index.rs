@@ -1,0 +1,78 @@
+//! Starts, completes and verifies the event index of a stream.
+
+use std::sync::Arc;
+
+use crate::engine::error::{Error, Result};
+use crate::engine::query::{Builder, SegmentFault, Segments, verify};
+use crate::engine::stream::Stream;
+use crate::engine::versions::ManifestVersion;
+use crate::runtime::freeze::Stopwatch;
+use crate::storage::event_index::EventIndex;
+use crate::storage::format::manifest::Manifest;
+use crate::store::Listed;
+use crate::types::limits::INLINE_BYTES_MAX;
+use crate::types::time::Deadline;
+
+/// The event index of a stream, which need not have one.
+#[derive(Clone, Copy)]
+pub(crate) struct StreamIndex<'a>(pub(crate) &'a Stream);
+
+/// State of an index after work on it.
+#[derive(Debug)]
+pub(crate) struct Completed {
+    /// The version for which segments were built.
+    pub(crate) version: Arc<ManifestVersion>,
+    /// Whether the time was enough, or why some segments cannot be built.
+    pub(crate) outcome: Result<bool>,
+    /// Segments cover all records before this position.
+    pub(crate) indexed_to: u64,
+    /// Segments that no search needs any more, each with the time since when.
+    pub(crate) unused: Vec<(Listed, u64)>,
+}
+
+impl StreamIndex<'_> {
+    /// Gives the stream an index, unless it has one or is encrypted. The commit releases the stream from any journal, and keeps
+    /// earlier releases from changing it (I-37).
+    pub(crate) async fn start(self) -> Result<()> {
+        // Tests with small manifests need small segments, too.
+        let is_small = self.0.shared().options.manifest_limits.inline_bytes_max < INLINE_BYTES_MAX;
+        let start = |now: &Manifest| {
+            let mut next =
+                (now.header.event_index().is_none() && now.cipher.is_none()).then(|| now.next())?;
+            let records = now.log.next_seq_num;
+            next.header.set_event_index(Some(if is_small {
+                EventIndex::tiny(records)
+            } else {
+                EventIndex::new(records)
+            }));
+            Some(next)
+        };
+        self.0.update(start).await.map(drop)
+    }
+
+    /// Builds the segments that are missing, until the deadline. `None` if the stream has no index.
+    pub(crate) async fn complete(self, deadline: Deadline) -> Result<Option<Completed>> {
+        let age = Stopwatch::start(&self.0.shared().clock);
+        self.0.reload().await?;
+        let version = self.0.known_live()?;
+        let Some(segments) = Segments::of(&self.0.versions.shared, &version.doc) else { return Ok(None) };
+        let (existing, listed) = segments.list_all().await?;
+        let mut builder = Builder::new(segments, existing, age, deadline);
+        let outcome = builder.build_from(0).await;
+        let held = version.doc.first_held()..version.doc.log.next_seq_num;
+        let (keys, unused) = (segments.keys(), builder.existing.unused(held.clone()));
+        let unused = listed
+            .into_iter()
+            .filter_map(|listed| unused.get(&keys.parse(&listed.key)?).map(|since_ms| (listed, *since_ms)));
+        let (unused, indexed_to) = (unused.collect(), builder.existing.covered_to(held));
+        Ok(Some(Completed { version, outcome, indexed_to, unused }))
+    }
+
+    /// Compares all segments with the records of a version. [`Error::Missing`] asks for a newer version.
+    pub(crate) async fn verify(self, manifest: &Manifest) -> std::result::Result<Vec<SegmentFault>, Error> {
+        match Segments::of(&self.0.versions.shared, manifest) {
+            Some(segments) => verify(segments).await,
+            None => Ok(Vec::new()),
+        }
+    }
+}

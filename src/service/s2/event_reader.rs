@@ -1,0 +1,147 @@
+//! One read of events, page by page, which can wait for more.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::engine::{self, Limit, Page, Reader};
+use crate::service::error::{Error, Result, stream_error};
+use crate::service::feed::FeedReading;
+use crate::service::s2::{Events, StreamRef};
+use crate::types::event::{Direction, EventPage, EventRead, History, StoredEvent};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::query::Pattern;
+use crate::types::record::ReadLimits;
+use crate::types::time::Deadline;
+
+/// Time after which a page of a feed is returned although changes are still being collected.
+const COLLECT_TIME_MAX: Duration = Duration::from_secs(2);
+/// Time between two looks for a stream that does not exist yet.
+const CREATION_POLL: Duration = Duration::from_millis(500);
+
+/// A stream that is being read.
+#[derive(Debug)]
+pub(super) struct Opened {
+    /// Has the version that is searched, and follows the stream.
+    pub(super) reader: Reader,
+    pub(super) feed: Option<Box<FeedReading>>,
+}
+
+/// A read of events. Its futures may be dropped at any time.
+#[derive(Debug)]
+pub struct EventReader {
+    events: Events,
+    target: StreamRef,
+    /// Its bounds are those of the next page.
+    read: EventRead,
+    /// `None` until the stream exists.
+    opened: Option<Opened>,
+    history: Option<History>,
+    page_bytes_max: u64,
+}
+
+impl EventReader {
+    pub(super) fn new(events: Events, target: StreamRef, read: EventRead, opened: Option<Opened>) -> Self {
+        Self { events, target, read, opened, history: None, page_bytes_max: BATCH_METERED_BYTES_MAX }
+    }
+
+    /// Makes pages smaller than 1 MiB of metered bytes, unless their first event alone is larger.
+    pub(crate) fn limit_page_bytes(&mut self, bytes_max: u64) {
+        self.page_bytes_max = bytes_max.min(BATCH_METERED_BYTES_MAX);
+    }
+
+    /// The next page, with at most `limit` and at most 1,000 events. It takes about a second at most, so it may have fewer
+    /// although more follow. At the end it is empty, until [`wait`](Self::wait) has found new events.
+    pub async fn next_page(&mut self, limit: usize) -> Result<EventPage> {
+        let Self { target, read, opened, history, .. } = self;
+        let Some(opened) = opened else { return Ok(EventPage { next: read.after, ..EventPage::default() }) };
+        let limit = Limit { count: limit.min(BATCH_RECORDS_MAX), bytes: self.page_bytes_max };
+        let range = read.after.map_or(0, |after| after.saturating_add(1))..read.before.unwrap_or(u64::MAX);
+        let (Page { records, rest, oldest }, is_behind) = opened.search(read, &range, limit).await?;
+        let manifest = opened.reader.manifest();
+        if *history.get_or_insert(manifest.header.history()) != manifest.header.history() {
+            let why = "was restored or recovered, so its positions may have other events: read it again";
+            return Err(Error::Invalid(format!("stream `{}` {why}", target.name)));
+        }
+        let end = range.end.min(manifest.log.next_seq_num);
+        let (head, next) = match read.direction {
+            Direction::Forwards => {
+                let head = if rest.is_empty() { end } else { rest.start }.checked_sub(1);
+                read.after = read.after.max(head);
+                (head, read.after)
+            }
+            Direction::Backwards => {
+                read.before = Some(rest.end);
+                (end.checked_sub(1), read.before)
+            }
+        };
+        let selection = opened.feed.as_ref().and_then(|feed| feed.selection());
+        let records = records.into_iter().filter_map(|record| match selection {
+            Some(selection) => selection.select(&record),
+            None => Some(record),
+        });
+        let events = records.map(|record| StoredEvent::new(record, manifest.source())).collect();
+        Ok(EventPage {
+            events,
+            head,
+            next,
+            has_more: !rest.is_empty() || is_behind,
+            oldest,
+            history: *history,
+        })
+    }
+
+    /// Whether no event can follow the last page, because the read has reached its bound or goes backwards.
+    #[must_use]
+    pub fn has_reached_bound(&self) -> bool {
+        let next = self.read.after.map_or(0, |after| after.saturating_add(1));
+        self.read.direction == Direction::Backwards || self.read.before.is_some_and(|before| next >= before)
+    }
+
+    /// Waits until the stream has changed, at most for `longest`. Returns whether it has. The new events need not match.
+    pub async fn wait(&mut self, longest: Duration) -> Result<bool> {
+        let deadline = Deadline::after(longest);
+        let Some(Opened { reader, feed }) = &mut self.opened else {
+            while self.opened.is_none() && !deadline.has_passed() {
+                tokio::time::sleep(CREATION_POLL.min(deadline.remaining())).await;
+                self.opened = self.events.open(&self.target, &self.read).await?;
+            }
+            return Ok(self.opened.is_some());
+        };
+        feed.iter_mut().for_each(|feed| feed.follow());
+        reader.wait_for_change(longest).await.map_err(|error| stream_error(&self.target.name, error))
+    }
+}
+
+impl Opened {
+    /// Searches a range. For a feed, it collects the changes that the page needs, and also returns whether some are still missing.
+    async fn search(&mut self, read: &EventRead, range: &Range<u64>, limit: Limit) -> Result<(Page, bool)> {
+        let (deadline, wanted) =
+            (Deadline::after(COLLECT_TIME_MAX), (Pattern::Query(&read.query), read.direction));
+        loop {
+            let (stream, reader) = (self.reader.stream().clone(), &mut self.reader);
+            let page =
+                Box::pin(engine::Events(&stream).read(reader.version(), wanted, range.clone(), limit)).await;
+            let page = page.map_err(|error| stream_error(&stream.identity.name, error))?;
+            let tail = reader.manifest().log.next_seq_num;
+            let Some(feed) = self.feed.as_mut().filter(|feed| feed.is_behind() && range.end > tail) else {
+                return Ok((page, false));
+            };
+            let is_forwards = read.direction == Direction::Forwards;
+            if is_forwards
+                && (!page.rest.is_empty() || page.records.len() >= limit.count || deadline.has_passed())
+            {
+                return Ok((page, true));
+            }
+            // A backward read begins at the end, so it needs all changes.
+            reader.advance_to(if is_forwards { tail } else { u64::MAX });
+            match Box::pin(feed.advance(reader, ReadLimits::default())).await {
+                Err(_) if is_forwards && !page.records.is_empty() => return Ok((page, true)),
+                Err(error) => return Err(error),
+                Ok(()) if !feed.is_behind() && reader.manifest().log.next_seq_num == tail => {
+                    return Ok((page, false));
+                }
+                Ok(()) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Events of an S2 stream: appends with conditions, reads by query, the index.
+
+use std::sync::Arc;
+
+use metrics::counter;
+
+use crate::engine::{self, Limit, ManifestVersion, Reader, Stream, StreamIndex};
+use crate::runtime::telemetry::EVENT_APPENDS;
+use crate::service::error::{Error, Result, stream_error};
+use crate::service::feed::FeedReading;
+use crate::service::lifecycle::container::Called;
+use crate::service::s2::event_reader::{EventReader, Opened};
+use crate::service::s2::{StreamRef, Streams};
+use crate::storage::format::basin::BasinRecord;
+use crate::types::config::{RetentionPolicy, StreamConfigLayer};
+use crate::types::error::Invalid;
+use crate::types::event::{Appended, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent};
+use crate::types::name::StreamName;
+use crate::types::query::{Pattern, Query};
+use crate::types::record::{AppendInput, Record, Rejection, check_record_count};
+use crate::types::time::Deadline;
+
+/// Attempts of an append whose stream is deleted after it was created for the append.
+const ATTEMPTS_MAX: usize = 16;
+
+/// Appends and reads the events of S2 streams and feeds.
+#[derive(Clone, Debug)]
+pub struct Events(pub(crate) Streams);
+
+impl Events {
+    /// Appends events, all or none, unless they are a repeat or the condition fails. The inner error says why nothing was stored.
+    ///
+    /// The first append gives the stream its index. If the basin creates streams on append, a new one keeps its events for ever.
+    pub async fn append(
+        &self,
+        target: &StreamRef,
+        events: Vec<NewEvent>,
+        condition: Option<Condition>,
+    ) -> Result<std::result::Result<Appended, Declined>> {
+        let input = to_input(events, condition.as_ref()).map_err(|Invalid(why)| Error::Invalid(why))?;
+        let outcome = self.append_input(target, &input, condition.as_ref()).await;
+        let label = match &outcome {
+            Ok(Ok(Appended { is_repeat: false, .. })) => "stored",
+            Ok(Ok(_)) => "repeated",
+            Ok(Err(Declined::ConditionFailed { .. })) => "condition_failed",
+            Ok(Err(_)) => "conflict",
+            Err(_) => "failed",
+        };
+        counter!(EVENT_APPENDS, "outcome" => label).increment(1);
+        outcome
+    }
+
+    async fn append_input(
+        &self,
+        StreamRef { basin, name, config, .. }: &StreamRef,
+        input: &AppendInput,
+        condition: Option<&Condition>,
+    ) -> Result<std::result::Result<Appended, Declined>> {
+        for _ in 0..ATTEMPTS_MAX {
+            let deadline = self.0.context.deadline();
+            let append = |stream| async move {
+                match Box::pin(engine::Events(&stream).append(input, condition, deadline)).await {
+                    Err(engine::Error::Rejected(Rejection::OtherEncryption)) => Ok(Err(encrypted(name))),
+                    Err(engine::Error::Overloaded(_)) if is_being_indexed(&stream) => {
+                        Ok(Err(being_indexed(name)))
+                    }
+                    outcome => outcome.map(Ok),
+                }
+            };
+            let record = match self.0.containers.call_stream::<BasinRecord, _, _>(basin, name, append).await?
+            {
+                Called::Done(outcome) => return outcome,
+                Called::NoStream(record) => record,
+            };
+            self.check_creatable(&record, name)?;
+            match condition {
+                Some(Condition { history: Some(_), .. }) => return Ok(Err(Declined::OtherHistory)),
+                Some(Condition { after: Some(after), .. }) => {
+                    return Ok(Err(Declined::BeyondEnd { after: *after, events: 0 }));
+                }
+                _ => {}
+            }
+            let config = StreamConfigLayer {
+                retention_policy: config.retention_policy.or(Some(RetentionPolicy::Infinite)),
+                ..*config
+            };
+            Box::pin(self.0.provision(basin, name, config, None)).await?;
+        }
+        Err(Error::TransactionConflict(name.to_string()))
+    }
+
+    /// Fails unless an append of events would create this stream.
+    fn check_creatable(&self, basin: &BasinRecord, name: &StreamName) -> Result<()> {
+        if !basin.config.create_stream_on_append || !self.0.feeds.view().has_streams() {
+            return Err(Error::StreamNotFound(name.to_string()));
+        }
+        if basin.config.stream_cipher.is_some() { Err(encrypted(name)) } else { Ok(()) }
+    }
+
+    /// Begins a read. A stream that the first append would create counts as empty until then.
+    pub async fn read(&self, target: &StreamRef, mut read: EventRead) -> Result<EventReader> {
+        read.query.check().map_err(|Invalid(why)| Error::Invalid(why))?;
+        let opened = self.open(target, &read).await?;
+        if let Some(selection) = self.0.feeds.view().selection() {
+            read.query.prefix_streams(selection.hidden_prefix());
+        }
+        Ok(EventReader::new(self.clone(), target.clone(), read, opened))
+    }
+
+    /// The stream of a read, or `None` if it does not exist yet.
+    pub(super) async fn open(
+        &self,
+        StreamRef { basin, name, .. }: &StreamRef,
+        read: &EventRead,
+    ) -> Result<Option<Opened>> {
+        let load = |stream: Arc<Stream>| async move {
+            let mut version = stream.live_within(read.max_age).await?;
+            // The caller knows a later version.
+            if !read.max_age.is_zero()
+                && read.after.is_some_and(|after| after >= version.doc.log.next_seq_num)
+            {
+                version = stream.refresh_live().await?;
+            }
+            Ok((stream, version))
+        };
+        let (stream, version) =
+            match self.0.containers.call_stream::<BasinRecord, _, _>(basin, name, load).await? {
+                Called::Done(found) => found,
+                Called::NoStream(record) => return self.check_creatable(&record, name).map(|()| None),
+            };
+        let feed = FeedReading::open(&self.0.feeds, &version).await?;
+        check_queryable(&version, name)?;
+        if feed.is_none() {
+            check_no_stream(&read.query).map_err(|Invalid(why)| Error::Invalid(why))?;
+        }
+        Ok(Some(Opened { reader: Reader::new(stream, version, 0), feed }))
+    }
+
+    /// Gives a stream or feed an index, and builds it for a few seconds. A repeated call continues, and so does the sweeper.
+    pub async fn index(&self, StreamRef { basin, name, .. }: &StreamRef) -> Result<IndexStatus> {
+        let deadline = Deadline::after(self.0.context.deadline().remaining() / 2);
+        let (stream, version) = self.0.live_stream(basin, name).await?;
+        self.0.feeds.view().check(&version.doc)?;
+        check_queryable(&version, name)?;
+        let work = async {
+            if version.doc.header.event_index().is_none() {
+                StreamIndex(&stream).start().await?;
+            }
+            let completed = StreamIndex(&stream).complete(deadline).await?.ok_or(engine::Error::NoStream)?;
+            let is_complete = match completed.outcome {
+                // The sweeper has replaced a chunk.
+                Err(engine::Error::Missing(_))
+                    if stream
+                        .reload()
+                        .await?
+                        .is_some_and(|now| now.doc.levels != completed.version.doc.levels) =>
+                {
+                    false
+                }
+                outcome => outcome?,
+            };
+            let (version, indexed_to) = (&completed.version, completed.indexed_to);
+            let has_references = is_complete && version.doc.is_feed();
+            let last_bare_reference =
+                if has_references { last_bare_reference(&stream, version).await? } else { None };
+            Ok(IndexStatus {
+                indexed_to,
+                tail: version.doc.log.next_seq_num,
+                is_complete,
+                last_bare_reference,
+            })
+        };
+        Box::pin(work).await.map_err(|error| stream_error(name, error))
+    }
+}
+
+async fn last_bare_reference(
+    stream: &Arc<Stream>,
+    version: &Arc<ManifestVersion>,
+) -> engine::Result<Option<u64>> {
+    let mut rest = 0..version.doc.log.next_seq_num;
+    while !rest.is_empty() {
+        let wanted = (Pattern::BareReference, Direction::Backwards);
+        let page = engine::Events(stream).read(version, wanted, rest, Limit { count: 1, bytes: 0 }).await?;
+        if let Some(last) = page.records.first() {
+            return Ok(Some(last.seq_num));
+        }
+        rest = page.rest;
+    }
+    Ok(None)
+}
+
+fn to_input(
+    events: Vec<NewEvent>,
+    condition: Option<&Condition>,
+) -> std::result::Result<AppendInput, Invalid> {
+    check_record_count(events.len()).map_err(|Invalid(why)| Invalid(why.replace("records", "events")))?;
+    if let Some(condition) = condition {
+        condition.fail_if_events_match.check()?;
+        check_no_stream(&condition.fail_if_events_match)?;
+    }
+    let record = |(index, event)| {
+        Record::try_from(event).map_err(|Invalid(why)| Invalid(format!("event {index}: {why}")))
+    };
+    AppendInput::new(
+        events.into_iter().enumerate().map(record).collect::<std::result::Result<_, _>>()?,
+        None,
+        None,
+    )
+}
+
+fn check_no_stream(query: &Query) -> std::result::Result<(), Invalid> {
+    match query.names_stream() {
+        true => Err(Invalid("only a query for a feed can name a `stream`: leave it out".to_owned())),
+        false => Ok(()),
+    }
+}
+
+fn check_queryable(version: &ManifestVersion, name: &StreamName) -> Result<()> {
+    if version.doc.cipher.is_some() { Err(encrypted(name)) } else { Ok(()) }
+}
+
+fn encrypted(name: &StreamName) -> Error {
+    Error::Invalid(format!(
+        "stream `{name}` is encrypted, which hides the types and tags of its records from queries and conditions: \
+         use its records, or a basin without a cipher"
+    ))
+}
+
+/// Whether searches must still read many records.
+fn is_being_indexed(stream: &Stream) -> bool {
+    stream.known().and_then(|known| known.doc.header.event_index()).is_some_and(|index| index.is_incomplete)
+}
+
+fn being_indexed(name: &StreamName) -> Error {
+    Error::RateLimited(format!(
+        "the append took too long, probably because the index of stream `{name}` is still being built: \
+         try again, or repeat `PUT /v1/streams/{{stream}}/index` until it is complete"
+    ))
+}

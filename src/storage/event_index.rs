@@ -1,0 +1,192 @@
+//! The event index of a stream, and the ranges of its segments (*pure*).
+//!
+//! A segment of level 0 covers `span_min` positions, and each further level four times as many. Ranges are aligned. Above
+//! `whole_level`, a range is divided into shards by the hashes of its terms, so that all objects have about the same size.
+//!
+//! ```text
+//! level 4   ┌ shard 0 ┬ shard 1 ┬ shard 2 ┬ shard 3 ┐   0..65,536, a quarter of the terms in each
+//! level 3   │ 0..16,384 │ ..32,768 │ ..49,152 │ ..65,536 │   all terms
+//! ```
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::types::id::ObjectId;
+
+/// Bits of the hash of a term.
+pub(crate) const HASH_BITS: u32 = 40;
+/// Highest level. The positions of one term in a segment then take at most 512 KiB.
+pub(crate) const LEVEL_MAX: u8 = 7;
+/// Largest `span_min` with which every position in a segment has 24 bits.
+const SPAN_MIN_MAX: u32 = 1_024;
+
+/// The event index, as the manifest of its stream names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EventIndex {
+    /// Part of the key of each segment. It changes whenever a position may get another record.
+    pub(crate) id: ObjectId,
+    span_min: u32,
+    /// Highest level whose segments have all terms of their range.
+    pub(crate) whole_level: u8,
+    /// Whether it began in a stream with records, and the sweeper has not built their segments yet.
+    pub(crate) is_incomplete: bool,
+}
+
+/// Stored form.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct EventIndexProto {
+    #[prost(bytes = "bytes", tag = "1")]
+    id: Bytes,
+    #[prost(uint32, tag = "2")]
+    span_min: u32,
+    #[prost(uint32, tag = "3")]
+    whole_level: u32,
+    #[prost(bool, tag = "4")]
+    is_incomplete: bool,
+}
+
+/// An aligned range of positions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct Span {
+    pub(crate) start: u64,
+    pub(crate) end: u64,
+    pub(crate) level: u8,
+}
+
+/// One object of the index: a shard of a span.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct SegmentId {
+    pub(crate) span: Span,
+    pub(crate) shard: u16,
+}
+
+impl Span {
+    /// The four spans of the level below, or none at level 0.
+    pub(crate) fn children(self) -> impl DoubleEndedIterator<Item = Self> {
+        let (length, count) = ((self.end - self.start) / 4, if self.level == 0 { 0 } else { 4 });
+        (0..count).map(move |n| Self {
+            start: self.start + n * length,
+            end: self.start + (n + 1) * length,
+            level: self.level - 1,
+        })
+    }
+
+    /// The positions that it has in common with a range.
+    pub(crate) fn within(self, range: &Range<u64>) -> Range<u64> {
+        self.start.max(range.start)..self.end.min(range.end)
+    }
+}
+
+impl EventIndex {
+    /// A new index for a stream with this many records.
+    pub(crate) fn new(records: u64) -> Self {
+        Self::with_sizes(256, 3, records)
+    }
+
+    /// A new index in which a few dozen records already need every kind of segment.
+    pub(crate) fn tiny(records: u64) -> Self {
+        Self::with_sizes(2, 1, records)
+    }
+
+    fn with_sizes(span_min: u32, whole_level: u8, records: u64) -> Self {
+        Self { id: ObjectId::fresh(), span_min, whole_level, is_incomplete: records >= span_min.into() }
+    }
+
+    /// An index to which no existing segment belongs.
+    pub(crate) fn renewed(self) -> Self {
+        Self { id: ObjectId::fresh(), is_incomplete: true, ..self }
+    }
+
+    /// The span of a level that has a position.
+    pub(crate) fn span(self, level: u8, position: u64) -> Span {
+        let length = u64::from(self.span_min) << (2 * level);
+        let start = position - position % length;
+        Span { start, end: start.saturating_add(length), level }
+    }
+
+    /// The position up to which segments can cover a stream with this tail.
+    pub(crate) fn covered_end(self, tail: u64) -> u64 {
+        self.span(0, tail).start
+    }
+
+    /// The largest spans up to a level that cover a stream with this tail, without those that end before `range.start`.
+    pub(crate) fn cover(self, level_max: u8, range: Range<u64>) -> Vec<Span> {
+        let (mut spans, mut next) = (Vec::new(), range.start);
+        while let Some(span) =
+            (0..=level_max).rev().map(|level| self.span(level, next)).find(|span| span.end <= range.end)
+        {
+            spans.push(span);
+            next = span.end;
+        }
+        spans
+    }
+
+    fn shard_bits(self, span: Span) -> u32 {
+        2 * u32::from(span.level.saturating_sub(self.whole_level))
+    }
+
+    /// All segments of a span.
+    pub(crate) fn segments(self, span: Span) -> impl Iterator<Item = SegmentId> {
+        (0..1 << self.shard_bits(span)).map(move |shard| SegmentId { span, shard })
+    }
+
+    /// The segment of a span that has a term.
+    pub(crate) fn segment_of(self, span: Span, hash: u64) -> SegmentId {
+        SegmentId {
+            span,
+            shard: u16::try_from(hash >> (HASH_BITS - self.shard_bits(span))).unwrap_or(u16::MAX),
+        }
+    }
+
+    pub(crate) fn to_proto(self) -> EventIndexProto {
+        let Self { id, span_min, whole_level, is_incomplete } = self;
+        EventIndexProto {
+            id: Bytes::copy_from_slice(id.as_bytes()),
+            span_min,
+            whole_level: whole_level.into(),
+            is_incomplete,
+        }
+    }
+
+    pub(crate) fn from_proto(proto: &EventIndexProto) -> Option<Self> {
+        Some(Self {
+            id: ObjectId::from_slice(&proto.id)?,
+            span_min: Some(proto.span_min).filter(|span| (1..=SPAN_MIN_MAX).contains(span))?,
+            whole_level: u8::try_from(proto.whole_level).ok().filter(|level| *level <= LEVEL_MAX)?,
+            is_incomplete: proto.is_incomplete,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cover_has_the_largest_spans_without_gaps() {
+        let index = EventIndex::new(0);
+        let levels = |range| index.cover(LEVEL_MAX, range).iter().map(|span| span.level).collect::<Vec<_>>();
+        assert_eq!(levels(0..1_000_000), [5, 5, 5, 4, 4, 4, 3, 0, 0]);
+        assert_eq!(levels(900_000..1_000_000), [4, 4, 3, 0, 0]);
+        assert_eq!(levels(0..255), [0; 0]);
+        for tail in 0..300 {
+            let (tiny, mut next) = (EventIndex::tiny(0), 0);
+            for span in tiny.cover(LEVEL_MAX, 0..tail) {
+                assert_eq!(std::mem::replace(&mut next, span.end), span.start);
+            }
+            assert_eq!(next, tiny.covered_end(tail));
+        }
+    }
+
+    #[test]
+    fn the_terms_of_a_shard_come_from_one_shard_of_each_child() {
+        let index = EventIndex::new(0);
+        for hash in [0, 0x12_3456_789a, (1 << HASH_BITS) - 1] {
+            let span = index.span(LEVEL_MAX, 0);
+            let parent = index.segment_of(span, hash);
+            assert!(index.segments(span).any(|segment| segment == parent));
+            assert!(span.children().all(|child| index.segment_of(child, hash).shard == parent.shard / 4));
+        }
+    }
+}

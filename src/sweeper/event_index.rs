@@ -1,0 +1,71 @@
+//! Builds the missing segments of an event index, and removes unused ones.
+
+use std::time::Duration;
+
+use crate::engine::{self, Stream, StreamIndex};
+use crate::storage::format::manifest::Manifest;
+use crate::sweeper::compaction::UnusedObject;
+use crate::sweeper::garbage::GRACE_MS;
+use crate::types::error::describe;
+use crate::types::id::ObjectId;
+use crate::types::time::Deadline;
+
+/// Time for which one visit builds segments. The next sweep continues.
+const BUILD_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// What a visit has found out about an index.
+#[derive(Debug, Default)]
+pub(crate) struct IndexWork {
+    /// Id of the index, if it has every segment that can be built.
+    pub(crate) completed: Option<ObjectId>,
+    /// Whether the time was not enough.
+    pub(crate) is_unfinished: bool,
+    /// Segments that can be removed.
+    pub(crate) unused: Vec<UnusedObject>,
+    /// Whether further ones can be removed soon. Searches that began earlier may still need them.
+    pub(crate) has_merged: bool,
+}
+
+impl IndexWork {
+    /// Builds segments for a while.
+    pub(crate) async fn run(stream: &Stream, now_ms: u64) -> engine::Result<Self> {
+        let completed = match StreamIndex(stream).complete(Deadline::after(BUILD_TIME_MAX)).await {
+            Ok(None) | Err(engine::Error::NoStream) => return Ok(Self::default()),
+            Ok(Some(completed)) => completed,
+            Err(error) => return Err(error),
+        };
+        let is_unfinished = match completed.outcome {
+            Ok(is_complete) => !is_complete,
+            // A repair begins the index again. If another sweeper has replaced the chunk, a search will miss the segment.
+            Err(error @ (engine::Error::Unreadable { .. } | engine::Error::Missing(_))) => {
+                tracing::warn!(error = describe(&error), stream = %stream.identity.name, "records cannot be indexed");
+                false
+            }
+            Err(error) => return Err(error),
+        };
+        let (old, new): (Vec<_>, Vec<_>) = completed
+            .unused
+            .into_iter()
+            .partition(|(_, since_ms)| since_ms.saturating_add(GRACE_MS) < now_ms);
+        Ok(Self {
+            completed: completed
+                .version
+                .doc
+                .header
+                .event_index()
+                .filter(|_| !is_unfinished)
+                .map(|index| index.id),
+            is_unfinished,
+            unused: old.into_iter().map(|(listed, _)| listed.into()).collect(),
+            has_merged: !new.is_empty(),
+        })
+    }
+
+    /// Notes in the next version that its index is complete, if it is.
+    pub(crate) fn update(&self, next: &mut Manifest) {
+        if let Some(mut index) = next.header.event_index().filter(|index| Some(index.id) == self.completed) {
+            index.is_incomplete = false;
+            next.header.set_event_index(Some(index));
+        }
+    }
+}

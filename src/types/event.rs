@@ -1,0 +1,351 @@
+//! Events: records with a type, tags and an id. Their appends, conditions and reads.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::types::error::{Invalid, check_length};
+use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
+use crate::types::query::{ID, Query, Source, TAG, TYPE, Terms};
+use crate::types::record::{Header, Record, SequencedRecord};
+
+/// An event to append.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewEvent {
+    /// What has happened.
+    pub event_type: String,
+    /// The entities that it concerns, such as `course:c1`.
+    pub tags: Vec<String>,
+    /// If the first event of an append has one, the append can be repeated safely.
+    pub id: Option<String>,
+    /// Further headers. Their names cannot be `type`, `tag` or `id`, or begin with `leat-`.
+    pub metadata: Vec<Header>,
+    /// Content.
+    pub data: Bytes,
+}
+
+impl NewEvent {
+    /// An event without tags.
+    #[must_use]
+    pub fn new(event_type: impl Into<String>, data: impl Into<Bytes>) -> Self {
+        Self {
+            event_type: event_type.into(),
+            tags: Vec::new(),
+            id: None,
+            metadata: Vec::new(),
+            data: data.into(),
+        }
+    }
+
+    /// Adds a tag.
+    #[must_use]
+    pub fn with_tag(mut self, tag: impl Into<String>) -> Self {
+        self.tags.push(tag.into());
+        self
+    }
+
+    /// Sets the id.
+    #[must_use]
+    pub fn with_id(mut self, id: impl Into<String>) -> Self {
+        self.id = Some(id.into());
+        self
+    }
+
+    /// Adds a header.
+    #[must_use]
+    pub fn with_metadata(mut self, name: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        self.metadata.push(Header { name: name.into(), value: value.into() });
+        self
+    }
+}
+
+impl TryFrom<NewEvent> for Record {
+    type Error = Invalid;
+
+    fn try_from(NewEvent { event_type, tags, id, metadata, data }: NewEvent) -> Result<Self, Invalid> {
+        if tags.len() > EVENT_TAGS_MAX {
+            return Err(Invalid(format!(
+                "an event may have at most {EVENT_TAGS_MAX} tags, got {}",
+                tags.len()
+            )));
+        }
+        let mut headers = Vec::with_capacity(2 + tags.len() + metadata.len());
+        let tags = tags.into_iter().map(|tag| (TAG, tag));
+        for (name, value) in [(TYPE, event_type)].into_iter().chain(tags).chain(id.map(|id| (ID, id))) {
+            check_length(name, value.len(), 1..=TERM_BYTES_MAX)?;
+            headers.push(Header { name: name.into(), value: value.into() });
+        }
+        let is_reserved = |name: &Bytes| {
+            name.is_empty() || name.starts_with(b"leat-") || [TYPE, TAG, ID].iter().any(|own| name == own)
+        };
+        if let Some(Header { name, .. }) = metadata.iter().find(|header| is_reserved(&header.name)) {
+            return Err(Invalid(format!(
+                "`metadata` cannot have the name {:?}: a name must not be empty, `type`, `tag` or `id`, or begin with `leat-`",
+                String::from_utf8_lossy(name)
+            )));
+        }
+        headers.extend(metadata);
+        Ok(Self { timestamp: None, headers, body: data })
+    }
+}
+
+/// An event of a stream or feed. A type, tag or id that is not UTF-8 has replacement characters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredEvent {
+    /// Sequence number of its record.
+    pub position: u64,
+    /// Timestamp of its record.
+    pub timestamp: u64,
+    /// Its first header `type`, if the record has one.
+    pub event_type: Option<String>,
+    /// Its headers `tag`.
+    pub tags: Vec<String>,
+    /// Its first header `id`.
+    pub id: Option<String>,
+    /// In a feed, the stream that it comes from.
+    pub stream: Option<String>,
+    /// All other headers.
+    pub metadata: Vec<Header>,
+    /// Body of its record.
+    pub data: Bytes,
+    /// Whether it stands for records that were lost. It then matches every query.
+    pub is_lost: bool,
+}
+
+impl StoredEvent {
+    pub(crate) fn new(
+        SequencedRecord { seq_num, timestamp, mut headers, body }: SequencedRecord,
+        source: Source,
+    ) -> Self {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let Terms { event_type, tags, id, stream, is_lost, .. } =
+            Header::terms(&headers, source).unwrap_or_default();
+        let (event_type, id, stream) = (event_type.map(text), id.map(text), stream.map(text));
+        let tags = tags.into_iter().map(text).collect();
+        for first in [TYPE, ID].into_iter().chain(stream.is_some().then_some("leat-stream")) {
+            if let Some(index) = headers.iter().position(|header| header.name == first) {
+                headers.remove(index);
+            }
+        }
+        headers.retain(|header| header.name != TAG);
+        Self {
+            position: seq_num,
+            timestamp,
+            event_type,
+            tags,
+            id,
+            stream,
+            metadata: headers,
+            data: body,
+            is_lost,
+        }
+    }
+}
+
+/// Identifies what the positions of a stream mean. It changes if the stream is created again, restored or recovered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct History(pub(crate) u64);
+
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for History {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let parsed = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
+        parsed.map(Self).ok_or_else(|| {
+            Invalid("`history` must be the 16 hexadecimal digits that a read has returned".to_owned())
+        })
+    }
+}
+
+/// Lets an append fail if an event matches a query.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Condition {
+    /// The query.
+    pub fail_if_events_match: Query,
+    /// Only events after this position count; all if it is `None`.
+    pub after: Option<u64>,
+    /// The history in which `after` was read.
+    pub history: Option<History>,
+}
+
+impl Condition {
+    /// Demands that no event of the stream matches.
+    #[must_use]
+    pub fn no_match(query: impl Into<Query>) -> Self {
+        Self { fail_if_events_match: query.into(), after: None, history: None }
+    }
+
+    /// Lets only the events after this position count. It is usually the `head` of a read.
+    #[must_use]
+    pub fn after(self, after: impl Into<Option<u64>>) -> Self {
+        Self { after: after.into(), ..self }
+    }
+
+    /// Demands that the stream still has this history.
+    #[must_use]
+    pub fn in_history(self, history: impl Into<Option<History>>) -> Self {
+        Self { history: history.into(), ..self }
+    }
+
+    /// Position of the first event that counts.
+    pub(crate) fn first_position(&self) -> u64 {
+        self.after.map_or(0, |after| after.saturating_add(1))
+    }
+}
+
+/// Positions of the events of an append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Appended {
+    /// Position of the first event.
+    pub first: u64,
+    /// Position of the last event.
+    pub last: u64,
+    /// Whether an earlier append has stored them, and this one nothing.
+    pub is_repeat: bool,
+}
+
+/// Why events were not appended. Nothing was stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Declined {
+    /// An event matches the condition.
+    #[error(
+        "the event at position {position} matches the condition: read the events again, and decide again"
+    )]
+    ConditionFailed {
+        /// Position of the first match.
+        position: u64,
+    },
+    /// The id of the first event is in use by an append with other events.
+    #[error(
+        "the event at position {position} has the `id` of the first event, but the events after it have other ids: give new events new ids"
+    )]
+    IdInUse {
+        /// Position of the event with that id.
+        position: u64,
+    },
+    /// `after` is a position that the stream does not have.
+    #[error(
+        "`after` is {after}, but the stream has only {events} positions: use the `head` of a read of this stream"
+    )]
+    BeyondEnd {
+        /// The value in the condition.
+        after: u64,
+        /// Number of positions of the stream.
+        events: u64,
+    },
+    /// The positions of the stream have another meaning than when they were read.
+    #[error(
+        "the stream has another `history`, because it was deleted, restored or recovered: read the events again"
+    )]
+    OtherHistory,
+    /// Events that the condition would have to check are gone.
+    #[error("the events before position {oldest} were trimmed or have expired, so the condition cannot be checked: `after` must be at least {}", oldest.saturating_sub(1))]
+    EventsGone {
+        /// First position that is kept.
+        oldest: u64,
+    },
+}
+
+/// Order in which events are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Direction {
+    /// Oldest first.
+    #[default]
+    Forwards,
+    /// Newest first.
+    Backwards,
+}
+
+/// A read of events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventRead {
+    /// The events to return.
+    pub query: Query,
+    /// Only events after this position.
+    pub after: Option<u64>,
+    /// Only events before this position.
+    pub before: Option<u64>,
+    /// Their order.
+    pub direction: Direction,
+    /// The read may miss events that other processes have appended within this time. It then needs no request to find the end.
+    pub max_age: Duration,
+}
+
+impl EventRead {
+    /// Reads only the events after this position.
+    #[must_use]
+    pub fn after(self, after: impl Into<Option<u64>>) -> Self {
+        Self { after: after.into(), ..self }
+    }
+
+    /// Reads only the events before this position.
+    #[must_use]
+    pub fn before(self, before: impl Into<Option<u64>>) -> Self {
+        Self { before: before.into(), ..self }
+    }
+
+    /// Reads the newest events first.
+    #[must_use]
+    pub fn backwards(self) -> Self {
+        Self { direction: Direction::Backwards, ..self }
+    }
+
+    /// Allows the read to miss what other processes have appended within this time.
+    #[must_use]
+    pub fn with_max_age(self, max_age: Duration) -> Self {
+        Self { max_age, ..self }
+    }
+}
+
+impl<Q: Into<Query>> From<Q> for EventRead {
+    fn from(query: Q) -> Self {
+        Self { query: query.into(), ..Self::default() }
+    }
+}
+
+/// One page of a read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventPage {
+    /// The events that match. It can be empty although more follow.
+    pub events: Vec<StoredEvent>,
+    /// Position up to which the read has looked; `None` in an empty stream. A backward read begins there.
+    pub head: Option<u64>,
+    /// The `after` of the next page, or its `before` in a backward read.
+    pub next: Option<u64>,
+    /// Whether the read has not reached its end yet.
+    pub has_more: bool,
+    /// First position that the stream keeps.
+    pub oldest: u64,
+    /// What the positions mean; `None` if the stream does not exist yet.
+    pub history: Option<History>,
+}
+
+/// State of the index of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IndexStatus {
+    /// The index has all events before this position.
+    pub indexed_to: u64,
+    /// Position of the next event. The newest events are always read directly.
+    pub tail: u64,
+    /// Whether nothing is left to build.
+    pub is_complete: bool,
+    /// In a complete index of a feed, the position of the last `reference` without type, tags and id. Queries do not find those.
+    pub last_bare_reference: Option<u64>,
+}

@@ -1,0 +1,299 @@
+//! Queries for events, and the parts of a record that they match.
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::types::error::{Invalid, check_length};
+use crate::types::id::ObjectId;
+use crate::types::limits::{QUERY_BYTES_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX, TERM_BYTES_MAX};
+
+/// Names of the headers of an event.
+pub(crate) const TYPE: &str = "type";
+pub(crate) const TAG: &str = "tag";
+pub(crate) const ID: &str = "id";
+
+/// Selects events: one of its items must match. A query without items matches every event.
+///
+/// ```
+/// use leat::{Query, QueryItem};
+///
+/// // The subscriptions to one course, and everything about one student.
+/// let query = Query::from(QueryItem::tag("course:c1").with_type("subscribed")).or(QueryItem::tag("student:s7"));
+/// assert_eq!(query.items().len(), 2);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Query(Vec<QueryItem>);
+
+/// Matches an event that has one of the `types` and all of the `tags`. An empty list does not restrict.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct QueryItem {
+    /// Types, of which the event must have one.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub types: Vec<String>,
+    /// Tags, of which the event must have all.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
+    /// In a feed, the stream that the event must come from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<String>,
+}
+
+/// Reads `null` as an empty list.
+fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+impl QueryItem {
+    /// Matches the events with this tag.
+    #[must_use]
+    pub fn tag(tag: impl Into<String>) -> Self {
+        Self::default().with_tag(tag)
+    }
+
+    /// Matches the events of this type.
+    #[must_use]
+    pub fn of_type(event_type: impl Into<String>) -> Self {
+        Self::default().with_type(event_type)
+    }
+
+    /// Demands another tag.
+    #[must_use]
+    pub fn with_tag(mut self, tag: impl Into<String>) -> Self {
+        self.tags.push(tag.into());
+        self
+    }
+
+    /// Allows another type.
+    #[must_use]
+    pub fn with_type(mut self, event_type: impl Into<String>) -> Self {
+        self.types.push(event_type.into());
+        self
+    }
+
+    /// In a feed, demands that the event comes from this stream.
+    #[must_use]
+    pub fn with_stream(mut self, stream: impl Into<String>) -> Self {
+        self.stream = Some(stream.into());
+        self
+    }
+
+    fn texts(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let (types, tags) =
+            (self.types.iter().map(|of| ("type", of)), self.tags.iter().map(|of| ("tag", of)));
+        types.chain(tags).chain(self.stream.iter().map(|of| ("stream", of)))
+    }
+
+    pub(crate) fn matches(&self, terms: &Terms<'_>) -> bool {
+        self.tags.iter().all(|tag| terms.tags.contains(&tag.as_bytes()))
+            && (self.types.is_empty() || self.types.iter().any(|of| terms.event_type == Some(of.as_bytes())))
+            && self.stream.as_ref().is_none_or(|stream| terms.stream == Some(stream.as_bytes()))
+    }
+}
+
+impl Query {
+    /// Matches every event.
+    #[must_use]
+    pub fn all() -> Self {
+        Self::default()
+    }
+
+    /// Matches the events with this tag.
+    #[must_use]
+    pub fn tag(tag: impl Into<String>) -> Self {
+        QueryItem::tag(tag).into()
+    }
+
+    /// Adds an item.
+    #[must_use]
+    pub fn or(mut self, item: QueryItem) -> Self {
+        self.0.push(item);
+        self
+    }
+
+    /// The items.
+    #[must_use]
+    pub fn items(&self) -> &[QueryItem] {
+        &self.0
+    }
+
+    /// Whether no event can fail to match.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.0.is_empty() || self.0.iter().any(|item| item.texts().next().is_none())
+    }
+
+    /// Whether an item names a stream, which only makes sense in a feed.
+    pub(crate) fn names_stream(&self) -> bool {
+        self.0.iter().any(|item| item.stream.is_some())
+    }
+
+    /// Puts a prefix before the streams that the items name.
+    pub(crate) fn prefix_streams(&mut self, prefix: &str) {
+        self.0.iter_mut().flat_map(|item| &mut item.stream).for_each(|stream| stream.insert_str(0, prefix));
+    }
+
+    /// Checks the limits.
+    pub(crate) fn check(&self) -> Result<(), Invalid> {
+        let too_many =
+            |what, max, got| Err(Invalid(format!("a query may have at most {max} {what}, got {got}")));
+        if self.0.len() > QUERY_ITEMS_MAX {
+            return too_many("items", QUERY_ITEMS_MAX, self.0.len());
+        }
+        let (mut count, mut bytes) = (0, 0);
+        for (what, text) in self.0.iter().flat_map(QueryItem::texts) {
+            check_length(what, text.len(), 1..=TERM_BYTES_MAX)
+                .map_err(|Invalid(why)| Invalid(format!("query: {why}")))?;
+            (count, bytes) = (count + 1, bytes + text.len());
+        }
+        if count > QUERY_TERMS_MAX {
+            return too_many("types and tags", QUERY_TERMS_MAX, count);
+        }
+        if bytes > QUERY_BYTES_MAX {
+            return too_many("bytes of types and tags", QUERY_BYTES_MAX, bytes);
+        }
+        Ok(())
+    }
+
+    /// A record that stands for lost ones matches every query, because they may have.
+    pub(crate) fn matches(&self, terms: &Terms<'_>) -> bool {
+        terms.is_lost || self.0.is_empty() || self.0.iter().any(|item| item.matches(terms))
+    }
+}
+
+impl From<QueryItem> for Query {
+    fn from(item: QueryItem) -> Self {
+        Self(vec![item])
+    }
+}
+
+impl FromIterator<QueryItem> for Query {
+    fn from_iter<I: IntoIterator<Item = QueryItem>>(items: I) -> Self {
+        Self(items.into_iter().collect())
+    }
+}
+
+/// Kind of stream that a record is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Stream,
+    /// The first headers are those of the feed, and those of the original record follow.
+    Feed,
+}
+
+/// The values by which an event can be found.
+#[derive(Debug, Default)]
+pub(crate) struct Terms<'a> {
+    pub(crate) event_type: Option<&'a [u8]>,
+    pub(crate) tags: Vec<&'a [u8]>,
+    pub(crate) id: Option<&'a [u8]>,
+    /// In a feed, the stream that it comes from.
+    pub(crate) stream: Option<&'a [u8]>,
+    /// Whether the record stands for lost ones.
+    pub(crate) is_lost: bool,
+    /// Whether it is a reference of a feed that says nothing about its record.
+    pub(crate) is_bare_reference: bool,
+}
+
+impl<'a> Terms<'a> {
+    /// The terms in the headers of a record, or `None` if it is a command.
+    pub(crate) fn parse(headers: impl Iterator<Item = (&'a [u8], &'a [u8])>, source: Source) -> Option<Self> {
+        let (mut terms, mut is_reference) = (Self::default(), false);
+        for (index, (name, value)) in headers.enumerate() {
+            // The feed's own headers count by their places, because a writer may use the same names.
+            match (name, source, index) {
+                (b"", ..) => return None,
+                (b"type", ..) => terms.event_type = terms.event_type.or(Some(value)),
+                (b"tag", ..) => terms.tags.push(value),
+                (b"id", ..) => terms.id = terms.id.or(Some(value)),
+                (b"leat-lost", ..) => terms.is_lost |= value == b"true",
+                (b"leat-type", Source::Feed, 0) => {
+                    (terms.is_lost, is_reference) = (value == b"lost", value == b"reference")
+                }
+                (b"leat-stream", Source::Feed, 1) => terms.stream = Some(value),
+                _ => {}
+            }
+        }
+        terms.is_bare_reference =
+            is_reference && terms.event_type.is_none() && terms.tags.is_empty() && terms.id.is_none();
+        Some(terms)
+    }
+}
+
+/// What a search looks for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Pattern<'a> {
+    Query(&'a Query),
+    Id(&'a str),
+    /// References of a feed that no type or tag finds.
+    BareReference,
+}
+
+impl Pattern<'_> {
+    pub(crate) fn matches(self, terms: &Terms<'_>) -> bool {
+        match self {
+            Self::Query(query) => query.matches(terms),
+            Self::Id(id) => terms.id == Some(id.as_bytes()),
+            Self::BareReference => terms.is_bare_reference,
+        }
+    }
+
+    pub(crate) fn is_unrestricted(self) -> bool {
+        matches!(self, Self::Query(query) if query.is_unrestricted())
+    }
+}
+
+/// What is left of a condition after a search has found nothing: no later event may match, or have the id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Guard {
+    /// Id of the index on which the search ran.
+    pub(crate) index: ObjectId,
+    /// Position of the first record that the search has not seen.
+    pub(crate) searched_to: u64,
+    pub(crate) query: Option<Query>,
+    /// Id of the first event of the batch.
+    pub(crate) id: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn terms(headers: &[(&'static str, &'static str)], source: Source) -> Option<Terms<'static>> {
+        Terms::parse(headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())), source)
+    }
+
+    #[test]
+    fn an_item_needs_one_of_its_types_and_all_of_its_tags() {
+        let event =
+            terms(&[("type", "a"), ("type", "b"), ("tag", "x"), ("tag", "y")], Source::Stream).unwrap();
+        let matches = |item: QueryItem| Query::from(item).matches(&event);
+        assert!(matches(QueryItem::default()) && Query::all().matches(&event));
+        assert!(matches(QueryItem::tag("x").with_tag("y").with_type("c").with_type("a")));
+        assert!(!matches(QueryItem::of_type("b")), "only the first type counts");
+        assert!(!matches(QueryItem::tag("x").with_tag("z")));
+        assert!(Query::tag("z").or(QueryItem::tag("y")).matches(&event));
+    }
+
+    #[test]
+    fn commands_are_no_events_and_placeholders_match_every_query() {
+        assert!(terms(&[("", "trim")], Source::Stream).is_none());
+        assert!(Query::tag("x").matches(&terms(&[("leat-lost", "true")], Source::Stream).unwrap()));
+        assert!(Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Feed).unwrap()));
+        assert!(!Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Stream).unwrap()));
+    }
+
+    #[test]
+    fn only_the_feed_itself_names_the_stream_of_an_event() {
+        let headers = [
+            ("leat-type", "record"),
+            ("leat-stream", "own"),
+            ("leat-stream", "forged"),
+            ("leat-type", "lost"),
+        ];
+        let of = |stream: &str| Query::from(QueryItem::default().with_stream(stream));
+        assert!(of("own").matches(&terms(&headers, Source::Feed).unwrap()));
+        assert!(!of("forged").matches(&terms(&headers, Source::Feed).unwrap()));
+        assert!(!of("own").matches(&terms(&headers, Source::Stream).unwrap()));
+    }
+}
