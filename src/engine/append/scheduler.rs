@@ -2,14 +2,14 @@
 //!
 //! | The writer | is polled by | because |
 //! |---|---|---|
-//! | of a stream in a journal | one task for all such streams | waking a task for each costs CPU time, and delays the entry |
+//! | of a stream in a journal | the task that also writes the entries | waking another task costs CPU time, and delays the entry |
 //! | that a waiting caller has started | that caller | a lone append then wakes no other task |
 //! | any other | a task of its own | |
 //!
 //! The choice is made again after each group of batches.
 
 use std::collections::HashMap;
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use tokio::task::unconstrained;
 use tokio_util::task::TaskTracker;
 
 use crate::engine::append::writer::{Ready, Writable, Writer};
-use crate::engine::journal::{Collecting, JournalWriter};
+use crate::engine::journal::JournalWriter;
 use crate::types::id::Incarnation;
 
 /// Without an interval between entries, so many writers begin during the last entry. The next one then follows sooner.
@@ -42,7 +42,7 @@ pub(crate) struct Scheduler {
 #[derive(Default)]
 struct WaitingWriters {
     writers: Vec<Writer>,
-    /// Notified when the first has arrived, and when [`EARLY_WRITERS`] have.
+    /// Notified when the first has arrived, and when enough have for an early start.
     arrived: Arc<Notify>,
 }
 
@@ -147,32 +147,43 @@ impl Scheduler {
         }
     }
 
-    /// Runs the writers of a journal's streams, for one group each time that it collects an entry. Ends when none is left.
+    /// Writes the entries of a journal. Before each, it runs the writers that wait for it. Ends when none is left.
     async fn run_with_entries(self: Arc<Self>, journal: Arc<JournalWriter>, arrived: Arc<Notify>) {
-        let (id, mut committing) = (journal.log.id, FuturesUnordered::new());
+        let (id, entries, mut committing) = (journal.log.id, journal.entries(), FuturesUnordered::new());
+        let start = |committing: &mut FuturesUnordered<_>| {
+            committing.extend(self.take_waiting(id).into_iter().map(|writer| self.commit_once(writer)));
+        };
         loop {
-            if self.count_waiting(id) == 0 {
+            // The writers of the last entry answer their callers, and may have further batches.
+            advance(&mut committing).await;
+            if self.count_waiting(id) == 0 && !entries.has_appends() {
                 if committing.is_empty() && self.remove_if_empty(id) {
-                    return;
+                    return entries.release();
                 }
                 tokio::select! {
                     biased;
                     _ = committing.next() => {}
                     () = arrived.notified() => {}
+                    () = entries.appended() => {}
                 }
                 continue;
             }
-            let collecting = poll_beside(&mut committing, self.wait_for_start(&journal, &arrived)).await;
-            committing.extend(self.take_waiting(id).into_iter().map(|writer| self.commit_once(writer)));
-            // Each writer runs until it waits, usually for this entry.
-            poll_beside(&mut committing, ready(())).await;
-            drop(collecting);
+            beside(&mut committing, entries.collecting()).await;
+            start(&mut committing);
+            let mut written = pin!(entries.write_next());
+            loop {
+                tokio::select! {
+                    biased;
+                    () = beside(&mut committing, &mut written) => break,
+                    () = self.early_start(&journal, &arrived) => start(&mut committing),
+                }
+            }
         }
     }
 
-    /// Waits until a journal collects an entry. Ends earlier if many writers wait, and if the store is slow, because some of them
-    /// may not need the journal.
-    async fn wait_for_start(&self, journal: &Arc<JournalWriter>, arrived: &Notify) -> Option<Collecting> {
+    /// Completes when writers should begin although an entry is still being written: if many wait, and if the store is slow,
+    /// because some of them may not need the journal.
+    async fn early_start(&self, journal: &JournalWriter, arrived: &Notify) {
         let many_wait = async {
             while self.count_waiting(journal.log.id) < EARLY_WRITERS {
                 arrived.notified().await;
@@ -180,9 +191,8 @@ impl Scheduler {
         };
         tokio::select! {
             biased;
-            collecting = journal.next_collection() => collecting.ok(),
-            () = many_wait, if journal.has_no_interval() => None,
-            () = tokio::time::sleep(journal.usual_wait_max()) => None,
+            () = many_wait, if journal.has_no_interval() => {}
+            () = tokio::time::sleep(journal.usual_wait_max()) => {}
         }
     }
 
@@ -216,8 +226,13 @@ impl Scheduler {
     }
 }
 
+/// Runs each of these futures until it waits.
+async fn advance(all: &mut FuturesUnordered<impl Future<Output = ()>>) {
+    beside(all, async {}).await;
+}
+
 /// Waits for `main`. Each time before it polls that, it polls all `others` that can go on.
-async fn poll_beside<T>(
+async fn beside<T>(
     others: &mut FuturesUnordered<impl Future<Output = ()>>,
     main: impl Future<Output = T>,
 ) -> T {

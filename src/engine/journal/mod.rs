@@ -44,8 +44,8 @@ pub(super) use log::Log;
 pub(crate) use servers::find_servers;
 pub use show::JournalSummary;
 pub(crate) use show::list_journals;
+pub(super) use writer::Appended;
 pub(crate) use writer::JournalWriter;
-pub(super) use writer::{Appended, Collecting};
 
 use crate::engine::Options;
 use crate::engine::journal::demand::Lane;

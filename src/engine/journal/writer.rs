@@ -1,13 +1,14 @@
 //! Writes the journal of this process: one entry after the other, each with what all attached streams have got meanwhile.
 //!
-//! Before each entry it signals that it is [`Collecting`], so that streams can append at the last moment.
+//! Whoever holds its [`Entries`] writes them, and can let streams append at the last moment. If nobody does, a task of the journal
+//! writes them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
@@ -51,12 +52,6 @@ pub(crate) enum Appended {
     Indefinite,
 }
 
-/// Signal that a journal is collecting an entry. The entry has the appends that are made before this is dropped.
-#[derive(Debug)]
-pub(crate) struct Collecting {
-    _done: oneshot::Sender<()>,
-}
-
 /// Writer of a journal.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
@@ -69,6 +64,8 @@ pub(crate) struct JournalWriter {
     tasks: TaskTracker,
     opened: Instant,
     state: Mutex<State>,
+    /// Notified when an append waits.
+    has_append: Notify,
     /// Held while an entry is written.
     writing: tokio::sync::Mutex<()>,
 }
@@ -76,9 +73,8 @@ pub(crate) struct JournalWriter {
 #[derive(Debug, Default)]
 struct State {
     waiting: Vec<Waiting>,
-    /// Receives the signal when the next entry is collected.
-    listener: Option<oneshot::Sender<Collecting>>,
-    is_running: bool,
+    /// Holders of [`Entries`].
+    holders: usize,
     /// Earliest time of the next entry.
     due: Option<Instant>,
     /// Where the records are that each stream got since its last commit of the manifest, oldest first.
@@ -117,24 +113,62 @@ struct Waiting {
     reply: oneshot::Sender<Appended>,
 }
 
-/// Held by the task that writes the entries. If that panics or is cancelled, the journal ends, and nobody waits for it any more.
-struct Running(Option<Arc<JournalWriter>>);
+/// The duty to write the entries of a journal. If its holder panics or is cancelled, the journal ends.
+#[derive(Debug)]
+pub(crate) struct Entries {
+    journal: Arc<JournalWriter>,
+    is_released: bool,
+}
 
-impl Drop for Running {
+impl Entries {
+    /// Whether an append waits for an entry.
+    pub(crate) fn has_appends(&self) -> bool {
+        !self.journal.state().waiting.is_empty()
+    }
+
+    /// Completes when an append may have arrived.
+    pub(crate) async fn appended(&self) {
+        self.journal.has_append.notified().await;
+    }
+
+    /// Completes when the journal collects its next entry.
+    pub(crate) async fn collecting(&self) {
+        let pause = self.journal.state().pause();
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Writes an entry with the appends that wait, if there are any.
+    pub(crate) async fn write_next(&self) {
+        self.journal.write(self.journal.take()).await;
+    }
+
+    /// Leaves the entries to other holders, or to a task.
+    pub(crate) fn release(mut self) {
+        self.is_released = true;
+        let mut state = self.journal.state();
+        state.holders -= 1;
+        self.journal.ensure_holder(state);
+    }
+}
+
+impl Drop for Entries {
     fn drop(&mut self) {
-        let Some(journal) = self.0.take() else { return };
-        journal.log.abandon();
-        let mut state = journal.state();
-        (state.is_running, state.listener) = (false, None);
-        state.waiting.clear();
+        if !self.is_released {
+            self.journal.log.abandon();
+            let mut state = self.journal.state();
+            state.holders -= 1;
+            state.waiting.clear();
+        }
     }
 }
 
 impl JournalWriter {
     pub(crate) fn new(log: Arc<Log>, lane: Lane, interval: Duration, tasks: TaskTracker) -> Self {
-        let (state, writing, feeds) = Default::default();
+        let (state, has_append, writing, feeds) = Default::default();
         let probes = Arc::new(Probes::new(log.clone(), tasks.clone()));
-        Self { log, lane, probes, feeds, interval, tasks, opened: monotonic(), state, writing }
+        Self { log, lane, probes, feeds, interval, tasks, opened: monotonic(), state, has_append, writing }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -166,14 +200,10 @@ impl JournalWriter {
         self.interval.is_zero()
     }
 
-    /// Asks for the signal that the next entry is being collected. It replaces an earlier request. If the journal fails, the
-    /// signal is an error.
-    pub(crate) fn next_collection(self: &Arc<Self>) -> oneshot::Receiver<Collecting> {
-        let (listener, signal) = oneshot::channel();
-        let mut state = self.state();
-        state.listener = Some(listener);
-        self.keep_running(state);
-        signal
+    /// Takes the duty to write the entries. The journal's own task ends after its current one.
+    pub(crate) fn entries(self: &Arc<Self>) -> Entries {
+        self.state().holders += 1;
+        Entries { journal: self.clone(), is_released: false }
     }
 
     /// Commits an addition to `base`, a stream that is attached since entry `from`. A stream must have one commit under way at
@@ -192,7 +222,7 @@ impl JournalWriter {
             let (portion, piece) =
                 portion(base, addition, state.pieces.entry(base.hash).or_default(), unmerged);
             state.waiting.push(Waiting { from, portion, piece, deadline, reply });
-            self.keep_running(state);
+            self.ensure_holder(state);
         }
         let outcome = outcome.await.unwrap_or(Appended::Indefinite);
         if outcome == Appended::Indefinite {
@@ -202,48 +232,31 @@ impl JournalWriter {
         outcome
     }
 
-    /// Starts the task that writes the entries, unless it runs.
-    fn keep_running(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if !std::mem::replace(&mut state.is_running, true) {
-            drop(state);
-            let (journal, mut running) = (self.clone(), Running(Some(self.clone())));
-            self.tasks.spawn(async move {
-                journal.run().await;
-                // A normal end leaves the journal open. `drop` makes the task own the whole guard, not only its field.
-                running.0 = None;
-                drop(running);
-            });
+    /// Makes sure that somebody writes an entry for the appends that wait.
+    fn ensure_holder(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.waiting.is_empty() {
+            return;
         }
-    }
-
-    /// Writes entries until nothing waits.
-    async fn run(&self) {
-        loop {
-            let pause = self.state().pause();
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await;
+        if state.holders > 0 {
+            return self.has_append.notify_one();
+        }
+        state.holders = 1;
+        drop(state);
+        let entries = Entries { journal: self.clone(), is_released: false };
+        self.tasks.spawn(async move {
+            while entries.has_appends() && entries.journal.state().holders == 1 {
+                entries.collecting().await;
+                entries.write_next().await;
             }
-            self.collect().await;
-            let Some(waiting) = self.take() else { return };
-            self.write(waiting).await;
-        }
+            entries.release();
+        });
     }
 
-    /// Signals that an entry is being collected, and waits until the listener has dropped the signal.
-    async fn collect(&self) {
-        let Some(listener) = self.state().listener.take() else { return };
-        let (done, dropped) = oneshot::channel();
-        // The listener may have gone.
-        drop(listener.send(Collecting { _done: done }));
-        let _ = dropped.await;
-    }
-
-    /// Takes the oldest appends, as many as one entry may have; `None` if neither an append nor a listener waits.
-    fn take(&self) -> Option<Vec<Waiting>> {
+    /// Takes the oldest appends, as many as one entry may have.
+    fn take(&self) -> Vec<Waiting> {
         let mut state = self.state();
         if state.waiting.is_empty() {
-            state.is_running = state.listener.is_some();
-            return state.is_running.then(Vec::new);
+            return Vec::new();
         }
         let mut bytes = 0;
         let fits = |waiting: &&Waiting| {
@@ -252,7 +265,7 @@ impl JournalWriter {
         };
         let count = state.waiting.iter().take_while(fits).count().max(1);
         state.due = (count < FULL_ENTRY_STREAMS).then(|| monotonic() + self.interval);
-        Some(state.waiting.drain(..count).collect())
+        state.waiting.drain(..count).collect()
     }
 
     /// Writes one entry with these appends. Those of streams that another process has released meanwhile are left out, and
@@ -423,22 +436,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_entry_waits_for_the_appends_of_its_listener() {
+    async fn appends_that_a_holder_leaves_are_written_by_a_task() {
         let deadline = Deadline::after(Duration::from_secs(60));
         let (writer, _) = open(deadline).await;
-        let collecting = writer.next_collection().await.unwrap();
-        let mut outcomes = Vec::new();
-        for byte in [1, 2] {
-            let (append, outcome) = waiting(StreamHash::from_bytes([byte; 20]), deadline);
-            writer.state().waiting.push(append);
-            outcomes.push(outcome);
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-        drop(collecting);
-        assert_eq!(
-            futures::future::join_all(outcomes).await,
-            [Ok(Appended::Committed(0)), Ok(Appended::Committed(0))]
-        );
+        let entries = writer.entries();
+        let (append, mut outcome) = waiting(StreamHash::from_bytes([1; 20]), deadline);
+        writer.state().waiting.push(append);
+        writer.ensure_holder(writer.state());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(outcome.try_recv().is_err(), "only the holder writes entries");
+        entries.release();
+        assert_eq!(outcome.await, Ok(Appended::Committed(0)));
     }
 
     /// Another task of the owner reads the release while the next entry is prepared.
