@@ -27,6 +27,10 @@ breaks *names:
 simulate-damage seeds='0..2000':
     LEAT_SEEDS={{seeds}} cargo test --test engine simulation::damage::every_seed -- --nocapture
 
+# Run a range of seeds of the simulation with queries and conditions, or replay one seed with its trace
+simulate-events seeds='0..2000':
+    LEAT_SEEDS={{seeds}} cargo test --test engine simulation::events::every_seed -- --nocapture
+
 # Test Leat with the clients, test suites and emulators of other projects; needs Node, Python and Chromium
 conformance:
     tests/conformance/run.sh

@@ -539,3 +539,189 @@
     - file: src/engine/versions/commit_times.rs
       old: shared.arrivals.time_until(last_ms)
       new: None
+
+- name: segment-of-uncommitted-records
+  invariant: I-33
+  description: A writer builds segments from the version that it is about to commit.
+  test: &events simulation::events::every_seed_agrees_with_a_plain_scan
+  edits:
+    - file: src/engine/append/commit.rs
+      old: 'Stopwatch::start(&shared.clock)'
+      new: |
+        let version = ManifestVersion { doc: (*next).clone(), etag: base.etag.clone() };
+        Indexer::committed(shared, base.doc.log.next_seq_num, Arc::new(version), Stopwatch::start(&shared.clock));
+        Stopwatch::start(&shared.clock)
+
+- name: segment-without-unreadable-records
+  invariant: I-33
+  description: A segment is written although some of its records cannot be read.
+  test: *events
+  edits:
+    - file: src/engine/query/builder.rs
+      function: add_records
+      old: 'Err(Stopped::Unreadable)'
+      new: 'Ok(())'
+
+- name: segment-without-expired-records
+  invariant: I-33
+  description: A segment lacks the records that have expired.
+  test: *events
+  edits:
+    - file: src/engine/query/builder.rs
+      function: add_records
+      old: 'Terms::parse(record.headers(), manifest.source())'
+      new: |
+        let age_ms = manifest.config.retention_policy.age_secs().map_or(u64::MAX, |secs| secs * 1_000);
+        Terms::parse(record.headers(), manifest.source()).filter(|_| shared.clock.now_ms().saturating_sub(record.timestamp) < age_ms)
+
+- name: index-survives-recovery
+  invariant: I-34
+  description: A stream that is recovered from an earlier copy keeps the id of its index.
+  test: *events
+  edits:
+    - file: src/storage/cas/header.rs
+      function: restored
+      old: 'self.event_index.map(EventIndex::renewed)'
+      new: 'self.event_index'
+
+- name: index-survives-repair
+  invariant: I-34
+  description: A repair that writes placeholders keeps the id of the index.
+  test: *events
+  edits:
+    - file: src/storage/cas/header.rs
+      function: renew_event_index
+      old: 'self.event_index.map(EventIndex::renewed)'
+      new: 'self.event_index'
+
+- name: missing-segment-has-no-match
+  invariant: I-35
+  description: A search takes a missing or damaged segment for one without a match.
+  test: *events
+  edits:
+    - file: src/engine/query/search.rs
+      old: 'Part { candidates: Candidates::All, ..part }'
+      new: 'Part { candidates: Candidates::Listed(span.start, RoaringBitmap::new()), ..part }'
+
+- name: guard-ignores-committed-events
+  invariant: I-36
+  description: A commit does not check the events that were committed since the search.
+  test: *events
+  edits:
+    - file: src/engine/append/admit.rs
+      function: newest_events
+      old: 'events.push(position, terms)'
+      new: 'drop((&mut events, position, terms))'
+
+- name: guard-ignores-its-commit
+  invariant: I-36
+  description: A commit does not check the batches before a guarded one.
+  test: *events
+  edits:
+    - file: src/engine/append/admit.rs
+      function: admit
+      old: 'events.push(position, terms)'
+      new: 'drop((&mut *events, position, terms))'
+
+- name: guard-ignores-id
+  invariant: I-36
+  description: A commit does not look for a repeat.
+  test: *events
+  edits:
+    - file: src/engine/append/guards.rs
+      old: 'self.ids.get(id.as_bytes()).is_some_and(is_new)'
+      new: 'false'
+
+- name: submission-without-guard
+  invariant: I-36
+  description: A batch loses its guard in the inbox.
+  test: *events
+  edits:
+    - file: src/storage/format/submission.rs
+      old: 'input.guard.as_deref().map(GuardProto::from)'
+      new: 'None'
+
+- name: guard-of-former-index
+  invariant: I-36
+  description: A search counts although the stream has got another index since.
+  test: *events
+  edits:
+    - file: src/engine/append/guards.rs
+      old: 'self.index == Some(*index)'
+      new: 'true'
+    - file: src/engine/append/admit.rs
+      old: 'Some(guard.index) == index'
+      new: 'true'
+
+- name: guard-skips-records
+  invariant: I-36
+  description: A commit skips the records since the search that it cannot load.
+  test: *events
+  edits:
+    - file: src/engine/append/guards.rs
+      old: '(self.from..=self.tail).contains(searched_to)'
+      new: '*searched_to <= self.tail'
+
+- name: refusal-from-known-version
+  invariant: I-36
+  description: A condition is refused by a version that may be outdated.
+  test: *events
+  edits:
+    - file: src/engine/stream/events.rs
+      old: 'versions.is_known_since(arrived)'
+      new: 'versions.known_live().is_ok() || versions.is_known_since(arrived)'
+
+- name: condition-over-removed-events
+  invariant: I-36
+  description: A condition passes although its range has trimmed or expired events.
+  test: *events
+  edits:
+    - file: src/engine/stream/events.rs
+      old: 'from >= oldest'
+      new: 'true'
+
+- name: condition-beyond-end
+  invariant: I-36
+  description: A condition passes although the stream does not have its position.
+  test: *events
+  edits:
+    - file: src/engine/stream/events.rs
+      old: 'from > tail'
+      new: 'false'
+
+- name: condition-in-other-history
+  invariant: I-36
+  description: A condition passes in another history.
+  test: *events
+  edits:
+    - file: src/engine/stream/events.rs
+      old: 'history != manifest.header.history()'
+      new: 'false'
+
+- name: placeholder-matches-nothing
+  invariant: I-36
+  description: A record that stands for lost ones matches like any other.
+  test: *events
+  edits:
+    - file: src/types/query.rs
+      old: 'value == b"true"'
+      new: 'false'
+
+- name: indexed-stream-for-earlier-releases
+  invariant: I-37
+  description: Earlier releases may commit a stream that has an index.
+  test: *events
+  edits:
+    - file: src/storage/cas/header.rs
+      function: writer
+      old: 'INDEXED_WRITER'
+      new: 'WRITER'
+
+- name: guard-for-earlier-releases
+  invariant: I-37
+  description: Earlier releases may commit a submission that has a guard.
+  test: *events
+  edits:
+    - file: src/storage/format/submission.rs
+      old: 'batch.guard.is_some()'
+      new: 'false'

@@ -11,11 +11,13 @@
 //! | `model`, `linearize`, `reads`, `bucket` | the checks |
 //! | `feed` | clients and checks of feeds |
 //! | `damage` | a scenario of its own, with lost objects and the commands of an operator |
+//! | `events` | a scenario of its own, with queries and conditions |
 
 mod backup;
 mod bucket;
 mod damage;
 mod durable;
+mod events;
 mod feed;
 mod history;
 mod linearize;

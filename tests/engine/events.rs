@@ -1,0 +1,335 @@
+//! Events: the index against a scan, its requests, its upkeep, and feeds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use leat::engine;
+use leat::service::Error;
+use leat::store::Operation;
+use leat::types::name::ContainerName;
+use leat::types::record::Record;
+use leat::{Condition, Declined, EventRead, FeedConfig, NewEvent, Query, QueryItem, StoredEvent};
+
+use crate::cluster::{Cluster, Process, SMALL, basin, batch, name, target};
+use crate::fixtures::frozen;
+
+const HOUR: u64 = 60 * 60 * 1_000;
+
+fn small() -> Cluster {
+    Cluster {
+        options: engine::Options { manifest_limits: SMALL, ..engine::Options::default() },
+        ..Cluster::timed()
+    }
+}
+
+fn event(tag: impl Into<String>) -> NewEvent {
+    NewEvent::new("changed", "{}").with_tag(tag)
+}
+
+/// Appends one event for each of these numbers, in large batches. Each has its number as its tag.
+async fn fill(process: &Process, numbers: std::ops::Range<u64>) {
+    for batch in numbers.collect::<Vec<_>>().chunks(1_000) {
+        let events = batch.iter().map(|n| event(format!("n{n}"))).collect();
+        process
+            .service
+            .events()
+            .append(&target("s"), events, None)
+            .await
+            .expect("appended")
+            .expect("accepted");
+    }
+    process.service.wait_until_idle().await;
+}
+
+async fn read(
+    process: &Process,
+    stream: &str,
+    read: impl Into<EventRead>,
+    limit: usize,
+) -> Result<Vec<StoredEvent>, Error> {
+    let (mut reader, mut all) =
+        (process.service.events().read(&target(stream), read.into()).await?, Vec::new());
+    loop {
+        let page = reader.next_page(limit).await?;
+        all.extend(page.events);
+        if !page.has_more {
+            return Ok(all);
+        }
+    }
+}
+
+async fn positions(process: &Process, query: impl Into<EventRead>) -> Vec<u64> {
+    read(process, "s", query, 1_000).await.expect("readable").iter().map(|event| event.position).collect()
+}
+
+async fn segments(process: &Process) -> Vec<String> {
+    process
+        .service_list("index/")
+        .await
+        .into_iter()
+        .filter_map(|listed| Some(listed.key.split_once("/events/")?.1[33..].to_owned()))
+        .collect()
+}
+
+fn requests_during(process: &Process, before: usize) -> Vec<(Operation, String)> {
+    process.faults.log().split_off(before)
+}
+
+#[apply(simulated_test!)]
+async fn searches_with_the_index_equal_a_scan() {
+    for (seed, cluster, count) in [(1, small(), 700), (2, small(), 150), (3, Cluster::timed(), 6_000)] {
+        let (mut random, process) = (fastrand::Rng::with_seed(seed), cluster.process_with_basin().await);
+        // Some tags are on half of the events, and most on a few.
+        let tag = |random: &mut fastrand::Rng| {
+            let tags = [2, 20, 2_000][random.usize(..3)];
+            format!("t{}", random.u32(..tags))
+        };
+        let mut all: Vec<NewEvent> = Vec::new();
+        while all.len() < count {
+            let events: Vec<_> = (0..random.usize(1..count / 20))
+                .map(|_| {
+                    let event =
+                        NewEvent::new(format!("y{}", random.u8(..4)), "x".repeat(random.usize(..400)));
+                    (0..random.u8(..4)).fold(event, |event, _| event.with_tag(tag(&mut random)))
+                })
+                .collect();
+            all.extend(events.clone());
+            process
+                .service
+                .events()
+                .append(&target("s"), events, None)
+                .await
+                .expect("appended")
+                .expect("accepted");
+        }
+        process.service.wait_until_idle().await;
+        let reader = cluster.process();
+        for _ in 0..60 {
+            let query: Query = (0..random.u8(..3))
+                .map(|_| {
+                    let item = (0..random.u8(..3))
+                        .fold(QueryItem::default(), |item, _| item.with_tag(tag(&mut random)));
+                    (0..random.u8(..3)).fold(item, |item, _| item.with_type(format!("y{}", random.u8(..5))))
+                })
+                .collect();
+            let [after, before] = [(); 2].map(|()| random.bool().then(|| random.u64(..count as u64 + 50)));
+            let matches = |event: &NewEvent| {
+                let item = |item: &QueryItem| {
+                    item.tags.iter().all(|tag| event.tags.contains(tag))
+                        && (item.types.is_empty() || item.types.contains(&event.event_type))
+                };
+                query.items().is_empty() || query.items().iter().any(item)
+            };
+            let is_within = |position: &u64| {
+                after.is_none_or(|after| *position > after) && before.is_none_or(|before| *position < before)
+            };
+            let mut expected: Vec<_> = (0..)
+                .zip(&all)
+                .filter(|(position, event)| is_within(position) && matches(event))
+                .map(|(position, event)| (position, event.data.clone()))
+                .collect();
+            let mut request = EventRead::from(query.clone()).after(after).before(before);
+            if random.bool() {
+                request = request.backwards();
+                expected.reverse();
+            }
+            let found = read(&reader, "s", request.clone(), [count / 30, 1_000][random.usize(..2)])
+                .await
+                .expect("readable");
+            assert!(
+                found.into_iter().map(|event| (event.position, event.data)).eq(expected),
+                "seed {seed}: {request:?}"
+            );
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_search_needs_few_requests_and_a_stream_without_an_index_none() {
+    let cluster = Cluster::timed();
+    let writer = cluster.process_with_basin().await;
+    let records = (0..600).map(|n| Record::new("").with_header("tag", format!("n{n}"))).collect();
+    writer.append_input("plain", batch(records)).await.expect("appended");
+    assert_eq!(read(&writer, "plain", Query::tag("n7"), 9).await.expect("scanned").len(), 1);
+    writer.service.wait_until_idle().await;
+    assert!(!writer.faults.log().iter().any(|(_, key)| key.contains("/events/")));
+
+    fill(&writer, 0..70_000).await;
+    let reader = cluster.process();
+    assert_eq!(positions(&reader, Query::tag("n7")).await, [7]);
+    // The basin, the manifest, three segments, a page, the chunk of the event, and that of the newest records.
+    assert!(reader.faults.log().len() <= 8, "{:#?}", reader.faults.log());
+    let before = reader.faults.log().len();
+    for n in 0..100 {
+        assert!(positions(&reader, Query::tag(format!("unknown{n}"))).await.is_empty());
+    }
+    // One for the end of the stream each time, and the other three shards.
+    assert_eq!(requests_during(&reader, before).len(), 103);
+
+    let before = writer.faults.log().len();
+    let condition = Some(Condition::no_match(Query::tag("new")));
+    let appended =
+        writer.service.events().append(&target("s"), vec![event("new").with_id("1")], condition).await;
+    assert_eq!(appended.expect("appended").expect("accepted").first, 70_000);
+    assert!(matches!(&requests_during(&writer, before)[..], [(Operation::Replace, _)]), "only the commit");
+}
+
+#[apply(simulated_test!)]
+async fn a_read_with_a_maximum_age_needs_no_request_until_that_has_passed() {
+    let cluster = Cluster::timed();
+    let (writer, reader) = (cluster.process_with_basin().await, cluster.process());
+    let recent = || EventRead::from(Query::all()).with_max_age(Duration::from_secs(1));
+    fill(&writer, 0..1).await;
+    assert_eq!(positions(&reader, recent()).await, [0]);
+    fill(&writer, 1..2).await;
+    let before = reader.faults.log().len();
+    assert_eq!((positions(&reader, recent()).await, requests_during(&reader, before)), (vec![0], Vec::new()));
+    // The monotonic clock of a frozen function may stand still.
+    cluster.clock.advance_ms(1_000);
+    assert_eq!(positions(&reader, recent()).await, [0, 1]);
+    fill(&writer, 2..4).await;
+    assert_eq!(positions(&reader, recent().after(2)).await, [3], "the caller knows a later position");
+}
+
+#[apply(simulated_test!)]
+async fn the_sweeper_indexes_older_records_and_removes_merged_segments_after_an_hour() {
+    let cluster = small();
+    let process = cluster.process_with_basin().await;
+    for n in 0..41 {
+        process
+            .append_input("s", batch(vec![Record::new("").with_header("tag", format!("n{n}"))]))
+            .await
+            .expect("appended");
+    }
+    fill(&process, 41..42).await;
+    assert_eq!(segments(&process).await, ["small/0000000000000028-0-000"]);
+    cluster.clock.advance_ms(HOUR / 2);
+    assert_eq!(cluster.process().sweep().await.expect("swept").failures, 0);
+    assert_eq!(segments(&process).await.len(), 4 + 4 + 2);
+    cluster.clock.advance_ms(3 * HOUR);
+    assert_eq!(cluster.process().sweep().await.expect("swept").failures, 0);
+    let shards = (0..4).map(|shard| format!("large/0000000000000000-2-00{shard}"));
+    let rest = ["large/0000000000000020-1-000", "small/0000000000000028-0-000"].map(str::to_owned);
+    assert_eq!(segments(&process).await, shards.chain(rest).collect::<Vec<_>>());
+    assert_eq!(positions(&cluster.process(), Query::tag("n5").or(QueryItem::tag("n41"))).await, [5, 41]);
+
+    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    cluster.clock.advance_ms(HOUR);
+    cluster.process().sweep().await.expect("swept");
+    assert_eq!(segments(&process).await, [""; 0]);
+}
+
+#[apply(simulated_test!)]
+async fn a_search_has_damaged_and_missing_segments_built_again() {
+    let cluster = small();
+    let writer = cluster.process_with_basin().await;
+    fill(&writer, 0..8).await;
+    let [listed] = &writer.service_list("index/").await[..] else { panic!("one segment") };
+    let stored = async || cluster.store.get(&listed.key).await.expect("readable").map(|object| object.bytes);
+    let whole = stored().await;
+    for is_missing in [false, true] {
+        match is_missing {
+            true => cluster.store.delete(&listed.key).await.expect("deleted"),
+            false => drop(cluster.store.put(&listed.key, "damaged".into()).await.expect("written")),
+        }
+        let reader = cluster.process();
+        // A segment that is missing for the first time may still be on its way.
+        for _ in 0..=u8::from(is_missing) {
+            assert_eq!(positions(&reader, Query::tag("n3")).await, [3]);
+            cluster.clock.advance_ms(3_000);
+        }
+        reader.service.wait_until_idle().await;
+        assert_eq!(stored().await, whole);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn of_equal_appends_in_one_commit_one_is_stored_and_the_others_learn_why_not() {
+    let process = Cluster::timed().process_with_basin().await;
+    fill(&process, 0..1).await;
+    let append = async |id: &str| {
+        let condition = Some(Condition::no_match(Query::tag("seat")));
+        let appended =
+            process.service.events().append(&target("s"), vec![event("seat").with_id(id)], condition).await;
+        appended.expect("decided").map(|appended| (appended.first, appended.is_repeat))
+    };
+    process.faults.hold(Operation::Replace, "manifest/");
+    let release = async {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        process.faults.release();
+    };
+    let (_, a, again, b, ()) =
+        tokio::join!(process.append("s", &["first"]), append("a"), append("a"), append("b"), release);
+    assert_eq!(
+        [a, again, b],
+        [Ok((2, false)), Ok((2, true)), Err(Declined::ConditionFailed { position: 2 })]
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_feed_takes_queries_also_for_references_and_for_one_stream() {
+    for bodies in [true, false] {
+        let process = small().process_with_basin().await;
+        let config = FeedConfig { bodies, ..FeedConfig::default() };
+        process.service.enable_feed(&ContainerName::Basin(basin()), &config).await.expect("enabled");
+        let status = process.service.events().index(&target("$all")).await.expect("indexed");
+        assert!(status.is_complete);
+        process.append("a", &["without headers"]).await.expect("appended");
+        for n in 0..20 {
+            let stream = target(["a", "b"][n % 2]);
+            process
+                .service
+                .events()
+                .append(&stream, vec![event(format!("n{}", n % 5))], None)
+                .await
+                .expect("appended")
+                .expect("accepted");
+            process.clock.advance_ms(5);
+        }
+        let streams = async |item: QueryItem| {
+            let events = read(&process, "$all", item, 3).await.expect("readable");
+            assert!(events.iter().all(
+                |event| event.data.is_empty() != bodies && event.event_type.as_deref() == Some("changed")
+            ));
+            events.into_iter().map(|event| event.stream.expect("named")).collect::<Vec<_>>()
+        };
+        assert_eq!(streams(QueryItem::tag("n0")).await, ["a", "b", "a", "b"]);
+        assert_eq!(streams(QueryItem::tag("n0").with_stream("b")).await, ["b", "b"]);
+        let status = process.service.events().index(&target("$all")).await.expect("indexed");
+        assert_eq!(status.last_bare_reference, (!bodies).then_some(1));
+        let refused = process.service.events().append(&target("$all"), vec![event("x")], None).await;
+        assert!(refused.is_err_and(|error| error.is_read_only()));
+    }
+}
+
+/// Another hash function or layout would make searches miss the events of existing segments.
+#[apply(simulated_test!)]
+async fn the_frozen_example_of_an_indexed_stream_is_searched_by_its_segments() {
+    let cluster = small();
+    let process = cluster.process_with_basin().await;
+    let events = (0..130).map(|n| event("all").with_tag(format!("n{n}")).with_id(format!("id{n}"))).collect();
+    process.service.events().append(&target("s"), events, None).await.expect("appended").expect("accepted");
+    process.service.wait_until_idle().await;
+    let mut objects = BTreeMap::new();
+    for listed in process.service_list("").await {
+        let bytes = cluster.store.get(&listed.key).await.expect("readable").expect("listed").bytes;
+        objects.insert(listed.key, BASE64_STANDARD.encode(bytes));
+    }
+    let stored = frozen("events-7.json", &serde_json::to_vec_pretty(&objects).expect("JSON").into());
+
+    let cluster = small();
+    for (key, text) in serde_json::from_slice::<BTreeMap<String, String>>(&stored).expect("JSON") {
+        cluster.store.put(&key, BASE64_STANDARD.decode(text).expect("base64").into()).await.expect("written");
+    }
+    let process = cluster.process();
+    assert!(positions(&process, Query::tag("unknown")).await.is_empty());
+    assert_eq!(process.faults.log().len(), 4, "the basin, the manifest and two segments, but no records");
+    assert_eq!(positions(&process, QueryItem::tag("n77").with_type("changed")).await, [77]);
+    assert_eq!(positions(&process, Query::tag("all")).await.len(), 130);
+    let repeated = process.service.events().append(&target("s"), vec![event("x").with_id("id9")], None).await;
+    assert_eq!(
+        repeated.expect("decided").map(|appended| (appended.first, appended.is_repeat)),
+        Ok((9, true))
+    );
+}

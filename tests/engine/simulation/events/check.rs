@@ -1,0 +1,272 @@
+//! Compares every answer, and every stored event, with the scans of the stream.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use leat::service::Error;
+use leat::storage::format::manifest::Manifest;
+use leat::storage::key;
+use leat::types::event::EventPage;
+use leat::{Appended, Declined, Direction, Query, QueryItem, SequencedRecord};
+
+use super::super::plan::{AGE_ERROR_MS_MAX, Incident, Plan};
+use super::super::world::{START_MS, World};
+use super::clients::{Append, Ledger, Page, RETENTION_SECS};
+use super::observer::{Era, Observer, get, list};
+
+/// Position of the writer version in a stored document, and the highest one of releases that know no conditions.
+const MIN_WRITER_AT: usize = 6;
+const EARLIER_WRITER: u8 = 6;
+
+fn values<'a>(record: &'a SequencedRecord, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
+    record.headers.iter().filter(move |header| header.name == name).map(|header| &*header.value)
+}
+
+fn matches(query: &Query, record: &SequencedRecord) -> bool {
+    let has = |name, value: &String| values(record, name).any(|own| own == value.as_bytes());
+    let item = |item: &QueryItem| {
+        item.tags.iter().all(|tag| has("tag", tag))
+            && (item.types.is_empty() || item.types.iter().any(|of| has("type", of)))
+    };
+    let is_lost = values(record, "leat-lost").next().is_some();
+    values(record, "").next().is_none()
+        && (is_lost || query.items().is_empty() || query.items().iter().any(item))
+}
+
+/// The number of the append that has stored a record, and that of the record in it.
+fn origin(record: &SequencedRecord) -> Option<(usize, usize)> {
+    let mut words = str::from_utf8(&record.body).ok()?.split(' ');
+    Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
+}
+
+impl Era {
+    fn overlaps(&self, sent_ms: u64, received_ms: u64) -> bool {
+        self.from_ms <= received_ms && self.until_ms.is_none_or(|until_ms| sent_ms <= until_ms)
+    }
+
+    fn within(&self, range: Range<u64>) -> impl DoubleEndedIterator<Item = &SequencedRecord> {
+        self.records
+            .iter()
+            .map(|scanned| &scanned.record)
+            .filter(move |record| range.contains(&record.seq_num))
+    }
+
+    /// Number of records that were certainly committed before a time.
+    fn tail_min(&self, at_ms: u64) -> u64 {
+        self.records.partition_point(|scanned| scanned.present_ms < at_ms) as u64
+    }
+
+    /// Number of records that may have been committed until a time.
+    fn tail_max(&self, at_ms: u64) -> u64 {
+        self.records.partition_point(|scanned| scanned.absent_ms <= at_ms) as u64
+    }
+
+    /// Number of records that may be trimmed or expired at a time.
+    fn gone_max(&self, at_ms: u64) -> u64 {
+        let trims = self.within(0..self.tail_max(at_ms)).filter(|record| values(record, "").next().is_some());
+        let trimmed = trims
+            .map(|trim| u64::from_be_bytes(trim.body[..].try_into().expect("a trim")).min(trim.seq_num + 1))
+            .max();
+        let may_expire = |record: &&SequencedRecord| {
+            record.timestamp + RETENTION_SECS * 1_000 < START_MS + at_ms + AGE_ERROR_MS_MAX
+        };
+        let expired = self.within(0..u64::MAX).rfind(may_expire).map(|last| last.seq_num + 1);
+        // A placeholder may stand for a trim.
+        let lost = self
+            .within(0..u64::MAX)
+            .rfind(|record| values(record, "leat-lost").next().is_some())
+            .map(|last| last.seq_num + 1);
+        trimmed.max(expired).max(lost).unwrap_or(0)
+    }
+
+    fn has_id(&self, position: u64, id: Option<&String>) -> bool {
+        self.within(position..position + 1)
+            .any(|record| values(record, "id").next() == id.map(String::as_bytes))
+    }
+}
+
+pub(super) fn check(plan: &Plan, observer: &Observer, ledger: &Ledger) {
+    let is_excused = |error: &Error| observer.has_hidden_chunks || !matches!(error, Error::Storage { .. });
+    let mut stored = BTreeSet::new();
+    for era in &observer.eras {
+        for scanned in &era.records[era.inherited..] {
+            let Some((serial, 0)) = origin(&scanned.record) else { continue };
+            assert!(stored.insert(serial), "append {serial} is stored twice");
+            check_stored(era, scanned.record.seq_num, scanned.present_ms, (serial, &ledger.appends[serial]));
+        }
+    }
+    for (serial, append) in ledger.appends.iter().enumerate() {
+        let Some((received_ms, answer)) = &append.answer else { continue };
+        let may_be_stored =
+            matches!(answer, Ok(Ok(Appended { is_repeat: false, .. })) | Err(Error::Indefinite { .. }));
+        assert!(
+            may_be_stored || !stored.contains(&serial),
+            "append {serial} is stored in spite of {answer:?}"
+        );
+        let mut eras = observer.eras.iter().filter(|era| era.overlaps(append.sent_ms, *received_ms));
+        let is_right = answer.as_ref().map_or_else(is_excused, |answer| {
+            eras.any(|era| explains_answer(era, (serial, append), *received_ms, answer))
+        });
+        assert!(is_right, "append {serial} got a wrong answer: {answer:?}");
+    }
+    for page in &ledger.pages {
+        // A clock that is set back during a freeze hides its length.
+        let is_age_known = page.read.max_age.is_zero() || !plan.incidents.contains(&Incident::ClockStep);
+        let since_ms =
+            if is_age_known { page.sent_ms.saturating_sub(page.read.max_age.as_millis() as u64) } else { 0 };
+        let mut eras = observer.eras.iter().filter(|era| era.overlaps(since_ms, page.received_ms));
+        let is_right = page
+            .page
+            .as_ref()
+            .map_or_else(is_excused, |found| eras.any(|era| explains_page(era, page, found, since_ms)));
+        assert!(is_right, "a read differs from the scan: {page:?}");
+    }
+}
+
+/// Checks that the condition of a stored append held at its position, and that it is whole and no repeat.
+fn check_stored(era: &Era, first: u64, at_ms: u64, (serial, append): (usize, &Append)) {
+    let count = append.events.len();
+    assert!(
+        era.within(first..first + count as u64).map(origin).eq((0..count).map(|n| Some((serial, n)))),
+        "append {serial} is not whole"
+    );
+    let from = append.condition.as_ref().and_then(|condition| condition.after).map_or(0, |after| after + 1);
+    if let Some(condition) = &append.condition {
+        assert!(from <= first, "append {serial} is stored at {first}, before the position of its condition");
+        assert!(
+            condition.history.is_none_or(|history| Some(history) == era.history),
+            "append {serial} is stored in another history"
+        );
+        let matched = era.within(from..first).find(|record| matches(&condition.fail_if_events_match, record));
+        assert!(
+            matched.is_none(),
+            "append {serial} is stored at {first}, although its condition matches {matched:?}"
+        );
+    }
+    if let Some(id) = append.events[0].id.as_ref().filter(|_| !append.is_plain) {
+        let from = if append.condition.is_some() { from } else { era.gone_max(at_ms) };
+        assert!(
+            !(from..first).any(|position| era.has_id(position, Some(id))),
+            "append {serial} is a repeat, and stored again at {first}"
+        );
+    }
+}
+
+fn explains_answer(
+    era: &Era,
+    (serial, append): (usize, &Append),
+    received_ms: u64,
+    answer: &Result<Appended, Declined>,
+) -> bool {
+    let (condition, tail) = (append.condition.as_ref(), era.tail_max(received_ms));
+    let from = condition.and_then(|condition| condition.after).map_or(0, |after| after + 1);
+    let has_ids = |first: u64| {
+        (first..).zip(&append.events).all(|(position, event)| era.has_id(position, event.id.as_ref()))
+    };
+    let has_first_id = |position| {
+        append.events[0].id.is_some()
+            && (from..tail).contains(&position)
+            && era.has_id(position, append.events[0].id.as_ref())
+    };
+    match *answer {
+        Ok(Appended { first, last, is_repeat, .. }) => {
+            let is_own = era.within(first..first + 1).any(|record| origin(record) == Some((serial, 0)));
+            last + 1 - first == append.events.len() as u64
+                && if is_repeat { has_first_id(first) && has_ids(first) } else { is_own }
+        }
+        Err(Declined::ConditionFailed { position }) => {
+            let first = era
+                .within(from..tail)
+                .find(|record| condition.is_some_and(|of| matches(&of.fail_if_events_match, record)));
+            let is_repeat = (from..era.tail_min(append.sent_ms)).any(has_first_id);
+            first.is_some_and(|first| first.seq_num == position) && !is_repeat
+        }
+        Err(Declined::IdInUse { position }) => {
+            has_first_id(position)
+                && (!has_ids(position)
+                    || position + append.events.len() as u64 > era.tail_min(append.sent_ms))
+        }
+        Err(Declined::BeyondEnd { .. }) => from > era.tail_min(append.sent_ms),
+        // The stream may not have existed yet.
+        Err(Declined::OtherHistory) => {
+            condition.and_then(|of| of.history).is_some_and(|history| Some(history) != era.history)
+        }
+        Err(Declined::EventsGone { oldest }) => from < oldest && oldest <= era.gone_max(received_ms),
+        Err(other) => panic!("unknown answer {other:?}"),
+    }
+}
+
+/// `since_ms` is the time before which the read must see every commit.
+fn explains_page(era: &Era, Page { read, received_ms, .. }: &Page, page: &EventPage, since_ms: u64) -> bool {
+    let (after, before) = (read.after.map_or(0, |after| after + 1), read.before.unwrap_or(u64::MAX));
+    let (from, end) = (after.max(page.oldest), page.head.map_or(0, |head| head + 1));
+    let is_forwards = read.direction == Direction::Forwards;
+    let looked =
+        if is_forwards || !page.has_more { from..end } else { page.next.expect("more follows")..end };
+    let mut expected: Vec<_> = era.within(looked).filter(|record| matches(&read.query, record)).collect();
+    if !is_forwards {
+        expected.reverse();
+    }
+    let is_same = page
+        .events
+        .iter()
+        .map(|event| (event.position, &event.data))
+        .eq(expected.iter().map(|record| (record.seq_num, &record.body)));
+    let reaches_end = is_forwards && page.has_more || end >= era.tail_min(since_ms).min(before);
+    let is_possible =
+        end <= era.tail_max(*received_ms).min(before) && page.oldest <= era.gone_max(*received_ms);
+    is_same && reaches_end && is_possible && page.history.is_none_or(|history| Some(history) == era.history)
+}
+
+/// Checks that an earlier release cannot commit a stream with segments, or a submission with a condition.
+pub(super) fn check_writers(world: &World) {
+    for listed in [list(world, "inbox/"), list(world, "express/inbox/")].concat() {
+        let bytes = get(world, &listed.key);
+        let has_query = bytes.windows(6).any(|part| part == b"\"tags\"");
+        assert!(
+            !has_query || bytes[MIN_WRITER_AT] > EARLIER_WRITER,
+            "an earlier release would drop the condition in {}",
+            listed.key
+        );
+    }
+}
+
+/// After the last sweeps, checks that the store has exactly the largest segments of the current index.
+pub(super) fn check_segments(observer: &Observer, world: &World) {
+    let manifest =
+        Manifest::decode_any(&get(world, &list(world, key::MANIFESTS)[0].key)).expect("in the main store");
+    assert!(
+        manifest.header.min_writer > EARLIER_WRITER,
+        "an earlier release could append without checking conditions"
+    );
+    let (mut indexes, mut shards) = (BTreeSet::new(), BTreeMap::<(u64, u32), u64>::new());
+    for listed in list(world, "index/") {
+        let Some((stream, rest)) = listed.key.split_once("/events/") else { continue };
+        assert!(
+            stream.ends_with(&manifest.header.incarnation.to_string()),
+            "{} has outlived its stream",
+            listed.key
+        );
+        let [index, _, start, level, _] = rest.split(['/', '-']).collect::<Vec<_>>()[..] else {
+            panic!("unknown key {rest}")
+        };
+        indexes.insert(index.to_owned());
+        *shards
+            .entry((u64::from_str_radix(start, 16).expect("a number"), level.parse().expect("a level")))
+            .or_default() += 1;
+    }
+    assert!(indexes.len() <= 1, "segments of a former index are left: {indexes:?}");
+    let (span_min, whole_level) = if world.network.plan.has_small_manifests { (2, 1) } else { (256, 3) };
+    let (mut expected, mut start) = (BTreeMap::new(), 0);
+    for level in (0..8u32).rev() {
+        while start + (span_min << (2 * level)) <= observer.tail() {
+            let end = start + (span_min << (2 * level));
+            expected.extend(
+                (end > manifest.first_held())
+                    .then_some(((start, level), 4u64.pow(level.saturating_sub(whole_level)))),
+            );
+            start = end;
+        }
+    }
+    assert_eq!(shards, expected, "the store has other segments than the largest ones");
+}
