@@ -34,6 +34,9 @@ pub(crate) async fn show(State(api): State<Api>, Parts { uri, headers, .. }: Par
          \x20 example         curl {origin}/v1/basins{token}\n\
          \x20 documentation   docs/s2-api.md\n\
          \n\
+         Events            {origin}/v1/streams/{{stream}}/events\n\
+         \x20 documentation   docs/events.md\n\
+         \n\
          Durable Streams   {origin}/v1/stream/{{path}} and {origin}/ds/{{bucket}}/{{stream}}\n\
          \x20 example         curl -i -X PUT {origin}/v1/stream/hello -H 'content-type: text/plain'{token}\n\
          \x20 documentation   docs/durable-streams.md\n\

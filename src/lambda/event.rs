@@ -261,7 +261,7 @@ fn encode_again(path: &str) -> Result<String, MalformedRequest> {
     let of_name = path.strip_prefix(STREAMS).map(|rest| rest.split('/').collect::<Vec<_>>());
     let has_one_name = match of_name.as_deref() {
         None => true,
-        Some([name] | [name, "records"] | [name, "records", "tail"]) => !name.is_empty(),
+        Some([name] | [name, "records" | "events" | "index"] | [name, "records", "tail"]) => !name.is_empty(),
         Some(_) => false,
     };
     if path.contains(['?', '#', '%', char::REPLACEMENT_CHARACTER]) || !has_one_name {

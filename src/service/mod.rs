@@ -263,6 +263,10 @@ impl Service {
         &self.parts.events
     }
 
+    pub(crate) fn records(&self) -> &Records {
+        &self.parts.records
+    }
+
     pub(crate) fn engine(&self) -> &Engine {
         &self.parts.context.engine
     }

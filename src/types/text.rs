@@ -1,5 +1,7 @@
 //! Text as editors and shells save it: byte order marks and other encodings.
 
+use serde_json::value::RawValue;
+
 use crate::types::error::Invalid;
 
 /// Removes the byte order mark from a text in UTF-8. Refuses UTF-16 and UTF-32 by name. Without a mark, it recognizes them
@@ -21,6 +23,35 @@ pub(crate) fn without_bom(text: &[u8]) -> Result<&[u8], Invalid> {
 pub(crate) fn parse_json<'a, T: serde::Deserialize<'a>>(json: &'a [u8]) -> Result<T, Invalid> {
     let json = without_bom(json)?;
     serde_json::from_slice(json).map_err(|error| explain_json(json, &error))
+}
+
+/// Number of nested arrays and objects in a valid JSON value.
+pub(crate) fn json_depth(value: &RawValue) -> usize {
+    let (mut depth, mut deepest) = (0, 0);
+    let mut bytes = value.get().bytes();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'[' | b'{' => {
+                depth += 1;
+                deepest = deepest.max(depth);
+            }
+            b']' | b'}' => depth -= 1,
+            b'"' => skip_string(&mut bytes),
+            _ => {}
+        }
+    }
+    deepest
+}
+
+/// Skips the rest of a string, including the quotation mark at its end.
+fn skip_string(bytes: &mut impl Iterator<Item = u8>) {
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => return,
+            b'\\' => drop(bytes.next()),
+            _ => {}
+        }
+    }
 }
 
 /// Describes an error of the parser in this text, for people who do not know Rust.

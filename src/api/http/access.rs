@@ -190,20 +190,30 @@ impl Access {
         name: &StreamName,
         uri: &Uri,
     ) -> Result<(Cow<'_, Service>, StreamName)> {
-        let query = Query::new(uri.query().unwrap_or_default());
+        self.filtered_reader(operation, container, name, &Query::new(uri.query().unwrap_or_default())).await
+    }
+
+    /// Like [`Access::reader`], with the parameters of the filter.
+    pub(crate) async fn filtered_reader(
+        &self,
+        operation: Operation,
+        container: ContainerName,
+        name: &StreamName,
+        query: &Query,
+    ) -> Result<(Cow<'_, Service>, StreamName)> {
         let has_all = self.client.has_all_streams();
         if !has_all
-            && feed_filter::has_prefix(&query)
+            && feed_filter::has_prefix(query)
             && Box::pin(self.may_be_feed(operation, &container, name)).await
         {
-            let filter = feed_filter::parse(&query).map_err(|why| HttpError::new(Code::Invalid, why))?;
+            let filter = feed_filter::parse(query).map_err(|why| HttpError::new(Code::Invalid, why))?;
             let (filter, hidden) = (filter.unwrap_or_default(), self.stream_prefix());
             let service = self.check_feed(operation, &container, &format!("{hidden}{}", filter.prefix))?;
             let view = View::OnlyFeed(Selection::new(filter, hidden));
             return Ok((Cow::Owned(service.with_view(view)), name.clone()));
         }
         let (service, name) = self.stream(&[operation], container, name)?;
-        let service = match feed_filter::parse(&query) {
+        let service = match feed_filter::parse(query) {
             Ok(Some(filter)) if has_all => Cow::Owned(service.with_feed_filter(filter)),
             Err(why) if has_all => {
                 Cow::Owned(service.with_view(View::Refused(Arc::new(service::Error::Invalid(why)))))

@@ -11,7 +11,7 @@ pub(crate) mod compression;
 pub(crate) mod cors;
 pub(crate) mod drain_body;
 pub(crate) mod error;
-mod feed_filter;
+pub(crate) mod feed_filter;
 pub(crate) mod forward;
 pub(crate) mod gateway;
 pub(crate) mod header_spelling;

@@ -127,14 +127,41 @@ impl Query {
         Ok(Some(value))
     }
 
-    /// Finds a parameter by any of its names. In a query, unlike in a path, `+` is a space.
+    /// Returns all decoded values of a parameter that may be repeated.
+    pub(crate) fn texts(&self, name: &'static str) -> Result<Vec<String>, BadQuery> {
+        self.pairs().filter(|(key, _)| key == name).map(|(_, raw)| decode_value(name, raw)).collect()
+    }
+
+    /// Returns the part of the query with these parameters.
+    pub(crate) fn only(&self, names: &[&str]) -> Self {
+        let pairs = self.pairs().filter(|(key, _)| names.contains(&&**key));
+        Self(pairs.map(|(key, raw)| format!("{key}={raw}")).collect::<Vec<_>>().join("&"))
+    }
+
+    /// Refuses all parameters but these.
+    pub(crate) fn check_known(&self, known: &[&str]) -> Result<(), BadQuery> {
+        let Some((key, _)) = self.pairs().find(|(key, _)| !known.contains(&&**key)) else { return Ok(()) };
+        let advice = match correction(&key, known.iter().copied()) {
+            Some(right) => format!("did you mean `{right}`?"),
+            None => format!("this request takes `{}`", known.join("`, `")),
+        };
+        Err(BadQuery(format!("unknown query parameter `{}`: {advice}", echo(&key))))
+    }
+
+    /// Decoded keys with their raw values. A key that cannot be decoded stays as it is, so it is unknown.
+    fn pairs(&self) -> impl Iterator<Item = (String, &str)> {
+        self.0.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+            let (raw_key, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
+            let key = raw_key.replace('+', " ");
+            let decoded = key.contains('%').then(|| percent_decode(&key).map(Cow::into_owned).ok());
+            (decoded.flatten().unwrap_or(key), raw_value)
+        })
+    }
+
+    /// Finds a parameter by any of its names.
     fn find(&self, names: &[&'static str]) -> Result<Option<String>, BadQuery> {
         let mut found = None;
-        for pair in self.0.split('&') {
-            let (raw_key, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
-            let raw_key = raw_key.replace('+', " ");
-            // A key that cannot be decoded is unknown.
-            let Ok(key) = percent_decode(&raw_key) else { continue };
+        for (key, raw_value) in self.pairs() {
             if !names.contains(&&*key) {
                 if let Some(known) = correction(&key, names.iter().copied()) {
                     let why = format!("unknown query parameter `{}`: did you mean `{known}`?", echo(&key));
@@ -142,15 +169,19 @@ impl Query {
                 }
                 continue;
             }
-            let value = percent_decode(&raw_value.replace('+', " "))
-                .map(Cow::into_owned)
-                .map_err(|why| BadQuery::new(&key, format!("cannot be decoded: {why}")))?;
-            if found.replace(value).is_some() {
+            if found.replace(decode_value(&key, raw_value)?).is_some() {
                 return Err(BadQuery::new(&key, "must be given at most once"));
             }
         }
         Ok(found)
     }
+}
+
+/// In a query, unlike in a path, `+` is a space.
+fn decode_value(name: &str, raw: &str) -> Result<String, BadQuery> {
+    percent_decode(&raw.replace('+', " "))
+        .map(Cow::into_owned)
+        .map_err(|why| BadQuery::new(name, format!("cannot be decoded: {why}")))
 }
 
 /// Parses decimal digits. `FromStr` alone also accepts a leading `+`.

@@ -7,7 +7,10 @@ use std::borrow::Cow;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::api::http::accept::{accepted_values, without_parameters};
-use crate::api::http::{header_spelling, uri::echo};
+use crate::api::http::{
+    header_spelling,
+    uri::{decimal, echo},
+};
 use crate::api::s2::error::{Code, Error, HttpError, Result};
 use crate::api::s2::wire::{Format, config::StreamConfig, events::EventId, object::parse};
 use crate::types::config::StreamConfigLayer;
@@ -117,6 +120,13 @@ pub(crate) fn last_event_id(headers: &HeaderMap) -> Result<Option<EventId>> {
         let why = "must be `<seq_num>,<count>,<bytes>`, each from 0 to 18446744073709551614, got";
         bad(&LAST_EVENT_ID, format!("{why} `{}`", echo(text)))
     })
+}
+
+/// `last-event-id` in a read of events, where it is a position.
+pub(crate) fn last_position(headers: &HeaderMap) -> Result<Option<u64>> {
+    let text = text(headers, &LAST_EVENT_ID)?.filter(|text| !text.is_empty());
+    let invalid = |text| bad(&LAST_EVENT_ID, format!("must be a position, got `{}`", echo(text)));
+    text.map(|text| decimal(text).ok_or_else(|| invalid(text))).transpose()
 }
 
 fn content_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {

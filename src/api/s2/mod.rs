@@ -7,7 +7,9 @@ mod access_tokens;
 mod append_session;
 mod basins;
 mod details;
+mod early_end;
 pub(crate) mod error;
+mod events;
 mod extract;
 mod feed;
 mod headers;
@@ -23,7 +25,7 @@ mod subscriptions;
 mod wire;
 
 use axum::Router;
-use axum::routing::{delete, get};
+use axum::routing::{delete, get, put};
 use http::HeaderName;
 
 use crate::api::state::Api;
@@ -62,5 +64,7 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/buckets/{bucket}/streams/{stream}/records", get(details::records))
         .route("/v1/streams/{stream}/records", get(records::read).post(records::append))
         .route("/v1/streams/{stream}/records/tail", get(records::check_tail))
+        .route("/v1/streams/{stream}/events", get(events::read).post(events::append))
+        .route("/v1/streams/{stream}/index", put(events::index))
         .merge(subscriptions::routes())
 }

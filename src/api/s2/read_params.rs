@@ -2,6 +2,8 @@
 //!
 //! A parameter of the wrong type is 400. Parameters that contradict each other are 422, after all have been parsed.
 
+use std::time::Duration;
+
 use crate::api::http::uri::Query;
 use crate::api::s2::error::{Error, Result};
 use crate::api::s2::wire::events::EventId;
@@ -17,6 +19,13 @@ pub(crate) struct ReadParams {
     beyond_tail: BeyondTail,
     limits: ReadLimits,
     wait_secs: Option<u32>,
+    /// The read may miss what other processes have appended within this time.
+    pub(crate) max_age: Duration,
+}
+
+/// Parses `max_age_ms`. A longer age than an hour would save nothing more.
+pub(crate) fn max_age(query: &Query) -> Result<Duration> {
+    Ok(Duration::from_millis(query.u64("max_age_ms")?.unwrap_or(0).min(60 * 60 * 1_000)))
 }
 
 impl ReadParams {
@@ -36,6 +45,7 @@ impl ReadParams {
                 until: query.u64("until")?,
             },
             wait_secs: query.u32("wait")?,
+            max_age: max_age(query)?,
         })
     }
 

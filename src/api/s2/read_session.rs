@@ -9,28 +9,23 @@ use std::{panic::AssertUnwindSafe, pin::Pin, sync::Arc, time::Duration};
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream};
-use tokio::sync::watch;
 
-use crate::api::http::gateway::{
-    GatewayLimits, json_string_bytes, response_ends, response_too_large, wait_deadline,
-};
+use crate::api::http::gateway::{GatewayLimits, json_string_bytes};
 use crate::api::http::shared_events::{Encoding, EventKey, SHARED_BYTES_MIN, SharedEvents};
 use crate::api::http::{compression::Coding, error::HttpError, streamed::StreamedBody};
 use crate::api::outage::{self, Opened};
+use crate::api::s2::early_end::{Content, EarlyEnd};
 use crate::api::s2::error::{Error, Result};
 use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::events::{EventId, EventWriter};
 use crate::api::s2::wire::{Format, frame, proto};
-use crate::api::state::{Api, drained};
+use crate::api::state::Api;
 use crate::runtime::memory::{Held, Share};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{self, Notice, Service};
 use crate::types::id::Incarnation;
 use crate::types::record::{ReadBatch, ReadRequest, SequencedRecord, StreamPosition};
 use crate::types::time::Clock;
-
-/// Time without new records after which a buffered response with records ends.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// Events with the memory that they need.
 type Events = Pin<Box<dyn Stream<Item = (service::Result<ReadEvent>, Option<Held>)> + Send>>;
@@ -45,12 +40,13 @@ pub(crate) struct EventsRequest {
     pub(crate) memory: Option<Share>,
     pub(crate) format: Format,
     pub(crate) resumed: Option<EventId>,
+    pub(crate) max_age: Duration,
 }
 
 impl EventsRequest {
     /// Reads a stream and responds with its events.
     pub(crate) async fn respond(self, stream: &StreamRef, read: ReadRequest) -> Result<Response> {
-        match self.service.read_session(stream, read).await {
+        match self.service.records().read_session_within(stream, read, self.max_age).await {
             Ok(session) => Ok(self.body(session).respond("text/event-stream")),
             Err(error) if error.is_outage() => Ok(self.respond_in_outage(error, stream.clone(), read)),
             Err(error) => Err(error.into()),
@@ -155,22 +151,6 @@ impl Writer {
     }
 }
 
-/// Content of a buffered response so far.
-#[derive(Clone, Copy, Debug)]
-struct Buffer {
-    bytes_max: usize,
-    bytes: usize,
-    has_records: bool,
-    /// Whether the last event reached the tail.
-    is_at_tail: bool,
-}
-
-impl Buffer {
-    fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: 0, has_records: false, is_at_tail: false }
-    }
-}
-
 /// The body as a stream of frames with one event each.
 struct Frames {
     events: Events,
@@ -181,9 +161,7 @@ struct Frames {
     is_filtered: bool,
     /// Rest of the last event.
     rest: Option<Bytes>,
-    draining: watch::Receiver<bool>,
-    gateway: Option<GatewayLimits>,
-    buffer: Option<Buffer>,
+    end: EarlyEnd,
     clock: Clock,
     is_over: bool,
 }
@@ -224,25 +202,18 @@ impl Frames {
             is_filtered,
             incarnation,
             rest: None,
-            draining: api.options.draining.clone(),
-            gateway,
-            buffer: gateway.and_then(|gateway| gateway.body_bytes_max()).map(Buffer::new),
+            end: EarlyEnd::new(api, gateway),
             clock: api.options.clock.clone(),
             is_over: false,
         }
     }
 
     async fn next_frame(&mut self) -> Option<Bytes> {
-        let may_pause = self.buffer.is_some_and(|buffer| buffer.has_records && buffer.is_at_tail);
-        // The ends come first, because a reader that is far behind always has a next event.
-        let next = tokio::select! {
-            biased;
-            () = drained(&mut self.draining) => return Some(self.fail(&HttpError::draining().into())),
-            () = wait_deadline(self.gateway) => return Some(self.fail(&response_ends().into())),
-            next = self.events.next() => next,
-            () = tokio::time::sleep(PAUSE), if may_pause => return Some(self.fail(&response_ends().into())),
+        let next = match self.end.wait_for(self.events.next()).await {
+            Ok(next) => next,
+            Err(end) => return Some(self.fail(&end.into())),
         };
-        let (frame, is_batch, is_at_tail) = match next {
+        let (frame, has_records, is_at_tail) = match next {
             Some((Ok(ReadEvent::Batch(batch)), held)) => {
                 let is_at_tail = batch.tail.is_some();
                 (self.batch(&batch, held), true, is_at_tail)
@@ -256,10 +227,10 @@ impl Frames {
                 return self.writer.done();
             }
         };
-        if let Some(buffer) = &mut self.buffer {
-            buffer.is_at_tail = is_at_tail;
+        match self.end.add(Content { has_records, is_at_tail }, || self.writer.buffered_bytes(&frame)) {
+            Ok(()) => Some(frame),
+            Err(end) => Some(self.fail(&end.into())),
         }
-        Some(self.fit(frame, is_batch))
     }
 
     /// Encodes a batch. If it is large, all clients that read it at the same time share its memory.
@@ -267,7 +238,7 @@ impl Frames {
         let counted = if self.is_filtered { Notice::strip(&batch.records) } else { &batch.records };
         let begin = self.writer.begin(batch, counted);
         let (Some(held), Some(first), Some(last)) = (
-            held.filter(|held| held.bytes() >= SHARED_BYTES_MIN && self.buffer.is_none()),
+            held.filter(|held| held.bytes() >= SHARED_BYTES_MIN && self.end.buffer.is_none()),
             batch.records.first(),
             batch.records.last(),
         ) else {
@@ -291,22 +262,6 @@ impl Frames {
         begin
     }
 
-    /// Returns the frame, or the end of the body if the frame does not fit into a buffered response.
-    fn fit(&mut self, frame: Bytes, is_batch: bool) -> Bytes {
-        let Some(mut buffer) = self.buffer else { return frame };
-        buffer.bytes += self.writer.buffered_bytes(&frame);
-        if buffer.bytes <= buffer.bytes_max {
-            buffer.has_records |= is_batch;
-            self.buffer = Some(buffer);
-            return frame;
-        }
-        match buffer.has_records {
-            true => self.fail(&response_ends().into()),
-            // The frame is too large even for a response of its own.
-            false => self.fail(&response_too_large(buffer.bytes, buffer.bytes_max).into()),
-        }
-    }
-
     fn fail(&mut self, error: &Error) -> Bytes {
         self.is_over = true;
         self.writer.error(error)
@@ -315,7 +270,10 @@ impl Frames {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::watch;
+
     use super::*;
+    use crate::api::s2::early_end::Buffer;
     use crate::types::time::Deadline;
 
     fn running(
@@ -329,9 +287,7 @@ mod tests {
             is_filtered: false,
             incarnation: Incarnation::fresh(),
             rest: None,
-            draining,
-            gateway: None,
-            buffer: None,
+            end: EarlyEnd { draining, gateway: None, buffer: None },
             clock: Clock::manual(99),
             is_over: false,
         };
@@ -401,7 +357,7 @@ mod tests {
         for events in [stream::pending().boxed(), stream::repeat(()).map(|()| batch(0)).boxed()] {
             let (_sender, mut frames) = running(events);
             let soon = Deadline::after(Duration::from_millis(20));
-            frames.gateway = Some(GatewayLimits {
+            frames.end.gateway = Some(GatewayLimits {
                 wait_deadline: soon,
                 response_deadline: soon,
                 buffered_bytes_max: None,
@@ -429,7 +385,7 @@ mod tests {
         // Neither a heartbeat without records nor a slow object store ends the response.
         let events = stream::iter([Ok(ReadEvent::Heartbeat(tail))]).chain(late(batch(0))).chain(late(last));
         let (_sender, mut frames) = running(events.chain(stream::pending()).boxed());
-        frames.buffer = Some(Buffer::new(1_000));
+        frames.end.buffer = Some(Buffer::new(1_000));
         let text = text(frames).await;
         let order: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("event: ")).collect();
         assert_eq!(order, ["ping", "batch", "batch", "error"]);
@@ -439,13 +395,13 @@ mod tests {
     #[tokio::test]
     async fn a_buffered_response_ends_before_it_exceeds_its_limit() {
         let (_sender, mut frames) = running(stream::iter((0..10).map(batch)).boxed());
-        frames.buffer = Some(Buffer::new(400));
+        frames.end.buffer = Some(Buffer::new(400));
         let all = text(frames).await;
         let (records, end) = all.split_once("event: error").expect("an end");
         assert!(json_string_bytes(records.as_bytes()) <= 400, "{all}");
         assert!(records.contains("\"seq_num\":3") && end.contains("server_draining"), "{all}");
         let (_sender, mut frames) = running(stream::iter([batch(0)]).boxed());
-        frames.buffer = Some(Buffer::new(20));
+        frames.end.buffer = Some(Buffer::new(20));
         let all = text(frames).await;
         assert!(all.starts_with("event: error\ndata: {\"code\":\"invalid\""), "{all}");
     }

@@ -154,7 +154,8 @@ async fn read_stream(
 ) -> Result<Response> {
     let (gateway, memory) = (GatewayLimits::of(extensions), extensions.get());
     if headers::body_kind(headers) == BodyKind::Session {
-        let session = service.read_session(stream, params.session(None)?).await?.with_memory(memory);
+        let session = service.records().read_session_within(stream, params.session(None)?, params.max_age);
+        let session = session.await?.with_memory(memory);
         return Ok(read_session::frames(api, gateway, session, compression::accepted_coding(headers)));
     }
     match headers::response_kind(headers) {
@@ -162,20 +163,19 @@ async fn read_stream(
             let format = headers::format(headers)?;
             let resumed = headers::last_event_id(headers)?;
             let (api, service, memory) = (api.clone(), service.clone(), memory.cloned());
-            let events = EventsRequest { api, service, gateway, memory, format, resumed };
+            let events =
+                EventsRequest { api, service, gateway, memory, format, resumed, max_age: params.max_age };
             events.respond(stream, params.session(resumed)?).await
         }
         ResponseKind::Proto => {
             let bytes_max = gateway.and_then(|gateway| gateway.proto_batch_bytes_max());
-            let (batch, held) =
-                read_once((api, service, memory), gateway, stream, params.unary()?, bytes_max).await?;
+            let (batch, held) = read_once((api, service, memory), gateway, stream, params, bytes_max).await?;
             Ok(respond::proto(keep_until_sent(held, proto::encode_batch(&batch))))
         }
         ResponseKind::Json => {
             let format = headers::format(headers)?;
             let bytes_max = gateway.and_then(|gateway| gateway.json_batch_bytes_max());
-            let (batch, held) =
-                read_once((api, service, memory), gateway, stream, params.unary()?, bytes_max).await?;
+            let (batch, held) = read_once((api, service, memory), gateway, stream, params, bytes_max).await?;
             Ok(json_bytes(
                 StatusCode::OK,
                 keep_until_sent(held, to_json(&ReadBatch { format, batch: &batch })),
@@ -189,10 +189,12 @@ async fn read_once(
     (api, service, memory): (&Api, &Service, Option<&Share>),
     gateway: Option<GatewayLimits>,
     stream: &StreamRef,
-    request: ReadRequest,
+    params: ReadParams,
     batch_bytes_max: Option<u64>,
 ) -> Result<(record::ReadBatch, Option<Held>)> {
-    let session = service.read_session(stream, request).await?.with_memory(memory);
+    let request = params.unary()?;
+    let session =
+        service.records().read_session_within(stream, request, params.max_age).await?.with_memory(memory);
     first_batch(api, session, &request, gateway, batch_bytes_max).await
 }
 
@@ -222,7 +224,8 @@ pub(crate) async fn first_batch(
     Ok((batch, session.take_held()))
 }
 
-fn stream_ref(basin: BasinName, name: StreamName, headers: &HeaderMap) -> Result<StreamRef> {
+/// The stream of a request, with the configuration and the key in its headers.
+pub(super) fn stream_ref(basin: BasinName, name: StreamName, headers: &HeaderMap) -> Result<StreamRef> {
     let key = headers::encryption_key(headers)?;
     Ok(StreamRef { basin, name, config: headers::stream_config(headers)?, key })
 }

@@ -10,6 +10,8 @@
 //! | `leat_commits_total` | counter | `outcome` | `committed`; `journaled`, in the journal of this server; `conflict`; `indefinite`; `failed` |
 //! | `leat_commit_batches` | histogram | | batches in one commit |
 //! | `leat_commit_records` | histogram | | records in one commit |
+//! | `leat_event_appends_total` | counter | `outcome` | appends of events: `stored`, `repeated`, `condition_failed`, `conflict`, `failed` |
+//! | `leat_index_segments_total` | counter | `outcome` | segments of event indexes that were `written`, or found `absent` or `damaged` |
 //! | `leat_feed_events_total` | counter | | events that this process has added to feeds |
 //! | `leat_feed_delay_seconds` | histogram | | age of the oldest change in each append to a feed |
 //! | `leat_feed_obstacles` | gauge | `container`, `stream`, `remedy` | 1 while this process cannot add the changes of a stream to its feed |

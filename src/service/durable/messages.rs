@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use crate::types::record::{Header, Record, SequencedRecord};
-use crate::types::text::{parse_json, without_bom};
+use crate::types::text::{json_depth, parse_json, without_bom};
 use crate::types::{durable::ContentType, error::Invalid, limits::JSON_DEPTH_MAX};
 
 /// Name of the header that marks a message if more messages of the same append follow.
@@ -27,7 +27,7 @@ pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<R
         return Ok(vec![message(body.clone())]);
     }
     let values = json_values(body).map_err(|e| format!("the body must be JSON: {e}"))?;
-    if values.iter().any(|value| depth(value) > JSON_DEPTH_MAX) {
+    if values.iter().any(|value| json_depth(value) > JSON_DEPTH_MAX) {
         return Err(format!("a message must have at most {JSON_DEPTH_MAX} nested arrays and objects"));
     }
     let mut messages: Vec<_> = values.iter().map(|v| message(body.slice_ref(v.get().as_bytes()))).collect();
@@ -41,7 +41,7 @@ pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<R
 
 /// Whether a stream of JSON can have a message with this body.
 pub(crate) fn is_json_message(body: &[u8]) -> bool {
-    serde_json::from_slice(body).is_ok_and(|value| depth(value) <= JSON_DEPTH_MAX + 1)
+    serde_json::from_slice(body).is_ok_and(|value| json_depth(value) <= JSON_DEPTH_MAX + 1)
 }
 
 /// Checks that a Durable Stream can have this record: it could have come from [`messages`], a repair or a feed.
@@ -67,35 +67,6 @@ fn json_values(body: &[u8]) -> Result<Vec<&RawValue>, Invalid> {
         parse_json(body)
     } else {
         Ok(vec![parse_json(body)?])
-    }
-}
-
-/// Number of nested arrays and objects in a valid JSON value.
-fn depth(value: &RawValue) -> usize {
-    let (mut depth, mut deepest) = (0, 0);
-    let mut bytes = value.get().bytes();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'[' | b'{' => {
-                depth += 1;
-                deepest = deepest.max(depth);
-            }
-            b']' | b'}' => depth -= 1,
-            b'"' => skip_string(&mut bytes),
-            _ => {}
-        }
-    }
-    deepest
-}
-
-/// Skips the rest of a string, including the quotation mark at its end.
-fn skip_string(bytes: &mut impl Iterator<Item = u8>) {
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => return,
-            b'\\' => drop(bytes.next()),
-            _ => {}
-        }
     }
 }
 

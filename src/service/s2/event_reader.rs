@@ -49,6 +49,11 @@ impl EventReader {
         self.page_bytes_max = bytes_max.min(BATCH_METERED_BYTES_MAX);
     }
 
+    /// Whether the stream is a feed.
+    pub(crate) fn is_feed(&self) -> bool {
+        self.opened.as_ref().is_some_and(|opened| opened.feed.is_some())
+    }
+
     /// The next page, with at most `limit` and at most 1,000 events. It takes about a second at most, so it may have fewer
     /// although more follow. At the end it is empty, until [`wait`](Self::wait) has found new events.
     pub async fn next_page(&mut self, limit: usize) -> Result<EventPage> {

@@ -2,65 +2,25 @@
 //!
 //! Responses are encoded directly from the records, without an intermediate tree of values.
 
-use std::{borrow::Cow, fmt, marker::PhantomData};
+use std::borrow::Cow;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::{Engine, display::Base64Display};
 use bytes::Bytes;
-use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 
 use crate::api::s2::error::{Code, Error, Result};
-use crate::api::s2::wire::Format;
 use crate::api::s2::wire::object::{Strict, parse};
+use crate::api::s2::wire::{Format, capped::Capped};
 use crate::types::{error::Invalid, limits::BATCH_RECORDS_MAX, record};
 
 /// Body of an append.
 #[derive(Debug, Deserialize)]
 struct AppendInput<'a> {
     #[serde(borrow)]
-    records: GivenRecords<'a>,
+    records: Capped<Strict<AppendRecord<'a>>, BATCH_RECORDS_MAX>,
     match_seq_num: Option<u64>,
     fencing_token: Option<String>,
-}
-
-/// Records of an append. Records after the first 1,000 are counted but not kept, because 2 MiB of `{},` would need a
-/// hundred times as much memory.
-#[derive(Debug)]
-struct GivenRecords<'a> {
-    kept: Vec<AppendRecord<'a>>,
-    count: usize,
-}
-
-impl<'de: 'a, 'a> Deserialize<'de> for GivenRecords<'a> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
-        struct ListVisitor<'a>(PhantomData<&'a ()>);
-
-        impl<'de: 'a, 'a> Visitor<'de> for ListVisitor<'a> {
-            type Value = GivenRecords<'a>;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a list of records")
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> std::result::Result<Self::Value, A::Error> {
-                let mut kept = Vec::new();
-                while kept.len() < BATCH_RECORDS_MAX {
-                    let Some(Strict(record)) = list.next_element()? else {
-                        return Ok(GivenRecords { count: kept.len(), kept });
-                    };
-                    kept.push(record);
-                }
-                let mut count = kept.len();
-                while list.next_element::<IgnoredAny>()?.is_some() {
-                    count += 1;
-                }
-                Ok(GivenRecords { kept, count })
-            }
-        }
-
-        deserializer.deserialize_seq(ListVisitor(PhantomData))
-    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -120,7 +80,7 @@ pub(crate) fn append_input(json: &Bytes, format: Format) -> Result<record::Appen
         .kept
         .into_iter()
         .enumerate()
-        .map(|(index, record)| record.decode(format, json, index))
+        .map(|(index, Strict(record))| record.decode(format, json, index))
         .collect::<Result<_>>()?;
     record::AppendInput::new(records, match_seq_num, fencing_token)
         .map_err(|Invalid(why)| Error::invalid(why))

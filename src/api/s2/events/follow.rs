@@ -1,0 +1,160 @@
+//! Follows a query with server-sent events.
+//!
+//! ```text
+//! event: batch     event: ping                event: error     data: [DONE]
+//! id: <head>       data: {"timestamp": ms}    data: <error>
+//! data: <page>
+//! ```
+
+use std::{panic::AssertUnwindSafe, time::Duration};
+
+use axum::response::Response;
+use bytes::Bytes;
+use futures::FutureExt;
+
+use crate::api::http::{error::HttpError, gateway::json_string_bytes, streamed::StreamedBody};
+use crate::api::outage::{self, Opened};
+use crate::api::s2::early_end::{Content, EarlyEnd};
+use crate::api::s2::error::Result;
+use crate::api::s2::events::output::page_event;
+use crate::api::s2::events::pages::{Pages, PagesRequest};
+use crate::api::s2::wire::events::EventWriter;
+use crate::api::state::Api;
+use crate::types::event::EventPage;
+use crate::types::time::{Clock, Deadline};
+
+/// Shortest time before a page that reports nothing but progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without any event after which a heartbeat is sent.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The body of a response.
+pub(super) struct Follow {
+    follower: Follower,
+    end: EarlyEnd,
+    clock: Clock,
+    is_over: bool,
+}
+
+/// Decides what a client gets next.
+struct Follower {
+    pages: Pages,
+    /// The `next` of the last page; `None` before the first one.
+    reached: Option<Option<u64>>,
+    /// A page without events that the client has not got yet.
+    progress: Option<EventPage>,
+    progress_at: Deadline,
+    /// Time without events after which the read is complete, and when that is.
+    idle: Option<(Duration, Deadline)>,
+}
+
+enum Step {
+    Page(EventPage),
+    Heartbeat,
+    Done,
+}
+
+impl Follow {
+    /// Begins the read, and responds with its events. If the object store does not answer, they begin when it does.
+    pub(super) async fn start(api: Api, request: PagesRequest) -> Result<Response> {
+        let error = match request.open().await {
+            Ok(pages) => return Ok(Self::new(&api, &request, pages).respond("text/event-stream")),
+            Err(error) if error.is_outage() => error,
+            Err(error) => return Err(error.into()),
+        };
+        let (own, gateway) = (api.clone(), request.gateway);
+        Ok(outage::respond(&api, gateway, EventWriter::error(&error.into()), move || {
+            let (api, request) = (own.clone(), request.clone());
+            async move {
+                match request.open().await {
+                    Ok(pages) => Opened::Body(Self::new(&api, &request, pages)),
+                    Err(error) if error.is_outage() => Opened::Outage,
+                    Err(error) => Opened::End(EventWriter::error(&error.into())),
+                }
+            }
+        }))
+    }
+
+    fn new(api: &Api, request: &PagesRequest, pages: Pages) -> Self {
+        let follower = Follower {
+            pages,
+            reached: None,
+            progress: None,
+            progress_at: Deadline::after(Duration::ZERO),
+            idle: request.params.wait.map(|wait| (wait, Deadline::after(wait))),
+        };
+        Self {
+            follower,
+            end: EarlyEnd::new(api, request.gateway),
+            clock: api.options.clock.clone(),
+            is_over: false,
+        }
+    }
+
+    async fn next_event(&mut self) -> Result<Bytes> {
+        let (event, has_records) = match self.end.wait_for(self.follower.next()).await?? {
+            Step::Page(page) => {
+                let has_records = !page.events.is_empty();
+                (self.follower.pages.encode(page, page_event).await?, has_records)
+            }
+            Step::Heartbeat => {
+                (format!("event: ping\ndata: {{\"timestamp\":{}}}\n\n", self.clock.now_ms()).into(), false)
+            }
+            Step::Done => {
+                self.is_over = true;
+                return Ok(EventWriter::done());
+            }
+        };
+        let content = Content { has_records, is_at_tail: self.follower.pages.is_at_end() };
+        self.end.add(content, || json_string_bytes(&event))?;
+        Ok(event)
+    }
+}
+
+impl StreamedBody for Follow {
+    async fn next(&mut self) -> Option<Bytes> {
+        if self.is_over {
+            return None;
+        }
+        let next = AssertUnwindSafe(self.next_event()).catch_unwind().await;
+        let next = next.unwrap_or_else(|payload| Err(HttpError::panicked(&*payload).into()));
+        self.is_over |= next.is_err();
+        Some(next.unwrap_or_else(|error| EventWriter::error(&error)))
+    }
+}
+
+impl Follower {
+    async fn next(&mut self) -> Result<Step> {
+        let heartbeat_at = Deadline::after(HEARTBEAT_INTERVAL);
+        loop {
+            let idle_end = self.idle.map(|(_, end)| end);
+            let is_idle = self.pages.is_at_end() && idle_end.is_some_and(|end| end.has_passed());
+            let is_done = is_idle || self.pages.is_complete();
+            if let Some(page) = self.progress.take_if(|_| is_done || self.progress_at.has_passed()) {
+                return Ok(self.send(page));
+            }
+            if is_done {
+                return Ok(Step::Done);
+            }
+            if heartbeat_at.has_passed() {
+                return Ok(Step::Heartbeat);
+            }
+            let ends = [idle_end, self.progress.is_some().then_some(self.progress_at)].into_iter().flatten();
+            let longest = ends.map(|end| end.remaining()).fold(heartbeat_at.remaining(), Duration::min);
+            let Some(page) = self.pages.next_until(Deadline::after(longest)).await? else { continue };
+            let has_moved = self.reached.replace(page.next) != Some(page.next);
+            if !page.events.is_empty() {
+                self.idle = self.idle.map(|(wait, _)| (wait, Deadline::after(wait)));
+                return Ok(self.send(page));
+            }
+            if has_moved || self.progress.is_some() {
+                self.progress = Some(page);
+            }
+        }
+    }
+
+    fn send(&mut self, page: EventPage) -> Step {
+        (self.progress, self.progress_at) = (None, Deadline::after(PROGRESS_INTERVAL));
+        Step::Page(page)
+    }
+}

@@ -1,0 +1,149 @@
+//! Events, conditions and queries in the JSON of requests (*pure*).
+
+use std::collections::BTreeMap;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use crate::api::s2::error::{Code, Error, Result};
+use crate::api::s2::wire::capped::Capped;
+use crate::api::s2::wire::object::{Object, parse};
+use crate::types::error::Invalid;
+use crate::types::event::{Condition, NewEvent};
+use crate::types::limits::{
+    BATCH_RECORDS_MAX, EVENT_TAGS_MAX, JSON_DEPTH_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX,
+};
+use crate::types::query::{Query, QueryItem};
+use crate::types::record::Header;
+use crate::types::text::{json_depth, parse_json};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenAppend<'a> {
+    #[serde(borrow)]
+    events: Capped<Object<GivenEvent<'a>>, BATCH_RECORDS_MAX>,
+    condition: Option<Object<GivenCondition>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenEvent<'a> {
+    #[serde(rename = "type")]
+    event_type: String,
+    tags: Option<Capped<String, EVENT_TAGS_MAX>>,
+    id: Option<String>,
+    metadata: Option<BTreeMap<String, String>>,
+    #[serde(borrow, default, deserialize_with = "any_value")]
+    data: Option<&'a RawValue>,
+    data_base64: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenCondition {
+    fail_if_events_match: Option<GivenQuery>,
+    after: Option<u64>,
+    history: Option<String>,
+}
+
+type GivenQuery = Capped<Object<GivenItem>, QUERY_ITEMS_MAX>;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenItem {
+    types: Option<Capped<String, QUERY_TERMS_MAX>>,
+    tags: Option<Capped<String, QUERY_TERMS_MAX>>,
+    stream: Option<String>,
+}
+
+/// Reads `null` as a value, too.
+fn any_value<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<&'de RawValue>, D::Error> {
+    <&RawValue>::deserialize(deserializer).map(Some)
+}
+
+/// The elements of a list, unless it has too many.
+fn elements<T, const MAX: usize>(list: Option<Capped<T, MAX>>, owner: &str, what: &str) -> Result<Vec<T>> {
+    match list {
+        Some(Capped { count, .. }) if count > MAX => {
+            Err(Error::invalid(format!("{owner} may have at most {MAX} {what}, got {count}")))
+        }
+        list => Ok(list.map(|list| list.kept).unwrap_or_default()),
+    }
+}
+
+/// Parses the body of an append. The data of its events shares the memory of the body.
+pub(super) fn parse_append(json: &Bytes) -> Result<(Vec<NewEvent>, Option<Condition>)> {
+    let GivenAppend { events, condition } = parse(json)?;
+    let events = elements(Some(events), "an append", "events")?.into_iter().enumerate();
+    let events = events.map(|(index, Object(event))| event.decode(json, &format!("event {index}")));
+    Ok((events.collect::<Result<_>>()?, condition.map(|Object(given)| given.try_into()).transpose()?))
+}
+
+/// Parses the parameter `query`.
+pub(super) fn parse_query(json: &str) -> Result<Query> {
+    let given = parse_json(json.as_bytes()).map_err(|Invalid(why)| {
+        Error::new(
+            Code::BadQuery,
+            format!(r#"query parameter `query` must be like `[{{"tags":["a"]}}]`: {why}"#),
+        )
+    })?;
+    to_query(given)
+}
+
+/// Checks the body of a request for an index, which is empty or `{}`.
+pub(super) fn check_no_settings(json: &[u8]) -> Result<()> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct NoSettings {}
+
+    if json.is_empty() { Ok(()) } else { parse(json).map(|NoSettings {}| ()) }
+}
+
+fn to_query(given: Option<GivenQuery>) -> Result<Query> {
+    let terms = |list| elements(list, "a query", "types and tags");
+    let item = |Object(GivenItem { types, tags, stream })| {
+        Ok(QueryItem { types: terms(types)?, tags: terms(tags)?, stream })
+    };
+    elements(given, "a query", "items")?.into_iter().map(item).collect()
+}
+
+impl TryFrom<GivenCondition> for Condition {
+    type Error = Error;
+
+    fn try_from(GivenCondition { fail_if_events_match, after, history }: GivenCondition) -> Result<Self> {
+        let history =
+            history.map(|text| text.parse()).transpose().map_err(|Invalid(why)| Error::invalid(why))?;
+        Ok(Self { fail_if_events_match: to_query(fail_if_events_match)?, after, history })
+    }
+}
+
+impl GivenEvent<'_> {
+    /// `place` names the event in errors.
+    fn decode(self, json: &Bytes, place: &str) -> Result<NewEvent> {
+        let Self { event_type, tags, id, metadata, data, data_base64 } = self;
+        let invalid = |why: String| Error::invalid(format!("{place}: {why}"));
+        let data = match (data, data_base64) {
+            (Some(data), Some(_)) if data.get() != "null" => {
+                return Err(invalid("give either `data` or `data_base64`, not both".to_owned()));
+            }
+            (_, Some(text)) => STANDARD
+                .decode(text)
+                .map_err(|e| invalid(format!("`data_base64` is not base64: {e}")))?
+                .into(),
+            (Some(data), None) if json_depth(data) > JSON_DEPTH_MAX => {
+                return Err(invalid(format!(
+                    "`data` may have at most {JSON_DEPTH_MAX} nested arrays and objects: send it as `data_base64`"
+                )));
+            }
+            (Some(data), None) => json.slice_ref(data.get().as_bytes()),
+            (None, None) => Bytes::new(),
+        };
+        let header = |(name, value): (String, String)| Header { name: name.into(), value: value.into() };
+        let metadata = metadata.into_iter().flatten().map(header).collect();
+        Ok(NewEvent { event_type, tags: elements(tags, place, "tags")?, id, metadata, data })
+    }
+}

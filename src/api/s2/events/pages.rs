@@ -1,0 +1,102 @@
+//! Reads pages of events within the memory budget and a gateway's limits.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::api::http::gateway::GatewayLimits;
+use crate::api::s2::events::params::Params;
+use crate::runtime::cpu;
+use crate::runtime::memory::{Held, Share};
+use crate::service::s2::{EventReader, Events, StreamRef};
+use crate::service::{Error, Result};
+use crate::types::event::{EventPage, StoredEvent};
+use crate::types::time::Deadline;
+
+/// Longest time for which a page waits for memory.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Memory that must be available before a page is searched.
+const PAGE_BYTES: usize = 1024 * 1024;
+
+/// A read that has not begun.
+#[derive(Clone, Debug)]
+pub(super) struct PagesRequest {
+    pub(super) events: Events,
+    pub(super) stream: StreamRef,
+    pub(super) params: Params,
+    pub(super) gateway: Option<GatewayLimits>,
+    /// Memory of the HTTP connection.
+    pub(super) memory: Share,
+}
+
+/// The pages of a read.
+#[derive(Debug)]
+pub(super) struct Pages {
+    reader: EventReader,
+    limit: usize,
+    memory: Share,
+    /// Whether the next page needs no wait.
+    has_more: bool,
+}
+
+impl PagesRequest {
+    pub(super) async fn open(&self) -> Result<Pages> {
+        let mut reader = Box::pin(self.events.read(&self.stream, self.params.read.clone())).await?;
+        if self.params.needs_feed && !reader.is_feed() {
+            return Err(Error::Invalid(
+                "`prefix` and `types` filter a feed, and this stream is none: select events with `type` and `tag`".to_owned(),
+            ));
+        }
+        if let Some(bytes_max) = self.gateway.and_then(|gateway| gateway.json_batch_bytes_max()) {
+            reader.limit_page_bytes(bytes_max);
+        }
+        Ok(Pages { reader, limit: self.params.limit, memory: self.memory.clone(), has_more: true })
+    }
+}
+
+impl Pages {
+    /// The next page, which is empty at the end of the stream.
+    pub(super) async fn next(&mut self) -> Result<EventPage> {
+        // Readers wait here, while they hold nothing. They cannot keep this memory, because the search takes its own.
+        drop(self.take(PAGE_BYTES).await?);
+        let page = Box::pin(self.reader.next_page(self.limit)).await?;
+        self.has_more = page.has_more;
+        Ok(page)
+    }
+
+    /// The next page. At the end of the stream, it waits for a change; `None` if there is none until the deadline.
+    pub(super) async fn next_until(&mut self, deadline: Deadline) -> Result<Option<EventPage>> {
+        if self.is_complete() || !(self.has_more || Box::pin(self.reader.wait(deadline.remaining())).await?) {
+            return Ok(None);
+        }
+        self.next().await.map(Some)
+    }
+
+    /// Whether the read has reached the end of the stream, or its own bound.
+    pub(super) fn is_at_end(&self) -> bool {
+        !self.has_more
+    }
+
+    /// Whether no further page can have events.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_at_end() && self.reader.has_reached_bound()
+    }
+
+    /// Encodes a page. The result counts against the budget until it is sent.
+    pub(super) async fn encode(&self, page: EventPage, encode: fn(&EventPage) -> Vec<u8>) -> Result<Bytes> {
+        let encoded = cpu::run(page.events.iter().map(approximate_bytes).sum(), move || encode(&page)).await;
+        Ok(self.take(encoded.len()).await?.keep(encoded.into()))
+    }
+
+    async fn take(&self, bytes: usize) -> Result<Held> {
+        self.memory
+            .take_within(bytes, MEMORY_TIMEOUT)
+            .await
+            .map_err(|error| Error::RateLimited(error.to_string()))
+    }
+}
+
+fn approximate_bytes(event: &StoredEvent) -> usize {
+    let metadata = event.metadata.iter().map(|header| header.name.len() + header.value.len());
+    event.data.len() + event.tags.iter().map(String::len).chain(metadata).sum::<usize>()
+}

@@ -1,0 +1,107 @@
+//! Query parameters of the routes for events (*pure*).
+//!
+//! Unknown parameters are refused, because a filter or condition that is ignored leads to wrong decisions.
+
+use std::time::Duration;
+
+use http::Uri;
+
+use crate::api::http::feed_filter;
+use crate::api::http::uri::{Query, echo};
+use crate::api::s2::error::{Code, Error, Result};
+use crate::api::s2::events::input::parse_query;
+use crate::api::s2::read_params::max_age;
+use crate::types::event::{Direction, EventRead};
+use crate::types::limits::BATCH_RECORDS_MAX;
+use crate::types::query::{self, QueryItem};
+
+/// Parameters that filter a feed, as in a read of its records.
+pub(super) const FEED_FILTER: [&str; 2] = ["prefix", "types"];
+/// Parameters that replace headers.
+const COMMON: [&str; 2] = ["basin", "link"];
+const READ: [&str; 10] =
+    ["tag", "type", "stream", "query", "after", "before", "backwards", "limit", "wait", "max_age_ms"];
+
+/// Parameters of a read.
+#[derive(Clone, Debug)]
+pub(super) struct Params {
+    pub(super) read: EventRead,
+    /// Events in one page.
+    pub(super) limit: usize,
+    pub(super) wait: Option<Duration>,
+    /// Whether they have a filter that only a feed can apply.
+    pub(super) needs_feed: bool,
+}
+
+/// Checks the query of a request that has no parameters of its own.
+pub(super) fn check_none(uri: &Uri) -> Result<()> {
+    Ok(Query::new(uri.query().unwrap_or_default()).check_known(&COMMON)?)
+}
+
+impl Params {
+    pub(super) fn parse(query: &Query) -> Result<Self> {
+        query.check_known(&[&READ[..], &FEED_FILTER, &COMMON].concat())?;
+        let filter = feed_filter::parse(&query.only(&FEED_FILTER)).map_err(|why| {
+            Error::invalid(format!(
+                "{why}; `prefix` and `types` filter a feed, and `type` selects the type of an event"
+            ))
+        })?;
+        let limit = query.u64("limit")?.and_then(|limit| usize::try_from(limit).ok());
+        if limit == Some(0) {
+            return Err(Error::invalid("query parameter `limit` must be at least 1, got 0"));
+        }
+        Ok(Self {
+            read: EventRead {
+                query: selection(query)?,
+                after: position(query, "after")?,
+                before: position(query, "before")?,
+                direction: direction(query)?,
+                max_age: max_age(query)?,
+            },
+            limit: limit.unwrap_or(BATCH_RECORDS_MAX),
+            wait: query.u32("wait")?.map(|secs| Duration::from_secs(secs.into())),
+            needs_feed: filter.is_some_and(|filter| !filter.prefix.is_empty() || !filter.kinds.is_empty()),
+        })
+    }
+
+    /// Adapts them to server-sent events, which continue after the id of the last one.
+    pub(super) fn follow(&mut self, last_id: Option<u64>) -> Result<()> {
+        if self.read.direction == Direction::Backwards {
+            return Err(Error::invalid("server-sent events cannot go `backwards`: read pages instead"));
+        }
+        self.read.after = last_id.or(self.read.after);
+        Ok(())
+    }
+}
+
+fn selection(query: &Query) -> Result<query::Query> {
+    let item =
+        QueryItem { types: query.texts("type")?, tags: query.texts("tag")?, stream: query.text("stream")? };
+    match (query.text("query")?, item == QueryItem::default()) {
+        (None, true) => Ok(query::Query::all()),
+        (None, false) => Ok(item.into()),
+        (Some(json), true) => parse_query(&json),
+        (Some(_), false) => Err(Error::invalid(
+            "`query` cannot be combined with `tag`, `type` or `stream`: put them into its items",
+        )),
+    }
+}
+
+/// A client may pass on the `head` of an empty stream, which is `null`.
+fn position(query: &Query, name: &'static str) -> Result<Option<u64>> {
+    match query.text(name)?.as_deref() {
+        Some("" | "null") => Ok(None),
+        _ => Ok(query.u64(name)?),
+    }
+}
+
+fn direction(query: &Query) -> Result<Direction> {
+    match query.text("backwards")?.as_deref() {
+        None | Some("false" | "False" | "0") => Ok(Direction::Forwards),
+        Some("true" | "True" | "1" | "") => Ok(Direction::Backwards),
+        Some(other) => Err(Error::new(
+            Code::BadQuery,
+            format!("query parameter `backwards` must be `true` or `false`, got `{}`", echo(other)),
+        )),
+    }
+}
