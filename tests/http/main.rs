@@ -36,6 +36,7 @@ mod durable;
 mod durable_conditions;
 mod durable_text;
 mod errors;
+mod events;
 mod feeds;
 mod lifecycle;
 mod listing;

@@ -18,6 +18,7 @@ mod calls;
 mod deadlines;
 mod durable;
 mod empty_responses;
+mod events;
 mod feeds;
 mod large_responses;
 mod live_reads;

@@ -417,3 +417,32 @@ async fn appends_reach_their_stream_whatever_its_name_means_in_a_url() {
 fn has_single_headers(answer: &Answer) {
     assert_eq!(answer.headers.len(), answer.headers.keys_len(), "{:?}", answer.headers);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_events_keep_their_conditions_and_ids() {
+    let _alone = PROCESSORS.lock().await;
+    let (_bucket, servers) = start_two().await;
+    let clients = servers.each_ref().map(|server| server.client.clone());
+    let load = Load::start(&clients).await;
+    clients[0].stream("shop").await;
+    let mut stored = 0_u64;
+    eventually("an append of events is forwarded", async || {
+        let tags = [format!("order:{stored}")];
+        let condition = json!({"fail_if_events_match": [{"tags": tags}]});
+        for client in &clients {
+            let append = |id: String| {
+                let body =
+                    json!({"events": [{"type": "placed", "tags": tags, "id": id}], "condition": condition});
+                client.post("/streams/shop/events").json(&body).send()
+            };
+            assert_eq!(append(format!("id-{stored}")).await.is(200).json()["first"], stored);
+            assert_eq!(append("other".to_owned()).await.is(412).json()["position"], stored);
+        }
+        stored += 1;
+        // Both servers count a forwarded request.
+        sum(&clients, "leat_http_requests_total", &["/events\""]).await > 4 * stored
+    })
+    .await;
+    assert_eq!(clients[1].tail("shop").await, stored);
+    load.end(&clients[1]).await;
+}

@@ -16,6 +16,7 @@ mod support;
 mod access_tokens;
 mod concurrent_appends;
 mod crashes;
+mod events;
 mod folder_journal;
 mod forwarding;
 mod measurements;

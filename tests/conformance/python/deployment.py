@@ -133,6 +133,20 @@ def deliver() -> None:
     wait_for("the wake", lambda: leat.call("GET", "/stream/chats/wake"))
 
 
+@step("events are appended on a condition, and found through the index")
+def events() -> None:
+    path = f"/streams/{leat.append('first')}/events"
+    # Enough for a segment of the index.
+    seats = [{"type": "booked", "tags": [f"seat:{seat}"]} for seat in range(600)]
+    assert leat.call("POST", path, {"events": seats}) == {"first": 1, "last": 600}
+    wait_for("the index", lambda: leat.call("PUT", path.replace("/events", "/index"))["is_complete"])
+    page = leat.call("GET", f"{path}?tag=seat:7")
+    assert [event["position"] for event in page["events"]] == [8], page
+    again = {"events": [seats[7]], "condition": {"fail_if_events_match": [{"tags": ["seat:7"]}], "after": page["head"]}}
+    assert leat.call("POST", path, again)["first"] == 601
+    assert "condition_failed" in failure_of(leat.call, "POST", path, again)
+
+
 @step("the smoke test passes, and deletes its basin")
 def smoke() -> None:
     leat.assert_passes_smoke_test()

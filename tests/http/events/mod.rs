@@ -1,0 +1,59 @@
+//! Events: appends on a condition, and reads by query.
+
+mod access;
+mod append;
+mod follow;
+mod read;
+
+use std::sync::Arc;
+
+use leat::api::{ApiOptions, Auth, RootToken};
+use leat::store::memory;
+use serde_json::{Value, json};
+
+use crate::faulty::Faulty;
+use crate::support::client::{Answer, Client};
+
+const ROOT: &str = "0123456789abcdef";
+const EVENTS: &str = "/streams/s/events";
+
+/// Two servers on one store, with a basin in which appends create streams.
+async fn servers() -> (Faulty, [Client; 2]) {
+    let store = Faulty::over(memory());
+    let options = ApiOptions { auth: Auth::Token(RootToken::new(ROOT).unwrap()), ..ApiOptions::default() };
+    let clients =
+        [(); 2].map(|()| Client::embedded(Arc::new(store.clone()), options.clone()).with_token(ROOT));
+    clients[0].create_basin(json!({"create_stream_on_append": true})).await;
+    (store, clients)
+}
+
+async fn server() -> Client {
+    let (_, [client, _]) = servers().await;
+    client
+}
+
+fn event(event_type: &str, tags: &[&str]) -> Value {
+    json!({"type": event_type, "tags": tags})
+}
+
+async fn post(client: &Client, body: Value) -> Answer {
+    client.post(EVENTS).json(&body).send().await
+}
+
+async fn add(client: &Client, event_type: &str, tags: &[&str]) {
+    post(client, json!({"events": [event(event_type, tags)]})).await.is(200);
+}
+
+async fn get(client: &Client, query: &str) -> Answer {
+    client.get(&format!("{EVENTS}?{query}")).send().await
+}
+
+async fn page(client: &Client, query: &str) -> Value {
+    get(client, query).await.is(200).json()
+}
+
+#[track_caller]
+fn positions(page: &Value) -> Vec<u64> {
+    let events = page["events"].as_array().unwrap_or_else(|| panic!("{page}"));
+    events.iter().map(|event| event["position"].as_u64().unwrap()).collect()
+}

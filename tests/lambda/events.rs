@@ -1,0 +1,49 @@
+//! Events on a function.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::function::{Function, call, reply};
+use crate::gateway_events::{GATEWAYS, Gateway};
+
+const EVENTS: &str = "/streams/s/events";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn events_are_appended_read_and_followed_through_every_gateway() {
+    let function = Function::with_basin(&[("LEAT_RESPONSES", "buffer")]).await;
+    for (position, gateway) in GATEWAYS.into_iter().enumerate() {
+        let tag = format!("{gateway:?}");
+        let condition = json!({"fail_if_events_match": [{"tags": [tag]}]});
+        let append = call("POST", EVENTS)
+            .json(&json!({"events": [{"type": "a", "tags": [tag]}], "condition": condition}));
+        assert_eq!(function.call(gateway, append.clone()).await.is(200).json()["first"], position);
+        function.call(gateway, append).await.refused(412, "condition_failed", "matches");
+        function.call(gateway, call("PUT", "/streams/s/index")).await.is(200);
+        let read = call("GET", &format!("{EVENTS}?tag={tag}"));
+        assert_eq!(
+            function.call(gateway, read.clone()).await.is(200).json()["events"][0]["position"],
+            position
+        );
+        let followed =
+            function.call(gateway, read.header("accept", "text/event-stream")).await.is(200).text();
+        let (events, end) = followed.split_once("event: error").expect("the end is an error event");
+        assert!(
+            events.contains(&format!("id: {position}\n")) && end.contains("server_draining"),
+            "{followed}"
+        );
+    }
+    let waiting = call("GET", &format!("{EVENTS}?tag=none&wait=60")).event(Gateway::Url);
+    let idle = reply(function.runtime.invoke(&waiting, Duration::from_secs(3)), Gateway::Url).await;
+    assert_eq!(idle.is(200).json()["head"], 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_fit_into_the_responses_of_a_load_balancer() {
+    let function = Function::with_basin(&[]).await;
+    let event = json!({"type": "a", "metadata": {"escaped": "\u{1}".repeat(20_000)}});
+    function.call(Gateway::Url, call("POST", EVENTS).json(&json!({"events": vec![event; 10]}))).await.is(200);
+    let page = function.call(Gateway::Balancer, call("GET", EVENTS)).await.is(200).json();
+    assert!((1..10).contains(&page["events"].as_array().unwrap().len()));
+    assert_eq!(page["has_more"], true);
+}
