@@ -11,7 +11,8 @@ info:
     `/v1/stream` for streams of messages.
 
     Names in paths are percent-encoded: the stream `a/b` is `/v1/streams/a%2Fb`. Unknown query parameters and fields are
-    ignored, but misspelled ones are refused. Request bodies may be compressed with `gzip` or `zstd`.
+    ignored, but misspelled ones are refused. The routes for events refuse unknown ones, too.
+    Request bodies may be compressed with `gzip` or `zstd`.
 
     ## Errors
 
@@ -40,6 +41,11 @@ info:
     | 409 | `basin_deletion_pending` | the basin is being deleted |
     | 409 | `resource_already_exists` | the name is in use |
     | 409 | `transaction_conflict` | a concurrent change was committed first; send the request again |
+    | 409 | `id_in_use` | an event has the id of the first event, but the events after it have other ids |
+    | 409 | `beyond_end` | `after` of the condition is a position that the stream does not have |
+    | 409 | `other_history` | the stream was created again, restored or recovered since the read |
+    | 409 | `events_gone` | events that the condition must check were trimmed or have expired |
+    | 412 | `condition_failed` | an event matches the condition; read and decide again |
     | 421 | `misdirected_request` | the request is for another host |
     | 422 | `invalid` | a value is outside its limits, or values contradict each other |
     | 429 | `rate_limited` | too much is queued, nothing was stored; send the request again after `retry-after-ms` |
@@ -97,6 +103,8 @@ security:
 tags:
   - name: Records
     description: Append to streams of the S2 API, and read them
+  - name: Events
+    description: Records with a type and tags, read by query and appended on a condition
   - name: Streams
     description: Streams of the S2 API
   - name: Basins
@@ -491,6 +499,7 @@ paths:
           in: query
           description: Wait at the tail for this many seconds for new records. A single response waits for 60 s at most
           schema: { type: integer, minimum: 0, maximum: 4294967295 }
+        - $ref: '#/components/parameters/MaxAge'
         - $ref: '#/components/parameters/FeedPrefix'
         - $ref: '#/components/parameters/FeedTypes'
       responses:
@@ -598,6 +607,148 @@ paths:
         '400': { $ref: '#/components/responses/Malformed' }
         '404': { $ref: '#/components/responses/NotFound' }
         '409': { $ref: '#/components/responses/Conflict' }
+        default: { $ref: '#/components/responses/Error' }
+
+  /v1/streams/{stream}/events:
+    parameters:
+      - $ref: '#/components/parameters/StreamInPath'
+      - $ref: '#/components/parameters/Basin'
+      - $ref: '#/components/parameters/BasinInQuery'
+      - $ref: '#/components/parameters/StreamConfigHeader'
+    get:
+      operationId: readEvents
+      summary: Read or follow the events that match a query
+      description: |
+        A page has at most 1,000 events and 1 MiB. It can be empty although `has_more` is true. Unknown parameters are refused.
+
+        With `accept: text/event-stream`, the query is followed. An event `batch` contains a page, and its id is `head`. `ping`
+        keeps the connection open, and `error` says why it ends. `[DONE]` follows at `before`, or after `wait` without a match.
+      tags: [Events]
+      security: *reads
+      parameters:
+        - name: tag
+          in: query
+          description: Events must have all of these tags
+          schema: { type: [array, string], items: { type: string } }
+        - name: type
+          in: query
+          description: Events must have one of these types
+          schema: { type: [array, string], items: { type: string } }
+        - name: stream
+          in: query
+          description: In a feed, events must come from this stream
+          schema: { type: string }
+        - name: query
+          in: query
+          description: A query with several items, instead of `tag`, `type` and `stream`
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventQuery' }
+        - name: after
+          in: query
+          description: Only events after this position
+          schema: { $ref: '#/components/schemas/OptionalPosition' }
+        - name: before
+          in: query
+          description: Only events before this position
+          schema: { $ref: '#/components/schemas/OptionalPosition' }
+        - name: backwards
+          in: query
+          description: Newest first. `1` is true as well
+          schema: { type: [boolean, integer], default: false }
+        - name: limit
+          in: query
+          description: Events in one page. More than 1,000 count as 1,000
+          schema: { type: integer, minimum: 1, default: 1000 }
+        - name: wait
+          in: query
+          description: Wait for this many seconds for a match. A single response waits for 60 s at most
+          schema: { type: integer, minimum: 0, maximum: 4294967295 }
+        - name: last-event-id
+          in: header
+          description: For server-sent events, replaces `after`
+          schema: { $ref: '#/components/schemas/Number' }
+        - $ref: '#/components/parameters/MaxAge'
+        - $ref: '#/components/parameters/FeedPrefix'
+        - $ref: '#/components/parameters/FeedTypes'
+      responses:
+        '200':
+          description: A page of events
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventPage' }
+            text/event-stream:
+              schema: { type: string }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409': { $ref: '#/components/responses/Conflict' }
+        '422': { $ref: '#/components/responses/Invalid' }
+        default: { $ref: '#/components/responses/Error' }
+    post:
+      operationId: appendEvents
+      summary: Append events, unless a condition fails
+      description: |
+        All events are stored, or none. If an event with the `id` of the first one lies in the range of the condition, or without
+        a condition in the stream, the answer has the earlier positions. Unknown fields and parameters are refused.
+
+        The first append gives the stream an index. A condition needs the permission to read.
+      tags: [Events]
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: '#/components/schemas/EventAppend' }
+            example:
+              events:
+                - { type: subscribed, tags: ['course:c1', 'student:s7'], data: { seat: 3 } }
+              condition:
+                fail_if_events_match: [{ tags: ['course:c1'] }]
+      responses:
+        '200':
+          description: The events are stored, by this request or an earlier one
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventsAppended' }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409':
+          description: The condition cannot be checked, the id is in use, or the basin or stream is being changed
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventsDeclined' }
+        '412':
+          description: An event matches the condition. Nothing was stored
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventsDeclined' }
+        '422': { $ref: '#/components/responses/Invalid' }
+        default: { $ref: '#/components/responses/Error' }
+
+  /v1/streams/{stream}/index:
+    parameters:
+      - $ref: '#/components/parameters/StreamInPath'
+      - $ref: '#/components/parameters/Basin'
+      - $ref: '#/components/parameters/BasinInQuery'
+    put:
+      operationId: indexEvents
+      summary: Give a stream or feed an index for queries
+      description: Earlier releases cannot change an indexed stream.
+      tags: [Events]
+      responses:
+        '200':
+          description: The index is complete
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/IndexStatus' }
+        '202':
+          description: The index is not complete yet. A repeated request continues, and so do sweeps
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/IndexStatus' }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409': { $ref: '#/components/responses/Conflict' }
+        '422': { $ref: '#/components/responses/Invalid' }
         default: { $ref: '#/components/responses/Error' }
 
   /v1/basins/{basin}/subscriptions:
@@ -1889,6 +2040,13 @@ components:
       in: query
       description: Name of the basin, for clients that cannot send headers
       schema: { $ref: '#/components/schemas/BasinName' }
+    MaxAge:
+      name: max_age_ms
+      in: query
+      description: |
+        The read may miss what other processes have appended within this time, and then saves a request to the bucket.
+        Reads of Durable Streams miss nothing
+      schema: { type: integer, minimum: 0, default: 0 }
     FeedPrefix:
       name: prefix
       in: query
@@ -2513,6 +2671,107 @@ components:
           description: Tail of the stream, if the read reaches it
           $ref: '#/components/schemas/StreamPosition'
 
+    OptionalPosition:
+      type: [integer, 'null']
+      format: int64
+      minimum: 0
+    EventQuery:
+      type: [array, 'null']
+      description: One of the items must match. A query without items matches every event
+      maxItems: 256
+      items:
+        type: object
+        additionalProperties: false
+        properties:
+          types: { type: [array, 'null'], items: { type: string }, description: The event must have one of them }
+          tags: { type: [array, 'null'], items: { type: string }, description: The event must have all of them }
+          stream: { type: [string, 'null'], description: Only for feeds }
+    EventAppend:
+      type: object
+      required: [events]
+      additionalProperties: false
+      properties:
+        events:
+          type: array
+          minItems: 1
+          maxItems: 1000
+          items:
+            type: object
+            required: [type]
+            additionalProperties: false
+            properties:
+              type: { type: string, minLength: 1, maxLength: 512 }
+              tags: { type: [array, 'null'], maxItems: 100, items: { type: string, minLength: 1, maxLength: 512 } }
+              id: { type: [string, 'null'], minLength: 1, maxLength: 512 }
+              metadata: { type: [object, 'null'], additionalProperties: { type: string } }
+              data: { description: Any JSON value. It is stored as it was sent }
+              data_base64: { type: [string, 'null'], description: Any bytes instead of `data` }
+        condition:
+          type: [object, 'null']
+          description: Fails if an event after `after` matches, or any event without `after`
+          additionalProperties: false
+          properties:
+            fail_if_events_match: { $ref: '#/components/schemas/EventQuery' }
+            after: { $ref: '#/components/schemas/OptionalPosition' }
+            history: { type: [string, 'null'], description: The `history` of the read }
+    EventsAppended:
+      type: object
+      required: [first, last]
+      properties:
+        first: { $ref: '#/components/schemas/Number' }
+        last: { $ref: '#/components/schemas/Number' }
+    EventsDeclined:
+      type: object
+      required: [code, message]
+      properties:
+        code: { type: string }
+        message: { type: string }
+        position: { type: integer, description: With `condition_failed` and `id_in_use` }
+        after: { type: integer, description: With `beyond_end` }
+        events: { type: integer, description: Number of positions of the stream. With `beyond_end` }
+        oldest: { type: integer, description: With `events_gone` }
+    Event:
+      type: object
+      required: [position, timestamp, type, tags]
+      properties:
+        position: { $ref: '#/components/schemas/Number' }
+        timestamp: { $ref: '#/components/schemas/Number' }
+        stream: { type: string, description: Only in feeds }
+        type: { type: [string, 'null'] }
+        tags: { type: array, items: { type: string } }
+        id: { type: string }
+        data: { description: A body that is JSON }
+        data_base64: { type: string, description: Any other body that is not empty }
+        metadata: { type: object, additionalProperties: { type: string } }
+        metadata_base64:
+          type: array
+          description: Names and values of the headers that repeat a name in `metadata`, or are not UTF-8
+          items: { type: array, minItems: 2, maxItems: 2, items: { type: string } }
+        lost: { type: boolean, description: True for the placeholder of a repair }
+    EventPage:
+      type: object
+      required: [events, head, next, has_more, oldest, history]
+      properties:
+        events: { type: array, items: { $ref: '#/components/schemas/Event' } }
+        head:
+          description: Position up to which the read has looked. It is the `after` of a condition once `has_more` is false
+          $ref: '#/components/schemas/OptionalPosition'
+        next:
+          description: The `after` of the next page, or its `before` in a backward read
+          $ref: '#/components/schemas/OptionalPosition'
+        has_more: { type: boolean }
+        oldest: { type: integer, description: First position that the stream keeps }
+        history: { type: [string, 'null'], description: Changes whenever positions can get another meaning }
+    IndexStatus:
+      type: object
+      required: [indexed_to, tail, is_complete, last_bare_reference]
+      properties:
+        indexed_to: { type: integer, description: The index has all events before this position }
+        tail: { type: integer, description: Position of the next event }
+        is_complete: { type: boolean }
+        last_bare_reference:
+          description: In a feed, the last `reference` without type, tags and id
+          $ref: '#/components/schemas/OptionalPosition'
     NewSubscription:
       type: object
       required: [url]
