@@ -98,6 +98,18 @@ bench-peer *args:
     cargo build --profile dist
     target="${CARGO_TARGET_DIR:-target}" && benches/peer/compare.py --leat "$target/dist/leat" --s2-lite "$target/s2-lite-dist/bin/server" {{args}}
 
+# Measure queries, conditions and the index of events on a simulated S3; needs Linux, Python and 8 GiB of memory
+bench-events *args:
+    cargo build --release
+    benches/peer/queries.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+
+# Compare conditions and reads by tag with UmaDB and PostgreSQL, on a folder; needs Linux, Python, wrk and PostgreSQL
+bench-event-stores *args:
+    cargo build --release
+    python3 -m venv "${CARGO_TARGET_DIR:-target}/event-stores"
+    "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet umadb==0.7.8 'eventsourcing[postgres]==9.5.6'
+    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" benches/peer/event_stores.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+
 # Measure the delay and cost of a feed on a simulated S3; needs Linux and Python
 bench-feed *args:
     cargo build --release

@@ -1,4 +1,6 @@
 -- For wrk: appends to random streams. Arguments: number of streams, records in an append, bytes in a record.
+require("report")
+
 local requests = {}
 
 function init(arguments)
@@ -14,13 +16,4 @@ end
 
 function request()
   return requests[math.random(#requests)]
-end
-
--- Prints failures, appends a second, and two percentiles in milliseconds.
-function done(summary, latency)
-  local failures = 0
-  for _, count in pairs(summary.errors) do
-    failures = failures + count
-  end
-  print(failures, summary.requests / summary.duration * 1e6, latency:percentile(50) / 1e3, latency:percentile(99) / 1e3)
 end

@@ -5,8 +5,9 @@ import random
 import statistics
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from servers import HEADERS, Deployment, LoadError, OverloadError, Server
 
@@ -28,7 +29,7 @@ class Latencies(list[float]):
         return {f"{name}, p50 ms": percentiles[49], f"{name}, p99 ms": percentiles[98]}
 
 
-async def at_rate(rate: int, count: int, job: Callable[[int], Coroutine[None, None, None]]) -> None:
+async def at_rate(rate: float, count: int, job: Callable[[int], Coroutine[None, None, None]]) -> None:
     """Starts `rate` jobs a second, however long they take."""
     start = time.monotonic()
     async with asyncio.TaskGroup() as jobs:
@@ -46,23 +47,48 @@ async def create_streams(server: Server, streams: int, size: int = 200, records:
     await asyncio.gather(*map(client, range(clients)))
 
 
+class Layout(Protocol):
+    """Where the events of an order are stored."""
+
+    async def read(self, server: Server, order: int) -> tuple[int, int | None]:
+        """Returns the number of events of an order, and the position up to which the read has looked."""
+
+    async def append(self, server: Server, order: int, head: int | None) -> None:
+        """Appends an event, unless the order has one after `head`."""
+
+
+@dataclass
+class StreamForEachOrder:
+    read_parameters: str = ""
+
+    async def read(self, server: Server, order: int) -> tuple[int, int | None]:
+        events = await server.read(f"order-{order}", self.read_parameters)
+        return events, events - 1
+
+    async def append(self, server: Server, order: int, head: int | None) -> None:
+        await server.append(f"order-{order}", 300, at=0 if head is None else head + 1)
+
+
 async def orders(deployment: Deployment, rate: int, seconds: int, flags: tuple[str, ...] = ()) -> Figures:
     return await place_orders(deployment, await deployment.start(*flags), rate, seconds)
 
 
-async def place_orders(deployment: Deployment, server: Server, rate: int, seconds: int) -> Figures:
-    """A stream for each order: an append creates it, then it is read and appended to four times, every half second."""
+async def place_orders(
+    deployment: Deployment, server: Server, rate: float, seconds: int, layout: Layout | None = None
+) -> Figures:
+    """An append creates an order, by default as a stream. Then it is read and appended to four times, every half second."""
+    stored, count = layout or StreamForEachOrder(), round(rate * seconds)
     failed: list[int] = []
     creations, reads, appends = Latencies(), Latencies(), Latencies()
 
     async def order(number: int) -> None:
-        stream = f"order-{number}"
-        await creations.measure(server.append(stream, 300, at=0))
+        await creations.measure(stored.append(server, number, None))
         for events in range(1, 5):
             await asyncio.sleep(0.5)
-            if (found := await reads.measure(server.read(stream))) != events:
-                raise LoadError(f"{stream} has {found} events instead of {events}")
-            await appends.measure(server.append(stream, 300, at=events))
+            found, head = await reads.measure(stored.read(server, number))
+            if found != events:
+                raise LoadError(f"order {number} has {found} events instead of {events}")
+            await appends.measure(stored.append(server, number, head))
 
     async def try_order(number: int) -> None:
         try:
@@ -71,10 +97,10 @@ async def place_orders(deployment: Deployment, server: Server, rate: int, second
             failed.append(number)
 
     await deployment.dollars()
-    await at_rate(rate, rate * seconds, try_order)
+    await at_rate(rate, count, try_order)
     totals = {
-        "failed orders, %": 100 * len(failed) / (rate * seconds),
-        "$ per million orders": await deployment.dollars() / (rate * seconds) * 1e6,
+        "failed orders, %": 100 * len(failed) / count,
+        "$ per million orders": await deployment.dollars() / count * 1e6,
         "peak MiB": server.peak_mib(),
     }
     return creations.figures("first append") | appends.figures("later append") | reads.figures("read") | totals
@@ -95,22 +121,27 @@ async def send_steadily(deployment: Deployment, server: Server, streams: int, ra
     return appends.figures("append") | cost
 
 
+async def run_wrk(server: Server, connections: int, seconds: int, script: str, *arguments: object) -> tuple[float, float, float]:
+    """Returns requests a second, and p50 and p99 in milliseconds."""
+    options = ["--threads=1", f"--connections={connections}", f"--duration={seconds}", "--timeout=10", f"--script={script}"]
+    options += [f"--header={name}: {value}" for name, value in HEADERS.items()]
+    options += [f"http://127.0.0.1:{server.port}", "--", *map(str, arguments)]
+    wrk = await asyncio.create_subprocess_exec("wrk", *options, stdout=asyncio.subprocess.PIPE, cwd=Path(__file__).parent)
+    output = (await wrk.communicate())[0].decode()
+    if wrk.returncode != 0 or output.split()[-4] != "0":
+        raise LoadError(f"requests have failed: {output}")
+    rate, median, slowest = map(float, output.split()[-3:])
+    return rate, median, slowest
+
+
 async def saturated(deployment: Deployment, streams: int, connections: int, batch: tuple[int, int] = (1, 200)) -> Figures:
     """Each connection appends as fast as the server answers. `batch` is the number of records and their size."""
     server = await deployment.start()
     await create_streams(server, streams)
-    options = ["--threads=1", f"--connections={connections}", "--timeout=10"]
-    options += [f"--script={Path(__file__).with_name('appends.lua')}"]
-    options += [f"--header={name}: {value}" for name, value in HEADERS.items()]
-    options += [f"http://127.0.0.1:{server.port}", "--", *map(str, (streams, *batch))]
     # The first run warms the server up.
     for seconds in (4, 10):
         before = server.cpu_seconds()
-        wrk = await asyncio.create_subprocess_exec("wrk", f"--duration={seconds}", *options, stdout=asyncio.subprocess.PIPE)
-        output = (await wrk.communicate())[0].decode()
-        if wrk.returncode != 0 or output.split()[-4] != "0":
-            raise LoadError(f"requests have failed: {output}")
-    rate, median, slowest = map(float, output.split()[-3:])
+        rate, median, slowest = await run_wrk(server, connections, seconds, "appends.lua", streams, *batch)
     used = {"CPU µs an append": (server.cpu_seconds() - before) / seconds / rate * 1e6, "peak MiB": server.peak_mib()}
     return {"appends a second": rate, "append, p50 ms": median, "append, p99 ms": slowest} | used
 

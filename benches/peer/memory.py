@@ -14,6 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from protobuf import field
 from servers import HEADERS, Deployment, LoadError, Product, Store
 
 PATH = "/v1/streams/bulk/records"
@@ -55,11 +56,6 @@ def compressed(port: int, batches: int) -> str:
         list(clients.map(lambda _: request(port, "", {"content-encoding": "gzip"}, body), starts))
         list(clients.map(lambda start: request(port, f"?seq_num={start}", {"accept-encoding": "zstd"}), starts))
     return ""
-
-
-def field(number: int, content: bytes) -> bytes:
-    """A field of Protobuf with 128 to 16,383 bytes."""
-    return bytes([number << 3 | 2, len(content) & 0x7F | 0x80, len(content) >> 7]) + content
 
 
 def followed(port: int, batches: int) -> str:

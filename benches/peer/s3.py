@@ -2,7 +2,8 @@
 """A simulated S3 Standard in memory, with its latencies and prices.
 
 It listens on 127.0.0.1, has every bucket, and checks no signatures. `GET /__bill` returns the requests since
-`GET /__reset`, and their price.
+`GET /__reset`, their price, and the bytes that GETs returned. `GET /__latency?factor=0` turns the latencies off, and
+`GET /__sizes/BUCKET` returns the size of each object.
 """
 
 import argparse
@@ -159,6 +160,7 @@ class S3:
         self.buckets: defaultdict[str, Bucket] = defaultdict(Bucket)
         self.parts: defaultdict[str, dict[int, bytes]] = defaultdict(dict)
         self.requests: Counter[str] = Counter()
+        self.read_bytes = 0
 
     def execute(self, request: Request) -> Response:
         bucket, query = self.buckets[request.bucket], request.query
@@ -199,19 +201,36 @@ class S3:
             return Response(204)
         return bucket.write(request, b"".join(parts[number] for number in sorted(parts)), "CompleteMultipartUploadResult")
 
+    def control(self, request: Request) -> Response:
+        """Answers a request of the benchmark itself."""
+        match request.bucket:
+            case "__reset":
+                self.requests.clear()
+                self.read_bytes = 0
+                return Response()
+            case "__bill":
+                dollars = sum(OPERATIONS[name].dollars_per_million * count for name, count in self.requests.items()) / 1e6
+                bill = {"requests": self.requests, "dollars": dollars, "read_bytes": self.read_bytes}
+                return Response(body=json.dumps(bill).encode())
+            case "__latency":
+                self.latency_factor = float(request.query["factor"])
+                return Response()
+            case "__sizes":
+                sizes = {key: len(found.content) for key, found in self.buckets[request.key].objects.items()}
+                return Response(body=json.dumps(sizes).encode())
+        return error(501, "NotImplemented")
+
     async def respond(self, request: Request) -> Response:
-        if request.bucket == "__reset":
-            self.requests.clear()
-            return Response()
-        if request.bucket == "__bill":
-            dollars = sum(OPERATIONS[name].dollars_per_million * count for name, count in self.requests.items()) / 1e6
-            return Response(body=json.dumps({"requests": self.requests, "dollars": dollars}).encode())
+        if request.bucket.startswith("__"):
+            return self.control(request)
         self.requests[request.operation()] += 1
         seconds = OPERATIONS[request.operation()].seconds() * self.latency_factor
         end = time.monotonic() + seconds
         # A request takes effect in the middle of its time.
         await asyncio.sleep(seconds / 2)
         response = self.execute(request)
+        if request.method == "GET":
+            self.read_bytes += len(response.body)
         await asyncio.sleep(end - time.monotonic())
         return response
 

@@ -31,11 +31,24 @@ class OverloadError(LoadError):
     """A server has refused a request, or has not completed it in time."""
 
 
+class ConditionError(LoadError):
+    """The condition of an append has failed."""
+
+
+# What ends one load, but not the benchmark. The last three come from a response of another shape.
+FAILURES = (LoadError, OSError, EOFError, LookupError, TypeError, ValueError)
+
+
 @dataclass(frozen=True)
 class Product:
     name: str
     binary: Path
     is_leat: bool
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        return int(unused.getsockname()[1])
 
 
 class Server:
@@ -56,17 +69,20 @@ class Server:
         self.cleanup.callback(writer.close)
         return reader, writer
 
-    async def request(self, path: str, content: object = None, method: str = "POST") -> bytes:
+    async def request(self, path: str, content: object = None, method: str = "POST", media: str = "application/json") -> bytes:
         """Sends a GET, or uses `method` if there is content. Bytes are sent as they are, and all else as JSON."""
         body = content if isinstance(content, bytes) else json.dumps(content).encode()
         method, body = ("GET", b"") if content is None else (method, body)
         reader, writer = await self.connect()
-        headers = HEADERS | {"host": f"127.0.0.1:{self.port}", "content-length": str(len(body))}
+        headers = HEADERS | {"host": f"127.0.0.1:{self.port}", "content-type": media, "content-length": str(len(body))}
         writer.write(encode_head(f"{method} {path} HTTP/1.1", headers) + body)
         status, _, body = await read_message(reader)
         self.idle.append((reader, writer))
         if not status.startswith("HTTP/1.1 2"):
-            kind = OverloadError if status.split()[1] in ("408", "429", "500", "503", "504") else LoadError
+            code = status.split()[1]
+            kind = (
+                OverloadError if code in ("408", "429", "500", "503", "504") else ConditionError if code == "412" else LoadError
+            )
             raise kind(f"{method} {path}: {status} {body!r}")
         return body
 
@@ -76,9 +92,9 @@ class Server:
         if self.acknowledged is not None:
             self.acknowledged[stream, json.loads(answer)["end"]["seq_num"] - 1] = time.monotonic()
 
-    async def read(self, stream: str) -> int:
+    async def read(self, stream: str, parameters: str = "") -> int:
         """Reads a stream from its start, and returns the number of records."""
-        return len(json.loads(await self.request(f"/v1/streams/{stream}/records?seq_num=0"))["records"])
+        return len(json.loads(await self.request(f"/v1/streams/{stream}/records?seq_num=0{parameters}"))["records"])
 
     async def kill(self) -> None:
         self.process.kill()
@@ -106,8 +122,7 @@ class Deployment(ExitStack):
 
     async def spawn(self, command: list[str], ready_path: str) -> Server:
         """Starts a process. A free port is appended to its last argument."""
-        with socket.create_server(("127.0.0.1", 0)) as unused:
-            port = unused.getsockname()[1]
+        port = free_port()
         log = self.folder / f"{port}.log"
         server = Server(self.run([*command[:-1], f"{command[-1]}{port}"], log), port, self)
         for _ in range(300):
@@ -153,6 +168,10 @@ class Deployment(ExitStack):
         else:
             arguments = ["--bucket=bench" if self.store == "S3" else f"--local-root={data}", "--path=data", "--port="]
         return await self.spawn([str(self.product.binary), *flags, *arguments], "/health")
+
+    async def set_latency(self, factor: float) -> None:
+        """Multiplies the usual latencies of S3 from now on."""
+        await self.s3.request(f"/__latency?factor={factor}")
 
     async def dollars(self) -> float:
         """Price of the requests to S3 since the last call."""

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from loads import Figures
 from plot import number
-from servers import SIMULATOR, Deployment, LoadError, Product, Store
+from servers import FAILURES, SIMULATOR, Deployment, Product, Store
 
 # The value of each product, by load and figure.
 Results = dict[tuple[str, str], dict[str, float]]
@@ -55,7 +55,7 @@ async def measure(name: str, load: Load, product: Product, simulator: Path, fold
     try:
         with Deployment(product, load.store, simulator, folder) as deployment:
             figures = await asyncio.wait_for(load.run(deployment), load.seconds_max)
-    except* (LoadError, OSError, EOFError) as errors:
+    except* FAILURES as errors:
         print(f"{name} has failed on {product.name}: {errors.exceptions[0]!r:.1000}", file=sys.stderr)
     return figures
 
