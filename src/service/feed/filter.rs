@@ -75,6 +75,13 @@ impl Selection {
         Arc::new(Self { filter, hidden_bytes: hidden.len(), hidden_json_bytes })
     }
 
+    /// Whether a query can only match events of the selected streams.
+    pub(crate) fn includes_streams_of(&self, query: &crate::types::query::Query) -> bool {
+        let is_selected = |stream: &String| stream.starts_with(&self.filter.prefix);
+        !query.items().is_empty()
+            && query.items().iter().all(|item| item.stream.as_ref().is_some_and(is_selected))
+    }
+
     /// The text that is removed from the names of streams.
     pub(crate) fn hidden_prefix(&self) -> &str {
         self.filter.prefix.get(..self.hidden_bytes).unwrap_or_default()

@@ -9,12 +9,15 @@ use crate::service::feed::FeedReading;
 use crate::service::s2::{Events, StreamRef};
 use crate::types::event::{Direction, EventPage, EventRead, History, StoredEvent};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::types::query::Pattern;
-use crate::types::record::ReadLimits;
+use crate::types::query::{Pattern, Query, Source};
+use crate::types::record::{Header, ReadLimits, SequencedRecord};
 use crate::types::time::Deadline;
 
 /// Time after which a page of a feed is returned although changes are still being collected.
 const COLLECT_TIME_MAX: Duration = Duration::from_secs(2);
+/// Pages of a feed, and time, after which a read with a filter returns what it has selected.
+const SELECT_PAGES_MAX: usize = 16;
+const SELECT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Time between two looks for a stream that does not exist yet.
 const CREATION_POLL: Duration = Duration::from_millis(500);
 
@@ -24,6 +27,8 @@ pub(super) struct Opened {
     /// Has the version that is searched, and follows the stream.
     pub(super) reader: Reader,
     pub(super) feed: Option<Box<FeedReading>>,
+    /// Whether the caller may see all events of a feed.
+    pub(super) sees_all: bool,
 }
 
 /// A read of events. Its futures may be dropped at any time.
@@ -79,12 +84,7 @@ impl EventReader {
                 (end.checked_sub(1), read.before)
             }
         };
-        let selection = opened.feed.as_ref().and_then(|feed| feed.selection());
-        let records = records.into_iter().filter_map(|record| match selection {
-            Some(selection) => selection.select(&record),
-            None => Some(record),
-        });
-        let events = records.map(|record| StoredEvent::new(record, manifest.source())).collect();
+        let events = records.into_iter().map(|record| StoredEvent::new(record, manifest.source())).collect();
         Ok(EventPage {
             events,
             head,
@@ -105,7 +105,7 @@ impl EventReader {
     /// Waits until the stream has changed, at most for `longest`. Returns whether it has. The new events need not match.
     pub async fn wait(&mut self, longest: Duration) -> Result<bool> {
         let deadline = Deadline::after(longest);
-        let Some(Opened { reader, feed }) = &mut self.opened else {
+        let Some(Opened { reader, feed, .. }) = &mut self.opened else {
             while self.opened.is_none() && !deadline.has_passed() {
                 tokio::time::sleep(CREATION_POLL.min(deadline.remaining())).await;
                 self.opened = self.events.open(&self.target, &self.read).await?;
@@ -120,13 +120,11 @@ impl EventReader {
 impl Opened {
     /// Searches a range. For a feed, it collects the changes that the page needs, and also returns whether some are still missing.
     async fn search(&mut self, read: &EventRead, range: &Range<u64>, limit: Limit) -> Result<(Page, bool)> {
-        let (deadline, wanted) =
-            (Deadline::after(COLLECT_TIME_MAX), (Pattern::Query(&read.query), read.direction));
+        let deadline = Deadline::after(COLLECT_TIME_MAX);
         loop {
-            let (stream, reader) = (self.reader.stream().clone(), &mut self.reader);
-            let page =
-                Box::pin(engine::Events(&stream).read(reader.version(), wanted, range.clone(), limit)).await;
-            let page = page.map_err(|error| stream_error(&stream.identity.name, error))?;
+            let page = Box::pin(self.search_stored(read, range, limit)).await;
+            let reader = &mut self.reader;
+            let page = page.map_err(|error| stream_error(&reader.stream().identity.name, error))?;
             let tail = reader.manifest().log.next_seq_num;
             let Some(feed) = self.feed.as_mut().filter(|feed| feed.is_behind() && range.end > tail) else {
                 return Ok((page, false));
@@ -148,5 +146,53 @@ impl Opened {
                 Ok(()) => {}
             }
         }
+    }
+
+    /// Searches the version of the reader. In a feed, only the events that the caller has selected and may see count.
+    async fn search_stored(
+        &self,
+        read: &EventRead,
+        range: &Range<u64>,
+        limit: Limit,
+    ) -> engine::Result<Page> {
+        let (events, version, all) =
+            (engine::Events(self.reader.stream()), self.reader.version(), Query::all());
+        let Some(selection) =
+            self.feed.as_ref().and_then(|feed| feed.selection()).filter(|_| limit.count > 0)
+        else {
+            return events
+                .read(version, (Pattern::Query(&read.query), read.direction), range.clone(), limit)
+                .await;
+        };
+        // With the index, the ends of pages would show where the query matches events that the caller may not see.
+        let query =
+            if self.sees_all || selection.includes_streams_of(&read.query) { &read.query } else { &all };
+        let (mut page, mut bytes) = (Page { records: Vec::new(), rest: range.clone(), oldest: 0 }, 0);
+        let deadline = Deadline::after(SELECT_TIME_MAX);
+        for _ in 0..SELECT_PAGES_MAX {
+            let whole = Limit { count: BATCH_RECORDS_MAX, bytes: BATCH_METERED_BYTES_MAX };
+            let found = events
+                .read(version, (Pattern::Query(query), read.direction), page.rest.clone(), whole)
+                .await?;
+            (page.rest, page.oldest) = (found.rest, found.oldest);
+            let matches = |record: &&SequencedRecord| {
+                Header::terms(&record.headers, Source::Feed).is_some_and(|terms| read.query.matches(&terms))
+            };
+            for record in found.records.iter().filter(matches).filter_map(|record| selection.select(record)) {
+                bytes += record.metered_bytes();
+                if page.records.len() == limit.count || bytes > limit.bytes && !page.records.is_empty() {
+                    match read.direction {
+                        Direction::Forwards => page.rest.start = record.seq_num,
+                        Direction::Backwards => page.rest.end = record.seq_num + 1,
+                    }
+                    return Ok(page);
+                }
+                page.records.push(record);
+            }
+            if page.rest.is_empty() || page.records.len() == limit.count || deadline.has_passed() {
+                break;
+            }
+        }
+        Ok(page)
     }
 }

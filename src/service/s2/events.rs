@@ -133,7 +133,11 @@ impl Events {
         if feed.is_none() {
             check_no_stream(&read.query).map_err(|Invalid(why)| Error::Invalid(why))?;
         }
-        Ok(Some(Opened { reader: Reader::new(stream, version, 0), feed }))
+        Ok(Some(Opened {
+            reader: Reader::new(stream, version, 0),
+            feed,
+            sees_all: self.0.feeds.view().has_streams(),
+        }))
     }
 
     /// Gives a stream or feed an index, and builds it for a few seconds. A repeated call continues, and so does the sweeper.

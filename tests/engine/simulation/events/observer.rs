@@ -222,7 +222,9 @@ impl Observer {
                 delete(world, &key);
                 self.has_hidden_chunks = true;
             }
-            (Harm::LoseChunk, Some(key)) => return self.lose_chunk(world, &key),
+            (Harm::LoseChunk, Some(key)) if self.era().history.is_some() => {
+                return self.lose_chunk(world, &key);
+            }
             (Harm::LoseExpressStore, _) => return self.lose_express_store(world),
             (Harm::Delete, _) if self.era().history.is_some() => {
                 self.operate(world, async {
