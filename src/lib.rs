@@ -20,6 +20,7 @@
 //! ```
 //!
 //! [`Stream::follow`] waits for new records. A [`Feed`] has those of all streams of a basin.
+//! [`Stream::read_events`] finds events by type and tag, and [`Stream::append_events`] keeps rules across entities.
 //! [`Leat::router`] serves the HTTP APIs and the web console with axum.
 
 // The modules are the layers in ARCHITECTURE.md. Users do not need them, so they are hidden, but not from Clippy, which would
@@ -54,7 +55,9 @@ pub mod types;
 
 #[doc(hidden)]
 pub use crate::compat::root::*;
-pub use library::{Basin, Builder, Event, Events, Feed, FeedError, Leat, OpenError, Records, Stream};
+pub use library::{
+    AppendError, Basin, Builder, Event, Events, Feed, FeedError, Leat, Matches, OpenError, Records, Stream,
+};
 #[doc(inline)]
 pub use service::{Error, Result};
 #[doc(inline)]

@@ -2,8 +2,8 @@
 
 use futures::FutureExt;
 
-use crate::library::{Feed, Leat, Stream, invalid};
-use crate::service::{Error, Result, durable, s2::StreamRef};
+use crate::library::{Feed, Leat, Stream, invalid, of_basin};
+use crate::service::{Result, s2::StreamRef};
 use crate::types::config::BasinConfig;
 use crate::types::feed::FeedConfig;
 use crate::types::name::{BasinName, StreamName};
@@ -35,7 +35,7 @@ impl Basin {
 
     /// Enables the feed of the basin, or changes its retention.
     ///
-    /// With many streams, it can fail with [`Error::Unavailable`] before it is done. The next call continues.
+    /// With many streams, it can fail with [`Error::Unavailable`](crate::Error::Unavailable) before it is done. The next call continues.
     pub async fn enable_feed(&self, config: &FeedConfig) -> Result<Feed> {
         let info = self
             .leat
@@ -56,13 +56,5 @@ impl Basin {
     /// Removes the feed with all its events, and returns whether there was one. It can take several calls, like enabling.
     pub async fn remove_feed(&self) -> Result<bool> {
         self.leat.open_service()?.remove_feed(&(&self.name).into()).boxed().await.map_err(of_basin)
-    }
-}
-
-/// The error of a call that also serves buckets.
-fn of_basin(error: durable::Error) -> Error {
-    match error {
-        durable::Error::Other(error) => error,
-        error => Error::Invalid(error.to_string()),
     }
 }

@@ -3,9 +3,12 @@
 use std::task::Poll;
 
 use bytes::Bytes;
+use futures::FutureExt;
 
-use crate::library::{Records, Stream};
+use crate::library::matches::{AtEnd, Matches};
+use crate::library::{Records, Stream, of_basin};
 use crate::service::{Error, Result};
+use crate::types::event::{EventRead, IndexStatus};
 use crate::types::feed::{EventKind, FeedEvent, FeedFilter, FeedInfo};
 use crate::types::record::{Header, SequencedRecord};
 
@@ -69,11 +72,63 @@ impl Feed {
     fn events(&self, records: Records, position: u64) -> Result<Events> {
         let role = records.session.reader().manifest().header.feed_role();
         if role.is_none_or(|role| role.feed().id != self.info.incarnation) {
-            let why = "the feed was removed or replaced, so its positions do not apply: get the current one from the basin";
-            return Err(Error::Invalid(why.to_owned()));
+            return Err(replaced());
         }
         Ok(Events { records, filter: self.filter.clone(), position, gap: None })
     }
+
+    /// Reads the events whose records match a query, up to the [end](Self::end). The filter of this handle applies, too.
+    ///
+    /// Expired events are left out without an error. To notice that, compare [`Matches::oldest`] with your position.
+    ///
+    /// ```
+    /// # use leat::{BasinConfig, FeedConfig, Leat, QueryItem, Record};
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let basin = Leat::open("memory:").await?.basin("my-orders")?;
+    /// # basin.ensure(BasinConfig::event_store()).await?;
+    /// let feed = basin.enable_feed(&FeedConfig::default()).await?;
+    /// feed.build_index().await?;
+    /// basin.stream("order-1")?.append([Record::new("{}").with_header("type", "placed")]).await?;
+    /// basin.stream("order-2")?.append([Record::new("{}").with_header("type", "paid")]).await?;
+    ///
+    /// let paid = feed.read_events(QueryItem::of_type("paid")).await?.collect().await?;
+    /// assert_eq!(paid[0].stream.as_deref(), Some("order-2"));
+    /// # Ok(()) }
+    /// ```
+    pub async fn read_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
+        self.matches(read.into(), AtEnd::Stop).await
+    }
+
+    /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed.
+    pub async fn follow_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
+        self.matches(read.into(), AtEnd::Wait).await
+    }
+
+    /// Gives the feed an event index, like [`Stream::build_index`].
+    pub async fn build_index(&self) -> Result<IndexStatus> {
+        self.check_is_current().await?;
+        self.stream.build_index().await
+    }
+
+    async fn matches(&self, read: EventRead, at_end: AtEnd) -> Result<Matches> {
+        let Stream { leat, target, .. } = &self.stream;
+        let service = leat.open_service()?.with_feed_filter(self.filter.clone());
+        let matches = Matches::open(leat, &service, target, read, at_end).await?;
+        // A feed that is current after the read has begun is the one that is being read.
+        self.check_is_current().await.map(|()| matches)
+    }
+
+    async fn check_is_current(&self) -> Result<()> {
+        let Stream { leat, target, .. } = &self.stream;
+        let current = leat.open_service()?.feed(&(&target.basin).into()).boxed().await.map_err(of_basin)?;
+        current.filter(|current| current.incarnation == self.info.incarnation).map(drop).ok_or_else(replaced)
+    }
+}
+
+fn replaced() -> Error {
+    let why =
+        "the feed was removed or replaced, so its positions do not apply: get the current one from the basin";
+    Error::Invalid(why.to_owned())
 }
 
 /// A change of a stream, with the copy of its record if it has one.

@@ -7,6 +7,7 @@ mod builder;
 mod feed;
 #[cfg(test)]
 mod full_disk;
+mod matches;
 mod stream;
 
 use std::{sync::Arc, time::Duration};
@@ -18,7 +19,8 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 pub use basin::Basin;
 pub use builder::{Builder, OpenError};
 pub use feed::{Event, Events, Feed, FeedError};
-pub use stream::{Records, Stream};
+pub use matches::Matches;
+pub use stream::{AppendError, Records, Stream};
 
 use crate::api::{
     self, Allowed, ApiOptions, Auth, BrowserAccess, HttpWebhooks, Loopback, Receivers, RootToken,
@@ -26,7 +28,7 @@ use crate::api::{
 use crate::config::Stores;
 use crate::config::stores::for_stores;
 use crate::engine::JournalOptions;
-use crate::service::{Error, Options, Result, Service};
+use crate::service::{Error, Options, Result, Service, durable};
 use crate::storage::startup::OpenMode;
 use crate::store::{Retrying, Store};
 use crate::sweeper::{self, Sweeper};
@@ -221,4 +223,12 @@ fn closed() -> Error {
 
 fn invalid(Invalid(why): Invalid) -> Error {
     Error::Invalid(why)
+}
+
+/// The error of a call that also serves buckets.
+fn of_basin(error: durable::Error) -> Error {
+    match error {
+        durable::Error::Other(error) => error,
+        error => Error::Invalid(error.to_string()),
+    }
 }

@@ -4,9 +4,11 @@ use std::{task::Poll, vec};
 
 use futures::FutureExt;
 
+use crate::library::matches::{AtEnd, Matches};
 use crate::library::{Leat, closed, invalid};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{Error, Result};
+use crate::types::event::{Appended, Condition, Declined, EventRead, IndexStatus, NewEvent};
 use crate::types::record::{
     AppendAck, AppendInput, BeyondTail, FencingToken, ReadLimits, ReadRequest, ReadStart, Record,
     SequencedRecord, StreamPosition,
@@ -16,8 +18,8 @@ use crate::types::{config::StreamConfigLayer, encryption::EncryptionKey};
 /// A stream of a basin: records with the sequence numbers 0, 1, 2, …
 #[derive(Clone, Debug)]
 pub struct Stream {
-    leat: Leat,
-    target: StreamRef,
+    pub(super) leat: Leat,
+    pub(super) target: StreamRef,
     fencing_token: Option<FencingToken>,
 }
 
@@ -107,6 +109,87 @@ impl Stream {
         let (leat, is_following) = (self.leat.clone(), wait_secs.is_none());
         Ok(Records { leat, session, batch: vec::IntoIter::default(), is_following, failure: None })
     }
+
+    /// Appends up to 1,000 events and 1 MiB, all or none, unless an event matches the condition. Gives the stream its index.
+    ///
+    /// If the first event has an id, the same call can be repeated after [`Error::Indefinite`]. It then returns the positions of
+    /// the earlier append, if that was stored. A handle with a fencing token cannot append events.
+    ///
+    /// ```
+    /// # use leat::{AppendError, BasinConfig, Condition, Declined, Leat, NewEvent, Query};
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let basin = Leat::open("memory:").await?.basin("my-school")?;
+    /// # basin.ensure(BasinConfig::event_store()).await?;
+    /// let school = basin.stream("events")?;
+    /// let registered = NewEvent::new("registered", "{}").with_tag("name:ada");
+    /// let is_free = Condition::no_match(Query::tag("name:ada"));
+    /// school.append_events([registered.clone()], is_free.clone()).await?;
+    ///
+    /// let again = school.append_events([registered], is_free).await;
+    /// assert!(matches!(again, Err(AppendError::Declined(Declined::ConditionFailed { position: 0 }))));
+    /// # Ok(()) }
+    /// ```
+    pub async fn append_events(
+        &self,
+        events: impl IntoIterator<Item = NewEvent>,
+        condition: impl Into<Option<Condition>>,
+    ) -> std::result::Result<Appended, AppendError> {
+        if self.fencing_token.is_some() {
+            let why =
+                "appends of events cannot check a fencing token: use a handle without one, and a condition";
+            return Err(Error::Invalid(why.to_owned()).into());
+        }
+        let (events, condition) = (events.into_iter().collect(), condition.into());
+        Ok(self.leat.open_service()?.events().append(&self.target, events, condition).boxed().await??)
+    }
+
+    /// Reads the events that match a query, including all that were acknowledged before. A stream that the first append would
+    /// create counts as empty.
+    ///
+    /// ```
+    /// # use leat::{BasinConfig, EventRead, Leat, NewEvent, Query};
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let basin = Leat::open("memory:").await?.basin("my-orders")?;
+    /// # basin.ensure(BasinConfig::event_store()).await?;
+    /// let shop = basin.stream("events")?;
+    /// let events = [("placed", "order:1"), ("paid", "order:1"), ("placed", "order:2")];
+    /// shop.append_events(events.map(|(name, tag)| NewEvent::new(name, "{}").with_tag(tag)), None).await?;
+    ///
+    /// let mut order = shop.read_events(Query::tag("order:1")).await?;
+    /// assert_eq!((order.collect().await?.len(), order.head()), (2, Some(2)));
+    ///
+    /// let mut newest_first = shop.read_events(EventRead::from(Query::tag("order:1")).backwards()).await?;
+    /// assert_eq!(newest_first.next().await?.map(|event| event.position), Some(1));
+    /// # Ok(()) }
+    /// ```
+    pub async fn read_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
+        Matches::open(&self.leat, self.leat.open_service()?, &self.target, read.into(), AtEnd::Stop).await
+    }
+
+    /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes
+    /// backwards, or has reached its `before`, ends.
+    pub async fn follow_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
+        Matches::open(&self.leat, self.leat.open_service()?, &self.target, read.into(), AtEnd::Wait).await
+    }
+
+    /// Gives the stream an event index, and builds it for a few seconds. Another call continues, and so do sweeps.
+    ///
+    /// Without an index, a query reads all records. Releases without events cannot change a stream that has one.
+    pub async fn build_index(&self) -> Result<IndexStatus> {
+        self.leat.open_service()?.events().index(&self.target).boxed().await
+    }
+}
+
+/// Why an append of events has not succeeded.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AppendError {
+    /// The condition or an id speaks against it. Nothing was stored.
+    #[error(transparent)]
+    Declined(#[from] Declined),
+    /// An error that any append can have.
+    #[error(transparent)]
+    Error(#[from] Error),
 }
 
 /// Records in the order of their sequence numbers. They are loaded in batches.

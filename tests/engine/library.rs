@@ -8,6 +8,7 @@ use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 use leat::service::{Options, Service};
 use leat::store::{self, S3Options};
 use leat::types::time::Clock;
+use leat::{AppendError, Declined, EventRead, Matches, NewEvent, Query, QueryItem};
 use leat::{
     Basin, BasinConfig, Cipher, Error, EventKind, FeedConfig, FeedError, FeedFilter, Leat, Record, Stream,
 };
@@ -166,4 +167,72 @@ async fn a_reader_of_the_feed_continues_at_its_position_but_not_across_a_restore
     assert!(basin.remove_feed().await.expect("removed") && basin.feed().await.expect("loaded").is_none());
     basin.enable_feed(&FeedConfig::default()).await.expect("enabled");
     assert!(feed.read(0).await.expect_err("another feed").to_string().contains("replaced"));
+}
+
+fn tagged(tag: &str) -> NewEvent {
+    NewEvent::new("noted", "{}").with_tag(tag)
+}
+
+async fn next_position(matches: &mut Matches) -> Option<u64> {
+    matches.next().await.expect("read").map(|event| event.position)
+}
+
+#[apply(simulated_test!)]
+async fn the_condition_of_a_read_covers_the_events_that_it_has_not_returned() {
+    let (_, _, stream) = open("memory:").await;
+    let empty = stream.read_events(Query::tag("a")).await.expect("reading");
+    assert_eq!((empty.head(), empty.history()), (None, None));
+    let events = (0..100).map(|n| tagged(if n % 2 == 0 { "a" } else { "b" }));
+    assert_eq!(stream.append_events(events, empty.condition()).await.expect("appended").last, 99);
+
+    let mut read = stream.read_events(Query::tag("a")).await.expect("reading");
+    assert_eq!((next_position(&mut read).await, read.head()), (Some(0), Some(1)));
+    let early = stream.append_events([tagged("a")], read.condition()).await;
+    assert!(matches!(early, Err(AppendError::Declined(Declined::ConditionFailed { position: 2 }))));
+    assert_eq!((read.collect().await.expect("read").len(), read.head()), (49, Some(99)));
+    stream.append_events([tagged("a")], read.condition()).await.expect("appended");
+
+    let mut back = stream.read_events(EventRead::from(Query::tag("b")).backwards()).await.expect("reading");
+    assert_eq!((back.collect().await.expect("read").len(), back.head()), (50, Some(100)));
+    let fenced = stream.with_fencing_token("me").expect("valid").append_events([tagged("a")], None).await;
+    assert!(matches!(fenced, Err(AppendError::Error(Error::Invalid(_)))));
+}
+
+#[apply(simulated_test!)]
+async fn a_follower_of_a_query_survives_dropped_calls_and_ends_with_the_store() {
+    let (leat, _, stream) = open("memory:").await;
+    let mut follower = stream.follow_events(Query::tag("a")).await.expect("following");
+    for position in [1, 3] {
+        stream.append_events([tagged("b")], None).await.expect("appended");
+        tokio::time::timeout(Duration::from_secs(5), follower.next()).await.expect_err("nothing matches");
+        assert_eq!(follower.head(), Some(position - 1));
+        stream.append_events([tagged("a")], None).await.expect("appended");
+        assert_eq!(next_position(&mut follower).await, Some(position));
+    }
+    stream.append_events(vec![tagged("c"); 100], None).await.expect("appended");
+    let mut unread = stream.read_events(Query::tag("c")).await.expect("reading");
+    let follower = tokio::spawn(async move { follower.collect().await });
+    leat.close().await;
+    assert_eq!(follower.await.expect("ended").expect("no error"), []);
+    assert!(unread.collect().await.expect_err("incomplete").to_string().contains("closed"));
+}
+
+#[apply(simulated_test!)]
+async fn a_query_of_a_feed_keeps_to_its_filter_and_to_that_feed() {
+    let (_, basin, stream) = open("memory:").await;
+    let feed = basin.enable_feed(&FeedConfig::default()).await.expect("enabled");
+    assert!(feed.build_index().await.expect("built").is_complete);
+    for stream in [stream, basin.stream("other").expect("valid")] {
+        stream.append_events([tagged("a"), tagged("b")], None).await.expect("appended");
+    }
+    let orders = feed.clone().with_filter(FeedFilter { prefix: "order-".to_owned(), kinds: Vec::new() });
+    for (feed, count) in [(&feed, 2), (&orders, 1)] {
+        let mut read = feed.read_events(QueryItem::tag("a")).await.expect("reading");
+        assert_eq!(read.collect().await.expect("read").len(), count);
+    }
+    basin.remove_feed().await.expect("removed");
+    basin.enable_feed(&FeedConfig::default()).await.expect("enabled");
+    assert!(
+        feed.follow_events(Query::all()).await.expect_err("another feed").to_string().contains("replaced")
+    );
 }

@@ -1,0 +1,155 @@
+//! The events that match a query, as a program reads them.
+
+use std::{time::Duration, vec};
+
+use futures::FutureExt;
+
+use crate::library::{Leat, closed};
+use crate::service::s2::{EventReader, StreamRef};
+use crate::service::{Error, Result, Service};
+use crate::types::event::{Condition, Direction, EventPage, EventRead, History, StoredEvent};
+use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
+
+/// Events in the first page. Later pages grow, so that a program that needs only the first match loads little.
+const FIRST_PAGE_EVENTS: usize = 32;
+/// Longest single wait of a follower.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// What a read does when it has returned all stored events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AtEnd {
+    Stop,
+    Wait,
+}
+
+/// The events of a stream or feed that match a query. They are loaded in pages.
+#[derive(Debug)]
+pub struct Matches {
+    leat: Leat,
+    reader: EventReader,
+    query: Query,
+    direction: Direction,
+    at_end: AtEnd,
+    /// Events that are loaded, but not returned yet.
+    page: vec::IntoIter<StoredEvent>,
+    page_events_max: usize,
+    has_more: bool,
+    /// Position up to which pages were loaded.
+    head: Option<u64>,
+    oldest: u64,
+    history: Option<History>,
+    /// It is repeated, so that a failed read never looks complete.
+    failure: Option<Error>,
+}
+
+impl Matches {
+    /// Begins a read, and loads its first page.
+    pub(super) async fn open(
+        leat: &Leat,
+        service: &Service,
+        target: &StreamRef,
+        read: EventRead,
+        at_end: AtEnd,
+    ) -> Result<Self> {
+        let (query, direction) = (read.query.clone(), read.direction);
+        let mut matches = Self {
+            leat: leat.clone(),
+            reader: service.events().read(target, read).boxed().await?,
+            query,
+            direction,
+            at_end,
+            page: vec::IntoIter::default(),
+            page_events_max: FIRST_PAGE_EVENTS,
+            has_more: true,
+            head: None,
+            oldest: 0,
+            history: None,
+            failure: None,
+        };
+        matches.load().await?;
+        Ok(matches)
+    }
+
+    /// The next event, or `None` at the end. Dropping the future loses no event.
+    ///
+    /// An error is final. To continue, read again after [`head`](Self::head).
+    pub async fn next(&mut self) -> Result<Option<StoredEvent>> {
+        loop {
+            if let Some(event) = self.page.next() {
+                return Ok(Some(event));
+            }
+            if let Some(failure) = &self.failure {
+                return Err(failure.clone());
+            }
+            if !self.has_more && (self.at_end == AtEnd::Stop || self.reader.has_reached_bound()) {
+                return Ok(None);
+            }
+            let mut draining = self.leat.draining().subscribe();
+            let loaded = tokio::select! {
+                biased;
+                () = draining.wait_for(|is_draining| *is_draining).map(drop) => None,
+                loaded = self.load() => Some(loaded),
+            };
+            self.failure = match loaded {
+                Some(loaded) => loaded.err(),
+                None if self.at_end == AtEnd::Wait => return Ok(None),
+                None => Some(closed()),
+            };
+        }
+    }
+
+    /// Loads the next page. At the end, it first waits for a change.
+    async fn load(&mut self) -> Result<()> {
+        // It is set before the wait, so that a change is not missed if the future is dropped.
+        if !std::mem::replace(&mut self.has_more, true) {
+            self.reader.wait(WAIT_MAX).boxed().await?;
+        }
+        let EventPage { events, head, has_more, oldest, history, .. } =
+            self.reader.next_page(self.page_events_max).boxed().await?;
+        self.page_events_max = (4 * self.page_events_max).min(BATCH_RECORDS_MAX);
+        // The first page of a backward read has the highest one.
+        self.head = self.head.max(head);
+        (self.page, self.has_more, self.oldest, self.history) =
+            (events.into_iter(), has_more, oldest, history);
+        Ok(())
+    }
+
+    /// All remaining events. [`condition`](Self::condition) can be called afterwards.
+    ///
+    /// Dropping the future loses the events that it has collected.
+    pub async fn collect(&mut self) -> Result<Vec<StoredEvent>> {
+        let mut all = Vec::new();
+        while let Some(event) = self.next().await? {
+            all.push(event);
+        }
+        Ok(all)
+    }
+
+    /// The position up to which all matches were returned, or `None` before the first position. It also advances over events
+    /// that do not match. In a backward read, it is the position at which the read began.
+    #[must_use]
+    pub fn head(&self) -> Option<u64> {
+        match (self.direction, self.page.as_slice().first()) {
+            (Direction::Forwards, Some(unread)) => unread.position.checked_sub(1),
+            _ => self.head,
+        }
+    }
+
+    /// What the positions mean, or `None` if the stream does not exist yet. Store it with a position.
+    #[must_use]
+    pub fn history(&self) -> Option<History> {
+        self.history
+    }
+
+    /// The first position that the stream keeps. Earlier events were trimmed or have expired, and the read leaves them out.
+    #[must_use]
+    pub fn oldest(&self) -> u64 {
+        self.oldest
+    }
+
+    /// The condition that no event after [`head`](Self::head) matches the query of this read, in the same history.
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        Condition::no_match(self.query.clone()).after(self.head()).in_history(self.history)
+    }
+}
