@@ -23,6 +23,7 @@ mod deadlines;
 mod deletion;
 mod durable;
 mod encryption;
+mod event_tools;
 mod expiry_races;
 mod express;
 mod faults;

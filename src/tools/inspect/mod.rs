@@ -24,7 +24,7 @@ use crate::storage::cas::header::State;
 use crate::storage::format::{identity::Identity, manifest::Manifest, store_record::StoreRecord};
 use crate::storage::{self, key};
 use crate::store::Store;
-use crate::tools::inspect::show::Settings;
+use crate::tools::inspect::show::{IndexReport, Settings};
 use crate::tools::walk::{self, Container};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::time::{Clock, rfc3339};
@@ -90,21 +90,23 @@ impl fmt::Display for Report {
     }
 }
 
-/// A report with the settings of its basins and buckets.
+/// A report with the settings of its basins and buckets, and the event indexes of its streams.
 #[derive(Debug, Serialize)]
 pub(crate) struct Overview {
     #[serde(flatten)]
     pub(crate) report: Report,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     settings: Vec<Settings>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    event_indexes: Vec<IndexReport>,
 }
 
 impl fmt::Display for Overview {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.report {
             Report::Store(store) => store.write(f, &self.settings),
-            Report::Container(container) => container.write(f, &self.settings),
-            Report::Stream(stream) => stream.fmt(f),
+            Report::Container(container) => container.write(f, &self.settings, &self.event_indexes),
+            Report::Stream(stream) => stream.write(f, self.event_indexes.first()),
         }
     }
 }
@@ -138,7 +140,8 @@ impl Inspector {
             (Some(container), Some(stream)) => {
                 let manifest = self.load_live_stream(container, stream).await?;
                 let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
-                Overview { report, settings: Vec::new() }
+                let event_indexes = IndexReport::new(stream, &manifest).into_iter().collect();
+                Overview { report, settings: Vec::new(), event_indexes }
             }
         })
     }
@@ -162,19 +165,20 @@ impl Inspector {
         }
         let journals = self.engine.list_journals().await?.into_iter().map(JournalReport::from).collect();
         let report = StoreReport { journals, ..StoreReport::new(&self.record, basins, buckets) };
-        Ok(Overview { report: Report::Store(report), settings })
+        Ok(Overview { report: Report::Store(report), settings, event_indexes: Vec::new() })
     }
 
     async fn inspect_container(&self, name: &ContainerName) -> Result<Overview> {
         let container = self.load_existing_container(name).await?;
         let id = container.header().incarnation;
         let catalog: Vec<_> = walk::objects(&*self.store, &key::catalog(id), None).try_collect().await?;
-        let (mut streams, mut damaged_streams) = (Vec::new(), Vec::new());
+        let (mut streams, mut damaged_streams, mut event_indexes) = (Vec::new(), Vec::new(), Vec::new());
         for entry in catalog.iter().filter_map(|listed| key::parse_catalog_entry(id, &listed.key)) {
             match self.load_stream(&container.identity(&entry.name)).await {
                 Ok(Some(manifest)) => {
                     let report = StreamReport::new(&entry.name, &manifest);
                     streams.push(StreamReport { objects: Vec::new(), ..report });
+                    event_indexes.extend(IndexReport::new(&entry.name, &manifest));
                 }
                 Ok(None) => {}
                 Err(error) if error.is_damage() => {
@@ -185,7 +189,11 @@ impl Inspector {
         }
         let summary = summary_of(&container);
         let report = ContainerReport { kind: name.kind(), summary, streams, damaged_streams };
-        Ok(Overview { report: Report::Container(report), settings: vec![settings_of(&container)] })
+        Ok(Overview {
+            report: Report::Container(report),
+            settings: vec![settings_of(&container)],
+            event_indexes,
+        })
     }
 
     async fn load_existing_container(&self, name: &ContainerName) -> Result<Container> {

@@ -76,6 +76,24 @@ pub(crate) struct Settings {
     pub(crate) retention_secs: Option<u64>,
 }
 
+/// Event index of a stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct IndexReport {
+    stream: String,
+    id: String,
+    /// `building` until a sweep has indexed the older records, then `ready`.
+    state: &'static str,
+}
+
+impl IndexReport {
+    /// `None` if the stream has no index.
+    pub(super) fn new(name: &StreamName, manifest: &Manifest) -> Option<Self> {
+        let index = manifest.header.event_index()?;
+        let state = if index.is_incomplete { "building" } else { "ready" };
+        Some(Self { stream: name.to_string(), id: index.id.to_string(), state })
+    }
+}
+
 /// Basin or bucket with its streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ContainerReport {
@@ -305,12 +323,17 @@ impl StoreReport {
 
 impl fmt::Display for ContainerReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write(f, &[])
+        self.write(f, &[], &[])
     }
 }
 
 impl ContainerReport {
-    pub(super) fn write(&self, f: &mut fmt::Formatter<'_>, settings: &[Settings]) -> fmt::Result {
+    pub(super) fn write(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        settings: &[Settings],
+        indexes: &[IndexReport],
+    ) -> fmt::Result {
         let is_bucket = self.kind == "bucket";
         writeln!(f, "{} {}", if is_bucket { "Bucket" } else { "Basin" }, self.summary.name)?;
         write_property(f, "state", self.summary.state)?;
@@ -318,6 +341,9 @@ impl ContainerReport {
         if let Some([retention, protected]) = settings.first().map(Settings::cells) {
             write_property(f, "default retention", retention)?;
             write_property(f, "protected", protected)?;
+        }
+        for IndexReport { stream, state, .. } in indexes {
+            write_property(f, "event index", format_args!("{}, {state}", quoted(stream)))?;
         }
         for stream in &self.damaged_streams {
             write_property(f, "damaged", quoted(stream))?;
@@ -351,6 +377,12 @@ impl ContainerReport {
 
 impl fmt::Display for StreamReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, None)
+    }
+}
+
+impl StreamReport {
+    pub(super) fn write(&self, f: &mut fmt::Formatter<'_>, index: Option<&IndexReport>) -> fmt::Result {
         writeln!(f, "Stream {}", quoted(&self.name))?;
         write_property(f, "created", &self.created_at)?;
         write_property(f, "last append", self.last_append_at.as_deref().unwrap_or("never"))?;
@@ -372,7 +404,7 @@ impl fmt::Display for StreamReport {
             write_property(f, "fencing token", format_args!("{:?}", self.fencing_token))?;
         }
         if let Some(durable) = &self.durable {
-            durable.fmt(f)?;
+            write!(f, "{durable}")?;
         }
         writeln!(f, "\nStorage")?;
         write_property(f, "incarnation", &self.incarnation)?;
@@ -381,6 +413,9 @@ impl fmt::Display for StreamReport {
         write_property(f, "manifest", format_args!("{manifest} with {inline}, version {version}"))?;
         if let Some(journal) = &self.journal {
             write_property(f, "journal", journal)?;
+        }
+        if let Some(IndexReport { id, state, .. }) = index {
+            write_property(f, "event index", format_args!("{state}, id {id}"))?;
         }
         if self.merged_to > 0 {
             write_property(f, "merged", format_args!("up to sequence number {}", self.merged_to))?;

@@ -107,6 +107,7 @@ impl Loose {
     /// Reads all objects of a stream but the `used` ones.
     pub(super) async fn load(store: &dyn Store, stream: &Manifest, used: &HashSet<ObjectId>) -> Result<Self> {
         let (hash, incarnation, mut loose) = (&stream.hash, stream.header.incarnation, Self::default());
+        // Segments of an event index lie among the index pages, but have no object id.
         let unused = async |prefix| -> Result<Vec<(ObjectId, String)>> {
             let listed = list_all(store, prefix).await?.into_iter();
             Ok(listed

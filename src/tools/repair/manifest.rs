@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::ready};
 
 use crate::storage::cas::{
     commit::check_writer,
@@ -253,7 +253,10 @@ async fn copy_to_free_name(
                 .map(drop)
                 .map_err(storage::Error::Store)
         };
-        walk::objects(store, from, None).try_for_each_concurrent(16, copy).await?;
+        // Segments of an event index have no object id, and are of no use to the rebuilt stream.
+        let objects =
+            walk::objects(store, from, None).try_filter(|of| ready(key::object_id(&of.key).is_some()));
+        objects.try_for_each_concurrent(16, copy).await?;
     }
     let entry = CatalogEntry { name: free.name, ..entry.clone() };
     work.overwrite(&key::catalog_entry(free.container, &entry), Bytes::new(), None).await

@@ -10,7 +10,7 @@
 //! | `manifest` | manifests |
 //! | `feed` | feeds, their checkpoints and markers |
 //! | `journal` | journals and their streams |
-//! | `objects` | chunks, index pages, snapshots and producer pages |
+//! | `objects` | chunks, index pages, snapshots, producer pages and event indexes |
 //! | `loose` | finds the records in objects whose refs are lost |
 //! | `writer` | writes chunks and index pages, with placeholders for lost records |
 
@@ -105,6 +105,7 @@ impl Repairer {
         let may_be_attached = |((finding, _), done): (&(&Finding, _), &Result<_, _>)| match finding.damage {
             Damage::Attached(..) => done.is_err(),
             Damage::Objects(..)
+            | Damage::EventIndex(..)
             | Damage::Marker(_)
             | Damage::Feed(_)
             | Damage::Checkpoint(..)
@@ -173,6 +174,7 @@ fn step<'a>(
         Damage::Attached(identity, at) => journal::detach(work, journals, identity, *at).boxed_local(),
         Damage::Journal(id) => journal::repair(work, *id).boxed_local(),
         Damage::Objects(identity, ids) => objects::replace(work, identity, ids).boxed_local(),
+        Damage::EventIndex(identity, id) => objects::renew_event_index(work, identity, *id).boxed_local(),
         Damage::Feed(link) => feed::rebuild(work, link).boxed_local(),
         Damage::Checkpoint(events, link) => feed::replace_checkpoint(work, events, link).boxed_local(),
         Damage::Member(identity, of) => feed::add_member(work, identity, of).boxed_local(),

@@ -50,6 +50,22 @@ pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &
     Ok(())
 }
 
+/// Replaces the event index with this id by one without segments. Queries and the sweeper build them from the records.
+pub(super) async fn renew_event_index(work: &mut Work<'_>, identity: &Identity, id: ObjectId) -> Result<()> {
+    let stream = work.engine.stream(identity);
+    check_writer(&stream.refresh_live().await?.doc, identity)?;
+    work.does("start a new event index; queries are slower until a sweep has built it");
+    let renew = |now: &Manifest| {
+        let mut next = now.header.event_index().filter(|index| index.id == id).map(|_| now.next())?;
+        next.header.renew_event_index();
+        Some(next)
+    };
+    if work.may_commit()? && matches!(stream.update(renew).await?, Updated::Unchanged(_)) {
+        return Err(Error::Changed);
+    }
+    Ok(())
+}
+
 /// The version after `now` with other refs, if it still has all that they replace and may name the new objects (I-8).
 fn edit(base: &Manifest, now: &Manifest, replaced: &HashMap<ObjectId, Option<Ref>>) -> Option<Manifest> {
     let mut next = now.next();

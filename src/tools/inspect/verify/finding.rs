@@ -35,6 +35,8 @@ pub(crate) enum Damage {
     Attached(Identity, Attachment),
     /// Chunks, index pages or side objects of a stream are damaged or missing.
     Objects(Identity, Vec<ObjectId>),
+    /// Segments of the event index with this id do not have the terms of their records.
+    EventIndex(Identity, ObjectId),
     /// The due marker of a stream is missing.
     Marker(Identity),
     /// Entries or the index of a journal are damaged or missing.
@@ -112,6 +114,9 @@ pub struct Verification {
     pub records: u64,
     /// Problems found.
     pub problems: Vec<Problem>,
+    /// Damage that has no effect on results, and that is repaired without an operator.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<Problem>,
     /// The problems with their causes.
     #[serde(skip)]
     pub(crate) findings: Vec<Finding>,
@@ -121,6 +126,9 @@ impl fmt::Display for Verification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for problem in &self.problems {
             writeln!(f, "{problem}")?;
+        }
+        for note in &self.notes {
+            writeln!(f, "note: {note}")?;
         }
         let streams = count(self.streams, "stream");
         let objects = count(self.objects, "object");
@@ -149,12 +157,18 @@ impl Verification {
         }
     }
 
+    /// Adds damage that is no problem.
+    pub(super) fn note(&mut self, (container, stream): Subject<'_>, message: String) {
+        self.notes.push(Problem::new(container, stream.map(ToString::to_string), message));
+    }
+
     /// Adds the result for another part of the store.
     pub(super) fn add(&mut self, other: Self) {
         self.streams += other.streams;
         self.objects += other.objects;
         self.records += other.records;
         self.problems.extend(other.problems);
+        self.notes.extend(other.notes);
         self.findings.extend(other.findings);
     }
 }

@@ -5,7 +5,7 @@
 //! | file | content |
 //! |---|---|
 //! | `finding` | results |
-//! | `stream`, `objects` | one stream, and its chunks and index pages |
+//! | `stream`, `objects` | one stream, and its chunks, index pages and event index |
 //! | `feed` | the feed of a basin or bucket |
 //! | `journals` | journals |
 //! | `unlisted` | manifests to which no catalog entry leads |

@@ -1,15 +1,16 @@
-//! Verifies one stream: its manifest, catalog entries, journal, objects and due marker.
+//! Verifies one stream: its manifest, catalog entries, journal, objects and markers.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 
-use crate::engine::{Error, ManifestVersion, Result};
+use crate::engine::{Error, ManifestVersion, Result, SegmentFault, StreamIndex};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key::{self, CatalogEntry};
 use crate::storage::{self, cas::document::load, lost_stream::LostStream, placement::is_lost};
 use crate::tools::inspect::verify::finding::{Damage, Verification};
-use crate::tools::inspect::verify::{Shared, feed::FeedCheck, objects::ObjectCheck, unlisted::is_unlisted};
+use crate::tools::inspect::verify::objects::{ObjectCheck, READ_BYTES_MAX};
+use crate::tools::inspect::verify::{Shared, feed::FeedCheck, unlisted::is_unlisted};
 use crate::tools::walk::{self, FoundStream};
 use crate::types::{error::describe, name::ContainerName};
 
@@ -19,6 +20,8 @@ const VERSIONS_MAX: usize = 16;
 const PAUSES_MS: [u64; 6] = [0, 100, 400, 1_500, 4_000, 6_000];
 /// Age of a catalog entry from which on its creation is not under way any more.
 const CREATION_MS_MAX: u64 = 60_000;
+/// Share of the memory for the check of one event index.
+const INDEX_BYTES: u32 = READ_BYTES_MAX / 4;
 
 pub(super) struct StreamCheck<'a> {
     shared: &'a Shared,
@@ -143,15 +146,51 @@ impl StreamCheck<'_> {
         for _ in 0..VERSIONS_MAX {
             if let Some(read) = objects.read(&version.doc).await? {
                 (self.done.objects, self.done.records) = (read.objects, read.records);
+                let is_intact = read.damaged.is_empty() && read.inconsistent.is_empty();
                 let (ids, messages): (_, Vec<_>) = read.damaged.into_iter().unzip();
                 self.report(Damage::Objects(self.identity.clone(), ids), messages);
                 self.report(Damage::Inconsistent, read.inconsistent);
-                return Ok(());
+                // Damaged records say nothing about segments, and their repair renews the index.
+                if !is_intact || self.check_event_index(&version.doc).await?.is_some() {
+                    return Ok(());
+                }
             }
             let Some(current) = self.reload().await? else { return Ok(()) };
             version = current;
         }
         Err(Error::Overloaded("the stream is being rewritten faster than it can be read"))
+    }
+
+    /// Compares the segments with the records of a version. `None` if that needs a newer version.
+    async fn check_event_index(&mut self, manifest: &Manifest) -> Result<Option<()>> {
+        let Some(index) = manifest.header.event_index() else { return Ok(Some(())) };
+        let (shared, identity) = (self.shared, self.identity);
+        let _memory = shared.memory.acquire_many(INDEX_BYTES).await;
+        let faults = match Box::pin(StreamIndex(&shared.engine.stream(identity)).verify(manifest)).await {
+            Err(Error::Missing(_)) => return Ok(None),
+            faults => faults?,
+        };
+        // A segment that was built after a later trim lacks records of this version.
+        let basis = |of: &Manifest| (of.header.event_index().map(|index| index.id), of.first_held());
+        if faults.iter().any(|fault| matches!(fault, SegmentFault::Wrong { .. }))
+            && self.reload().await?.is_none_or(|current| basis(&current.doc) != basis(manifest))
+        {
+            return Ok(None);
+        }
+        let mut wrong = Vec::new();
+        for fault in faults {
+            match fault {
+                SegmentFault::Damaged { key } => self.done.note(
+                    (self.container.as_ref(), Some(&identity.name)),
+                    format!("segment `{key}` is damaged; the next query that needs it builds it again"),
+                ),
+                SegmentFault::Wrong { key } => wrong.push(format!(
+                    "segment `{key}` does not agree with the records, so queries and conditions may miss events"
+                )),
+            }
+        }
+        self.report(Damage::EventIndex(identity.clone(), index.id), wrong);
+        Ok(Some(()))
     }
 
     async fn check_marker(&mut self, due: &str) -> Result<()> {
