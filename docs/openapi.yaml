@@ -2520,9 +2520,20 @@ components:
         url: { type: string }
         prefix: { type: string, description: Begin of the names of the streams }
         types: { type: array, items: { type: string }, description: Types of events; all by default }
+        query: { $ref: '#/components/schemas/SubscriptionQuery' }
         position: { type: integer, minimum: 0, description: First position; the end of the feed by default }
         batch_events: { type: integer, minimum: 1, maximum: 1000, default: 1000 }
         timeout_ms: { type: integer, minimum: 1000, maximum: 30000, default: 30000 }
+    SubscriptionQuery:
+      type: array
+      maxItems: 256
+      description: Selects by the headers `type` and `tag` of the records. One item must match
+      items:
+        type: object
+        properties:
+          types: { type: array, items: { type: string }, description: The record has one of these types }
+          tags: { type: array, items: { type: string }, description: The record has all of these tags }
+          stream: { type: string, description: The record is in this stream }
     NewDurableSubscription:
       type: object
       required: [type]
@@ -2571,6 +2582,7 @@ components:
         url: { type: [string, 'null'] }
         prefix: { type: string }
         types: { type: array, items: { type: string } }
+        query: { $ref: '#/components/schemas/SubscriptionQuery' }
         batch_events: { $ref: '#/components/schemas/Number' }
         timeout_ms: { $ref: '#/components/schemas/Number' }
         id: { type: string }

@@ -33,7 +33,7 @@ pub const FORMAT: u8 = 6;
 /// | 4 | outcomes of the inbox in manifests, checksums of footers in refs to chunks |
 /// | 5 | pending trims and visits of the sweeper in manifests |
 /// | 6 | protection of basins and buckets. Only protected records have this version |
-/// | 7 | the event index in manifests, and conditions on events in submissions. Only those with one have this version |
+/// | 7 | the event index in manifests, conditions on events in submissions, and queries in subscriptions. Only those with one have this version |
 pub const WRITER: u8 = 5;
 /// Writer version of protected records. Older processes read them, but can neither change nor delete them.
 pub(crate) const PROTECTED_WRITER: u8 = 6;
@@ -152,7 +152,12 @@ pub fn seal(kind: Kind, payload: &[u8]) -> Bytes {
 
 /// Like [`seal`], for a document of a feed or a segment of an event index. Its kind is a lowercase letter.
 pub(crate) fn seal_as(kind: u8, payload: &[u8]) -> Bytes {
-    build_with([kind, 1, WRITER, Place::Main as u8], payload.len(), |out| out.put_slice(payload))
+    seal_for(WRITER, kind, payload)
+}
+
+/// Like [`seal_as`], for a document that needs this writer version.
+pub(crate) fn seal_for(min_writer: u8, kind: u8, payload: &[u8]) -> Bytes {
+    build_with([kind, 1, min_writer, Place::Main as u8], payload.len(), |out| out.put_slice(payload))
 }
 
 /// Like [`seal`], but `write` writes the document, of about `payload_bytes`, directly to the result.

@@ -87,5 +87,6 @@ pub(crate) fn describe(Status { doc, tail, lag_ms }: &Status) -> Map<String, Val
             "description": settings.description,
         }),
     };
-    [common, own].iter_mut().filter_map(Value::as_object_mut).flat_map(std::mem::take).collect()
+    let query = if settings.query.is_empty() { Value::Null } else { json!({"query": settings.to_query()}) };
+    [common, own, query].iter_mut().filter_map(Value::as_object_mut).flat_map(std::mem::take).collect()
 }

@@ -16,7 +16,7 @@ use crate::api::state::Api;
 use crate::service::subscriptions::{self, Change, Delivery, Settings, TIMEOUT_MS_MAX};
 use crate::types::name::{ContainerName, NamePart, StreamNamePart};
 use crate::types::{access::Operation, error::Invalid, feed::EventKind, limits::BATCH_RECORDS_MAX};
-use crate::types::{stream::Provision, subscription::SubscriptionName};
+use crate::types::{query, stream::Provision, subscription::SubscriptionName};
 
 /// Subscriptions in a page of a listing.
 const PAGE_MAX: usize = 100;
@@ -36,6 +36,7 @@ struct Create {
     url: String,
     prefix: Option<String>,
     types: Option<BTreeSet<String>>,
+    query: Option<query::Query>,
     position: Option<u64>,
     batch_events: Option<u64>,
     timeout_ms: Option<u64>,
@@ -48,12 +49,15 @@ impl Create {
         for name in &types {
             name.parse::<EventKind>().map_err(|why| Error::invalid(format!("`types`: {why}")))?;
         }
+        let query = self.query.unwrap_or_default();
+        query.check().map_err(|Invalid(why)| Error::invalid(why))?;
         check_limits(self.batch_events, self.timeout_ms)?;
         Ok(Settings {
             delivery: Delivery::Events.into(),
             url: Some(self.url),
             prefix,
             types: types.into_iter().collect(),
+            query: query.items().iter().cloned().map(Into::into).collect(),
             batch_events: self.batch_events.unwrap_or(BATCH_RECORDS_MAX as u64),
             timeout_ms: self.timeout_ms.unwrap_or(TIMEOUT_MS_MAX),
             ..Settings::default()

@@ -222,7 +222,7 @@ impl Sender {
     /// The next batch, and the outcome if it arrives.
     async fn batch(&self, doc: &Subscription, bytes_max: u64) -> Result<(Bytes, Sent)> {
         let mut page = self.source.read(doc.progress.position, bytes_max).await?;
-        page.events.retain(|(event, _)| doc.settings.selects(event));
+        page.events.retain(doc.settings.selector());
         // The batch may have been too large or too slow for the receiver.
         let count = (doc.settings.batch_events >> doc.progress.failures.min(10)).max(1) - page.expired.min(1);
         let count = usize::try_from(count).unwrap_or(usize::MAX);

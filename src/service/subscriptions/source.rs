@@ -9,7 +9,7 @@ use crate::service::error::{Error as ServiceError, stream_error};
 use crate::service::feed::Feed;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::storage::format::subscription::{Delivery, Subscription, wake_stream_key};
+use crate::storage::format::subscription::{Delivery, Settings, Subscription, wake_stream_key};
 use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::id::Incarnation;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
@@ -27,6 +27,13 @@ pub(super) struct Page {
     pub(super) events: Vec<(FeedEvent, SequencedRecord)>,
     /// Position after them.
     pub(super) next: u64,
+}
+
+impl Page {
+    fn first_selected(&self, settings: &Settings) -> Option<&SequencedRecord> {
+        let selects = settings.selector();
+        self.events.iter().find(|event| selects(event)).map(|(_, record)| record)
+    }
 }
 
 /// The active feed of a container.
@@ -106,9 +113,7 @@ impl Source {
                 let age_ms =
                     self.version()?.doc.config.retention_policy.age_secs().unwrap_or(0).saturating_mul(1_000);
                 return Ok(Some(self.subscriptions.context.now_ms().saturating_sub(age_ms)));
-            } else if let Some((_, record)) =
-                page.events.iter().find(|(event, _)| doc.settings.selects(event))
-            {
+            } else if let Some(record) = page.first_selected(&doc.settings) {
                 doc.progress.position = record.seq_num;
                 return Ok(Some(record.timestamp));
             } else {

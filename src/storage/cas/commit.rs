@@ -71,11 +71,7 @@ impl<D: Document> Commit<'_, D> {
 /// Checks that this version of Leat may replace a document.
 pub fn check_writer<D: Document>(base: &D, id: &D::Id) -> Result<(), Error> {
     let min_writer = base.header().min_writer;
-    if min_writer > base.header().writer() {
-        Err(Error::NewerFormat { key: D::key(id), min_writer })
-    } else {
-        Ok(())
-    }
+    if min_writer > base.writer() { Err(Error::NewerFormat { key: D::key(id), min_writer }) } else { Ok(()) }
 }
 
 /// The conditional PUT of a commit, however often it is sent.

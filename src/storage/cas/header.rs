@@ -33,6 +33,11 @@ pub trait Document: Clone + Send + Sync {
     /// Version, incarnation, state and recent commit ids.
     fn header(&self) -> &DocumentHeader;
 
+    /// Writer version of this process for this document.
+    fn writer(&self) -> u8 {
+        self.header().writer()
+    }
+
     /// Stored form.
     fn encode(&self) -> Bytes;
 

@@ -4,6 +4,7 @@ mod blocked;
 mod commits;
 mod events;
 mod lifecycle;
+mod queries;
 mod wakes;
 
 use std::{sync::Arc, time::Duration};

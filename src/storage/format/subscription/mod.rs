@@ -205,6 +205,11 @@ impl Document for Subscription {
         &self.header
     }
 
+    /// Every delivery begins with a commit. So a release that does not know queries cannot deliver a subscription with one.
+    fn writer(&self) -> u8 {
+        if self.settings.query.is_empty() { self.header.writer() } else { frame::INDEXED_WRITER }
+    }
+
     fn encode(&self) -> Bytes {
         let proto = SubscriptionProto {
             header: Some(self.header.to_proto()),
@@ -215,7 +220,7 @@ impl Document for Subscription {
             settings: self.settings.clone(),
             progress: self.progress.clone(),
         };
-        frame::seal_as(KIND, &proto.encode_to_vec())
+        frame::seal_for(self.writer(), KIND, &proto.encode_to_vec())
     }
 
     fn decode(bytes: &Bytes, id: &SubscriptionKey) -> Result<Self, Damaged> {

@@ -2,6 +2,8 @@
 
 use prost::{Enumeration, Message};
 
+use crate::types::query::{Query, QueryItem, Source};
+use crate::types::record::{Header, SequencedRecord};
 use crate::types::{feed::FeedEvent, subscription::matches_pattern};
 
 /// What a subscription sends.
@@ -60,6 +62,26 @@ pub(crate) struct Settings {
     /// URL at which the receiver of a wake reaches Leat.
     #[prost(string, tag = "13")]
     pub(crate) callback_url: String,
+    /// Items of the query that the records of the events must match; empty for all.
+    #[prost(message, repeated, tag = "14")]
+    pub(crate) query: Vec<QueryItemProto>,
+}
+
+/// Stored form of an item of a query.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct QueryItemProto {
+    #[prost(string, repeated, tag = "1")]
+    types: Vec<String>,
+    #[prost(string, repeated, tag = "2")]
+    tags: Vec<String>,
+    #[prost(string, optional, tag = "3")]
+    stream: Option<String>,
+}
+
+impl From<QueryItem> for QueryItemProto {
+    fn from(QueryItem { types, tags, stream }: QueryItem) -> Self {
+        Self { types, tags, stream }
+    }
 }
 
 impl Settings {
@@ -68,10 +90,22 @@ impl Settings {
         *self == Self { callback_url: self.callback_url.clone(), ..other.clone() }
     }
 
-    /// Whether an event belongs into the batches.
-    pub(crate) fn selects(&self, event: &FeedEvent) -> bool {
-        event.stream.as_str().starts_with(&self.prefix)
-            && (self.types.is_empty() || self.types.iter().any(|name| name == event.kind.as_str()))
+    /// The query that the records of the events must match.
+    pub(crate) fn to_query(&self) -> Query {
+        let item = |QueryItemProto { types, tags, stream }| QueryItem { types, tags, stream };
+        self.query.iter().cloned().map(item).collect()
+    }
+
+    /// A test of whether an event and its record in the feed belong into the batches.
+    pub(crate) fn selector(&self) -> impl Fn(&(FeedEvent, SequencedRecord)) -> bool {
+        let query = self.to_query();
+        move |(event, record)| {
+            event.stream.as_str().starts_with(&self.prefix)
+                && (self.types.is_empty() || self.types.iter().any(|name| name == event.kind.as_str()))
+                && (self.query.is_empty()
+                    || Header::terms(&record.headers, Source::Feed)
+                        .is_some_and(|terms| query.matches(&terms)))
+        }
     }
 
     /// Whether a stream matches the pattern.
