@@ -130,6 +130,13 @@ export async function read(stream, query, options) {
   }
 }
 
+/** Reads one page of events. Its numbers stay as they were written; `JSON.stringify` gives their text. */
+export async function readEvents(stream, query, { signal, filter }) {
+  const path = `${own(stream)}/events${filter ? `?${new URLSearchParams(filter)}` : ""}`
+  const response = await send("GET", path, { query, signal, headers: inBasin(stream) })
+  return JSON.parse(await response.text(), (_key, value, context) => (typeof value === "number" && context ? JSON.rawJSON(context.source) : value))
+}
+
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
 
 /** Whether the same request may succeed later. */

@@ -1,6 +1,6 @@
 // Decodes an event of a feed, and shows it as a row with a link to its stream.
 
-import { linkTo } from "./containers.js"
+import { link, linkTo } from "./containers.js"
 import { h } from "./dom.js"
 import { command, decode, row, textOf } from "./record.js"
 
@@ -64,10 +64,10 @@ function summary({ type, at, next, data }) {
 
 /**
  * @param {Decoded} record
- * @param {{ feed: Stream, column: HeaderColumn, ontoggle: () => void }} list
+ * @param {{ feed: Stream, prefix?: string, column: HeaderColumn, ontoggle: () => void }} list
  * @returns {HTMLElement}
  */
-export function eventRow(record, { feed, column, ontoggle }) {
+export function eventRow(record, { feed, prefix, column, ontoggle }) {
   if (isPlaceholder(record)) {
     const lost = { ...record, headers: [], command: { name: "lost", text: "This event was damaged, and a repair could not save it" } }
     return row(lost, { format: "auto", ontoggle, column: column.add(lost) })
@@ -76,7 +76,8 @@ export function eventRow(record, { feed, column, ontoggle }) {
   const { type, stream, at, timestamp, headers, data } = event
   // The timestamp of the record only says when the event was collected.
   const content = { ...record, timestamp, headers, data, text: textOf(data), command: summary(event) }
-  const item = row(content, { format: "auto", ontoggle, column: column.add(content) })
+  const linkToTag = (tag) => `${link(feed.kind, feed.container, "feed")}?${new URLSearchParams({ name: feed.name, ...(prefix ? { prefix } : {}), tag })}`
+  const item = row(content, { format: "auto", ontoggle, linkToTag, column: column.add(content) })
   const place = ["created", "closed", "deleted"].includes(type) ? "" : `?from=seq&at=${at}`
   item.prepend(h("a", { href: linkTo({ ...feed, name: stream }) + place, title: stream }, stream))
   return item

@@ -36,7 +36,7 @@ export class EventList {
   constructor(source, column) {
     this.source = source
     /** @param {Decoded} record */
-    this.row = (record) => eventRow(record, { feed: source.stream, column, ontoggle: () => this.update() })
+    this.row = (record) => eventRow(record, { feed: source.stream, prefix: source.filter?.prefix, column, ontoggle: () => this.update() })
     this.pause = button("Pause", () => (this.isPaused = !this.isPaused), "", { "data-pause": true, title: "Key: p" })
     this.status = h("span", { class: "live", role: "status" })
     this.problem = h("div")

@@ -37,7 +37,7 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 22] = files! {
+static OTHERS: [File; 23] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",
@@ -51,6 +51,7 @@ static OTHERS: [File; 22] = files! {
     "events.js" "text/javascript; charset=utf-8",
     "feed.js" "text/javascript; charset=utf-8",
     "forms.js" "text/javascript; charset=utf-8",
+    "history.js" "text/javascript; charset=utf-8",
     "icon.svg" "image/svg+xml",
     "plot.js" "text/javascript; charset=utf-8",
     "record.js" "text/javascript; charset=utf-8",

@@ -8,6 +8,10 @@ const PREVIEW_CHARS = 300
 /** What is shown of a large body at once. */
 const BODY_CHARS = 100_000
 const JSON_ITEMS = 200
+/** Tags in a line. An open record shows all. */
+const TAGS_MAX = 6
+/** Longest type or tag that a query can name. */
+const TERM_BYTES_MAX = 512
 
 const strict = new TextDecoder("utf-8", { fatal: true })
 const lenient = new TextDecoder()
@@ -86,21 +90,40 @@ const preview = ({ data, text }, format) =>
     ? [...data.subarray(0, 48)].map(hexOf).join(" ")
     : text.slice(0, PREVIEW_CHARS).replace(/\s+/g, " ")
 
-/** A line of the list. `ontoggle` hears whether the record is open; `column` comes before the body. */
-export function row(record, { format, ontoggle, column }) {
+/** The values of the headers with a name, as far as they are texts that a query can name. */
+const terms = (headers, wanted) =>
+  headers
+    .filter(([name, value]) => value.length <= TERM_BYTES_MAX && lenient.decode(name) === wanted)
+    .map(([, value]) => textOf(value))
+    .filter(Boolean)
+
+/** The tags of a record. They stand beside its line, because a button cannot contain links. */
+function tagList(headers, linkToTag) {
+  const tags = [...new Set(terms(headers, "tag"))]
+  const one = (tag) => h(linkToTag ? "a" : "span", { class: "tag", href: linkToTag?.(tag), title: tag }, tag)
+  return tags.length > 0 && h("div", { class: "tags" }, tags.slice(0, TAGS_MAX).map(one), tags.length > TAGS_MAX && badge(`+${tags.length - TAGS_MAX}`))
+}
+
+/**
+ * A line of the list. `ontoggle` hears whether the record is open; `column` comes before the body; `linkToTag` gives the address
+ * of the history of a tag.
+ */
+export function row(record, { format, ontoggle, column, linkToTag }) {
   const { seqNum, timestamp, command, headers, data } = record
+  const [type] = column?.dataset?.name === "type" ? [] : terms(headers, "type")
   const line = h(
     "button",
     { type: "button", class: "line", "aria-expanded": "false" },
     h("span", { class: "seq" }, String(seqNum)),
     h("span", { class: "time" }, timeOf(timestamp)),
+    type && h("span", { class: "type", title: type }, type),
     column,
     command
       ? h("span", { class: "body" }, badge(command.name, "accent"), command.text)
       : h("span", { class: `body${data.length === 0 ? " soft" : ""}` }, data.length === 0 ? "empty" : preview(record, format)),
     headers.length > 0 && !command && badge(headers.length === 1 ? "1 header" : `${headers.length} headers`),
   )
-  const item = h("li", { "data-seq": seqNum }, line)
+  const item = h("li", { "data-seq": seqNum }, line, tagList(headers, linkToTag))
   line.addEventListener("click", () => {
     const isOpen = line.getAttribute("aria-expanded") === "true"
     line.setAttribute("aria-expanded", String(!isOpen))

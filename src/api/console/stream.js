@@ -305,7 +305,9 @@ class StreamPage {
       this.opened += isOpen ? 1 : -1
       this.update()
     }
-    return row(record, { format: this.format, ontoggle, column: !isDurable(this.target) && this.column.add(record) })
+    // An encrypted stream has no queries.
+    const linkToTag = this.key ? undefined : (tag) => `${linkTo(this.target)}?${new URLSearchParams({ tag })}`
+    return row(record, { format: this.format, ontoggle, linkToTag, column: !isDurable(this.target) && this.column.add(record) })
   }
 
   /** First and last record on screen. */

@@ -1,4 +1,4 @@
-// Tests the search, the header column and downloads. `LEAT_PROGRAM` is Leat, and `LEAT_FOLDER` the store of `LEAT_URL`.
+// Tests the search, columns, tags and downloads. `LEAT_PROGRAM` is Leat, and `LEAT_FOLDER` the store of `LEAT_URL`.
 
 import assert from "node:assert/strict"
 import { execFileSync } from "node:child_process"
@@ -86,6 +86,49 @@ await step("a download has the same bytes as an export", async () => {
     await shows("h1", [name])
     assert.equal(await downloaded(), leat(["export", ...(kind === "buckets" ? ["--bucket"] : []), container, name]))
   }
+})
+
+const STUDENT = "student:<b>a&b?</b> #1"
+const follow = (name) => page.getByRole("link", { name, exact: true }).first().click()
+
+await step("rows show types and tags, and a tag leads to the history of its entity", async () => {
+  await ask("POST", "/v1/basins", { basin: "my-school", config: { create_stream_on_append: true } })
+  await ask("PUT", "/v1/basins/my-school/feed", {})
+  const append = (stream, events) => ask("POST", `/v1/streams/${stream}/events`, { events }, { "s2-basin": "my-school" })
+  await append("courses", [
+    { type: "<i>registered</i>", tags: [STUDENT], data: {} },
+    { type: "planned", tags: ["course:c1"], data: {} },
+    { type: "subscribed", tags: ["course:c1", STUDENT], data: { seat: 3 } },
+  ])
+  await append("fees", [{ type: "paid", tags: [STUDENT], data: {} }])
+  await append("rooms", Array.from({ length: 130 }, () => ({ type: "booked", tags: ["room:1"], data: {} })))
+  await go("#/basins/my-school/streams/courses")
+  await shows(".type", ["subscribed", "planned", "<i>registered</i>"])
+  await shows(".tag", ["course:c1", STUDENT, "course:c1", STUDENT])
+  await checkLayout()
+  await follow(STUDENT)
+  await shows("h1", [STUDENT])
+  await page.reload()
+  await shows(".seq", [0, 2])
+  await shows(".body", ["{}", '{"seat":3}'])
+  await checkLayout()
+  await follow("Back to all records")
+  await shows(".seq", [2, 1, 0])
+  await go("#/basins/my-school/streams/rooms?tag=room:1")
+  await press("Load more events")
+  await shows(".seq", Array.from({ length: 130 }, (_, index) => index))
+})
+
+await step("a tag in a feed leads to its events in all streams", async () => {
+  await go("#/basins/my-school/feed?prefix=fees")
+  await follow(STUDENT)
+  await shows("h1", [STUDENT])
+  await shows(".type", ["paid"])
+  await go(`#/basins/my-school/feed?${new URLSearchParams({ tag: STUDENT })}`)
+  await shows(".events li > a", ["courses", "courses", "fees"])
+  await checkLayout()
+  await follow("Back to the feed")
+  await shows("h1", ["my-school"])
 })
 
 await step("only a sweeper that is on time is green", async () => {
