@@ -9,6 +9,7 @@ use crate::config::Stores;
 use crate::config::stores::{BoxError, for_stores, open};
 use crate::config::tools::transfer::{ExportConfig, ImportConfig};
 use crate::library::USAGE_TIMEOUT;
+use crate::serve;
 use crate::service::{Options, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::Retrying;
@@ -35,21 +36,28 @@ async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
 }
 
 pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
-    let service = service(stores, OpenMode::ReadOnly).await?;
+    // The follower of a feed collects its changes.
+    let mode = if config.follow { OpenMode::Existing } else { OpenMode::ReadOnly };
+    let service = service(stores, mode).await?;
     let export = Export::open(&service, &config).await?;
     let cannot_write = |error: &io::Error| match &config.output {
         Some(path) => format!("cannot write `{}`: {error}", path.display()),
         None => format!("cannot write the export: {error}"),
     };
-    let output =
-        config.output.as_deref().map(Output::create).transpose().map_err(|why| cannot_write(&why))?;
+    let create = if config.follow { Output::in_place } else { Output::create };
+    let output = config.output.as_deref().map(create).transpose().map_err(|why| cannot_write(&why))?;
     let out: Box<dyn Write> = match &output {
         Some(output) => Box::new(&output.file),
         None => Box::new(io::stdout()),
     };
     let shows_records = config.output.is_none() && io::stdout().is_terminal();
     let progress = if shows_records { Progress::default() } else { Progress::show("Exporting", "records") };
-    let summary = match export.run(&mut BufWriter::new(out), progress).await {
+    let mut out = BufWriter::new(out);
+    let exported = match config.scope.stream.as_ref().filter(|_| config.follow) {
+        Some(stream) => export.follow(stream, &mut out, progress, serve::signals()?.recv()).await,
+        None => export.run(&mut out, progress).await,
+    };
+    let summary = match exported {
         Ok(summary) => summary,
         Err(error) => match error.downcast_ref::<io::Error>() {
             // The reader has enough, as in `leat export … | head`.

@@ -35,7 +35,7 @@ pub use error::{Error, Result, Source};
 pub(crate) use feed::{Notice, Selection, View};
 pub(crate) use lifecycle::{EntryState, live_version};
 pub(crate) use restore::Restoration;
-pub(crate) use transfer::{EmptyStream, append_messages, read_version};
+pub(crate) use transfer::{EmptyStream, RecordSearch, append_messages, read_version};
 
 use crate::engine::{self, Engine, Stream};
 use crate::runtime::memory::Budget;

@@ -1,12 +1,12 @@
 //! Reads of one version for export, and stream creation for import.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
-use crate::engine::{ManifestVersion, Reader, Stream};
+use crate::engine::{Events, Limit, ManifestVersion, Page, Reader, Stream};
 use crate::service::context::Context;
 use crate::service::durable;
 use crate::service::error::durable::stream_error as durable_error;
-use crate::service::error::{Error, Result};
+use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::container::ContainerRecord;
 use crate::service::lifecycle::create::NewStream;
@@ -16,7 +16,12 @@ use crate::storage::format::{durable_state::DurableState, manifest::Manifest};
 use crate::types::config::StreamConfigLayer;
 use crate::types::durable::{AppendConditions, ContentType, Lifetime, StateTag};
 use crate::types::encryption::{Cipher, EncryptionKey};
-use crate::types::record::{AppendAck, AppendInput, BeyondTail, ReadLimits, ReadRequest, ReadStart, Record};
+use crate::types::event::Direction;
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::query::{Pattern, Query};
+use crate::types::record::{
+    AppendAck, AppendInput, BeyondTail, ReadLimits, ReadRequest, ReadStart, Record, SequencedRecord,
+};
 use crate::types::{error::Invalid, id::Incarnation};
 
 /// A stream without records, like one that was trimmed.
@@ -87,6 +92,43 @@ pub(crate) fn read_version(
         wait_secs: Some(0),
     };
     Ok(ReadSession::new(Reader::new(stream, version, from), cipher, request))
+}
+
+/// Finds the records of a version that match a query. Unlike events, they have their headers as they are stored.
+pub(crate) struct RecordSearch {
+    stream: Arc<Stream>,
+    version: Arc<ManifestVersion>,
+    query: Query,
+    /// Positions that were not searched yet.
+    rest: Range<u64>,
+    /// First position that was trimmed or has expired during the search, before it was reached.
+    pub(crate) gap: Option<u64>,
+}
+
+impl RecordSearch {
+    pub(crate) fn new(stream: Arc<Stream>, version: Arc<ManifestVersion>, query: Query) -> Self {
+        Self { rest: 0..version.doc.log.next_seq_num, stream, version, query, gap: None }
+    }
+
+    /// The next matches, or none at the end.
+    pub(crate) async fn next_batch(&mut self) -> Result<Vec<SequencedRecord>> {
+        while !self.rest.is_empty() {
+            let wanted = (Pattern::Query(&self.query), Direction::Forwards);
+            let limit = Limit { count: BATCH_RECORDS_MAX, bytes: BATCH_METERED_BYTES_MAX };
+            let page =
+                Box::pin(Events(&self.stream).read(&self.version, wanted, self.rest.clone(), limit)).await;
+            let Page { records, rest, oldest } =
+                page.map_err(|error| stream_error(&self.stream.identity.name, error))?;
+            if (1..oldest).contains(&self.rest.start) {
+                self.gap.get_or_insert(self.rest.start);
+            }
+            self.rest = rest;
+            if !records.is_empty() {
+                return Ok(records);
+            }
+        }
+        Ok(Vec::new())
+    }
 }
 
 /// Appends messages that have passed [`durable::check_message`], if the Durable Stream is in this state.

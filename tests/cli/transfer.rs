@@ -1,11 +1,14 @@
 //! `leat export` and `leat import`.
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::{fs, process::Output};
+use std::{fs, process::Output, time::Duration};
 
+use leat::store::{self, S3Options, list_all};
+use leat::{BasinConfig, Cipher, FeedConfig, Leat, NewEvent, Record};
 use serde_json::{Value, json};
 
 use crate::support::client::{Client, records};
+use crate::support::process::Process;
 use crate::support::server::{Server, ServerOptions};
 use crate::{stderr, stdout};
 
@@ -49,6 +52,17 @@ impl Folder {
             .lines()
             .map(|line| serde_json::from_str::<Value>(line).unwrap()[field].take())
             .collect()
+    }
+
+    fn url(&self) -> String {
+        format!("file://{}/leat-data", self.0.path().display())
+    }
+
+    async fn open(&self) -> (Leat, leat::Basin) {
+        let leat = Leat::builder(&self.url()).without_sweeps().open().await.unwrap();
+        let basin = leat.basin("demo-basin").unwrap();
+        basin.ensure(BasinConfig::event_store()).await.unwrap();
+        (leat, basin)
     }
 
     fn serve(&self) -> Server {
@@ -333,4 +347,97 @@ fn a_trim_from_before_a_repair_deletes_no_records_in_an_import() {
     assert_eq!(folder.column("export demo-basin", "seq_num"), json!([0, 1, 2]));
     let summary = folder.ok("import copy-basin", &folder.ok("export demo-basin", ""));
     assert_eq!(summary, "Created basin `copy-basin`.\nImported 3 records and created 1 stream.\n");
+}
+
+/// A store whose stream `s` has 300 events, and a segment for the first 256.
+async fn with_events() -> Folder {
+    let folder = Folder::new();
+    let (leat, basin) = folder.open().await;
+    let event = |n: usize| NewEvent::new(["a", "b", "c"][n % 3], "{}").with_tag(format!("t{}", n % 100));
+    let stream = basin.stream("s").unwrap();
+    stream.append_events((0..300).map(event), None).await.unwrap();
+    assert!(stream.build_index().await.unwrap().is_complete);
+    leat.wait_until_idle().await;
+    leat.close().await;
+    folder
+}
+
+#[tokio::test]
+async fn an_export_selects_by_tags_and_types_and_keeps_its_lines() {
+    let folder = with_events().await;
+    assert_eq!(folder.column("export demo-basin s --tag t99", "seq_num"), json!([99, 199, 299]));
+    assert_eq!(folder.column("export demo-basin --tag t0 --type a --type c", "seq_num"), json!([0, 200]));
+    assert_eq!(folder.ok("export demo-basin s --tag t0 --tag t1", ""), "");
+
+    folder.ok("import demo-basin plain", r#"{"headers":[["k","v"],["tag","x"],["type","a"]],"body":"1"}"#);
+    let selected = folder.ok("export demo-basin --tag x", "");
+    assert_eq!(selected, folder.ok("export demo-basin plain", ""));
+    let selected = folder.ok("export demo-basin s --tag t1", "");
+    assert!(folder.ok("import copy-basin --start-at 0", &selected).contains("Imported 3 records"));
+}
+
+#[tokio::test]
+async fn an_export_refuses_queries_and_followers_that_cannot_work() {
+    let folder = Folder::new();
+    for (command, why) in [
+        ("export chats --bucket --tag x", "have no headers"),
+        ("export demo-basin --follow", "needs the name of a stream"),
+        ("export demo-basin --tag=", "--tag and --type: query"),
+    ] {
+        let output = folder.run(command, "");
+        assert!(!output.status.success() && stderr(&output).contains(why), "{}", stderr(&output));
+    }
+    let (leat, basin) = folder.open().await;
+    basin
+        .ensure(BasinConfig { stream_cipher: Some(Cipher::Aegis256), ..BasinConfig::event_store() })
+        .await
+        .unwrap();
+    basin.stream("secret").unwrap().ensure(leat::StreamConfigLayer::default()).await.unwrap();
+    leat.close().await;
+    folder.fails("export demo-basin secret --type a", "", "hides its types and tags");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_prints_new_records_at_once_and_ends_on_a_signal() {
+    let (folder, wait) = (Folder::new(), Duration::from_secs(60));
+    let (leat, basin) = folder.open().await;
+    basin.enable_feed(&FeedConfig::default()).await.unwrap();
+    let stream = basin.stream("s").unwrap();
+    stream.append([Record::new("old").with_header("tag", "x")]).await.unwrap();
+    let mut followers = ["s", "$all"].map(|name| {
+        let mut command = crate::support::server::leat();
+        command.args(["export", "demo-basin", name, "--tag", "x", "--follow"]).current_dir(&folder.0);
+        Process::start("leat export", &mut command)
+    });
+    let body =
+        |follower: &mut Process| serde_json::from_str::<Value>(&follower.line(wait)).unwrap()["body"].take();
+    assert_eq!(followers.each_mut().map(body), ["old", "old"]);
+    stream.append([Record::new("other"), Record::new("new").with_header("tag", "x")]).await.unwrap();
+    for follower in &mut followers {
+        assert_eq!(body(follower), "new");
+        follower.signal("TERM");
+        assert!(follower.wait(wait).success());
+        assert!(follower.stderr.text().contains("Exported 2 records of 1 stream"));
+    }
+    leat.close().await;
+}
+
+#[tokio::test]
+async fn inspect_shows_an_event_index_and_only_notes_a_damaged_segment() {
+    let folder = with_events().await;
+    folder.ok("import demo-basin plain", r#"{"body":"1"}"#);
+    for (command, count) in
+        [("inspect demo-basin", 1), ("inspect demo-basin s", 1), ("inspect demo-basin plain", 0)]
+    {
+        assert_eq!(folder.ok(command, "").matches("event index").count(), count, "{command}");
+    }
+    assert!(!folder.ok("inspect --verify", "").contains("segment"));
+    let store = store::open(&folder.url().parse().unwrap(), &S3Options::default()).unwrap();
+    let segment = list_all(&*store, "index/".to_owned()).await.unwrap().remove(0).key;
+    store.put(&segment, "something else".into()).await.unwrap();
+    let verified = folder.ok("inspect --verify", "");
+    assert!(
+        verified.contains(&format!("`{segment}` is damaged")) && verified.contains("no problems"),
+        "{verified}"
+    );
 }

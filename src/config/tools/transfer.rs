@@ -10,6 +10,7 @@ use clap::Args;
 
 use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
+use crate::types::query::{Query, QueryItem};
 use crate::types::{encryption::EncryptionKey, error::Invalid, text::without_bom};
 
 /// Far more than a key with a byte order mark and line ends.
@@ -21,7 +22,10 @@ Examples:
     leat export demo-basin --output orders.jsonl
 
   Print the bodies of one stream:
-    leat export demo-basin order-42 | jq -r .body";
+    leat export demo-basin order-42 | jq -r .body
+
+  Print the events of one order, then new ones as they arrive:
+    leat export demo-basin events --tag order:42 --follow";
 
 pub(super) const IMPORT_EXAMPLES: &str = "\
 Examples:
@@ -58,6 +62,18 @@ pub(crate) struct ExportArgs {
     /// Only streams whose names begin with this text
     #[arg(long, value_name = "TEXT", conflicts_with = "stream")]
     prefix: Option<String>,
+
+    /// Only events with this tag; repeat it to demand several tags
+    #[arg(long = "tag", value_name = "TAG")]
+    tags: Vec<String>,
+
+    /// Only events of this type; repeat it to allow several types
+    #[arg(long = "type", value_name = "TYPE")]
+    types: Vec<String>,
+
+    /// Keep writing new records of one stream or feed, until Ctrl-C or SIGTERM
+    #[arg(long)]
+    follow: bool,
 
     /// File to write; - is stdout
     #[arg(long, value_name = "FILE", default_value = "-")]
@@ -97,6 +113,10 @@ pub(crate) struct Scope {
 pub(crate) struct ExportConfig {
     pub(crate) scope: Scope,
     pub(crate) prefix: Option<StreamNamePart>,
+    /// `None` for all records, including commands.
+    pub(crate) query: Option<Query>,
+    /// Whether the export waits for new records. Its scope then names a stream.
+    pub(crate) follow: bool,
     /// `None` for stdout.
     pub(crate) output: Option<PathBuf>,
 }
@@ -128,7 +148,33 @@ impl ExportArgs {
         let prefix = self.prefix.and_then(|text| {
             StreamNamePart::parse(&text, "--prefix").map_err(|Invalid(why)| checker.problem(why)).ok()
         });
-        let config = ExportConfig { scope: self.scope.check(checker), prefix, output: file(self.output) };
+        let item = QueryItem { types: self.types, tags: self.tags, stream: None };
+        let query = Some(Query::from(item)).filter(|query| !query.is_unrestricted());
+        if let Some(Err(Invalid(why))) = query.as_ref().map(Query::check) {
+            checker.problem(format!("--tag and --type: {why}"));
+        }
+        if query.is_some() && self.scope.bucket {
+            checker.problem("--tag and --type do not work with --bucket, because messages of Durable Streams have no headers".to_owned());
+        }
+        if query.is_some() && self.scope.key_file.is_some() {
+            checker.problem(
+                "--tag and --type do not work with --key-file, because encryption hides headers from queries"
+                    .to_owned(),
+            );
+        }
+        if self.follow && self.scope.stream.is_none() {
+            checker.problem(
+                "--follow needs the name of a stream; to follow all streams, name their feed, such as '$all'"
+                    .to_owned(),
+            );
+        }
+        let config = ExportConfig {
+            scope: self.scope.check(checker),
+            prefix,
+            query,
+            follow: self.follow,
+            output: file(self.output),
+        };
         (Tool::Export(config), self.common)
     }
 }

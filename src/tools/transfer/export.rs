@@ -1,4 +1,4 @@
-//! Exports records, by stream name and sequence number. It only reads.
+//! Exports records, by stream name and sequence number.
 
 use std::{fmt, io::Write, sync::Arc};
 
@@ -6,13 +6,18 @@ use futures::{TryStreamExt, future::ready};
 
 use crate::config::tools::transfer::ExportConfig;
 use crate::engine::ManifestVersion;
-use crate::service::{self, Service, s2::ReadSession};
-use crate::storage::{format::identity::Identity, lost_stream::LostStream};
+use crate::service::durable::{self, DurableRef};
+use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
+use crate::service::{self, RecordSearch, Service};
+use crate::storage::format::{identity::Identity, manifest::Manifest};
+use crate::storage::lost_stream::LostStream;
 use crate::tools::inspect;
 use crate::tools::progress::Progress;
 use crate::tools::transfer::{BoxError, explain, line, printable};
 use crate::tools::walk::{self, Container, Found, FoundStream, Names};
-use crate::types::{display::count, encryption::EncryptionKey, name::StreamName, record::SequencedRecord};
+use crate::types::name::{ContainerName, StreamName};
+use crate::types::record::{BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord};
+use crate::types::{display::count, encryption::EncryptionKey, query::Query};
 
 /// Streams whose first batch is read ahead.
 const STREAMS_AHEAD: usize = 16;
@@ -88,8 +93,14 @@ struct Listed {
 /// A stream whose first records were read.
 struct Begun {
     version: Arc<ManifestVersion>,
-    session: ReadSession,
+    rest: Rest,
     records: Vec<SequencedRecord>,
+}
+
+/// Source of the records after the first ones.
+enum Rest {
+    All(Box<ReadSession>),
+    Matches(RecordSearch),
 }
 
 /// Why records of a stream are missing.
@@ -127,13 +138,13 @@ impl<'a> Export<'a> {
     }
 
     pub(crate) async fn run(&self, out: &mut dyn Write, progress: Progress) -> Result<Summary, BoxError> {
-        let ExportConfig { scope, prefix, .. } = self.config;
+        let ExportConfig { scope, prefix, query, .. } = self.config;
         let names = scope.stream.clone().map(Names::Only).or(prefix.clone().map(Names::WithPrefix));
         let read_ahead = |found| {
-            let (service, key) = (self.service.clone(), scope.key.clone());
+            let (service, key, query) = (self.service.clone(), scope.key.clone(), query.clone());
             walk::spawned(async move {
                 Ok(match found {
-                    Found::Stream(found) => Ok(Listed::load(&service, found, key).await),
+                    Found::Stream(found) => Ok(Listed::load(&service, found, key, query).await),
                     Found::DamagedEntry(key) => Err(key),
                 })
             })
@@ -162,7 +173,11 @@ impl<'a> Export<'a> {
                 }
             };
             let written = match begun {
-                Ok(Some(begun)) => begun.write(&name, out, &mut summary, &progress).await,
+                Ok(Some(begun)) => {
+                    begun
+                        .write(&mut Lines { name: &name, out, summary: &mut summary, progress: &progress })
+                        .await
+                }
                 nothing => nothing.map(drop),
             };
             match written {
@@ -178,6 +193,100 @@ impl<'a> Export<'a> {
         out.flush()?;
         Ok(Summary { feed, ..summary })
     }
+
+    /// Exports one stream, and then its new records until `stop` completes. The output ends with a whole line.
+    pub(crate) async fn follow(
+        &self,
+        name: &StreamName,
+        out: &mut dyn Write,
+        progress: Progress,
+        stop: impl Future,
+    ) -> Result<Summary, BoxError> {
+        let mut summary = Summary::default();
+        let mut lines = Lines { name, out, summary: &mut summary, progress: &progress };
+        let followed = tokio::select! {
+            biased;
+            _ = stop => Ok(()),
+            followed = Box::pin(self.write_all_and_new(&mut lines)) => followed,
+        };
+        match followed {
+            Ok(()) => {}
+            Err(Failure::Stream(why)) => summary.problem(&format!("stream `{name}`: {why}")),
+            Err(Failure::Fatal(error)) => return Err(error),
+        }
+        out.flush()?;
+        Ok(summary)
+    }
+
+    /// Ends without an error only at the end of a Durable Stream that is closed.
+    async fn write_all_and_new(&self, lines: &mut Lines<'_>) -> Result<(), Failure> {
+        let (ExportConfig { scope, query, .. }, identity) =
+            (self.config, self.container.identity(lines.name));
+        let deleted = || Failure::Stream("it was deleted or restored during the export".to_owned());
+        let version = walk::load_stream(self.service.engine(), &identity).await;
+        let version = version.map_err(|error| service::stream_error(&identity.name, error))?;
+        let begun = begin(self.service, &identity, version, scope.key.clone(), query.clone()).await?;
+        let begun = begun.ok_or_else(deleted)?;
+        let (history, mut next) = (begun.version.doc.header.history(), begun.version.doc.log.next_seq_num);
+        begun.write(lines).await?;
+        let mut session = Box::pin(self.open_session(&identity.name, next)).await?;
+        loop {
+            lines.out.flush().map_err(|error| Failure::Fatal(error.into()))?;
+            let Some(event) = session.next().await.transpose()? else { return Ok(()) };
+            let manifest = session.reader().manifest();
+            if manifest.header.history() != history {
+                return Err(deleted());
+            }
+            let (first, mut records) = match event {
+                ReadEvent::Batch(batch) => {
+                    (batch.records.first().map_or(next, |of| of.seq_num), batch.records)
+                }
+                ReadEvent::Heartbeat(_) => (session.reader().next_seq_num(), Vec::new()),
+            };
+            if first > next {
+                return Err(removed(next));
+            }
+            next += records.len() as u64;
+            if let Some(query) = query {
+                let source = manifest.source();
+                records.retain(|of| {
+                    Header::terms(&of.headers, source).is_some_and(|terms| query.matches(&terms))
+                });
+            }
+            lines.write(manifest, &mut records)?;
+            let is_closed = manifest.log.durable.as_ref().is_some_and(|durable| durable.is_closed);
+            if is_closed && next >= manifest.log.next_seq_num {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Begins a read that waits for new records. In a feed, it also collects them.
+    async fn open_session(&self, name: &StreamName, from: u64) -> service::Result<ReadSession> {
+        let (scope, name) = (&self.config.scope, name.clone());
+        let (start, limits) = (ReadStart::SeqNum(from), ReadLimits::default());
+        let request = ReadRequest { start, beyond_tail: BeyondTail::Refuse, limits, wait_secs: None };
+        match scope.container.clone() {
+            ContainerName::Basin(basin) => {
+                let target = StreamRef { key: scope.key.clone(), ..StreamRef::new(basin, name) };
+                self.service.read_session(&target, request).await
+            }
+            ContainerName::Bucket(bucket) => {
+                let opened = self
+                    .service
+                    .details()
+                    .durable_records(
+                        &DurableRef { bucket, name, missing_bucket: durable::MissingBucket::Refuse },
+                        request,
+                    )
+                    .await;
+                opened.map_err(|error| match error {
+                    durable::Error::Other(error) => error,
+                    error => service::Error::Invalid(error.to_string()),
+                })
+            }
+        }
+    }
 }
 
 fn is_usable(service: &Service, version: &ManifestVersion) -> bool {
@@ -187,7 +296,12 @@ fn is_usable(service: &Service, version: &ManifestVersion) -> bool {
 }
 
 impl Listed {
-    async fn load(service: &Service, found: FoundStream, key: Option<EncryptionKey>) -> Self {
+    async fn load(
+        service: &Service,
+        found: FoundStream,
+        key: Option<EncryptionKey>,
+        query: Option<Query>,
+    ) -> Self {
         let FoundStream { identity, entries, version } = found;
         let (has_manifest, mut lost) = (!matches!(version, Ok(None)), None);
         let begun = async {
@@ -195,7 +309,7 @@ impl Listed {
             let (store, current) = (&**service.engine().store(), version.as_ref().map(|of| &of.doc));
             let found = LostStream::find_among(store, &identity, &entries, current).await;
             lost = found.map_err(service::Error::from)?;
-            begin(service, &identity, version, key).await
+            begin(service, &identity, version, key, query).await
         }
         .await;
         Self { name: identity.name, has_manifest, lost, begun }
@@ -208,45 +322,82 @@ async fn begin(
     identity: &Identity,
     version: Option<Arc<ManifestVersion>>,
     key: Option<EncryptionKey>,
+    query: Option<Query>,
 ) -> Result<Option<Begun>, Failure> {
     let Some(version) = version.filter(|version| is_usable(service, version)) else { return Ok(None) };
-    let mut session =
-        crate::service::read_version(service.engine().stream(identity), version.clone(), 0, key.as_ref())?;
-    let records = session.first_batch().await?.records;
-    // Streams that wait for their turn must not use up the memory budget of the current one.
-    drop(session.take_held());
-    Ok(Some(Begun { version, session, records }))
+    let stream = service.engine().stream(identity);
+    let (records, rest) = match query {
+        Some(_) if version.doc.cipher.is_some() => {
+            let why = "it is encrypted, which hides its types and tags: export it without --tag and --type";
+            return Err(Failure::Stream(why.to_owned()));
+        }
+        Some(query) => {
+            let mut search = RecordSearch::new(stream, version.clone(), query);
+            (search.next_batch().await?, Rest::Matches(search))
+        }
+        None => {
+            let mut session = Box::new(service::read_version(stream, version.clone(), 0, key.as_ref())?);
+            let records = session.first_batch().await?.records;
+            // Streams that wait for their turn must not use up the memory budget of the current one.
+            drop(session.take_held());
+            (records, Rest::All(session))
+        }
+    };
+    Ok(Some(Begun { version, rest, records }))
 }
 
 impl Begun {
-    async fn write(
-        mut self,
-        name: &StreamName,
-        out: &mut dyn Write,
-        summary: &mut Summary,
-        progress: &Progress,
-    ) -> Result<(), Failure> {
+    async fn write(mut self, lines: &mut Lines<'_>) -> Result<(), Failure> {
         let log = &self.version.doc.log;
-        let content_type = log.durable.as_ref().map(|durable| &durable.content_type);
-        summary.streams += 1;
-        summary.snapshots +=
+        lines.summary.streams += 1;
+        lines.summary.snapshots +=
             u64::from(log.durable.as_ref().is_some_and(|durable| durable.snapshot_ref.is_some()));
-        let (mut lines, mut gap) = (Vec::new(), None);
+        let mut gap = None;
         while let Some(next) = self.records.last().map(|last| last.seq_num + 1) {
-            lines.clear();
-            self.records.iter_mut().for_each(|record| line::cancel_lost_trim(record, log.last_trim()));
-            self.records.iter().for_each(|record| line::write(&mut lines, name, content_type, record));
-            out.write_all(&lines).map_err(|error| Failure::Fatal(error.into()))?;
-            summary.records += self.records.len() as u64;
-            progress.add(self.records.len() as u64);
-            progress.add_bytes(lines.len() as u64);
-            self.records = self.session.first_batch().await?.records;
-            if self.records.first().map_or(log.next_seq_num, |first| first.seq_num) > next {
-                gap.get_or_insert(next);
+            lines.write(&self.version.doc, &mut self.records)?;
+            match &mut self.rest {
+                Rest::Matches(search) => self.records = search.next_batch().await?,
+                Rest::All(session) => {
+                    self.records = session.first_batch().await?.records;
+                    if self.records.first().map_or(log.next_seq_num, |first| first.seq_num) > next {
+                        gap.get_or_insert(next);
+                    }
+                }
             }
         }
-        let removed =
-            |at| format!("records from `seq_num` {at} on were trimmed or expired during the export");
-        gap.map_or(Ok(()), |at| Err(Failure::Stream(removed(at))))
+        if let Rest::Matches(search) = &self.rest {
+            gap = search.gap;
+        }
+        gap.map_or(Ok(()), |at| Err(removed(at)))
+    }
+}
+
+fn removed(at: u64) -> Failure {
+    Failure::Stream(format!("records from `seq_num` {at} on were trimmed or expired during the export"))
+}
+
+/// Writes and counts the lines of one stream.
+struct Lines<'a> {
+    name: &'a StreamName,
+    out: &'a mut dyn Write,
+    summary: &'a mut Summary,
+    progress: &'a Progress,
+}
+
+impl Lines<'_> {
+    fn write(
+        &mut self,
+        Manifest { log, .. }: &Manifest,
+        records: &mut [SequencedRecord],
+    ) -> Result<(), Failure> {
+        let (content_type, mut text) =
+            (log.durable.as_ref().map(|durable| &durable.content_type), Vec::new());
+        records.iter_mut().for_each(|record| line::cancel_lost_trim(record, log.last_trim()));
+        records.iter().for_each(|record| line::write(&mut text, self.name, content_type, record));
+        self.out.write_all(&text).map_err(|error| Failure::Fatal(error.into()))?;
+        self.summary.records += records.len() as u64;
+        self.progress.add(records.len() as u64);
+        self.progress.add_bytes(text.len() as u64);
+        Ok(())
     }
 }

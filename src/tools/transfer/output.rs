@@ -14,7 +14,7 @@ const OPEN_FILES: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]
 #[derive(Debug)]
 pub(crate) struct Output {
     pub(crate) file: File,
-    /// `None` for a device or pipe, which is written directly.
+    /// `None` if the file is written directly, like a device or pipe.
     paths: Option<Paths>,
 }
 
@@ -32,7 +32,7 @@ impl Output {
             || path.as_os_str().as_encoded_bytes().ends_with(b"/")
             || OPEN_FILES.iter().any(|open| path.starts_with(open))
         {
-            return Ok(Self { file: File::create(path)?, paths: None });
+            return Self::in_place(path);
         }
         let complete = real_path(path);
         let partial = complete.with_added_extension("partial");
@@ -42,6 +42,11 @@ impl Output {
         let file = File::options().write(true).create_new(true).mode(mode).open(&partial)?;
         earlier.iter().try_for_each(|earlier| file.set_permissions(earlier.permissions()))?;
         Ok(Self { file, paths: Some(Paths { partial, complete }) })
+    }
+
+    /// Replaces the content of a file at once, so that others can read it while it grows.
+    pub(crate) fn in_place(path: &Path) -> io::Result<Self> {
+        Ok(Self { file: File::create(path)?, paths: None })
     }
 
     /// The file with the records until the export is finished.
