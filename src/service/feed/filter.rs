@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::engine::{self, Batch, Reader};
 use crate::types::feed::{FeedEvent, FeedFilter};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::query::Query;
 use crate::types::record::{Header, ReadLimits, SequencedRecord};
 use crate::types::time::Deadline;
 
@@ -76,7 +77,7 @@ impl Selection {
     }
 
     /// Whether a query can only match events of the selected streams.
-    pub(crate) fn includes_streams_of(&self, query: &crate::types::query::Query) -> bool {
+    pub(crate) fn includes_streams_of(&self, query: &Query) -> bool {
         let is_selected = |stream: &String| stream.starts_with(&self.filter.prefix);
         !query.items().is_empty()
             && query.items().iter().all(|item| item.stream.as_ref().is_some_and(is_selected))

@@ -88,6 +88,13 @@ async fn a_feed_takes_queries_within_the_prefix_of_a_token() {
         assert_eq!(streams(&own, "tag=x&stream=s&prefix=").await, ["s", "s"]);
         root.put("/streams/$all/index").send().await.is(200);
     }
+    // The end of a page must not show whether a tag of another stream exists.
+    add(&root, "placed", &["secret"]).await;
+    add(&root, "placed", &["other"]).await;
+    let guess = async |tag: &str| {
+        own.get(&format!("/streams/$all/events?prefix=&limit=1&tag={tag}")).send().await.is(200).json()
+    };
+    assert_eq!(guess("secret").await, guess("unknown").await);
     let named = token(&root, "named", "", &["read"]).await;
     assert_eq!(streams(&named, "type=paid").await.len(), 2);
     root.post("/streams/$all/events").json(&json!({"events": [event("a", &[])]})).send().await.is(403);
