@@ -652,6 +652,10 @@ paths:
           in: query
           description: Only events before this position
           schema: { $ref: '#/components/schemas/OptionalPosition' }
+        - name: history
+          in: query
+          description: The `history` of an earlier page. The read gets 422 if the stream has another one
+          schema: { type: string }
         - name: backwards
           in: query
           description: Newest first. `1` is true as well

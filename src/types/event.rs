@@ -280,6 +280,8 @@ pub struct EventRead {
     pub after: Option<u64>,
     /// Only events before this position.
     pub before: Option<u64>,
+    /// The read fails unless the stream has this history, in which its bounds were read.
+    pub history: Option<History>,
     /// Their order.
     pub direction: Direction,
     /// The read may miss events that other processes have appended within this time. It then needs no request to find the end.
@@ -297,6 +299,12 @@ impl EventRead {
     #[must_use]
     pub fn before(self, before: impl Into<Option<u64>>) -> Self {
         Self { before: before.into(), ..self }
+    }
+
+    /// Demands that the stream still has this history.
+    #[must_use]
+    pub fn in_history(self, history: impl Into<Option<History>>) -> Self {
+        Self { history: history.into(), ..self }
     }
 
     /// Reads the newest events first.

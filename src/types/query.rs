@@ -88,7 +88,11 @@ impl QueryItem {
     pub(crate) fn matches(&self, terms: &Terms<'_>) -> bool {
         self.tags.iter().all(|tag| terms.tags.contains(&tag.as_bytes()))
             && (self.types.is_empty() || self.types.iter().any(|of| terms.event_type == Some(of.as_bytes())))
-            && self.stream.as_ref().is_none_or(|stream| terms.stream == Some(stream.as_bytes()))
+            && self.has_stream_of(terms)
+    }
+
+    fn has_stream_of(&self, terms: &Terms<'_>) -> bool {
+        self.stream.as_ref().is_none_or(|stream| terms.stream == Some(stream.as_bytes()))
     }
 }
 
@@ -155,9 +159,11 @@ impl Query {
         Ok(())
     }
 
-    /// A record that stands for lost ones matches every query, because they may have.
+    /// A record that stands for lost ones matches every query, because they may have. In a feed, their stream still counts.
     pub(crate) fn matches(&self, terms: &Terms<'_>) -> bool {
-        terms.is_lost || self.0.is_empty() || self.0.iter().any(|item| item.matches(terms))
+        let may_have_matched =
+            |item: &QueryItem| terms.is_lost && (terms.stream.is_none() || item.has_stream_of(terms));
+        self.0.is_empty() || self.0.iter().any(|item| item.matches(terms) || may_have_matched(item))
     }
 }
 
@@ -248,6 +254,8 @@ impl Pattern<'_> {
 pub(crate) struct Guard {
     /// Id of the index on which the search ran.
     pub(crate) index: ObjectId,
+    /// Position of the first event that the query must not match.
+    pub(crate) searched_from: u64,
     /// Position of the first record that the search has not seen.
     pub(crate) searched_to: u64,
     pub(crate) query: Option<Query>,
@@ -281,6 +289,11 @@ mod tests {
         assert!(Query::tag("x").matches(&terms(&[("leat-lost", "true")], Source::Stream).unwrap()));
         assert!(Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Feed).unwrap()));
         assert!(!Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Stream).unwrap()));
+        let copy =
+            terms(&[("leat-type", "record"), ("leat-stream", "a"), ("leat-lost", "true")], Source::Feed)
+                .unwrap();
+        let matches = |stream| Query::from(QueryItem::tag("x").with_stream(stream)).matches(&copy);
+        assert!(matches("a") && !matches("b"));
     }
 
     #[test]

@@ -659,8 +659,8 @@
   test: *events
   edits:
     - file: src/engine/append/guards.rs
-      old: '(self.from..=self.tail).contains(searched_to)'
-      new: '*searched_to <= self.tail'
+      old: '(self.from..=self.held.end).contains(searched_to)'
+      new: '*searched_to <= self.held.end'
 
 - name: refusal-from-known-version
   invariant: I-36

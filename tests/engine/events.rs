@@ -244,6 +244,52 @@ async fn a_search_has_damaged_and_missing_segments_built_again() {
     }
 }
 
+/// The segment that the sweeper builds lacks the match, so nothing tells the writer that its version is old.
+#[apply(simulated_test!)]
+async fn a_condition_does_not_pass_over_events_that_were_removed_after_its_version() {
+    let cluster = small();
+    let (writer, other) = (cluster.process_with_basin().await, cluster.process());
+    for n in 0..8 {
+        let record = Record::new("x".repeat(2_000)).with_header("tag", format!("n{n}"));
+        other.append_input("s", batch(vec![record])).await.expect("appended");
+    }
+    fill(&writer, 8..9).await;
+    let trim = Record::new(4u64.to_be_bytes().to_vec()).with_header("", "trim");
+    other.append_input("s", batch(vec![trim])).await.expect("appended");
+    cluster.clock.advance_ms(HOUR / 2);
+    other.sweep().await.expect("swept");
+    let condition = Some(Condition::no_match(Query::tag("n1")));
+    let outcome = writer.service.events().append(&target("s"), vec![event("n1")], condition).await;
+    assert_eq!(outcome.expect("decided"), Err(Declined::EventsGone { oldest: 4 }));
+}
+
+#[apply(simulated_test!)]
+async fn large_records_are_indexed_in_smaller_steps() {
+    let process = Cluster::timed().process_with_basin().await;
+    for _ in 0..64 {
+        process.append_input("s", batch(vec![Record::new(vec![0; 40_000]); 16])).await.expect("appended");
+    }
+    assert!(process.service.events().index(&target("s")).await.expect("indexed").is_complete);
+    assert_eq!(segments(&process).await.len(), 4 + 1);
+}
+
+#[apply(simulated_test!)]
+async fn a_read_in_the_history_of_a_deleted_stream_fails() {
+    let process = Cluster::timed().process_with_basin().await;
+    fill(&process, 0..1).await;
+    let mut reader = process.service.events().read(&target("s"), EventRead::default()).await.expect("opened");
+    let resumed = EventRead::default().in_history(reader.next_page(1).await.expect("readable").history);
+    assert_eq!(positions(&process, resumed.clone()).await, [0]);
+    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    assert!(read(&process, "s", resumed.clone(), 1).await.is_err());
+    fill(&process, 0..1).await;
+    assert!(
+        read(&process, "s", resumed, 1)
+            .await
+            .is_err_and(|error| error.to_string().contains("another `history`"))
+    );
+}
+
 #[apply(simulated_test!)]
 async fn of_equal_appends_in_one_commit_one_is_stored_and_the_others_learn_why_not() {
     let process = Cluster::timed().process_with_basin().await;

@@ -3,11 +3,14 @@
 //! Direct, combined and creating commits all decide by [`admit`]. A new condition that needs more than the manifest loads it in
 //! [`Facts::load`].
 
+use std::time::Duration;
+
 use crate::engine::Shared;
 use crate::engine::append::admission::{Admission, Admitted};
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::guards::NewestEvents;
 use crate::engine::append::producers::log_with_producers;
+use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::read::runs::{RunLoader, Runs};
 use crate::engine::versions::Versions;
@@ -15,7 +18,7 @@ use crate::storage::format::manifest::{LogState, Manifest};
 use crate::types::event::Direction;
 use crate::types::query::Terms;
 use crate::types::record::{AppendAck, Header, Rejection};
-use crate::types::time::UNCERTAIN_MS_MAX;
+use crate::types::time::{Deadline, UNCERTAIN_MS_MAX};
 
 /// Loads of a few MiB each, with which a commit reads the records since the searches of its batches.
 const NEWEST_LOADS_MAX: usize = 4;
@@ -49,10 +52,13 @@ impl Facts {
 /// Loads the records from a position on, newest first. It stops early if they are too many or cannot be loaded: the batches that
 /// need them are then searched again, and all others are not affected.
 async fn load_newest(shared: &Shared, manifest: &Manifest, from: u64) -> Vec<Runs> {
-    let loader = RunLoader { shared, manifest, direction: Direction::Backwards, missing: None };
+    // The other batches of the stream wait meanwhile, and may hold the memory.
+    let loader =
+        RunLoader { memory_wait: Duration::ZERO, ..RunLoader::new(shared, manifest, Direction::Backwards) };
+    let deadline = Deadline::after(shared.options.write_timeout / 4);
     let (mut rest, mut all) = (from.max(manifest.first_held())..manifest.log.next_seq_num, Vec::new());
     while !rest.is_empty() && all.len() < NEWEST_LOADS_MAX {
-        let Ok(loaded) = loader.load(std::slice::from_ref(&rest)).await else { break };
+        let Ok(loaded) = in_time(deadline, loader.load(std::slice::from_ref(&rest))).await else { break };
         rest.end = loaded.runs.last().map_or(rest.start, |oldest| oldest.positions.start);
         all.push(loaded);
     }
@@ -64,7 +70,7 @@ fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> N
     let (index, tail) = (base.header.event_index().map(|index| index.id), base.log.next_seq_num);
     let runs = || newest.iter().flat_map(|loaded| &loaded.runs);
     let from = runs().last().map_or(tail, |oldest| oldest.positions.start.max(wanted_from));
-    let mut events = NewestEvents::new(index, from, tail);
+    let mut events = NewestEvents::new(index, from, base.first_held()..tail);
     let added = runs().rev().try_for_each(|run| {
         run.for_each(base, &(from..tail), |position, record| {
             Terms::parse(record.headers(), base.source())
@@ -72,7 +78,7 @@ fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> N
                 .for_each(|terms| events.push(position, terms));
         })
     });
-    if added.is_ok() { events } else { NewestEvents::new(index, tail, tail) }
+    if added.is_ok() { events } else { NewestEvents::new(index, tail, base.first_held()..tail) }
 }
 
 /// Decides which batches this version of the stream accepts.

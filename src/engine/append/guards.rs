@@ -1,6 +1,7 @@
 //! Checks the guards of batches against the events that their searches have not seen (*pure*).
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use crate::types::id::ObjectId;
 use crate::types::query::{Guard, QueryItem, Terms};
@@ -12,8 +13,8 @@ pub(super) struct NewestEvents<'a> {
     index: Option<ObjectId>,
     /// All events from this position on are here.
     from: u64,
-    /// Tail of the version.
-    tail: u64,
+    /// Positions that the version holds.
+    held: Range<u64>,
     events: Vec<(u64, Terms<'a>)>,
     /// Indexes into `events`.
     by_tag: HashMap<&'a [u8], Vec<usize>>,
@@ -23,11 +24,11 @@ pub(super) struct NewestEvents<'a> {
 }
 
 impl<'a> NewestEvents<'a> {
-    pub(super) fn new(index: Option<ObjectId>, from: u64, tail: u64) -> Self {
+    pub(super) fn new(index: Option<ObjectId>, from: u64, held: Range<u64>) -> Self {
         Self {
             index,
             from,
-            tail,
+            held,
             events: Vec::new(),
             by_tag: HashMap::new(),
             ids: HashMap::new(),
@@ -44,7 +45,7 @@ impl<'a> NewestEvents<'a> {
     }
 
     /// Whether it is certain that no event since the search of a guard matches it or has its id (I-36).
-    pub(super) fn permit(&self, Guard { index, searched_to, query, id }: &Guard) -> bool {
+    pub(super) fn permit(&self, Guard { index, searched_from, searched_to, query, id }: &Guard) -> bool {
         let is_new = |position: &u64| position >= searched_to;
         let has_match = |item: &QueryItem| {
             let matches = |(position, terms): &(u64, Terms<'_>)| is_new(position) && item.matches(terms);
@@ -64,8 +65,11 @@ impl<'a> NewestEvents<'a> {
             items => self.last_lost.as_ref().is_some_and(is_new) || items.iter().any(has_match),
         });
         let is_repeat = id.as_ref().is_some_and(|id| self.ids.get(id.as_bytes()).is_some_and(is_new));
+        // A search in an older version may have used segments that were built after its first records had been removed.
+        let has_range = query.is_none() || *searched_from >= self.held.start;
         self.index == Some(*index)
-            && (self.from..=self.tail).contains(searched_to)
+            && (self.from..=self.held.end).contains(searched_to)
+            && has_range
             && !is_matched
             && !is_repeat
     }

@@ -21,6 +21,9 @@ use crate::types::event::Direction;
 use crate::types::query::Terms;
 use crate::types::time::Deadline;
 
+/// Size of the records that one step reads, unless 256 of them are larger.
+const STEP_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
 /// Builds segments of a committed version (I-33).
 pub(crate) struct Builder<'a> {
     segments: Segments<'a>,
@@ -100,8 +103,8 @@ impl<'a> Builder<'a> {
                 return Err(Stopped::OutOfTime);
             }
             let mut entries = Entries::new(span);
-            let added = match span.level > index.whole_level {
-                true => self.add_shards(id, &mut entries).await,
+            let added = match span.level > index.whole_level || self.is_heavy(span) {
+                true => self.add_built_children(id, &mut entries).await,
                 false => self.add_children(span, &mut entries).await,
             };
             if let Err(Stopped::Unreadable) = added {
@@ -122,6 +125,14 @@ impl<'a> Builder<'a> {
         .boxed()
     }
 
+    /// Whether reading the records of a span probably takes too long for one step. Its children then get segments first.
+    fn is_heavy(&self, span: Span) -> bool {
+        let manifest = self.segments.manifest;
+        let record_bytes =
+            manifest.metered_bytes() / (manifest.log.next_seq_num - manifest.first_held()).max(1);
+        span.level > 0 && record_bytes.saturating_mul(span.end - span.start) > STEP_BYTES_MAX
+    }
+
     /// The children of a span that have records.
     fn held_children(&self, span: Span) -> impl Iterator<Item = Span> + use<> {
         let first_held = self.segments.manifest.first_held();
@@ -131,8 +142,14 @@ impl<'a> Builder<'a> {
     /// Loads those of these segments that probably exist.
     async fn load(&mut self, ids: &[SegmentId]) -> Result<Vec<Option<Arc<Segment>>>> {
         let (segments, this) = (self.segments, &*self);
+        // A listing may lack the small segments of an interrupted build.
+        let is_unlisted = |span: Span| {
+            span.level < segments.index.whole_level
+                && this.is_heavy(segments.index.span(span.level + 1, span.start))
+        };
         let load = |id: &SegmentId| {
-            let (id, may_exist) = (*id, id.span.end <= this.built_to || this.existing.contains(*id));
+            let (id, may_exist) =
+                (*id, id.span.end <= this.built_to || this.existing.contains(*id) || is_unlisted(id.span));
             async move { if may_exist { segments.load_again(id).await } else { Ok(None) } }
         };
         let loaded = try_join_all(ids.iter().map(load)).await?;
@@ -143,8 +160,8 @@ impl<'a> Builder<'a> {
         Ok(loaded)
     }
 
-    /// Adds the four segments of the level below that have the terms of a shard. Builds those that are missing.
-    async fn add_shards(&mut self, id: SegmentId, entries: &mut Entries) -> Step<()> {
+    /// Adds the four segments of the level below that have the terms of a segment. Builds those that are missing.
+    async fn add_built_children(&mut self, id: SegmentId, entries: &mut Entries) -> Step<()> {
         let ids: Vec<_> =
             self.held_children(id.span).map(|span| SegmentId { span, shard: id.shard / 4 }).collect();
         let (mut children, mut outcome) = (Vec::new(), Ok(()));
@@ -184,7 +201,7 @@ impl<'a> Builder<'a> {
     /// Adds all records of a range that the version holds, also expired ones: a longer retention would bring them back.
     async fn add_records(&mut self, range: Range<u64>, entries: &mut Entries) -> Step<()> {
         let Segments { shared, manifest, .. } = self.segments;
-        let loader = RunLoader { shared, manifest, direction: Direction::Forwards, missing: None };
+        let loader = RunLoader::new(shared, manifest, Direction::Forwards);
         let mut rest = range.start.max(manifest.first_held())..range.end;
         while !rest.is_empty() {
             let loaded = match loader.load(std::slice::from_ref(&rest)).await {

@@ -1,6 +1,5 @@
 //! Builds segments in the background: those that a commit completes or a search misses.
 
-use std::collections::HashSet;
 use std::collections::hash_map::{Entry, HashMap};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -23,11 +22,15 @@ use crate::types::error::describe;
 use crate::types::id::ObjectId;
 use crate::types::time::Deadline;
 
+/// Pause after a failed build, for example beside a damaged chunk or on a read-only store.
+const FAILURE_PAUSE_MS: u64 = 5 * 60 * 1_000;
+
 /// The indexes for which this process is building segments, by their ids. Each has one task of either kind at most.
 #[derive(Debug, Default)]
 pub(crate) struct Indexer {
     newest: Mutex<HashMap<ObjectId, Backlog>>,
-    completing: Mutex<HashSet<ObjectId>>,
+    /// Each with the time from which on another task may begin.
+    completing: Mutex<HashMap<ObjectId, u64>>,
 }
 
 /// Committed records that have no segments yet.
@@ -72,13 +75,16 @@ impl Indexer {
     /// and the sweeper continue.
     pub(super) fn complete(shared: &Arc<Shared>, version: &Arc<ManifestVersion>, from: u64) {
         let Some(index) = version.doc.header.event_index() else { return };
-        if !shared.indexer.completing.lock().insert(index.id) {
-            return;
-        }
+        let (mut completing, now_ms) = (shared.indexer.completing.lock(), shared.clock.local_ms());
+        completing.retain(|_, next_ms| *next_ms > now_ms);
+        let Entry::Vacant(idle) = completing.entry(index.id) else { return };
+        idle.insert(u64::MAX);
+        drop(completing);
         let (own, version) = (shared.clone(), version.clone());
         shared.tasks.spawn(async move {
-            run(&own, complete(&own, &version.doc, from)).await;
-            own.indexer.completing.lock().remove(&index.id);
+            let has_failed = run(&own, complete(&own, &version.doc, from)).await.is_none();
+            let next_ms = if has_failed { own.clock.local_ms() + FAILURE_PAUSE_MS } else { 0 };
+            own.indexer.completing.lock().insert(index.id, next_ms);
         });
     }
 }
@@ -131,13 +137,15 @@ async fn complete(shared: &Arc<Shared>, manifest: &Manifest, from: u64) -> Resul
     Builder::new(segments, segments.list_from(first).await?, age, deadline).build_from(first.start).await
 }
 
-/// Runs a build with a time limit. Whatever becomes of it, also a panic, its task goes on.
-async fn run(shared: &Shared, build: impl Future<Output = Result<bool>>) {
+/// Runs a build with a time limit. Returns `None` if it fails. Even after a panic, its task goes on.
+async fn run(shared: &Shared, build: impl Future<Output = Result<bool>>) -> Option<bool> {
     let build = in_time(Deadline::after(shared.options.write_timeout * 2), build);
-    if let Ok(Err(error)) = AssertUnwindSafe(build).catch_unwind().await {
+    let built = AssertUnwindSafe(build).catch_unwind().await.ok()?;
+    if let Err(error) = &built {
         tracing::warn!(
-            error = describe(&error),
+            error = describe(error),
             "building a segment of an event index failed; searches read its records"
         );
     }
+    built.ok()
 }

@@ -27,9 +27,11 @@ use crate::types::query::{Pattern, QueryItem, Terms};
 use crate::types::record::{Header, SequencedRecord};
 use crate::types::time::Deadline;
 
-/// Spans that are looked up at the same time, and items of a query in each.
+/// Spans that one step looks up at the same time. They are fewer if the terms would need more than `LOOKUPS_PER_STEP` segments.
 const SPANS_AT_ONCE: usize = 16;
-const ITEMS_AT_ONCE: usize = 4;
+const LOOKUPS_PER_STEP: usize = 128;
+/// Items of a query, and types of an item, that are looked up in one span at the same time.
+const TERMS_AT_ONCE: usize = 8;
 /// Steps of one search. Each loads some segments and a few MiB of records.
 const STEPS_MAX: u32 = 32;
 /// Time after which a search that has made progress begins no further step.
@@ -237,7 +239,9 @@ impl Search<'_> {
             Candidates::In { span, .. } => Some(candidates_in(segments, span, hashes).await),
             _ => None,
         };
-        let outcomes = join_all(parts.iter().take(SPANS_AT_ONCE).map(look_up)).await;
+        let terms: usize = hashes.iter().map(|item| item.all.len() + item.any.len()).sum();
+        let spans = (LOOKUPS_PER_STEP / terms.max(1)).clamp(1, SPANS_AT_ONCE);
+        let outcomes = join_all(parts.iter().take(spans).map(look_up)).await;
         let first: Vec<_> = parts.drain(..outcomes.len()).collect();
         let (mut known, mut failure) = (Vec::new(), None);
         for (part, outcome) in first.into_iter().zip(outcomes) {
@@ -301,7 +305,7 @@ impl Search<'_> {
         }
         let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { return Ok(()) };
         let (shared, manifest, within) = (&**self.shared, &self.version.doc, first.start..last.end);
-        let loaded = RunLoader { shared, manifest, direction: self.direction, missing: self.missing }
+        let loaded = RunLoader { missing: self.missing, ..RunLoader::new(shared, manifest, self.direction) }
             .load(&wanted)
             .await?;
         for run in &loaded.runs {
@@ -385,11 +389,11 @@ async fn candidates_in(
             }
             common = Some(found);
         }
-        let mut united = RoaringBitmap::new();
-        for hash in any {
-            let found;
-            (found, always) = positions(*hash).await?;
-            united |= found;
+        let (mut united, lookups) =
+            (RoaringBitmap::new(), any.iter().copied().map(positions).collect::<Vec<_>>());
+        let mut lookups = stream::iter(lookups).buffer_unordered(TERMS_AT_ONCE);
+        while let Some((found, of_segment)) = lookups.try_next().await? {
+            (united, always) = (united | found, of_segment);
         }
         Ok::<_, NotLoaded>(
             match common {
@@ -404,7 +408,7 @@ async fn candidates_in(
     }
     let lookups: Vec<_> = items.iter().map(of_item).collect();
     stream::iter(lookups)
-        .buffer_unordered(ITEMS_AT_ONCE)
+        .buffer_unordered(TERMS_AT_ONCE)
         .try_fold(RoaringBitmap::new(), async |all, more| Ok(all | more))
         .await
 }

@@ -77,7 +77,7 @@ async fn add_records(
     Segments { shared, manifest, index }: Segments<'_>,
     sums: &mut BTreeMap<SegmentId, Sum>,
 ) -> Result<()> {
-    let loader = RunLoader { shared, manifest, direction: Direction::Forwards, missing: None };
+    let loader = RunLoader::new(shared, manifest, Direction::Forwards);
     let mut rest = manifest.first_held()..sums.keys().map(|id| id.span.end).max().unwrap_or(0);
     let mut spans: Vec<Span> = Vec::new();
     while !rest.is_empty() {

@@ -3,6 +3,7 @@
 //! Trimmed and expired records count as long as the version holds them.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -84,6 +85,8 @@ pub(crate) struct RunLoader<'a> {
     pub(crate) direction: Direction,
     /// Object that was already missing before the manifest was loaded again.
     pub(crate) missing: Option<ObjectId>,
+    /// Longest wait for memory.
+    pub(crate) memory_wait: Duration,
 }
 
 /// Blocks of one chunk that one request loads, in the order of the chunk.
@@ -113,7 +116,11 @@ fn until_error<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<(Vec<T
     Ok((values, true))
 }
 
-impl RunLoader<'_> {
+impl<'a> RunLoader<'a> {
+    pub(crate) fn new(shared: &'a Shared, manifest: &'a Manifest, direction: Direction) -> Self {
+        Self { shared, manifest, direction, missing: None, memory_wait: shared.options.write_timeout / 2 }
+    }
+
     /// Loads at least one run, and a few MiB at most. No wanted position before the last run is left out. `wanted` must ascend, and
     /// be held by the version.
     pub(crate) async fn load(&self, wanted: &[Range<u64>]) -> Result<Runs> {
@@ -245,7 +252,7 @@ impl RunLoader<'_> {
         };
         let bytes =
             usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX)).unwrap_or(usize::MAX);
-        let (memory, longest) = (self.shared.options.memory.share(), self.shared.options.write_timeout / 2);
+        let (memory, longest) = (self.shared.options.memory.share(), self.memory_wait);
         let held = match memory.try_take(bytes) {
             Some(held) => Ok(held),
             None => memory.take_within(bytes, longest).await,

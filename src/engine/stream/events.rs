@@ -198,6 +198,7 @@ impl Check<'_> {
             Some(Some(position)) => declined(Declined::ConditionFailed { position }),
             Some(None) | None => Ok(Checked::Passed(Some(Guard {
                 index: index.id,
+                searched_from: from,
                 searched_to: tail,
                 query: query.cloned(),
                 id: id.map(str::to_owned),

@@ -7,7 +7,7 @@ use crate::engine::{self, Limit, Page, Reader};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::FeedReading;
 use crate::service::s2::{Events, StreamRef};
-use crate::types::event::{Direction, EventPage, EventRead, History, StoredEvent};
+use crate::types::event::{Direction, EventPage, EventRead, StoredEvent};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::query::{Pattern, Query, Source};
 use crate::types::record::{Header, ReadLimits, SequencedRecord};
@@ -40,13 +40,12 @@ pub struct EventReader {
     read: EventRead,
     /// `None` until the stream exists.
     opened: Option<Opened>,
-    history: Option<History>,
     page_bytes_max: u64,
 }
 
 impl EventReader {
     pub(super) fn new(events: Events, target: StreamRef, read: EventRead, opened: Option<Opened>) -> Self {
-        Self { events, target, read, opened, history: None, page_bytes_max: BATCH_METERED_BYTES_MAX }
+        Self { events, target, read, opened, page_bytes_max: BATCH_METERED_BYTES_MAX }
     }
 
     /// Makes pages smaller than 1 MiB of metered bytes, unless their first event alone is larger.
@@ -62,15 +61,17 @@ impl EventReader {
     /// The next page, with at most `limit` and at most 1,000 events. It takes about a second at most, so it may have fewer
     /// although more follow. At the end it is empty, until [`wait`](Self::wait) has found new events.
     pub async fn next_page(&mut self, limit: usize) -> Result<EventPage> {
-        let Self { target, read, opened, history, .. } = self;
-        let Some(opened) = opened else { return Ok(EventPage { next: read.after, ..EventPage::default() }) };
+        let Self { target, read, opened, .. } = self;
+        let Some(opened) = opened else {
+            let empty = EventPage { next: read.after, ..EventPage::default() };
+            return if read.history.is_none() { Ok(empty) } else { Err(other_history(target)) };
+        };
         let limit = Limit { count: limit.min(BATCH_RECORDS_MAX), bytes: self.page_bytes_max };
         let range = read.after.map_or(0, |after| after.saturating_add(1))..read.before.unwrap_or(u64::MAX);
         let (Page { records, rest, oldest }, is_behind) = opened.search(read, &range, limit).await?;
         let manifest = opened.reader.manifest();
-        if *history.get_or_insert(manifest.header.history()) != manifest.header.history() {
-            let why = "was restored or recovered, so its positions may have other events: read it again";
-            return Err(Error::Invalid(format!("stream `{}` {why}", target.name)));
+        if *read.history.get_or_insert(manifest.header.history()) != manifest.header.history() {
+            return Err(other_history(target));
         }
         let end = range.end.min(manifest.log.next_seq_num);
         let (head, next) = match read.direction {
@@ -91,7 +92,7 @@ impl EventReader {
             next,
             has_more: !rest.is_empty() || is_behind,
             oldest,
-            history: *history,
+            history: read.history,
         })
     }
 
@@ -195,4 +196,11 @@ impl Opened {
         }
         Ok(page)
     }
+}
+
+fn other_history(target: &StreamRef) -> Error {
+    Error::Invalid(format!(
+        "stream `{}` has another `history`, because it was deleted, restored or recovered: read it again from the start",
+        target.name
+    ))
 }

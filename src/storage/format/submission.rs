@@ -63,6 +63,8 @@ struct GuardProto {
     query: Option<String>,
     #[prost(string, optional, tag = "4")]
     id: Option<String>,
+    #[prost(uint64, tag = "5")]
+    searched_from: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -169,9 +171,10 @@ fn to_incarnation(bytes: &Bytes) -> Result<Incarnation, Damaged> {
 }
 
 impl From<&Guard> for GuardProto {
-    fn from(Guard { index, searched_to, query, id }: &Guard) -> Self {
+    fn from(Guard { index, searched_from, searched_to, query, id }: &Guard) -> Self {
         Self {
             index: Bytes::copy_from_slice(index.as_bytes()),
+            searched_from: *searched_from,
             searched_to: *searched_to,
             query: query.as_ref().map(|query| serde_json::to_string(query).expect("a query is JSON")),
             id: id.clone(),
@@ -182,10 +185,12 @@ impl From<&Guard> for GuardProto {
 impl TryFrom<GuardProto> for Guard {
     type Error = Damaged;
 
-    fn try_from(GuardProto { index, searched_to, query, id }: GuardProto) -> Result<Self, Damaged> {
+    fn try_from(
+        GuardProto { index, searched_from, searched_to, query, id }: GuardProto,
+    ) -> Result<Self, Damaged> {
         let index = ObjectId::from_slice(&index).ok_or_else(|| damaged("invalid id of an index"))?;
         let query = query.as_deref().map(serde_json::from_str).transpose().map_err(damaged)?;
-        Ok(Self { index, searched_to, query, id })
+        Ok(Self { index, searched_from, searched_to, query, id })
     }
 }
 

@@ -11,7 +11,8 @@ use crate::api::http::uri::{Query, echo};
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::events::input::parse_query;
 use crate::api::s2::read_params::max_age;
-use crate::types::event::{Direction, EventRead};
+use crate::types::error::Invalid;
+use crate::types::event::{Direction, EventRead, History};
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::query::{self, QueryItem};
 
@@ -19,8 +20,19 @@ use crate::types::query::{self, QueryItem};
 pub(super) const FEED_FILTER: [&str; 2] = ["prefix", "types"];
 /// Parameters that replace headers.
 const COMMON: [&str; 2] = ["basin", "link"];
-const READ: [&str; 10] =
-    ["tag", "type", "stream", "query", "after", "before", "backwards", "limit", "wait", "max_age_ms"];
+const READ: [&str; 11] = [
+    "tag",
+    "type",
+    "stream",
+    "query",
+    "after",
+    "before",
+    "history",
+    "backwards",
+    "limit",
+    "wait",
+    "max_age_ms",
+];
 
 /// Parameters of a read.
 #[derive(Clone, Debug)]
@@ -55,6 +67,7 @@ impl Params {
                 query: selection(query)?,
                 after: position(query, "after")?,
                 before: position(query, "before")?,
+                history: history(query)?,
                 direction: direction(query)?,
                 max_age: max_age(query)?,
             },
@@ -93,6 +106,11 @@ fn position(query: &Query, name: &'static str) -> Result<Option<u64>> {
         Some("" | "null") => Ok(None),
         _ => Ok(query.u64(name)?),
     }
+}
+
+fn history(query: &Query) -> Result<Option<History>> {
+    let text = query.text("history")?.filter(|text| !matches!(text.as_str(), "" | "null"));
+    text.map(|text| text.parse().map_err(|Invalid(why)| Error::invalid(why))).transpose()
 }
 
 fn direction(query: &Query) -> Result<Direction> {
