@@ -214,7 +214,7 @@ impl<'a> Terms<'a> {
                 (b"id", ..) => terms.id = terms.id.or(Some(value)),
                 (b"leat-lost", ..) => terms.is_lost |= value == b"true",
                 (b"leat-type", Source::Feed, 0) => {
-                    (terms.is_lost, is_reference) = (value == b"lost", value == b"reference")
+                    (terms.is_lost, is_reference) = (value == b"lost", value == b"reference");
                 }
                 (b"leat-stream", Source::Feed, 1) => terms.stream = Some(value),
                 _ => {}

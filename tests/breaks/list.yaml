@@ -712,10 +712,9 @@
   description: Earlier releases may commit a stream that has an index.
   test: *events
   edits:
-    - file: src/storage/cas/header.rs
-      function: writer
-      old: 'INDEXED_WRITER'
-      new: 'WRITER'
+    - file: src/storage/format/manifest_stored.rs
+      old: 'self.header.writer()'
+      new: 'crate::storage::frame::WRITER'
 
 - name: guard-for-earlier-releases
   invariant: I-37

@@ -88,7 +88,7 @@ async fn wait_or_commit(
             Ok(Attempt::Committed) => return Ok(()),
             // The submissions are still open.
             Ok(Attempt::Conflict) if is_open(versions, version.doc.inbox.epoch) => {
-                submission.lost_to_direct_commit(&version.doc)
+                submission.lost_to_direct_commit(&version.doc);
             }
             Err(error @ Error::Indefinite { .. }) => return Err(error),
             // Nothing was committed here, but another process may still commit the submission.

@@ -4,9 +4,11 @@
 //! writes them.
 
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
@@ -139,9 +141,11 @@ impl Entries {
         }
     }
 
-    /// Writes an entry with the appends that wait, if there are any.
+    /// Writes an entry with the appends that wait, if there are any. A panic ends the journal, but not the holder.
     pub(crate) async fn write_next(&self) {
-        self.journal.write(self.journal.take()).await;
+        if AssertUnwindSafe(self.journal.write(self.journal.take())).catch_unwind().await.is_err() {
+            self.journal.log.abandon();
+        }
     }
 
     /// Leaves the entries to other holders, or to a task.

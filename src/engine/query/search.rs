@@ -254,14 +254,14 @@ impl Search<'_> {
             }
             match outcome {
                 Ok(offsets) => {
-                    known.push(Part { candidates: Candidates::Listed(span.start, offsets), ..part })
+                    known.push(Part { candidates: Candidates::Listed(span.start, offsets), ..part });
                 }
                 Err(NotLoaded::Failed(error)) => {
                     failure = failure.or(known.is_empty().then_some(error));
                     known.push(part);
                 }
                 Err(_) if is_last_try || span.level == 0 => {
-                    known.push(Part { candidates: Candidates::All, ..part })
+                    known.push(Part { candidates: Candidates::All, ..part });
                 }
                 Err(_) => {
                     // If a whole segment and its children are missing, smaller ones hardly exist.

@@ -281,9 +281,8 @@ impl StreamJournal {
     /// journal and nothing was written.
     pub(super) async fn append(
         &self,
-        OwnAttachment { writer, attached }: &OwnAttachment,
+        (OwnAttachment { writer, attached }, addition): (&OwnAttachment, Addition),
         base: &ManifestVersion,
-        addition: Addition,
         next: &mut Draft,
         deadline: Deadline,
     ) -> StorageResult<Option<Arc<ManifestVersion>>> {

@@ -122,7 +122,7 @@ impl<'a> CommitLock<'a> {
                 return Ok(Written { attempt: Attempt::Conflict, current: None });
             }
             if let Destination::Journal(own, addition) = destination {
-                let current = journal.append(own, base, addition.clone(), next, deadline).await?;
+                let current = journal.append((own, addition.clone()), base, next, deadline).await?;
                 let attempt = if current.is_some() { Attempt::Committed } else { Attempt::Conflict };
                 return Ok(Written { attempt, current });
             }

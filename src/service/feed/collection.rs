@@ -159,7 +159,7 @@ impl Collection {
                     self.journals.push(journal);
                 }
                 Err(error) => {
-                    self.note_obstacle(feed, &Obstacle::new(feed, Subject::Journal(id), None, error))?
+                    self.note_obstacle(feed, &Obstacle::new(feed, Subject::Journal(id), None, error))?;
                 }
             }
         }

@@ -119,7 +119,7 @@ impl Workers<'_> {
             source.scan(&mut doc).await?;
             match report.lease {
                 Lease::Extend => {
-                    doc.progress.enter(Phase::Leased, self.context.now_ms() + doc.settings.lease_ms)
+                    doc.progress.enter(Phase::Leased, self.context.now_ms() + doc.settings.lease_ms);
                 }
                 Lease::End => doc.progress.end_wake(),
             }

@@ -117,13 +117,8 @@ impl Restorer {
         let stream = self.target.engine().stream(identity);
         let mut found = stream.reload().await?;
         if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
-            if !live
-                .doc
-                .log
-                .durable
-                .as_deref()
-                .is_some_and(|it| it.stage == Stage::Ready && it.has_expired(now_ms))
-            {
+            let durable = live.doc.log.durable.as_deref();
+            if !durable.is_some_and(|it| it.stage == Stage::Ready && it.has_expired(now_ms)) {
                 return Box::pin(self.compare(job, &stream, &live.doc)).await;
             }
             if self.mode == Mode::Apply {

@@ -49,6 +49,8 @@ async fn a_condition_that_cannot_be_judged_is_a_conflict() {
     post(&client, guarded(&json!({"after": 2, "history": page(&client, "").await["history"]}))).await.is(200);
     let trim = json!({"records": [{"headers": [["", "dHJpbQ=="]], "body": "AAAAAAAAAAI="}]});
     client.post(&records("s")).header("s2-format", "base64").json(&trim).send().await.is(200);
+    // A trim takes effect after ten seconds.
+    tokio::time::sleep(std::time::Duration::from_secs(11)).await;
     assert_eq!(post(&client, guarded(&json!({}))).await.refused(409, "events_gone", "").json()["oldest"], 2);
     assert_eq!(positions(&page(&client, "").await), [2, 3], "a command is no event");
 }
