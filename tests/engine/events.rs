@@ -314,6 +314,22 @@ async fn of_equal_appends_in_one_commit_one_is_stored_and_the_others_learn_why_n
 }
 
 #[apply(simulated_test!)]
+async fn many_first_appends_at_once_create_the_stream_and_its_index_together() {
+    let process = Cluster::timed().process_with_basin().await;
+    let began = tokio::time::Instant::now();
+    let append = async |number: u64| {
+        let tag = format!("n{number}");
+        let condition = Some(Condition::no_match(Query::tag(&tag)));
+        let appended = process.service.events().append(&target("s"), vec![event(tag)], condition).await;
+        appended.expect("decided").expect("accepted").first
+    };
+    let mut positions = futures::future::join_all((0..500).map(append)).await;
+    positions.sort_unstable();
+    assert_eq!(positions, (0..500).collect::<Vec<_>>());
+    assert!(began.elapsed() < Duration::from_secs(1), "{:?} of simulated time", began.elapsed());
+}
+
+#[apply(simulated_test!)]
 async fn a_feed_takes_queries_also_for_references_and_for_one_stream() {
     for bodies in [true, false] {
         let process = small().process_with_basin().await;

@@ -47,7 +47,8 @@ impl StreamIndex<'_> {
             }));
             Some(next)
         };
-        self.0.update(start).await.map(drop)
+        // Many appends can find at once that there is no index. Each load would hold the lock of the stream for a request.
+        self.0.update_known(start).await.map(drop)
     }
 
     /// Builds the segments that are missing, until the deadline. `None` if the stream has no index.

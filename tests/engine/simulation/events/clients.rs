@@ -39,6 +39,8 @@ pub(super) enum Job {
     Index,
 }
 
+type Outcome = Result<Result<Appended, Declined>, Error>;
+
 /// An append. The body of each event begins with the number of the append, and with its own.
 #[derive(Clone, Debug)]
 pub(super) struct Append {
@@ -46,7 +48,7 @@ pub(super) struct Append {
     pub(super) condition: Option<Condition>,
     pub(super) is_plain: bool,
     pub(super) sent_ms: u64,
-    pub(super) answer: Option<(u64, Result<Result<Appended, Declined>, Error>)>,
+    pub(super) answer: Option<(u64, Outcome)>,
 }
 
 /// One page of a read, with the bounds that it had.
@@ -113,20 +115,13 @@ impl Client {
                     return;
                 };
                 let serial = self.ledger.lock().appends.len();
-                self.append(
-                    events(serial),
-                    Some(Condition::no_match(query).after(head).in_history(history.filter(|_| one_in(2)))),
-                )
-                .await;
+                let events = events(serial);
+                let condition =
+                    Condition::no_match(query).after(head).in_history(history.filter(|_| one_in(2)));
+                self.append(events, Some(condition)).await;
             }
             Job::Guess => {
-                let earlier = self
-                    .ledger
-                    .lock()
-                    .pages
-                    .iter()
-                    .filter_map(|page| page.page.as_ref().ok()?.history)
-                    .next();
+                let earlier = self.ledger.lock().pages.iter().find_map(|of| of.page.as_ref().ok()?.history);
                 let after = (!one_in(3)).then(|| {
                     pick(&[fastrand::u64(..=tail), tail.saturating_sub(1), tail + fastrand::u64(..9)])
                 });
@@ -168,7 +163,7 @@ impl Client {
                 drop(self.service.append(&target(STREAM), batch(vec![trim])).await);
             }
             Job::ChangeRetention => {
-                self.keep(pick(&[RetentionPolicy::Age(RETENTION_SECS), RetentionPolicy::Infinite])).await
+                self.keep(pick(&[RetentionPolicy::Age(RETENTION_SECS), RetentionPolicy::Infinite])).await;
             }
             Job::KeepForEver => self.keep(RetentionPolicy::Infinite).await,
             Job::Index => drop(self.service.events().index(&target(STREAM)).await),

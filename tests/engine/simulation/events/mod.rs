@@ -143,7 +143,7 @@ impl Scenario {
                 self.world.processes.pop();
             }
             Incident::Freeze => {
-                process.freeze(until_ms + pick(&[0, 0, 2 * DAY]), pick(&[Monotonic::Runs, Monotonic::Stops]))
+                process.freeze(until_ms + pick(&[0, 0, 2 * DAY]), pick(&[Monotonic::Runs, Monotonic::Stops]));
             }
             Incident::CutOff => host.state.lock().cut_off = ("", until_ms),
             Incident::PartlyCutOff => host.state.lock().cut_off = (pick(&["index/", "data/"]), until_ms),

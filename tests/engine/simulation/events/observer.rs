@@ -273,9 +273,7 @@ impl Observer {
             .collect();
         objects.iter().for_each(|(_, key)| delete(world, key));
         let is_restored = self.operate(world, async {
-            let Some(lost) = placement.find_lost(&manifests.first()?.key).await.expect("readable") else {
-                return None;
-            };
+            let lost = placement.find_lost(&manifests.first()?.key).await.expect("readable")?;
             // After a loss during the creation, or of a chunk that the copy names, the stream needs more than a recovery.
             let chunks = lost
                 .copy
