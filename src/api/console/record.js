@@ -108,7 +108,7 @@ function tagList(headers, linkToTag) {
  * A line of the list. `ontoggle` hears whether the record is open; `column` comes before the body; `linkToTag` gives the address
  * of the history of a tag.
  */
-export function row(record, { format, ontoggle, column, linkToTag }) {
+export function row(record, { format, ontoggle, column = undefined, linkToTag = undefined }) {
   const { seqNum, timestamp, command, headers, data } = record
   const [type] = column?.dataset?.name === "type" ? [] : terms(headers, "type")
   const line = h(
