@@ -31,6 +31,10 @@ simulate-damage seeds='0..2000':
 simulate-events seeds='0..2000':
     LEAT_SEEDS={{seeds}} cargo test --test engine simulation::events::every_seed -- --nocapture
 
+# Run a range of seeds of the simulation with erasures, or replay one seed with its trace
+simulate-erasure seeds='0..2000':
+    LEAT_SEEDS={{seeds}} cargo test --test engine simulation::erasure::every_seed -- --nocapture
+
 # Test Leat with the clients, test suites and emulators of other projects; needs Node, Python and Chromium
 conformance:
     tests/conformance/run.sh

@@ -432,8 +432,18 @@ paths:
       operationId: deleteStream
       summary: Delete a stream with its records
       tags: [Streams]
+      parameters:
+        - name: erase
+          in: query
+          description: Also erase the copies of its records, even if the stream was deleted earlier
+          schema: { type: boolean, default: false }
       responses:
-        '202': { $ref: '#/components/responses/Deleted' }
+        '200': { $ref: '#/components/responses/Erased' }
+        '202':
+          description: Clients do not see it any more. Only with `erase` there is a body, and the erasure is not complete yet
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/Erased' }
         '400': { $ref: '#/components/responses/Malformed' }
         '404': { $ref: '#/components/responses/NotFound' }
         '409': { $ref: '#/components/responses/Conflict' }
@@ -727,6 +737,45 @@ paths:
               schema: { $ref: '#/components/schemas/EventsDeclined' }
         '422': { $ref: '#/components/responses/Invalid' }
         default: { $ref: '#/components/responses/Error' }
+
+  /v1/streams/{stream}/erase:
+    parameters:
+      - $ref: '#/components/parameters/StreamInPath'
+      - $ref: '#/components/parameters/Basin'
+      - $ref: '#/components/parameters/BasinInQuery'
+    post:
+      operationId: eraseRecords
+      summary: Erase the content of records, and of their copies
+      description: An access token needs `erase` in its scope.
+      tags: [Events]
+      requestBody: &erase_request
+        required: true
+        content:
+          application/json:
+            schema: { $ref: '#/components/schemas/Erase' }
+            example: { query: [{ tags: ['customer:7'] }] }
+      responses: &erase_responses
+        '200': { $ref: '#/components/responses/Erased' }
+        '202':
+          description: The erasure is not complete yet. A repeated request continues, and so do sweeps
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/Erased' }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '422': { $ref: '#/components/responses/Invalid' }
+        default: { $ref: '#/components/responses/Error' }
+
+  /v1/buckets/{bucket}/streams/{stream}/erase:
+    parameters:
+      - $ref: '#/components/parameters/BucketInPath'
+      - $ref: '#/components/parameters/StreamInPath'
+    post:
+      operationId: eraseCopiesInBucket
+      summary: Erase copies in the feed of a bucket, by position or by `stream`
+      tags: [Events]
+      requestBody: *erase_request
+      responses: *erase_responses
 
   /v1/streams/{stream}/index:
     parameters:
@@ -2319,6 +2368,11 @@ components:
               streams: { type: integer, minimum: 0, description: Number of streams }
     Deleted:
       description: Clients do not see it any more
+    Erased:
+      description: No read returns the content any more, or the numbers of a dry run
+      content:
+        application/json:
+          schema: { $ref: '#/components/schemas/Erased' }
     BeyondTail:
       description: The read starts at the tail or beyond it, and does not wait
       headers:
@@ -2531,6 +2585,7 @@ components:
         protected:
           type: boolean
           description: Whether deletions, trims, snapshots and shorter retentions are refused with 403 `permission_denied`
+        allows_erasure: { type: boolean, default: false, description: Whether records can be erased all the same }
     BasinReconfiguration:
       type: object
       description: A field that is left out keeps its value. Null stands for the default
@@ -2718,6 +2773,23 @@ components:
             fail_if_events_match: { $ref: '#/components/schemas/EventQuery' }
             after: { $ref: '#/components/schemas/OptionalPosition' }
             history: { type: [string, 'null'], description: The `history` of the read }
+    Erase:
+      type: object
+      description: It has either `positions` or a `query`
+      additionalProperties: false
+      properties:
+        positions: { type: [array, 'null'], maxItems: 1000, items: { $ref: '#/components/schemas/Number' } }
+        query: { $ref: '#/components/schemas/EventQuery' }
+        dry_run: { type: [boolean, 'null'], description: Only count }
+        confirm_all: { type: [boolean, 'null'], description: Allows a query that matches every event }
+    Erased:
+      type: object
+      required: [records, copies, searched, is_complete]
+      properties:
+        records: { type: integer, description: Erased records of the stream }
+        copies: { type: integer, description: Erased copies in feeds and among parked events }
+        searched: { type: integer, description: Positions that were searched so far }
+        is_complete: { type: boolean }
     EventsAppended:
       type: object
       required: [first, last]
@@ -2751,6 +2823,7 @@ components:
           type: array
           description: Names and values of the headers that repeat a name in `metadata`, or are not UTF-8
           items: { type: array, minItems: 2, maxItems: 2, items: { type: string } }
+        erased: { type: boolean, description: True if its data and metadata were erased }
         lost: { type: boolean, description: True for the placeholder of a repair }
     EventPage:
       type: object
@@ -2917,6 +2990,7 @@ components:
             account: { $ref: '#/components/schemas/Permissions' }
             basin: { $ref: '#/components/schemas/Permissions' }
             stream: { $ref: '#/components/schemas/Permissions' }
+        erase: { type: [boolean, 'null'], description: Permits to erase records. No group or operation includes that }
         ops:
           type: [array, 'null']
           description: Operations, besides those of the groups

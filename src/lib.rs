@@ -64,6 +64,7 @@ pub use service::{Error, Result};
 pub use types::{
     config::{BasinConfig, RetentionPolicy, StorageClass, StreamConfigLayer, TimestampingMode},
     encryption::Cipher,
+    erasure::{Erase, Erased},
     event::{
         Appended, Condition, Declined, Direction, EventRead, History, IndexStatus, NewEvent, StoredEvent,
     },

@@ -45,13 +45,13 @@ def batch_template() -> tuple[bytes, int]:
     return b"".join(records), size
 
 
-async def fill(deployment: Deployment, batches: int) -> Figures:
+async def fill(deployment: Deployment, batches: int, tags: int = SCATTERED_TAGS) -> Figures:
     """Appends records without an index. The events of each scattered tag lie in random batches of the older nine tenths."""
     server, start = await deployment.start(*LIKE_A_FUNCTION), time.monotonic()
     await deployment.set_latency(0)
     template, size = batch_template()
     scattered: defaultdict[int, list[int]] = defaultdict(list)
-    for tag in range(SCATTERED_TAGS):
+    for tag in range(tags):
         for batch in random.sample(range(batches * 9 // 10), EVENTS_OF_TAG):
             scattered[batch].append(tag)
     waiting = iter(range(batches))

@@ -12,6 +12,7 @@ from collections import Counter
 from functools import partial
 from itertools import count
 
+from erasure import erasure
 from history import LIKE_A_FUNCTION, history
 from loads import Figures, Latencies, Layout, StreamForEachOrder, place_orders
 from servers import ConditionError, Deployment, OverloadError, Server
@@ -115,6 +116,7 @@ def loads(events: int) -> dict[str, Load]:
         "functions": Load("S3", partial(processes, flags=LIKE_A_FUNCTION), needs_leat=True),
         "servers": Load("S3", partial(processes, flags=()), needs_leat=True),
         "history": Load("S3", partial(history, events=events), needs_leat=True, seconds_max=120 + events // 20_000),
+        "erasure": Load("S3", partial(erasure, events=events), needs_leat=True, seconds_max=240 + events // 20_000),
         "history-x10": Load("S3", partial(history, events=10 * events), needs_leat=True, seconds_max=120 + events // 2_000),
     }
 

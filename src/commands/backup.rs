@@ -89,6 +89,7 @@ async fn restore(
         false => Service::new(store::memory(), Clock::system(), Options::default()),
     };
     let restore = backup.restore(&current, config.selection.clone(), config.at_ms).await?;
+    let restore = if config.undoes_erasures { restore.undoing_erasures() } else { restore };
     let plan = restore.run(config.expired, Mode::DryRun).await?;
     let mut dialog: Box<dyn Write> =
         if format == OutputFormat::Text { Box::new(Stdout) } else { Box::new(io::stderr()) };

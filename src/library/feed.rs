@@ -8,6 +8,7 @@ use futures::FutureExt;
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::{Records, Stream, of_basin};
 use crate::service::{Error, Result};
+use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{EventRead, IndexStatus};
 use crate::types::feed::{EventKind, FeedEvent, FeedFilter, FeedInfo};
 use crate::types::record::{Header, SequencedRecord};
@@ -108,6 +109,17 @@ impl Feed {
     pub async fn build_index(&self) -> Result<IndexStatus> {
         self.check_is_current().await?;
         self.stream.build_index().await
+    }
+
+    /// Erases copies in the feed, like [`Stream::erase`]. The records stay in their streams. The handle must have no filter.
+    pub async fn erase(&self, request: Erase) -> Result<Erased> {
+        if self.filter != FeedFilter::default() {
+            return Err(Error::Invalid(
+                "a filter cannot restrict an erasure: name the stream in its query".to_owned(),
+            ));
+        }
+        self.check_is_current().await?;
+        self.stream.erase(request).await
     }
 
     async fn matches(&self, read: EventRead, at_end: AtEnd) -> Result<Matches> {

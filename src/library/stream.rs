@@ -8,6 +8,7 @@ use crate::library::matches::{AtEnd, Matches};
 use crate::library::{Leat, closed, invalid};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{Error, Result};
+use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{Appended, Condition, Declined, EventRead, IndexStatus, NewEvent};
 use crate::types::record::{
     AppendAck, AppendInput, BeyondTail, FencingToken, ReadLimits, ReadRequest, ReadStart, Record,
@@ -170,6 +171,43 @@ impl Stream {
     /// backwards, or has reached its `before`, ends.
     pub async fn follow_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
         Matches::open(&self.leat, self.leat.open_service()?, &self.target, read.into(), AtEnd::Wait).await
+    }
+
+    /// Erases the content of records for good, also their copies in the feed. Returns when no read can get it any more. After an
+    /// error, the same call continues. A dry run counts for a few seconds, so its result may not be complete.
+    ///
+    /// ```
+    /// # use leat::{BasinConfig, Erase, Leat, NewEvent, Query};
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let basin = Leat::open("memory:").await?.basin("my-orders")?;
+    /// # basin.ensure(BasinConfig::event_store()).await?;
+    /// let shop = basin.stream("events")?;
+    /// shop.append_events([NewEvent::new("moved", "1 Main Street").with_tag("customer:7")], None).await?;
+    ///
+    /// assert_eq!(shop.erase(Erase::matching(Query::tag("customer:7"))).await?.records, 1);
+    /// let left = shop.read_events(Query::tag("customer:7")).await?.collect().await?;
+    /// assert!(left[0].is_erased && left[0].data.is_empty());
+    /// # Ok(()) }
+    /// ```
+    pub async fn erase(&self, request: Erase) -> Result<Erased> {
+        let (basin, name) = ((&self.target.basin).into(), &self.target.name);
+        loop {
+            let erased = self.leat.open_service()?.erasures().erase(&basin, name, &request).boxed().await?;
+            if erased.is_complete || request.is_dry_run {
+                return Ok(erased);
+            }
+        }
+    }
+
+    /// Deletes the stream unless it is deleted already, and erases the copies of its records in the feed.
+    pub async fn delete_and_erase(&self) -> Result<Erased> {
+        let StreamRef { basin, name, .. } = &self.target;
+        loop {
+            let erased = self.leat.open_service()?.erasures().delete_and_erase(basin, name).boxed().await?;
+            if erased.is_complete {
+                return Ok(erased);
+            }
+        }
     }
 
     /// Gives the stream an event index, and builds it for a few seconds. Another call continues, and so do sweeps.

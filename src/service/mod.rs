@@ -5,6 +5,7 @@
 //! | module | content |
 //! |---|---|
 //! | `subscriptions`, `details`, `restore`, `transfer` | deliveries; descriptions of streams; backups; export and import |
+//! | `erasure` | erases records and their copies |
 //! | `s2`, `durable`, `usage` | basins, streams and records; buckets and Durable Streams; figures for metrics |
 //! | `feed` | orders the changes of all streams of a basin or bucket |
 //! | `lifecycle`, `access_tokens`, `readiness` | creates and ends streams of both kinds; tokens; health checks |
@@ -15,6 +16,7 @@ mod access_tokens;
 mod context;
 mod details;
 pub mod durable;
+pub(crate) mod erasure;
 mod error;
 pub(crate) mod feed;
 mod lifecycle;
@@ -30,6 +32,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio_util::task::TaskTracker;
 
+pub use erasure::Erasures;
 pub(crate) use error::stream_error;
 pub use error::{Error, Result, Source};
 pub(crate) use feed::{Notice, Selection, View};
@@ -261,6 +264,12 @@ impl Service {
     #[must_use]
     pub fn events(&self) -> &Events {
         &self.parts.events
+    }
+
+    /// Erases records and their copies.
+    #[must_use]
+    pub fn erasures(&self) -> Erasures<'_> {
+        Erasures { context: &self.parts.context, feeds: &self.parts.feeds, streams: &self.parts.streams }
     }
 
     pub(crate) fn records(&self) -> &Records {

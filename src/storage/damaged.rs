@@ -7,7 +7,7 @@ use crate::storage::cas::header::Document;
 use crate::storage::format::salvage::Salvaged;
 use crate::store::{self, ETag, Object, Store};
 
-/// Prefix of the copies of damaged objects. Nothing reads or removes them.
+/// Prefix of the copies of damaged objects. Nothing reads them, and only an erasure removes them.
 pub(crate) const SET_ASIDE: &str = "meta/damaged/";
 
 /// Loads what is left of a document. One of a newer format is an error.

@@ -3,7 +3,7 @@
 use crate::types::config::RetentionPolicy;
 use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::id::Incarnation;
-use crate::types::name::{ContainerName, StreamName};
+use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
 
 /// Names a feed. Only the record of its container says whether it still exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +50,11 @@ impl FeedLink {
 }
 
 const FORMER_FEED: &str = "$former-feed-";
+
+/// Start of the names of all former feeds.
+pub(crate) fn former_feeds() -> StreamNamePart {
+    StreamNamePart::parse(FORMER_FEED, "prefix").expect("the prefix is valid")
+}
 
 /// Name of the ordinary stream in which a restore or repair keeps the events of a lost feed.
 pub(crate) fn former_feed_name(feed: Incarnation) -> StreamName {

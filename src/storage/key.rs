@@ -8,6 +8,7 @@
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |
 //! | `meta/restore[-<kind>-<name>]` | key of the generation from which the store, a basin or a bucket is being restored |
 //! | `meta/damaged/<key>.<checksum>` | copy of a damaged object that was replaced |
+//! | `meta/erasures/<kind>-<name>/<stream>-<request>-<id>` | selection and progress of an erasure; stream and request are hashes |
 //! | `basins/<basin>` | basin record |
 //! | `basin-catalog/<basin>!<incarnation>` | empty; lists a basin |
 //! | `buckets/<bucket>` | bucket record (Durable Streams) |
@@ -20,6 +21,7 @@
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `due/<slot>/basin-<incarnation>-<nonce>` | due marker of a basin that is being deleted |
 //! | `due/<slot>/journal-<id>-<nonce>` | due marker of a journal |
+//! | `due/<slot>/erasure-<id>` | due marker of an erasure |
 //! | `due/any-feed` | empty; sweeps must look for the markers of feeds, and for subscriptions |
 //! | `due/catalog/<slot>/<container>-<step>` | catalog marker: when the sweeper checks the streams that a basin got in one week |
 //! | `journal/<hh>/<id>/<number>` | entry of a journal: appends to many streams |
@@ -48,7 +50,7 @@ use crate::storage::frame::Place;
 use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, ObjectId, StreamHash, random};
 use crate::types::name::{
-    BasinName, BasinNamePart, BucketName, StreamName, StreamNamePart, TokenId, TokenIdPart,
+    BasinName, BasinNamePart, BucketName, ContainerName, StreamName, StreamNamePart, TokenId, TokenIdPart,
 };
 
 /// First parts of all keys. `leat setup` protects them from the lifecycle rules of other programs.
@@ -95,6 +97,15 @@ impl StreamKind {
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
         [Self::S2, Self::Durable].into_iter().find(|kind| *kind as u32 == number)
+    }
+}
+
+impl From<&ContainerName> for StreamKind {
+    fn from(container: &ContainerName) -> Self {
+        match container {
+            ContainerName::Basin(_) => Self::S2,
+            ContainerName::Bucket(_) => Self::Durable,
+        }
     }
 }
 
@@ -367,6 +378,25 @@ pub fn due_journals(at_ms: u64) -> String {
 #[must_use]
 pub fn due_journal_id(key: &str) -> Option<Incarnation> {
     Incarnation::parse(key.split_once("/journal-")?.1.split('-').next()?)
+}
+
+/// Creates a unique key for the due marker of an erasure.
+pub(crate) fn due_erasure(at_ms: u64) -> String {
+    format!("{DUE}{:010}/erasure-{}", at_ms / DUE_SLOT_MS, ObjectId::fresh())
+}
+
+/// Whether a due marker is that of an erasure.
+pub(crate) fn is_due_erasure(key: &str) -> bool {
+    key.contains("/erasure-")
+}
+
+/// Prefix of the records of erasures.
+pub(crate) const ERASURES: &str = "meta/erasures/";
+
+/// Prefix of the erasures in a basin or bucket, or in one of its streams. It consists of names, which a restore keeps.
+pub(crate) fn erasures(container: &ContainerName, stream: Option<&StreamName>) -> String {
+    let stream = stream.map(|name| format!("{:016x}-", short_hash(&[name.as_str().as_bytes()])));
+    format!("{ERASURES}{}-{}/{}", container.kind(), container.as_str(), stream.unwrap_or_default())
 }
 
 /// Time at which a due marker is due; `None` if the key is not that of a due marker.

@@ -10,6 +10,7 @@
 //! | [`startup`] | opening a store |
 //! | [`identified`] | tells a store that is not there from one that has lost objects |
 //! | `basin_catalog` | adds missing entries to the list of basins |
+//! | `erasures` | loads and saves the records of erasures |
 //! | `folder_guard` | keeps earlier releases out of a folder with a journal |
 //! | `index_page` | loads index pages |
 //! | `lost_stream` | recognises streams whose manifest was lost |
@@ -18,6 +19,7 @@
 pub(crate) mod basin_catalog;
 pub mod cas;
 pub(crate) mod damaged;
+pub(crate) mod erasures;
 pub(crate) mod event_index;
 pub(crate) mod feed_marking;
 pub(crate) mod feed_role;

@@ -314,16 +314,13 @@ impl<'a> Compaction<'a> {
         let mut target = oldest.target;
         if !self.is_dry_run {
             let mut writer = ChunkWriter::new(self.incarnation);
-            let mut last_arrival_ms = None;
             let loads: Vec<_> = refs.iter().map(|r| self.load_chunk(r)).collect();
             let mut objects = futures::stream::iter(loads).buffered(CONCURRENT_REQUESTS);
             for r in refs {
                 let object = objects.try_next().await?;
                 let object = object.ok_or_else(|| Error::Invariant("a chunk was not loaded".to_owned()))?;
                 let merged = read_records(&object, r, self.incarnation, |arrival_ms, record| {
-                    if last_arrival_ms.replace(arrival_ms) != Some(arrival_ms) {
-                        writer.begin_commit(arrival_ms);
-                    }
+                    writer.continue_at(arrival_ms);
                     writer.push(record.timestamp, &record.headers, &record.body);
                 });
                 merged.map_err(|source| storage::Error::damaged(r.id.to_string(), source))?;

@@ -12,10 +12,12 @@
 //! | `plan` | decisions: what to remove, merge and copy, and when to visit again (*pure*) |
 //! | `compaction` | merges and copies chunks, and removes old ones from the index |
 //! | `garbage` | finds and removes objects that no manifest refers to |
+//! | `erasure` | finishes erasures, and removes their last bytes |
 //! | `report` | result of a sweep |
 
 mod catalog;
 mod compaction;
+mod erasure;
 mod event_index;
 mod garbage;
 mod plan;
@@ -39,7 +41,7 @@ use crate::storage::format::{
 };
 use crate::storage::key;
 use crate::store::{ListQuery, Listed, Pages, Purpose, Store};
-use crate::sweeper::{garbage::GRACE_MS, visit::DueStream};
+use crate::sweeper::{erasure::ErasureVisit, garbage::GRACE_MS, visit::DueStream};
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::id::random_below;
 use crate::types::time::{Clock, Deadline, monotonic};
@@ -314,6 +316,11 @@ impl Sweeper {
                 true => Ok(()),
                 false => catalog::check(self.service.engine(), marker, &object.bytes).await,
             };
+        }
+        if key::is_due_erasure(&listed.key) {
+            let (visit, key) =
+                (ErasureVisit { service: &self.service, report }, String::from_utf8_lossy(&object.bytes));
+            return if self.options.dry_run { Ok(()) } else { visit.run(listed, &key).boxed().await };
         }
         let marker = DueMarker::decode(&object.bytes).map_err(|e| storage::Error::damaged(&listed.key, e))?;
         match marker.clone() {

@@ -78,25 +78,34 @@ operations! {
 
 /// Set of operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Operations(u32);
+pub struct Operations {
+    bits: u32,
+    /// Erasing is no [`Operation`], so that no group and no list of all operations includes it.
+    pub(crate) may_erase: bool,
+}
 
 impl Operations {
     /// The set with these bits. Unknown ones are dropped, so that a newer token permits less in an older process.
     #[must_use]
     pub fn from_bits(bits: u32) -> Self {
-        Self(bits & Operation::ALL.iter().copied().collect::<Self>().0)
+        Self { bits: bits & Operation::ALL.iter().copied().collect::<Self>().bits, may_erase: false }
+    }
+
+    /// This set, with or without the permission to erase.
+    pub(crate) fn with_erasing(self, may_erase: bool) -> Self {
+        Self { may_erase, ..self }
     }
 
     /// Bits of the operations, by their position in [`Operation::ALL`].
     #[must_use]
     pub fn bits(self) -> u32 {
-        self.0
+        self.bits
     }
 
     /// Whether the set contains an operation.
     #[must_use]
     pub fn contains(self, operation: Operation) -> bool {
-        self.0 & (1 << operation as u32) != 0
+        self.bits & (1 << operation as u32) != 0
     }
 
     /// Operations in the order of [`Operation::ALL`].
@@ -107,7 +116,8 @@ impl Operations {
 
 impl FromIterator<Operation> for Operations {
     fn from_iter<I: IntoIterator<Item = Operation>>(operations: I) -> Self {
-        Self(operations.into_iter().fold(0, |bits, operation| bits | 1 << operation as u32))
+        let bits = operations.into_iter().fold(0, |bits, operation| bits | 1 << operation as u32);
+        Self { bits, may_erase: false }
     }
 }
 
@@ -243,6 +253,7 @@ impl Scope {
         self.basins.are_within(&other.basins)
             && self.streams.are_within(&other.streams)
             && self.access_tokens.are_within(&other.access_tokens)
+            && (!self.operations.may_erase || other.operations.may_erase)
             && Operation::ALL.iter().all(|operation| !self.permits(*operation) || other.permits(*operation))
     }
 }

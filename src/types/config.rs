@@ -263,9 +263,12 @@ impl BasinConfig {
 }
 
 /// Whether a basin or bucket refuses requests that remove records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Protection {
     pub(crate) protected: bool,
+    /// Whether records can be erased all the same.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allows_erasure: bool,
 }
 
 /// Changes of a basin configuration. `None` keeps a value.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::types::erasure::ERASED;
 use crate::types::error::{Invalid, check_length};
 use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
 use crate::types::query::{ID, Query, Source, TAG, TYPE, Terms};
@@ -114,6 +115,8 @@ pub struct StoredEvent {
     pub data: Bytes,
     /// Whether it stands for records that were lost. It then matches every query.
     pub is_lost: bool,
+    /// Whether its data and metadata were erased.
+    pub is_erased: bool,
 }
 
 impl StoredEvent {
@@ -132,6 +135,7 @@ impl StoredEvent {
             }
         }
         headers.retain(|header| header.name != TAG);
+        let is_erased = body.is_empty() && headers.iter().any(|of| of.name == ERASED && of.value == "true");
         Self {
             position: seq_num,
             timestamp,
@@ -142,6 +146,7 @@ impl StoredEvent {
             metadata: headers,
             data: body,
             is_lost,
+            is_erased,
         }
     }
 }
@@ -231,7 +236,7 @@ pub enum Declined {
     },
     /// The id of the first event is in use by an append with other events.
     #[error(
-        "the event at position {position} has the `id` of the first event, but the events after it have other ids: give new events new ids"
+        "the event at position {position} has the `id` of the first event, but the events after it have other ids, types or tags: give new events new ids"
     )]
     IdInUse {
         /// Position of the event with that id.

@@ -18,6 +18,9 @@ use crate::types::record::{Header, Record, SequencedRecord};
 const HEADERS: [&str; 6] =
     ["leat-type", "leat-stream", "leat-incarnation", "leat-seq-num", "leat-timestamp", "leat-next-seq-num"];
 
+/// Number of these headers before those of a copied record.
+pub(crate) const OWN_HEADERS: usize = 5;
+
 /// Settings of a feed. Only the retention can change later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeedConfig {

@@ -31,6 +31,8 @@ pub const RECORD_METERED_BYTES_MAX: u64 = 1024 * 1024;
 pub(crate) const TERM_BYTES_MAX: usize = 512;
 /// Tags of one event.
 pub(crate) const EVENT_TAGS_MAX: usize = 100;
+/// Positions in one request to erase.
+pub(crate) const ERASED_POSITIONS_MAX: usize = 1_000;
 /// Items of one query.
 pub(crate) const QUERY_ITEMS_MAX: usize = 256;
 /// Types, tags and streams in all items of one query.

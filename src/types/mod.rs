@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`record`] | records, positions, and the requests and results of appends and reads |
 //! | [`event`], [`query`] | events, their conditions and reads; queries |
+//! | [`erasure`] | requests to erase records |
 //! | [`name`] | names of basins, buckets and streams |
 //! | [`config`] | configuration of streams and basins |
 //! | [`stream`] | listings of basins and streams |
@@ -26,6 +27,7 @@ pub mod details;
 pub mod display;
 pub mod durable;
 pub mod encryption;
+pub mod erasure;
 pub mod error;
 pub mod event;
 pub mod feed;

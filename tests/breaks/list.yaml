@@ -724,3 +724,57 @@
     - file: src/storage/format/submission.rs
       old: 'batch.guard.is_some()'
       new: 'false'
+
+- name: erasure-without-marker
+  invariant: I-38
+  description: No sweeper learns of an erasure.
+  test: &erasure simulation::erasure::every_seed_leaves_no_erased_byte
+  edits:
+    - file: src/storage/erasures.rs
+      old: 'store.put(&key::due_erasure(at_ms), self.key.clone().into()).await.map(drop)'
+      new: 'Ok(())'
+
+- name: restore-undoes-erasures
+  invariant: I-38
+  description: A restore brings erased records back.
+  test: *erasure
+  edits:
+    - file: src/tools/backup/restorer.rs
+      old: '!self.undoes_erasures'
+      new: 'false'
+
+- name: cleanup-keeps-orphans
+  invariant: I-38
+  description: The cleanup of an erasure leaves the objects that no manifest names.
+  test: *erasure
+  edits:
+    - file: src/sweeper/erasure.rs
+      old: 'garbage::orphans(store, &found.doc, &listed, now_ms).await?.is_empty()'
+      new: 'true'
+
+- name: erasure-beside-journal
+  invariant: I-39
+  description: An erasure replaces chunks without telling the owner of the stream.
+  test: *erasure
+  edits:
+    - file: src/engine/stream/rewrite.rs
+      old: 'Box::pin(self.stream.update_known(change)).await?'
+      new: 'Box::pin(self.stream.update_stored(change)).await?'
+
+- name: erasure-before-collection
+  invariant: I-40
+  description: The feed is searched while a collector can still append the old records.
+  test: *erasure
+  edits:
+    - file: src/service/erasure/stages.rs
+      old: 'self.feeds.settle_in_feed(&stream).await?'
+      new: '()'
+
+- name: erased-row-in-shared-pack
+  invariant: I-41
+  description: A generation uses a pack that has erased records in a replaced row.
+  test: *erasure
+  edits:
+    - file: src/tools/backup/table.rs
+      old: 'self.erased.contains(key)'
+      new: 'false'

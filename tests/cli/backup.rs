@@ -219,3 +219,35 @@ async fn no_command_takes_an_express_folder_that_is_not_mounted_for_lost() {
     std::fs::rename(&away, &express).unwrap();
     leat(&format!("repair {stores}"), &[], 0, "found no problems").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_erasure_shows_in_the_audit_log_the_export_an_inspection_and_a_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, backup] =
+        ["store", "backup"].map(|name| format!("file://{}", folder.path().join(name).display()));
+    let run = async |line: &str, part: &str| leat(&format!("{line} --store {store}"), &[], 0, part).await;
+    let server = ServerOptions::on(&store).flag("--log", "info").start();
+    let client = Client::with_basin_on(&server, "shop-basin").await;
+    client.stream("s").await;
+    client
+        .append("s", json!({"records": [{"headers": [["tag", "customer:7"]], "body": "Main Street"}]}))
+        .await
+        .is(200);
+    run(&format!("backup --to {backup}"), "1 stream").await;
+    let query = json!({"query": [{"tags": ["customer:7"]}]});
+    eventually("the erasure", async || {
+        client.post("/streams/s/erase").json(&query).send().await.status == 200
+    })
+    .await;
+    eventually("the audit log", async || server.log().contains("erased records: 1, copies: 0")).await;
+    assert!(!server.log().contains("customer:7") && !server.log().contains("Main Street"));
+    assert!(!run("export shop-basin s", "leat-erased").await.contains("Main Street"));
+    run("inspect shop-basin s", "1 record: erased; the last bytes wait for a sweep after").await;
+    for (flag, warning, body) in
+        [("", "would bring erased records back", ""), (" --undo-erasures", "come back", "Main Street")]
+    {
+        client.delete("/streams/s").send().await.is(202);
+        run(&format!("restore --from {backup} shop-basin --yes{flag}"), warning).await;
+        assert_eq!(client.read_all("s").await, [body]);
+    }
+}

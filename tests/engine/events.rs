@@ -1,9 +1,7 @@
 //! Events: the index against a scan, its requests, its upkeep, and feeds.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use leat::engine;
 use leat::service::Error;
 use leat::store::Operation;
@@ -12,7 +10,7 @@ use leat::types::record::Record;
 use leat::{Condition, Declined, EventRead, FeedConfig, NewEvent, Query, QueryItem, StoredEvent};
 
 use crate::cluster::{Cluster, Process, SMALL, basin, batch, name, target};
-use crate::fixtures::frozen;
+use crate::fixtures::frozen_store;
 
 const HOUR: u64 = 60 * 60 * 1_000;
 
@@ -373,17 +371,7 @@ async fn the_frozen_example_of_an_indexed_stream_is_searched_by_its_segments() {
     let events = (0..130).map(|n| event("all").with_tag(format!("n{n}")).with_id(format!("id{n}"))).collect();
     process.service.events().append(&target("s"), events, None).await.expect("appended").expect("accepted");
     process.service.wait_until_idle().await;
-    let mut objects = BTreeMap::new();
-    for listed in process.service_list("").await {
-        let bytes = cluster.store.get(&listed.key).await.expect("readable").expect("listed").bytes;
-        objects.insert(listed.key, BASE64_STANDARD.encode(bytes));
-    }
-    let stored = frozen("events-7.json", &serde_json::to_vec_pretty(&objects).expect("JSON").into());
-
-    let cluster = small();
-    for (key, text) in serde_json::from_slice::<BTreeMap<String, String>>(&stored).expect("JSON") {
-        cluster.store.put(&key, BASE64_STANDARD.decode(text).expect("base64").into()).await.expect("written");
-    }
+    let cluster = frozen_store("events-7.json", &cluster).await;
     let process = cluster.process();
     assert!(positions(&process, Query::tag("unknown")).await.is_empty());
     assert_eq!(process.faults.log().len(), 4, "the basin, the manifest and two segments, but no records");

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use leat::service::s2::StreamRef;
 use leat::storage::cas::header::{Document, DocumentHeader, State};
@@ -40,6 +41,7 @@ use leat::types::record::{AppendInput, FencingToken, Header, Record};
 use leat::types::secret::PublicKey;
 use leat::types::usage::Counter;
 
+use crate::backups::small;
 use crate::cluster::{Cluster, basin, from_seq, name};
 
 const INCARNATION: [u8; 16] = *b"life-of-a-stream";
@@ -64,6 +66,22 @@ pub(crate) fn frozen(file: &str, current: &Bytes) -> Bytes {
         std::fs::write(&path, current).expect("written");
     }
     std::fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display())).into()
+}
+
+/// A store with small manifests and the objects in a file, which was written from one like `cluster`.
+pub(crate) async fn frozen_store(file: &str, cluster: &Cluster) -> Cluster {
+    let mut objects = BTreeMap::new();
+    for listed in cluster.process().service_list("").await {
+        let bytes = cluster.store.get(&listed.key).await.expect("readable").expect("listed").bytes;
+        objects.insert(listed.key, BASE64_STANDARD.encode(bytes));
+    }
+    let stored = frozen(file, &serde_json::to_vec_pretty(&objects).expect("JSON").into());
+
+    let cluster = small();
+    for (key, text) in serde_json::from_slice::<BTreeMap<String, String>>(&stored).expect("JSON") {
+        cluster.store.put(&key, BASE64_STANDARD.decode(text).expect("base64").into()).await.expect("written");
+    }
+    cluster
 }
 
 fn identity() -> Identity {

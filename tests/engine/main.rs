@@ -23,6 +23,7 @@ mod deadlines;
 mod deletion;
 mod durable;
 mod encryption;
+mod erasure;
 mod event_tools;
 mod events;
 mod expiry_races;

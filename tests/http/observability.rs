@@ -130,3 +130,23 @@ async fn the_log_has_requests_but_no_secrets() {
     assert!(line.contains("/v1/streams/{stream}/records") && line.contains("code=200"), "{line}");
     assert!(!log.contains("very-secret"), "{log}");
 }
+
+#[tokio::test]
+async fn metrics_count_the_outcomes_of_conditions() {
+    let server = ServerOptions::on("memory:").start();
+    let client = Client::with_basin_on(&server, "metrics-basin").await;
+    client.stream("s").await;
+    for (status, outcome) in [(200, "stored"), (412, "condition_failed")] {
+        client
+            .post("/streams/s/events")
+            .json(&json!({"events": [{"type": "a"}], "condition": {}}))
+            .send()
+            .await
+            .is(status);
+        let metrics = client.root("GET", "/metrics").send().await.text();
+        assert!(
+            metrics.contains(&format!("leat_event_appends_total{{outcome=\"{outcome}\"}} 1")),
+            "{metrics}"
+        );
+    }
+}

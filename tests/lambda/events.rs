@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::function::{Function, call, reply};
 use crate::gateway_events::{GATEWAYS, Gateway};
+use crate::support::client::eventually;
 
 const EVENTS: &str = "/streams/s/events";
 
@@ -46,4 +47,14 @@ async fn pages_fit_into_the_responses_of_a_load_balancer() {
     let page = function.call(Gateway::Balancer, call("GET", EVENTS)).await.is(200).json();
     assert!((1..10).contains(&page["events"].as_array().unwrap().len()));
     assert_eq!(page["has_more"], true);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_function_erases_events() {
+    let function = Function::with_basin(&[]).await;
+    let append = call("POST", EVENTS).json(&json!({"events": [{"type": "a", "tags": ["x"], "data": 1}]}));
+    function.call(Gateway::Url, append).await.is(200);
+    let erase = call("POST", "/streams/s/erase").json(&json!({"query": [{"tags": ["x"]}]}));
+    eventually("the erasure", async || function.call(Gateway::Url, erase.clone()).await.status == 200).await;
+    assert_eq!(function.call(Gateway::Url, call("GET", EVENTS)).await.json()["events"][0]["erased"], true);
 }

@@ -21,6 +21,7 @@ const LAYERS: &[&[&str]] = &[
     &["sweeper", "tools::walk"],
     &["service"],
     &["service::subscriptions", "service::details", "service::restore", "service::transfer"],
+    &["service::erasure"],
     &["service::s2", "service::durable", "service::usage"],
     &["service::feed"],
     &["service::lifecycle", "service::access_tokens", "service::readiness"],

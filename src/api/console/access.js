@@ -66,7 +66,7 @@ function row({ id, expires_at: expires, scope, auto_prefix_streams: isPrefixed }
     {},
     h("td", {}, id),
     h("td", {}, `${names(scope.basins, "basins")} / ${names(scope.streams, "streams")}`, isPrefixed && badge("own names", "", "The prefix is added to the names of streams and removed in answers.")),
-    h("td", {}, groups, (scope.ops ?? []).map((name) => badge(name))),
+    h("td", {}, groups, (scope.ops ?? []).map((name) => badge(name)), scope.erase && badge("erase", "accent")),
     h("td", { class: "soft" }, expires ? since(expires) : "never"),
     h("td", {}, button("Revoke", revoke, "danger quiet", { "aria-label": `Revoke ${id}` })),
   )
@@ -97,6 +97,7 @@ function issue(done) {
     scope("basins", "Basins and buckets", "basins"),
     scope("streams", "Streams", "streams"),
     h("table", { class: "permissions" }, h("caption", {}, "The client may"), h("tbody", {}, permissions)),
+    check("The client may erase records for good", { name: "erase" }),
     check("Hide the prefix: the client uses names without it", { name: "hide" }),
     field("Expires", expiry),
   ]
@@ -115,6 +116,7 @@ function issue(done) {
           // With the right to manage tokens comes that for which tokens.
           access_tokens: data.has("account-read") || data.has("account-write") ? { prefix: "" } : undefined,
           op_groups: Object.fromEntries(groups),
+          erase: data.has("erase") || undefined,
         },
       }
       const { access_token: secret } = await call("POST", "v1/access-tokens", { json })

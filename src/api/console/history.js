@@ -2,7 +2,8 @@
 
 import { readEvents } from "./api.js"
 import { KINDS, crumbs, link, linkTo, refused } from "./containers.js"
-import { button, empty, h, plural } from "./dom.js"
+import { button, empty, h, plural, toast } from "./dom.js"
+import { previewErasure } from "./erase.js"
 import { decode, row, textOf } from "./record.js"
 
 /** @import { Stream } from "./scan.js" */
@@ -60,6 +61,13 @@ export function historyPage(stream, query, view) {
     more.hidden = !hasMore
   }
 
+  function reload() {
+    after = undefined
+    list.replaceChildren()
+    load()
+  }
+
+  const erase = () => previewErasure(stream, { query: [{ tags: [tag] }] }, reload).catch((error) => toast(error.message, "bad"))
   load()
   const back = h("a", { href: address([]) }, isFeed ? "Back to the feed" : "Back to all records")
   return {
@@ -67,7 +75,7 @@ export function historyPage(stream, query, view) {
     stop: () => running.abort(),
     content: [
       crumbs([KINDS[stream.kind].many, "#/"], [stream.container, link(stream.kind, stream.container)], [stream.name, address([])]),
-      h("header", { class: "bar" }, h("h1", { class: "name" }, tag)),
+      h("header", { class: "bar" }, h("h1", { class: "name" }, tag), h("span", { class: "grow" }), !isFeed && button("Erase…", erase, "danger quiet")),
       h("section", { class: "card" }, h("div", { class: "bar tools" }, status, h("span", { class: "grow" }), back), list, note, more),
     ],
   }

@@ -37,7 +37,7 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 23] = files! {
+static OTHERS: [File; 24] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",
@@ -47,6 +47,7 @@ static OTHERS: [File; 23] = files! {
     "containers.js" "text/javascript; charset=utf-8",
     "dom.js" "text/javascript; charset=utf-8",
     "download.js" "text/javascript; charset=utf-8",
+    "erase.js" "text/javascript; charset=utf-8",
     "event.js" "text/javascript; charset=utf-8",
     "events.js" "text/javascript; charset=utf-8",
     "feed.js" "text/javascript; charset=utf-8",

@@ -120,7 +120,7 @@ export function row(record, { format, ontoggle, column = undefined, linkToTag = 
     column,
     command
       ? h("span", { class: "body" }, badge(command.name, "accent"), command.text)
-      : h("span", { class: `body${data.length === 0 ? " soft" : ""}` }, data.length === 0 ? "empty" : preview(record, format)),
+      : h("span", { class: `body${data.length === 0 ? " soft" : ""}` }, data.length > 0 ? preview(record, format) : terms(headers, "leat-erased").includes("true") ? "erased" : "empty"),
     headers.length > 0 && !command && badge(headers.length === 1 ? "1 header" : `${headers.length} headers`),
   )
   const item = h("li", { "data-seq": seqNum }, line, tagList(headers, linkToTag))

@@ -6,6 +6,7 @@ import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, link, linkTo, refused, removeStream, states } from "./containers.js"
 import { badge, button, bytes, count, dialog, duration, empty, field, h, select, since, time, toast, usd } from "./dom.js"
 import { download } from "./download.js"
+import { eraseRecords } from "./erase.js"
 import { configureStream } from "./forms.js"
 import { FORMATS, open, row } from "./record.js"
 import { search } from "./search.js"
@@ -89,6 +90,7 @@ class StreamPage {
       !durable && button("Fence", () => fence(target, this.found, this.key, () => this.refresh())),
       !durable && button("Configure", () => this.found && configureStream(target, this.found.config, () => this.refresh())),
       durable && button("Close", () => this.close(), "", { "data-close": true }),
+      !durable && button("Erase…", () => eraseRecords(target, () => this.jump()), "danger quiet"),
       button("Delete", () => removeStream(target), "danger quiet"),
     ]
     this.element = h(

@@ -254,6 +254,7 @@ impl Connection {
         }
         let key = EventKey {
             incarnation: self.reader.incarnation(),
+            epoch: self.reader.collection_epoch(),
             records: (first.seq_num, next),
             count: messages.len(),
             tail: None,

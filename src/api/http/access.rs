@@ -182,7 +182,30 @@ impl Access {
         Ok((&self.service, stored))
     }
 
-    /// The same for a request that reads, and whose query may filter a feed. Other streams ignore the filter.
+    /// The service, for erasing records of a stream, and the stored name of the stream.
+    pub(crate) fn eraser(
+        &self,
+        container: &ContainerName,
+        name: &StreamName,
+    ) -> Result<(&Service, StreamName)> {
+        if self.client.link.is_some() {
+            return Err(denied("a link only permits to read, not to erase".to_owned()));
+        }
+        let (service, stored) = self.stream(&[], container.clone(), name)?;
+        let Some(IssuedToken { token, .. }) = self.issuer() else { return Ok((service, stored)) };
+        let why = if !token.scope.operations.may_erase {
+            r#": its scope needs `"erase":true`"#.to_owned()
+        } else if !token.scope.basins.contain(container.as_str())
+            || !token.scope.streams.contain(stored.as_str())
+        {
+            format!(" in stream `{stored}` of {container}")
+        } else {
+            return Ok((service, stored));
+        };
+        Err(denied(format!("access token `{}` does not permit to erase{why}", token.id)))
+    }
+
+    /// Like [`Access::stream`], for a request that reads, and whose query may filter a feed. Other streams ignore the filter.
     pub(crate) async fn reader(
         &self,
         operation: Operation,

@@ -63,9 +63,13 @@ impl Audit {
         container: impl Into<ContainerName>,
         name: &StreamName,
     ) -> Self {
-        let mut audit = Self::container(access, operation.as_str(), container);
-        audit.stream = Some(name.clone());
-        audit
+        Self::container(access, operation.as_str(), container).of_stream(name)
+    }
+
+    /// Adds the stored name of a stream.
+    pub(crate) fn of_stream(mut self, name: &StreamName) -> Self {
+        self.stream = Some(name.clone());
+        self
     }
 
     pub(crate) fn detail(mut self, detail: String) -> Self {

@@ -21,6 +21,8 @@ const EVENTS_MAX: usize = 32;
 pub(crate) struct EventKey {
     /// Incarnation of the stream.
     pub(crate) incarnation: Incarnation,
+    /// Collection epoch of the version that was read. An erasure raises it (I-39).
+    pub(crate) epoch: u64,
     /// First record, and the one after the last.
     pub(crate) records: (u64, u64),
     /// Number of records. Filters of a read can leave out some.
@@ -120,6 +122,7 @@ mod tests {
         let (events, follower) = (SharedEvents::new(&budget), budget.share());
         let key = EventKey {
             incarnation: Incarnation::fresh(),
+            epoch: 0,
             records: (3, 5),
             count: 2,
             tail: None,

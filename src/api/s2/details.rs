@@ -77,7 +77,7 @@ pub(crate) async fn records(
 }
 
 /// The name in `/v1/basins/{basin}/streams/{stream}`, or below a bucket.
-fn stream_name(uri: &Uri) -> Result<StreamName> {
+pub(super) fn stream_name(uri: &Uri) -> Result<StreamName> {
     let bad = |why: String| Error::new(Code::BadPath, why);
     let name = path_segment(uri.path(), 4);
     let name = name.map_err(|why| bad(format!("the name in the path cannot be decoded: {why}")))?;

@@ -25,7 +25,7 @@ mod subscriptions;
 mod wire;
 
 use axum::Router;
-use axum::routing::{delete, get, put};
+use axum::routing::{delete, get, post, put};
 use http::HeaderName;
 
 use crate::api::state::Api;
@@ -66,5 +66,7 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/streams/{stream}/records/tail", get(records::check_tail))
         .route("/v1/streams/{stream}/events", get(events::read).post(events::append))
         .route("/v1/streams/{stream}/index", put(events::index))
+        .route("/v1/streams/{stream}/erase", post(events::erase::in_basin))
+        .route("/v1/buckets/{bucket}/streams/{stream}/erase", post(events::erase::in_bucket))
         .merge(subscriptions::routes())
 }

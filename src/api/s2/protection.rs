@@ -52,12 +52,13 @@ pub(crate) async fn set_for_bucket(
     Ok(json(StatusCode::OK, &wanted))
 }
 
-/// Only a client that may delete a container may lift its protection.
+/// Only a client that may delete a container may lift its protection, or allow erasures.
 fn authorize(access: &Access, name: ContainerName, wanted: Protection) -> Result<(&Service, Audit)> {
     let service = access.basin(Operation::ReconfigureBasin, name.clone())?;
-    if !wanted.protected {
+    if !wanted.protected || wanted.allows_erasure {
         access.basin(Operation::DeleteBasin, name.clone())?;
     }
     let action = if wanted.protected { "protect" } else { "lift-protection" };
-    Ok((service, Audit::container(access, action, name)))
+    let audit = Audit::container(access, action, name);
+    Ok((service, if wanted.allows_erasure { audit.detail("allows erasure".to_owned()) } else { audit }))
 }

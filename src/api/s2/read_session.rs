@@ -28,7 +28,7 @@ use crate::types::record::{ReadBatch, ReadRequest, SequencedRecord, StreamPositi
 use crate::types::time::Clock;
 
 /// Events with the memory that they need.
-type Events = Pin<Box<dyn Stream<Item = (service::Result<ReadEvent>, Option<Held>)> + Send>>;
+type Events = Pin<Box<dyn Stream<Item = (service::Result<ReadEvent>, Option<Held>, u64)> + Send>>;
 
 /// A request for server-sent events.
 #[derive(Clone, Debug)]
@@ -193,7 +193,7 @@ impl Frames {
         let is_filtered = session.is_filtered();
         let events = stream::unfold(session, |mut session| async move {
             let event = session.next().await?;
-            Some(((event, session.take_held()), session))
+            Some(((event, session.take_held(), session.collection_epoch()), session))
         });
         Self {
             events: events.boxed(),
@@ -214,14 +214,14 @@ impl Frames {
             Err(end) => return Some(self.fail(&end.into())),
         };
         let (frame, has_records, is_at_tail) = match next {
-            Some((Ok(ReadEvent::Batch(batch)), held)) => {
+            Some((Ok(ReadEvent::Batch(batch)), held, epoch)) => {
                 let is_at_tail = batch.tail.is_some();
-                (self.batch(&batch, held), true, is_at_tail)
+                (self.batch(&batch, held, epoch), true, is_at_tail)
             }
-            Some((Ok(ReadEvent::Heartbeat(tail)), _)) => {
+            Some((Ok(ReadEvent::Heartbeat(tail)), ..)) => {
                 (self.writer.heartbeat(self.clock.now_ms(), tail), false, true)
             }
-            Some((Err(error), _)) => return Some(self.fail(&error.into())),
+            Some((Err(error), ..)) => return Some(self.fail(&error.into())),
             None => {
                 self.is_over = true;
                 return self.writer.done();
@@ -234,7 +234,7 @@ impl Frames {
     }
 
     /// Encodes a batch. If it is large, all clients that read it at the same time share its memory.
-    fn batch(&mut self, batch: &ReadBatch, held: Option<Held>) -> Bytes {
+    fn batch(&mut self, batch: &ReadBatch, held: Option<Held>, epoch: u64) -> Bytes {
         let counted = if self.is_filtered { Notice::strip(&batch.records) } else { &batch.records };
         let begin = self.writer.begin(batch, counted);
         let (Some(held), Some(first), Some(last)) = (
@@ -249,6 +249,7 @@ impl Frames {
         };
         let key = EventKey {
             incarnation: self.incarnation,
+            epoch,
             records: (first.seq_num, last.seq_num + 1),
             count: batch.records.len(),
             tail: batch.tail.map(|tail| tail.seq_num),

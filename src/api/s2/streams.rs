@@ -5,6 +5,7 @@ use http::StatusCode;
 
 use crate::api::http::respond::{json, json_text};
 use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
+use crate::api::s2::events::erase;
 use crate::api::s2::extract::{BasinHeader, InPath, Json, OptionalJson, Query, Token, list_request};
 use crate::api::s2::wire::config::{StreamConfig, StreamReconfiguration};
 use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
@@ -91,7 +92,11 @@ pub(crate) async fn delete(
     access: Access,
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
+    Query(query): Query,
 ) -> Result<Response> {
+    if query.bool("erase")? == Some(true) {
+        return erase::with_deletion(&access, &basin, &name).await;
+    }
     let (service, name) = access.stream(&[Operation::DeleteStream], &basin, &name)?;
     let audit = Audit::stream(&access, Operation::DeleteStream, &basin, &name);
     audit.run(service.delete_stream(&basin, &name)).await?;

@@ -156,6 +156,10 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     keep_expired: bool,
 
+    /// Bring back records that were erased after the backup, instead of erasing them again
+    #[arg(long)]
+    undo_erasures: bool,
+
     /// Print what would be done and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -201,6 +205,7 @@ pub(crate) struct RestoreConfig {
     pub(crate) selection: Selection,
     pub(crate) at_ms: Option<u64>,
     pub(crate) expired: Expired,
+    pub(crate) undoes_erasures: bool,
     pub(crate) dry_run: bool,
     pub(crate) yes: bool,
 }
@@ -274,7 +279,14 @@ impl RestoreArgs {
             ));
         }
         let expired = if self.keep_expired { Expired::Keep } else { Expired::Remove };
-        let config = RestoreConfig { selection, at_ms, expired, dry_run: self.dry_run, yes: self.yes };
+        let config = RestoreConfig {
+            selection,
+            at_ms,
+            expired,
+            undoes_erasures: self.undo_erasures,
+            dry_run: self.dry_run,
+            yes: self.yes,
+        };
         self.shared.check(checker, "--from", &self.from, Action::Restore(config))
     }
 }

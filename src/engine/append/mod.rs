@@ -38,6 +38,7 @@ pub(crate) use copy_chunks::ChunkCopier;
 pub(crate) use first::{add_first_batch, commit_first};
 pub(crate) use queue::Queue;
 pub use queue::{Session, Submitted};
+pub(crate) use roll::Roller;
 pub(crate) use scheduler::Scheduler;
 pub(crate) use side_object::commit_side_object;
 pub(crate) use writer::Writable;

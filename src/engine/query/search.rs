@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use roaring::RoaringBitmap;
@@ -19,12 +18,11 @@ use crate::engine::query::segments::{NotLoaded, Segments};
 use crate::engine::read::runs::{Run, RunLoader};
 use crate::engine::versions::ManifestVersion;
 use crate::storage::event_index::{LEVEL_MAX, Span};
-use crate::storage::format::record::RawRecord;
 use crate::storage::format::segment::Term;
 use crate::types::event::Direction;
 use crate::types::id::ObjectId;
 use crate::types::query::{Pattern, QueryItem, Terms};
-use crate::types::record::{Header, SequencedRecord};
+use crate::types::record::SequencedRecord;
 use crate::types::time::Deadline;
 
 /// Spans that one step looks up at the same time. They are fewer if the terms would need more than `LOOKUPS_PER_STEP` segments.
@@ -345,7 +343,7 @@ impl Search<'_> {
             matches.reverse();
         }
         for (position, record) in matches {
-            let record = copy(position, record);
+            let record = record.copy(position);
             found.bytes += record.metered_bytes();
             if found.bytes > limit.bytes && !found.records.is_empty() {
                 found.is_full = true;
@@ -411,16 +409,4 @@ async fn candidates_in(
         .buffer_unordered(TERMS_AT_ONCE)
         .try_fold(RoaringBitmap::new(), async |all, more| Ok(all | more))
         .await
-}
-
-/// A record with its own memory. A slice would keep its whole block in memory.
-fn copy(seq_num: u64, record: RawRecord<'_>) -> SequencedRecord {
-    let header =
-        |(name, value)| Header { name: Bytes::copy_from_slice(name), value: Bytes::copy_from_slice(value) };
-    SequencedRecord {
-        seq_num,
-        timestamp: record.timestamp,
-        headers: record.headers().map(header).collect(),
-        body: Bytes::copy_from_slice(record.body),
-    }
 }

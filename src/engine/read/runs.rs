@@ -25,6 +25,7 @@ use crate::storage::key;
 use crate::types::event::Direction;
 use crate::types::id::ObjectId;
 use crate::types::limits::BLOCK_BYTES_TARGET;
+use crate::types::record::SequencedRecord;
 
 /// Size of the blocks from which on one load takes no further ones.
 const LOAD_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -147,6 +148,17 @@ impl<'a> RunLoader<'a> {
         }
     }
 
+    /// The records at the first wanted positions of a forward read, and the position that the load has reached.
+    pub(crate) async fn records(&self, wanted: &[Range<u64>]) -> Result<(Vec<SequencedRecord>, u64)> {
+        let (loaded, mut records) = (self.load(wanted).await?, Vec::new());
+        for run in &loaded.runs {
+            run.for_each(self.manifest, &run.positions, |at, record| {
+                records.extend((count_within(wanted, at..at + 1) > 0).then(|| record.copy(at)));
+            })?;
+        }
+        Ok((records, loaded.runs.last().map_or(0, |last| last.positions.end)))
+    }
+
     fn ordered<T>(&self, mut ascending: Vec<T>) -> Vec<T> {
         if self.direction == Direction::Backwards {
             ascending.reverse();
@@ -165,12 +177,13 @@ impl<'a> RunLoader<'a> {
         self.ordered(runs.collect())
     }
 
-    fn error(&self, positions: Range<u64>, error: Error) -> Error {
+    /// Names the records that damage has made unreadable.
+    pub(crate) fn error(&self, positions: Range<u64>, error: Error) -> Error {
         Bounds::from_seq_num(0, u64::MAX, self.missing).error(positions, error)
     }
 
     /// The first chunks with wanted positions, and whether they are all.
-    async fn locate(&self, wanted: &[Range<u64>]) -> Result<(Vec<Ref>, bool)> {
+    pub(crate) async fn locate(&self, wanted: &[Range<u64>]) -> Result<(Vec<Ref>, bool)> {
         let select = |refs: &mut dyn Iterator<Item = &Ref>| {
             self.ordered(
                 refs.filter(|r| count_within(wanted, r.base_seq..r.end_seq()) > 0).copied().collect(),

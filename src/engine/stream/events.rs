@@ -162,7 +162,8 @@ impl Check<'_> {
             return Err(Rejection::OtherEncryption.into());
         }
         let tail = manifest.log.next_seq_num;
-        let (id, from) = (self.ids().next().flatten(), self.condition.map_or(0, Condition::first_position));
+        let id = self.input.records().first().and_then(|first| id_of(&first.headers));
+        let from = self.condition.map_or(0, Condition::first_position);
         if self
             .condition
             .and_then(|condition| condition.history)
@@ -206,11 +207,6 @@ impl Check<'_> {
         }
     }
 
-    /// The id of each event of the batch.
-    fn ids(&self) -> impl Iterator<Item = Option<&str>> {
-        self.input.records().iter().map(|record| id_of(&record.headers))
-    }
-
     fn search<'b>(&'b self, pattern: Pattern<'b>) -> Search<'b> {
         let Self { stream, version, missing, .. } = *self;
         Search { shared: &stream.versions.shared, version, pattern, direction: Direction::Forwards, missing }
@@ -227,29 +223,37 @@ impl Check<'_> {
         Ok(None)
     }
 
-    /// Compares the ids of the batch with those of the events from `first` on.
+    /// Compares the batch with the events from `first` on.
     async fn compare_repeat(&self, first: u64) -> Result<Outcome> {
         let (all, count) = (Query::all(), self.input.records().len());
-        let (last, mut ids) = (first + count as u64 - 1, (first..).zip(self.ids()));
+        let (last, mut sent) = (first + count as u64 - 1, (first..).zip(self.input.records()));
         let mut rest = first..self.version.doc.log.next_seq_num.min(last + 1);
         while !rest.is_empty() {
             let found = self
                 .search(Pattern::Query(&all))
                 .run(rest, Limit { count, bytes: BATCH_METERED_BYTES_MAX })
                 .await?;
-            if !found
-                .records
-                .iter()
-                .all(|stored| ids.next() == Some((stored.seq_num, id_of(&stored.headers))))
-            {
+            if !found.records.iter().all(|stored| {
+                sent.next().is_some_and(|(at, sent)| {
+                    at == stored.seq_num && is_same_event(&sent.headers, &stored.headers)
+                })
+            }) {
                 return Ok(Err(Declined::IdInUse { position: first }));
             }
             rest = found.rest;
         }
-        Ok(ids.next().map_or(Ok(Appended { first, last, is_repeat: true }), |_| {
+        Ok(sent.next().map_or(Ok(Appended { first, last, is_repeat: true }), |_| {
             Err(Declined::IdInUse { position: first })
         }))
     }
+}
+
+/// Events are the same if their ids are. Without ids, their type and tags decide, which also outlast an erasure.
+fn is_same_event(sent: &[Header], stored: &[Header]) -> bool {
+    let both = Header::terms(sent, Source::Stream).zip(Header::terms(stored, Source::Stream));
+    both.is_some_and(|(a, b)| {
+        a.id == b.id && (a.id.is_some() || (a.event_type, a.tags) == (b.event_type, b.tags))
+    })
 }
 
 fn id_of(headers: &[Header]) -> Option<&str> {

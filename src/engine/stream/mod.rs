@@ -2,11 +2,13 @@
 //!
 //! It joins the parts that do the work: `versions/`, `append/` and `read/`.
 
+pub(super) mod erase;
 pub(super) mod events;
 mod follow;
 pub(super) mod index;
 pub(crate) mod reader;
 pub(crate) mod registry;
+pub(super) mod rewrite;
 pub(super) mod settle;
 
 use std::sync::Arc;

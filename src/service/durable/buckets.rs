@@ -141,16 +141,14 @@ impl Buckets<'_> {
 
     /// Returns the protection of a bucket.
     pub(crate) async fn bucket_protection(self, name: &BucketName) -> Result<Protection> {
-        Ok(Protection {
-            protected: self.containers.open_container::<BucketRecord>(name).await?.header.is_protected(),
-        })
+        Ok(self.containers.open_container::<BucketRecord>(name).await?.header.protection())
     }
 
     /// Protects a bucket, which cancels a deletion that is under way, or lifts its protection.
     pub(crate) async fn set_bucket_protection(self, name: &BucketName, wanted: Protection) -> Result<()> {
         let changed = self.containers.change_container(name, |current: Option<&BucketRecord>| {
             let next = BucketRecord::check_open(current.cloned(), name)?.next(State::Live);
-            let differs = next.header.is_protected() != wanted.protected;
+            let differs = next.header.protection() != wanted;
             Ok(differs.then_some(BucketRecord { header: next.header.with_protection(wanted), ..next }))
         });
         changed.await.map(drop)

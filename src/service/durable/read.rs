@@ -131,6 +131,11 @@ impl StreamReader {
         self.reader.manifest().header.incarnation
     }
 
+    /// Changes when records are erased.
+    pub(crate) fn collection_epoch(&self) -> u64 {
+        self.reader.manifest().collection_epoch
+    }
+
     /// Whether the reader leaves out events of a feed.
     pub(crate) fn is_filtered(&self) -> bool {
         self.feed.as_deref().and_then(FeedReading::selection).is_some()

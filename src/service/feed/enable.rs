@@ -205,11 +205,8 @@ impl FeedSetup<'_> {
         header: &DocumentHeader,
         config: &FeedConfig,
     ) -> Result<()> {
-        let identity = Identity {
-            kind: super::kind_of(container),
-            container: header.incarnation,
-            name: config.name.clone(),
-        };
+        let identity =
+            Identity { kind: container.into(), container: header.incarnation, name: config.name.clone() };
         if live_version(&self.context.engine.stream(&identity))
             .await?
             .is_some_and(|found| !found.doc.is_feed())

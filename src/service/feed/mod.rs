@@ -155,13 +155,6 @@ fn has_events_of(manifest: &Manifest, feed: &FeedRef) -> bool {
     manifest.is_feed() && manifest.header.feed_role().is_some_and(|role| role.feed() == feed)
 }
 
-fn kind_of(container: &ContainerName) -> StreamKind {
-    match container {
-        ContainerName::Basin(_) => StreamKind::S2,
-        ContainerName::Bucket(_) => StreamKind::Durable,
-    }
-}
-
 /// The error for work that takes longer than a request, and that a repetition continues.
 fn unfinished(container: &ContainerName, what: &str) -> Error {
     let message =
@@ -180,7 +173,7 @@ struct Linked {
 impl Linked {
     fn of(container: &DocumentHeader) -> Option<Self> {
         let mut link = container.feed_link()?.clone();
-        let kind = kind_of(&link.feed.container);
+        let kind = StreamKind::from(&link.feed.container);
         // A bucket returns from this state, a basin does not.
         if kind == StreamKind::S2 && container.state == State::Deleting {
             link.state = FeedState::Removing;
@@ -312,15 +305,19 @@ impl Feeds {
     }
 
     async fn load_link(&self, container: &ContainerName) -> Result<Option<Linked>> {
-        let header = match container {
+        Ok(self.load_header(container).await?.as_ref().and_then(Linked::of))
+    }
+
+    /// The header of a basin or bucket in any state, by a request sent now.
+    pub(crate) async fn load_header(&self, container: &ContainerName) -> Result<Option<DocumentHeader>> {
+        Ok(match container {
             ContainerName::Basin(name) => {
                 load::<BasinRecord>(self.context.store(), name).await?.map(|of| of.doc.header)
             }
             ContainerName::Bucket(name) => {
                 load::<BucketRecord>(self.context.store(), name).await?.map(|of| of.doc.header)
             }
-        };
-        Ok(header.as_ref().and_then(Linked::of))
+        })
     }
 
     fn handle_of(&self, Linked { link, identity }: Linked) -> Arc<Feed> {

@@ -28,6 +28,8 @@ pub(crate) enum Removal {
     Stream,
     #[error("its streams cannot be trimmed")]
     Trim,
+    #[error("without `allows_erasure`, its records cannot be erased")]
+    Erasure,
     #[error("its feed cannot be removed")]
     Feed,
     #[error("a snapshot cannot replace messages")]

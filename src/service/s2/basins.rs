@@ -38,16 +38,14 @@ impl Basins {
 
     /// Returns the protection of a basin.
     pub(crate) async fn basin_protection(&self, name: &BasinName) -> Result<Protection> {
-        Ok(Protection {
-            protected: self.containers.open_container::<BasinRecord>(name).await?.header.is_protected(),
-        })
+        Ok(self.containers.open_container::<BasinRecord>(name).await?.header.protection())
     }
 
     /// Protects a basin, or lifts its protection.
     pub(crate) async fn set_basin_protection(&self, name: &BasinName, wanted: Protection) -> Result<()> {
         let changed = self.containers.change_container(name, |current: Option<&BasinRecord>| {
             let next = BasinRecord::check_open(current.cloned(), name)?.next(State::Live);
-            let differs = next.header.is_protected() != wanted.protected;
+            let differs = next.header.protection() != wanted;
             Ok(differs.then_some(BasinRecord { header: next.header.with_protection(wanted), ..next }))
         });
         changed.await.map(drop)

@@ -116,9 +116,9 @@ impl Events {
         let load = |stream: Arc<Stream>| async move {
             let mut version = stream.live_within(read.max_age).await?;
             // The caller knows a later version.
-            if !read.max_age.is_zero()
-                && read.after.is_some_and(|after| after >= version.doc.log.next_seq_num)
-            {
+            let is_outdated = read.after.is_some_and(|after| after >= version.doc.log.next_seq_num)
+                || read.history.is_some_and(|history| history != version.doc.header.history());
+            if !read.max_age.is_zero() && is_outdated {
                 version = stream.refresh_live().await?;
             }
             Ok((stream, version))

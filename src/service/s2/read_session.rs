@@ -162,6 +162,11 @@ impl ReadSession {
         self.reader.manifest().header.incarnation
     }
 
+    /// Changes when records are erased. The last batch is from a version with this epoch, or a later one.
+    pub(crate) fn collection_epoch(&self) -> u64 {
+        self.reader.manifest().collection_epoch
+    }
+
     /// Position after the last event, and the version that is being read.
     pub(crate) fn reader(&self) -> &Reader {
         &self.reader

@@ -83,8 +83,8 @@ pub struct DocumentHeader {
     pub min_writer: u8,
     /// Ids of recent commits, oldest first; the last one is the id of this version.
     ring: Vec<CommitId>,
-    /// Whether this incarnation of a basin or bucket is protected.
-    is_protected: bool,
+    /// Protection of this incarnation of a basin or bucket.
+    protection: Protection,
     /// First incarnation of an encrypted stream that was restored from a backup.
     origin: Option<Incarnation>,
     /// Part of this incarnation in a feed.
@@ -110,6 +110,9 @@ pub struct DocumentHeaderProto {
     ring: Bytes,
     #[prost(bool, tag = "5")]
     is_protected: bool,
+    /// Earlier releases drop it, which only protects more.
+    #[prost(bool, tag = "11")]
+    allows_erasure: bool,
     #[prost(bytes = "bytes", tag = "6")]
     origin: Bytes,
     #[prost(message, optional, tag = "7")]
@@ -132,7 +135,7 @@ impl DocumentHeader {
             state,
             min_writer: WRITER,
             ring: vec![CommitId::fresh()],
-            is_protected: false,
+            protection: Protection::default(),
             origin: None,
             feed_role: None,
             lineage: None,
@@ -159,24 +162,32 @@ impl DocumentHeader {
             event_index,
             ..*self
         };
-        next.with_protection(Protection { protected: self.is_protected && incarnation == self.incarnation })
+        next.with_protection(if incarnation == self.incarnation {
+            self.protection
+        } else {
+            Protection::default()
+        })
     }
 
     /// Whether the basin or bucket refuses requests that remove records.
     #[must_use]
     pub fn is_protected(&self) -> bool {
-        self.is_protected
+        self.protection.protected
+    }
+
+    pub(crate) fn protection(&self) -> Protection {
+        self.protection
     }
 
     /// This header, protected if and only if `other` is.
     #[must_use]
     pub fn with_protection_of(self, other: &Self) -> Self {
-        self.with_protection(Protection { protected: other.is_protected })
+        self.with_protection(other.protection)
     }
 
     /// This header with another protection.
     pub(crate) fn with_protection(mut self, protection: Protection) -> Self {
-        self.is_protected = protection.protected;
+        self.protection = protection;
         self.min_writer = self.writer();
         self
     }
@@ -185,7 +196,7 @@ impl DocumentHeader {
     pub(crate) fn writer(&self) -> u8 {
         match self.event_index {
             Some(_) => INDEXED_WRITER,
-            None if self.is_protected => WRITER.max(PROTECTED_WRITER),
+            None if self.is_protected() => WRITER.max(PROTECTED_WRITER),
             None => WRITER,
         }
     }
@@ -341,7 +352,7 @@ impl DocumentHeader {
         if self.incarnation == old.incarnation && old.state == State::Tombstone {
             return Err("an incarnation cannot continue after its tombstone".to_owned());
         }
-        if old.is_protected && old.is_live() && !self.is_live() {
+        if old.is_protected() && old.is_live() && !self.is_live() {
             return Err("a protected basin or bucket cannot be deleted".to_owned());
         }
         Ok(())
@@ -355,7 +366,8 @@ impl DocumentHeader {
             incarnation: Bytes::copy_from_slice(self.incarnation.as_bytes()),
             state: self.state as i32,
             ring: self.ring.iter().flat_map(|id| id.as_bytes().iter().copied()).collect(),
-            is_protected: self.is_protected,
+            is_protected: self.protection.protected,
+            allows_erasure: self.protection.allows_erasure,
             feed_role: self.feed_role().map(FeedRole::to_proto),
             origin: self.origin.map(|origin| Bytes::copy_from_slice(origin.as_bytes())).unwrap_or_default(),
             event_index: self.event_index.map(EventIndex::to_proto),
@@ -373,6 +385,7 @@ impl DocumentHeader {
             state,
             ring,
             is_protected,
+            allows_erasure,
             origin,
             feed_role,
             lineage,
@@ -395,7 +408,7 @@ impl DocumentHeader {
             state: State::from_number(*state).ok_or_else(|| damaged("unknown state"))?,
             min_writer,
             ring,
-            is_protected: *is_protected,
+            protection: Protection { protected: *is_protected, allows_erasure: *allows_erasure },
             origin: Incarnation::from_slice(origin),
             feed_role: feed_role.transpose()?.map(Arc::new),
             lineage: Lineage::from_slice(lineage),

@@ -31,6 +31,8 @@ struct TokenProto {
     groups: u32,
     #[prost(uint32, tag = "9")]
     operations: u32,
+    #[prost(bool, tag = "10")]
+    may_erase: bool,
 }
 
 /// Absent for no name.
@@ -73,6 +75,7 @@ impl IssuedToken {
             access_tokens: to_proto(&scope.access_tokens),
             groups: scope.groups.bits(),
             operations: scope.operations.bits(),
+            may_erase: scope.operations.may_erase,
         };
         frame::seal(Kind::Token, &proto.encode_to_vec())
     }
@@ -94,7 +97,7 @@ impl IssuedToken {
                     streams: from_proto(proto.streams),
                     access_tokens: from_proto(proto.access_tokens),
                     groups: Groups::from_bits(proto.groups),
-                    operations: Operations::from_bits(proto.operations),
+                    operations: Operations::from_bits(proto.operations).with_erasing(proto.may_erase),
                 },
             },
             public_key: PublicKey(public_key),

@@ -226,6 +226,9 @@ pub(crate) struct Row {
     /// A version that the manifest of a stream had in this state; 0 if that is not known. A deletion has a higher one.
     #[prost(uint64, tag = "6")]
     pub(crate) version: u64,
+    /// Records of the erasures in a basin or bucket, by their keys in the store.
+    #[prost(btree_map = "string, bytes", tag = "7")]
+    pub(crate) erasures: BTreeMap<String, Vec<u8>>,
 }
 
 impl Row {

@@ -116,6 +116,13 @@ impl ChunkWriter {
         self.footer.commits.push((self.count, arrival_ms));
     }
 
+    /// Begins a commit, unless the last one has this arrival time.
+    pub(crate) fn continue_at(&mut self, arrival_ms: u64) {
+        if self.footer.commits.last().is_none_or(|(_, last_ms)| *last_ms != arrival_ms) {
+            self.begin_commit(arrival_ms);
+        }
+    }
+
     /// Adds a record. Its timestamp must not be below the last one.
     pub fn push(&mut self, timestamp: u64, headers: &[Header], body: &Bytes) {
         if self.run.is_empty() {

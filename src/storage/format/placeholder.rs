@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::storage::format::record::StampedRecord;
 use crate::storage::format::{chunk::ChunkWriter, index::Ref, manifest::Manifest, salvage::Slot};
+use crate::storage::frame::Damaged;
 use crate::types::id::ObjectId;
 use crate::types::record::{Header, SequencedRecord};
 
@@ -21,16 +22,18 @@ pub(crate) struct Rebuilt {
 
 /// The record that stands for a lost one in this stream.
 pub(crate) fn placeholder(stream: &Manifest, timestamp: u64) -> StampedRecord {
-    let header =
-        |name: &'static str, value: &'static str| vec![Header { name: name.into(), value: value.into() }];
-    let (headers, body): (_, &[u8]) = match (&stream.log.durable, stream.cipher) {
-        (Some(durable), _) if durable.content_type.is_json() => (Vec::new(), br#"{"leat-lost":true}"#),
-        (Some(_), _) => (Vec::new(), b""),
-        // Without the key, only a command can be written. This one trims nothing.
-        (None, Some(_)) => (header("", "trim"), &[0; 8]),
-        (None, None) => (header("leat-lost", "true"), b""),
+    let (headers, body) = match (&stream.log.durable, stream.cipher) {
+        (Some(durable), _) if durable.content_type.is_json() => (Vec::new(), r#"{"leat-lost":true}"#.into()),
+        (Some(_), _) => (Vec::new(), Bytes::new()),
+        (None, Some(_)) => empty_trim(),
+        (None, None) => (vec![Header { name: "leat-lost".into(), value: "true".into() }], Bytes::new()),
     };
-    StampedRecord { timestamp, headers, body: Bytes::from_static(body) }
+    StampedRecord { timestamp, headers, body }
+}
+
+/// Headers and body of a command that trims nothing. Without the key of an encrypted stream, only a command can be written.
+pub(crate) fn empty_trim() -> (Vec<Header>, Bytes) {
+    (vec![Header { name: Bytes::new(), value: "trim".into() }], Bytes::from_static(&[0; 8]))
 }
 
 /// Metered bytes that a record has in this stream.
@@ -73,6 +76,29 @@ pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt
     let target = encoded.target(stream.data_class());
     let chunk = Ref { id: ObjectId::fresh(), target, metered_bytes: metered, ..span };
     Rebuilt { chunk, bytes: encoded.bytes, lost }
+}
+
+/// Moves the inline tail, which must have records, into a new chunk. The caller must upload that.
+pub(crate) fn move_tail(manifest: &mut Manifest) -> Result<(Ref, Bytes), Damaged> {
+    let (Manifest { levels, tail, log, .. }, mut writer) =
+        (&*manifest, ChunkWriter::new(manifest.header.incarnation));
+    tail.0.iter().try_for_each(|commit| writer.push_commit(commit).map(drop))?;
+    let timestamp_floor = levels.iter().find_map(|refs| refs.last()).map_or(0, |r| r.last_timestamp);
+    let (first_arrival_ms, encoded) = (tail.0.first().map_or(0, |first| first.arrival_ms), writer.finish());
+    let chunk = Ref {
+        id: ObjectId::fresh(),
+        target: encoded.target(manifest.data_class()),
+        base_seq: manifest.tail_base(),
+        count: encoded.count,
+        timestamp_floor,
+        last_timestamp: log.last_timestamp.max(timestamp_floor),
+        first_arrival_ms,
+        last_arrival_ms: log.last_arrival_ms.max(first_arrival_ms),
+        metered_bytes: tail.0.iter().map(|commit| commit.metered_bytes).sum(),
+    };
+    manifest.tail.0.clear();
+    manifest.push_chunk(chunk);
+    Ok((chunk, encoded.bytes))
 }
 
 /// Replaces the refs to some objects. `None` removes a snapshot or producer page. Returns how many were found.

@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use crate::storage::frame::Damaged;
-use crate::types::record::{Header, Record};
+use crate::types::record::{Header, Record, SequencedRecord};
 
 /// A record with its assigned timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +150,20 @@ impl<'a> RawRecord<'a> {
     pub(crate) fn headers(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let mut rest = self.headers;
         std::iter::from_fn(move || Some((take_field(&mut rest)?, take_field(&mut rest)?)))
+    }
+
+    /// A record with its own memory. A slice would keep its whole block in memory.
+    pub(crate) fn copy(self, seq_num: u64) -> SequencedRecord {
+        let header = |(name, value)| Header {
+            name: Bytes::copy_from_slice(name),
+            value: Bytes::copy_from_slice(value),
+        };
+        SequencedRecord {
+            seq_num,
+            timestamp: self.timestamp,
+            headers: self.headers().map(header).collect(),
+            body: Bytes::copy_from_slice(self.body),
+        }
     }
 
     /// Reads the record at the start of `rest`, which follows one with this timestamp. It allocates nothing.

@@ -108,7 +108,8 @@ impl Copier {
             // The operator may delete what is left of a stream to make room for its restore.
             _ if is_deleted && !earlier.is_reported => Ok(None),
             Some(row) => {
-                saved.first_lost(&mut StreamState::of_row(&self.archive, row)?, self.expired_ms).await
+                let later = &mut StreamState::of_row(&self.archive, row)?;
+                saved.first_lost(later, (&**self.source.store(), &row.key), self.expired_ms).await
             }
             None => Ok((!saved.has_expired(self.expired_ms)).then(|| saved.manifest.log.last_trim())),
         }

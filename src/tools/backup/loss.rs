@@ -3,10 +3,11 @@
 //! The records themselves are compared, so it does not matter what has replaced them: a new stream of that name, a repair, or an old
 //! copy of the manifest. Chunks that both states share are not read, nor saved chunks whose size and times are found in the later state.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
+use crate::storage::format::erased::Form;
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
@@ -14,14 +15,18 @@ use crate::storage::format::record::{StampedRecord, decode_run};
 use crate::storage::format::{backup::Row, manifest::Manifest};
 use crate::storage::index_page::StoredPage;
 use crate::store::Store;
+use crate::tools::backup::erasures::erased_positions;
 use crate::tools::backup::{Error, Result, archive::Archive, archive::missing};
 use crate::types::id::ObjectId;
+use crate::types::record::SequencedRecord;
 
 /// What a comparison needs of a record.
 #[derive(Clone, Copy)]
 struct Summary {
     /// Of its headers and body. A repair may have to estimate timestamps.
     digest: u64,
+    /// The digest that it has after an erasure.
+    erased: u64,
     metered_bytes: u64,
     arrival_ms: u64,
 }
@@ -33,6 +38,8 @@ pub(super) struct StreamState<'a> {
     store: &'a dyn Store,
     /// It names all chunks in level 0.
     pub(super) manifest: Manifest,
+    /// In an encrypted stream, the positions that were erased.
+    erased: BTreeSet<u64>,
     /// Its chunks with records, oldest first, and their keys.
     chunks: Vec<(Ref, String)>,
     /// The records that were read last; `None` for damaged ones.
@@ -50,7 +57,14 @@ impl<'a> StreamState<'a> {
     pub(super) fn saved(archive: &'a Archive, manifest: Manifest, keys: &HashMap<ObjectId, String>) -> Self {
         let chunks =
             manifest.levels.iter().flatten().filter_map(|r| Some((*r, keys.get(&r.id)?.clone()))).collect();
-        Self { archive, store: &*archive.store, manifest, chunks, read: Default::default() }
+        Self {
+            archive,
+            store: &*archive.store,
+            manifest,
+            erased: BTreeSet::new(),
+            chunks,
+            read: Default::default(),
+        }
     }
 
     /// A version in a store, without what is trimmed or expired at this time.
@@ -63,7 +77,7 @@ impl<'a> StreamState<'a> {
         let manifest = flatten(store, version, at_ms).await?;
         let with_key = |r: &Ref| (*r, r.key(&version.hash, version.header.incarnation));
         let chunks = manifest.levels.iter().flatten().map(with_key).collect();
-        Ok(Self { archive, store, manifest, chunks, read: Default::default() })
+        Ok(Self { archive, store, manifest, erased: BTreeSet::new(), chunks, read: Default::default() })
     }
 
     /// Whether its time limits have removed all of it.
@@ -75,7 +89,22 @@ impl<'a> StreamState<'a> {
     }
 
     /// The first record that has not expired at this time, and that a later state of the name lacks.
-    pub(super) async fn first_lost(&mut self, later: &mut Self, at_ms: u64) -> Result<Option<u64>> {
+    /// `store` has the erasures of the stream, whose row has this key.
+    pub(super) async fn first_lost(
+        &mut self,
+        later: &mut Self,
+        (store, key): (&dyn Store, &str),
+        at_ms: u64,
+    ) -> Result<Option<u64>> {
+        let lost = self.first_lacking(later, at_ms).await?;
+        if lost.is_none() || later.manifest.cipher.is_none() {
+            return Ok(lost);
+        }
+        later.erased = erased_positions(store, key, &self.manifest).await?;
+        self.first_lacking(later, at_ms).await
+    }
+
+    async fn first_lacking(&mut self, later: &mut Self, at_ms: u64) -> Result<Option<u64>> {
         let mut left = self.manifest.clone();
         if later.manifest.created_at_ms == left.created_at_ms {
             left.config.retention_policy = later.manifest.config.retention_policy;
@@ -103,7 +132,11 @@ impl<'a> StreamState<'a> {
             }
             let found = later.record(seq_num).await?.map(|record| record.digest);
             let is_kept = match self.record(seq_num).await? {
-                Some(saved) => found == Some(saved.digest) || saved.digest == placeholder,
+                Some(saved) => {
+                    found == Some(saved.digest)
+                        || saved.digest == placeholder
+                        || later.is_erased_in_one(seq_num, saved).await?
+                }
                 // An even earlier generation may have what this one has lost.
                 None => {
                     found.is_some_and(|found| found != placeholder)
@@ -116,6 +149,15 @@ impl<'a> StreamState<'a> {
             seq_num += 1;
         }
         Ok(None)
+    }
+
+    /// Whether one of its records differs from a saved one only because one of the two is erased.
+    async fn is_erased_in_one(&mut self, seq_num: u64, saved: Summary) -> Result<bool> {
+        let is_possible = self.manifest.cipher.is_none() || self.erased.contains(&seq_num);
+        Ok(self
+            .record(seq_num)
+            .await?
+            .is_some_and(|own| is_possible && (own.digest == saved.erased || own.erased == saved.digest)))
     }
 
     /// Whether the records in the place of a chunk have its size and its last arrival time, and none is a placeholder.
@@ -139,6 +181,7 @@ impl<'a> StreamState<'a> {
         let Manifest { header, tail, log, .. } = &self.manifest;
         let summary = |arrival_ms, record: &StampedRecord| Summary {
             digest: digest(record),
+            erased: erased_digest(Form::of(&self.manifest), record),
             metered_bytes: metered_bytes(&self.manifest, record),
             arrival_ms,
         };
@@ -198,6 +241,14 @@ fn has_own_trim_point(later: &Manifest, saved: &Manifest) -> bool {
 fn position(r: &Ref) -> (ObjectId, u64) {
     let skipped = if let Target::Chunk { first, .. } = r.target { first } else { 0 };
     (r.id, r.base_seq.wrapping_sub(skipped))
+}
+
+fn erased_digest(form: Form, record: &StampedRecord) -> u64 {
+    let StampedRecord { timestamp, headers, body } = record.clone();
+    match form.erase(&SequencedRecord { seq_num: 0, timestamp, headers, body }) {
+        Some(SequencedRecord { headers, body, .. }) => digest(&StampedRecord { timestamp, headers, body }),
+        None => digest(record),
+    }
 }
 
 fn digest(record: &StampedRecord) -> u64 {

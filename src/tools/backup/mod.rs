@@ -8,6 +8,7 @@
 //! | `earlier`, `loss` | the generations with which a run compares the store, and what a stream has lost since |
 //! | `selection`, `restore`, `marker` | a part of a generation, the choice of one, and unfinished restores |
 //! | `pass`, `restorer`, `takeover` | a pass over its rows, the return of one stream, and what a lost one has left |
+//! | `erasures` | what a generation has that was erased since |
 //! | `prune`, `verify` | removal and check of generations |
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
@@ -17,6 +18,7 @@
 mod archive;
 mod copier;
 mod earlier;
+mod erasures;
 mod feed;
 mod loss;
 mod marker;

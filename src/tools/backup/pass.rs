@@ -9,7 +9,9 @@ use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use crate::storage::cas::header::State;
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::durable_state::{Stage, StreamId};
+use crate::storage::format::erased::Form;
 use crate::storage::format::identity::Identity;
+use crate::tools::backup::erasures::Erasures;
 use crate::tools::backup::feed::SavedFeed;
 use crate::tools::backup::restorer::{Job, Outcome, Restorer};
 use crate::tools::backup::{Error, Mode, Restored, Result};
@@ -24,6 +26,8 @@ pub(super) struct Pass {
     report: Restored,
     /// Basin or bucket of the last row, and its record in the store. A dry run has no record of one that it would create.
     container: Option<(ContainerName, Option<Container>)>,
+    /// Its erasures.
+    erasures: Erasures,
     /// Whether this pass has created it.
     is_new_container: bool,
     /// Incarnation of the record or tombstone that its name had before this pass.
@@ -47,6 +51,7 @@ impl Pass {
         Self {
             restorer,
             report,
+            erasures: Erasures::default(),
             container,
             is_new_container,
             found_container,
@@ -84,6 +89,7 @@ impl Pass {
                 .clone()
                 .filter(|of| self.restorer.is_saved_store && Some(of.container) != self.found_container),
             chunks: row.chunks(&saved).into_iter().map(|(chunk, key)| (chunk.id, key)).collect(),
+            erasures: (self.erasures.rules(generation, &row.key, &saved), Form::of(&saved)),
             key: row.key,
             saved,
         };
@@ -112,6 +118,7 @@ impl Pass {
 
     /// Finds a basin or bucket in the store, or creates it.
     async fn open(&mut self, name: &ContainerName, row: Option<Row>) -> Result<()> {
+        self.load_erasures(name, row.as_ref()).await?;
         let Restorer { target, mode, takeover, .. } = &*self.restorer;
         let decode =
             |row: &Row| Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why));
@@ -153,6 +160,23 @@ impl Pass {
         Ok(())
     }
 
+    /// Finds the erasures of a basin or bucket in the backup and in the store.
+    async fn load_erasures(&mut self, name: &ContainerName, row: Option<&Row>) -> Result<()> {
+        let Restorer { archive, generation, target, mode, .. } = &*self.restorer;
+        let (store, saved) =
+            (&**target.engine().store(), Erasures::new(row).with_later(archive, name, generation).await?);
+        self.erasures = saved.with_stored(store, name).await?;
+        for key in &self.erasures.damaged {
+            self.report
+                .problems
+                .add(format!("{name}: the erasure `{key}` is damaged, so its records may be back"));
+        }
+        if self.erasures.has_later_of_feed() {
+            self.report.erased_in_feeds.add(name.to_string());
+        }
+        if *mode == Mode::Apply { self.erasures.restore(store).await } else { Ok(()) }
+    }
+
     async fn start(&mut self, job: Job) -> Result<()> {
         let restorer = self.restorer.clone();
         let task = walk::spawned(async move {
@@ -166,7 +190,7 @@ impl Pass {
 
     async fn wait_until_fewer_than(&mut self, running: usize) -> Result<()> {
         while self.running.len() >= running
-            && let Some((Job { key, saved, identity, .. }, outcome)) = self.running.next().await
+            && let Some((Job { key, saved, identity, erasures, .. }, outcome)) = self.running.next().await
         {
             let mut stream = None;
             match outcome {
@@ -178,6 +202,9 @@ impl Pass {
                         self.report.expired.add(format!("{}: {what}", Subject::describe(&key)));
                     }
                     losses.iter().for_each(|loss| self.problem(&key, loss));
+                    if !erasures.0.is_empty() {
+                        self.report.erased.add(Subject::describe(&key));
+                    }
                     if has_remains {
                         self.report.remains.add(Subject::describe(&key));
                     }

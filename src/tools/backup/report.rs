@@ -216,6 +216,12 @@ pub struct Restored {
     pub expired: Findings,
     /// Whether these streams are kept for good.
     pub keeps_expired: bool,
+    /// Streams of which the generation may have records that were erased later.
+    pub erased: Findings,
+    /// Whether these records are brought back.
+    pub undoes_erasures: bool,
+    /// Basins and buckets in which copies were erased later in the feed only. Their feed copies the restored records again.
+    pub erased_in_feeds: Findings,
     /// Restored streams beside which the store still has chunks of the lost ones.
     pub remains: Findings,
     /// What could not be restored.
@@ -273,6 +279,18 @@ impl fmt::Display for Restored {
         };
         self.changed_feeds.write_below(f, "Readers of these feeds must start over")?;
         self.expired.write_below(f, title)?;
+        let title = match self.undoes_erasures {
+            true => "Records of these streams were erased after the backup, and come back",
+            false if self.dry_run => {
+                "This would bring erased records back, so they are erased again; --undo-erasures keeps them"
+            }
+            false => "Records of these streams were erased after the backup, and are erased again",
+        };
+        self.erased.write_below(f, title)?;
+        self.erased_in_feeds.write_below(
+            f,
+            "Copies that were erased only in these feeds come back with their streams; repeat those erasures",
+        )?;
         self.remains.write_below(
             f,
             "Chunks of these lost streams may have newer records; `leat repair` makes streams of them",

@@ -21,6 +21,7 @@ pub struct Restore {
     generation: Generation,
     /// Whether an interrupted restore has chosen the generation.
     is_continued: bool,
+    undoes_erasures: bool,
 }
 
 impl Restore {
@@ -47,12 +48,25 @@ impl Restore {
                  complete it, or --at {newest} for the newest generation"
             )));
         }
-        Ok(Self { archive: archive.clone(), target: target.clone(), selection, generation, is_continued })
+        Ok(Self {
+            archive: archive.clone(),
+            target: target.clone(),
+            selection,
+            generation,
+            is_continued,
+            undoes_erasures: false,
+        })
     }
 
     /// Continues this restore through another connection to its store.
     pub(crate) fn through(self, target: &Service) -> Self {
         Self { target: target.clone(), ..self }
+    }
+
+    /// Brings back the records that were erased after the generation. Otherwise they are erased again on their way.
+    #[must_use]
+    pub fn undoing_erasures(self) -> Self {
+        Self { undoes_erasures: true, ..self }
     }
 
     /// Restores what the store lacks.
@@ -82,6 +96,7 @@ impl Restore {
         let mut report = Restored {
             generation: rfc3339(generation.began_ms()),
             is_continued: self.is_continued,
+            undoes_erasures: self.undoes_erasures,
             keeps_expired: expired == Expired::Keep,
             dry_run: mode == Mode::DryRun,
             ..Restored::default()
@@ -97,6 +112,7 @@ impl Restore {
             is_saved_store: source_id(load_record(target.engine()).await?.as_ref()) == generation.source,
             expired,
             mode,
+            undoes_erasures: self.undoes_erasures,
             takeover: Default::default(),
             progress: archive.progress(|| Progress::show(activity, "streams")),
         };

@@ -3,14 +3,18 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::engine::{self, Stream};
+use crate::runtime::cpu;
 use crate::service::{Restoration, Service};
 use crate::storage::cas::header::State;
 use crate::storage::format::durable_state::{ForkSource, Stage, StreamId};
+use crate::storage::format::erased::Form;
+use crate::storage::format::erasure_rule::{ChunkEraser, Rewritten, Rule};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
-use crate::storage::format::placeholder::{Rebuilt, rebuild, replace_objects};
+use crate::storage::format::placeholder::{Rebuilt, move_tail, rebuild, replace_objects};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};
 use crate::tools::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
 use crate::tools::backup::takeover::{Takeover, Vacancy};
@@ -49,6 +53,8 @@ pub(super) struct Job {
     pub(super) saved: Manifest,
     /// Keys of its chunks in the backup.
     pub(super) chunks: HashMap<ObjectId, String>,
+    /// The erasures since it was saved, and the kind of its records.
+    pub(super) erasures: (Vec<Rule>, Form),
 }
 
 pub(super) enum Outcome {
@@ -68,9 +74,9 @@ pub(super) enum Outcome {
     Blocked(String),
 }
 
-/// What takes the place of a damaged chunk.
+/// What takes the place of a chunk that is damaged, or has erased records.
 struct Mended {
-    damaged: ObjectId,
+    saved: ObjectId,
     /// `None` for a snapshot or producer page that is lost.
     chunk: Option<Ref>,
     losses: Vec<String>,
@@ -85,6 +91,8 @@ pub(super) struct Restorer {
     /// Whether the generation was made of the target.
     pub(super) is_saved_store: bool,
     pub(super) expired: Expired,
+    /// Whether erased records are brought back.
+    pub(super) undoes_erasures: bool,
     pub(super) mode: Mode,
     pub(super) takeover: Takeover,
     pub(super) progress: Progress,
@@ -153,11 +161,15 @@ impl Restorer {
             return restored(None, Vec::new(), has_remains);
         }
 
-        let content = content(job.saved.clone(), expired.as_ref().map(|_| self.expired), now_ms);
+        let mut content = content(job.saved.clone(), expired.as_ref().map(|_| self.expired), now_ms);
+        // Erased records can be larger than the inline tail allows.
+        let tail = (self.erases_in(job) && !content.tail.0.is_empty()).then(|| move_tail(&mut content));
+        let tail = tail.transpose().map_err(|why| Error::damaged(&job.key, why))?;
         let begun = Restoration::begin(self.target.restore(), &job.container, &stream, found, &content).await;
         let Some(mut restoration) = begun.map_err(Error::Creation)? else { return Ok(None) };
         let chunks: Vec<_> = backup::chunks(&content).collect();
-        let copies = stream::iter(chunks).map(|chunk| self.copy_chunk(job, &restoration, chunk));
+        let copies =
+            stream::iter(chunks).map(|chunk| self.copy_chunk(job, &restoration, chunk, tail.as_ref()));
         let mended = copies.buffered(CHUNKS_AT_ONCE).try_filter_map(|mended| ready(Ok(mended))).try_collect();
         let mended: Vec<Mended> = match mended.await {
             Ok(mended) => mended,
@@ -166,10 +178,7 @@ impl Restorer {
                 return Err(error);
             }
         };
-        replace_objects(
-            restoration.manifest_mut(),
-            &mended.iter().map(|of| (of.damaged, of.chunk)).collect(),
-        );
+        replace_objects(restoration.manifest_mut(), &mended.iter().map(|of| (of.saved, of.chunk)).collect());
         let Some(manifest) = restoration.commit().await? else { return Ok(None) };
         let losses = mended.into_iter().flat_map(|mended| mended.losses).collect();
         restored(Some(self.link(job, &stream, &manifest).await?), losses, has_remains)
@@ -202,12 +211,8 @@ impl Restorer {
             (self.target.engine(), StreamState::saved(&self.archive, job.saved.clone(), &job.chunks));
         let now_ms = engine.clock().now_ms();
         let lost = async {
-            saved
-                .first_lost(
-                    &mut StreamState::live(&self.archive, &**engine.store(), live, now_ms).await?,
-                    now_ms,
-                )
-                .await
+            let later = &mut StreamState::live(&self.archive, &**engine.store(), live, now_ms).await?;
+            saved.first_lost(later, (&**engine.store(), &job.key), now_ms).await
         };
         let why = match lost.await {
             Ok(None) => return Ok(Some(Outcome::Exists(self.link(job, stream, live).await?))),
@@ -221,20 +226,54 @@ impl Restorer {
         Ok(stream.reload().await?.filter(|now| is_unswept(&now.doc)).map(|_| Outcome::Blocked(why)))
     }
 
-    /// Copies a chunk, or what is left of it.
-    async fn copy_chunk(&self, job: &Job, restoration: &Restoration<'_>, r: Ref) -> Result<Option<Mended>> {
-        let key = job.chunks.get(&r.id).ok_or_else(|| missing(&r.id.to_string()))?;
-        match self.archive.load_chunk(&*self.archive.store, key, r, job.saved.header.incarnation).await {
-            Err(error) if error.is_damage() => {
-                return self.mend_chunk(job, restoration, (key, r)).await.map(Some);
-            }
-            chunk => {
-                let chunk = chunk?;
-                restoration.put_chunk(r, chunk.bytes.clone()).await?;
-            }
-        }
+    /// Copies a chunk, or what is left of it. `tail` is a chunk that was made of the inline tail.
+    async fn copy_chunk(
+        &self,
+        job: &Job,
+        restoration: &Restoration<'_>,
+        r: Ref,
+        tail: Option<&(Ref, Bytes)>,
+    ) -> Result<Option<Mended>> {
+        let put = |bytes: &Bytes| self.put_chunk(job, restoration, (r, bytes.clone()), &job.saved);
+        let new = match (job.chunks.get(&r.id), tail) {
+            (None, Some((chunk, bytes))) if chunk.id == r.id => put(bytes).await?,
+            (None, _) => return Err(missing(&r.id.to_string())),
+            (Some(key), _) => match self
+                .archive
+                .load_chunk(&*self.archive.store, key, r, job.saved.header.incarnation)
+                .await
+            {
+                Err(error) if error.is_damage() => {
+                    return self.mend_chunk(job, restoration, (key, r)).await.map(Some);
+                }
+                chunk => put(&chunk?.bytes).await?,
+            },
+        };
         self.progress.add_bytes(r.chunk_bytes());
-        Ok(None)
+        Ok((new != r).then(|| Mended { saved: r.id, chunk: Some(new), losses: Vec::new() }))
+    }
+
+    fn erases_in(&self, job: &Job) -> bool {
+        !self.undoes_erasures && !job.erasures.0.is_empty()
+    }
+
+    /// Uploads a chunk of the stream `of`. Erased content never reaches the store (I-38). Yields the ref that names the upload.
+    async fn put_chunk(
+        &self,
+        job: &Job,
+        restoration: &Restoration<'_>,
+        (mut chunk, mut bytes): (Ref, Bytes),
+        of: &Manifest,
+    ) -> Result<Ref> {
+        if self.erases_in(job) {
+            let ((rules, form), new, of) =
+                (job.erasures.clone(), restoration.manifest(), of.header.incarnation);
+            let eraser = ChunkEraser { rules, form, into: (new.header.incarnation, new.data_class()) };
+            let rewritten = cpu::run(bytes.len(), move || eraser.rewrite(&bytes, &chunk, of)).await;
+            Rewritten { chunk, bytes, .. } = rewritten.map_err(|why| Error::damaged(&job.key, why))?;
+        }
+        restoration.put_chunk(chunk, bytes).await?;
+        Ok(chunk)
     }
 
     /// Replaces a chunk that is damaged or missing in the backup, as a repair would in a store.
@@ -256,13 +295,13 @@ impl Restorer {
         if job.saved.log.durable.iter().flat_map(|durable| durable.objects()).any(|of| of.id == r.id) {
             if !lost.is_empty() {
                 let losses = vec![format!("restored without its snapshot or its older producers, {cause}")];
-                return Ok(Mended { damaged: r.id, chunk: None, losses });
+                return Ok(Mended { saved: r.id, chunk: None, losses });
             }
             chunk.metered_bytes = r.metered_bytes;
         } else {
             lost.iter_mut().for_each(|lost| lost.start = lost.start.max(job.saved.log.trim_point));
         }
-        restoration.put_chunk(chunk, bytes).await?;
+        let chunk = self.put_chunk(job, restoration, (chunk, bytes), restoration.manifest()).await?;
         tracing::warn!(
             key,
             "a chunk of the backup is damaged or missing; `leat backup --full` makes a new copy"
@@ -270,7 +309,7 @@ impl Restorer {
         let lost = lost.iter().filter(|lost| !lost.is_empty());
         let losses =
             lost.map(|lost| format!("restored with a placeholder for {}, {cause}", records(lost))).collect();
-        Ok(Mended { damaged: r.id, chunk: Some(chunk), losses })
+        Ok(Mended { saved: r.id, chunk: Some(chunk), losses })
     }
 
     /// Adds a fork to its source, if that exists. Yields the id of the stream.

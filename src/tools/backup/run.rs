@@ -12,6 +12,7 @@ use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subjec
 use crate::storage::{cas::header::Document, key, subscriptions};
 use crate::tools::backup::copier::{CopiedStream, Copier};
 use crate::tools::backup::earlier::{Earlier, EarlierRow};
+use crate::tools::backup::erasures::Erasures;
 use crate::tools::backup::table::{self, TableWriter};
 use crate::tools::backup::{Error, Findings, Result, archive::missing};
 use crate::tools::walk::{self, Container, Found, FoundStream, Names, STREAMS_AT_ONCE};
@@ -80,6 +81,8 @@ impl Run {
                 None
             };
             if let Some(row) = row {
+                let parent = self.parent_row(&key).await?;
+                self.table.erased.extend(Erasures::new(parent.as_ref()).with_row(&row).row_keys());
                 let container =
                     Container::decode(&row.document(), &name).map_err(|e| Error::damaged(&key, e))?;
                 self.table.generation.containers.push(key);
@@ -111,9 +114,20 @@ impl Run {
         Ok(())
     }
 
+    async fn parent_row(&mut self, key: &str) -> Result<Option<Row>> {
+        Ok(self.earlier.rows(key).await?.into_iter().find(|of| of.is_of_parent).map(|of| of.row))
+    }
+
     /// The row of a basin or bucket with its subscriptions. One that is damaged keeps its document of the parent.
     async fn container_row(&mut self, key: &str, container: &Container) -> Result<Row> {
         let mut row = Row::new(key.to_owned(), &container.encode());
+        let erasures = Erasures::new(self.parent_row(key).await?.as_ref());
+        let erasures = erasures.with_stored(&**self.source.store(), &container.name()).await?;
+        erasures
+            .damaged
+            .iter()
+            .for_each(|damaged| self.note_damage(key, format!("the erasure `{damaged}` is damaged")));
+        row.erasures = erasures.to_saved();
         let Some(feed) = container.header().feed_link().map(|link| link.feed.id) else { return Ok(row) };
         let store = self.source.store().clone();
         for entry in subscriptions::entries(&*store, &container.name()).await? {

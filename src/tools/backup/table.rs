@@ -1,6 +1,6 @@
 //! Reads and writes the rows of a generation, section by section.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::{ops::Bound, time::Duration};
 
 use futures::future::try_join_all;
@@ -25,16 +25,19 @@ pub(super) type Rows = BTreeMap<String, Row>;
 
 /// Loads the rows of a section.
 pub(super) async fn load_section(archive: &Archive, section: &Section) -> Result<Rows> {
+    Ok(load_with_replaced(archive, section).await?.0)
+}
+
+/// Also yields the keys of the rows of which its packs still contain an earlier state.
+async fn load_with_replaced(archive: &Archive, section: &Section) -> Result<(Rows, Vec<String>)> {
     let packs = try_join_all(section.packs.iter().map(|pack| archive.load_pack(pack))).await?;
-    let mut rows = Rows::new();
+    let (mut rows, mut replaced) = (Rows::new(), Vec::new());
     for row in packs.into_iter().flatten() {
-        if row.document.is_empty() {
-            rows.remove(&row.key);
-        } else {
-            rows.insert(row.key.clone(), row);
-        }
+        let earlier =
+            if row.document.is_empty() { rows.remove(&row.key) } else { rows.insert(row.key.clone(), row) };
+        replaced.extend(earlier.map(|earlier| earlier.key));
     }
-    Ok(rows)
+    Ok((rows, replaced))
 }
 
 /// Index of the section in which a key belongs.
@@ -56,13 +59,21 @@ pub(super) struct Parent {
     sections: Vec<Section>,
     loaded: Option<usize>,
     rows: Rows,
+    replaced: Vec<String>,
     /// Whether a section could not be read.
     pub(super) has_damage: bool,
 }
 
 impl Parent {
     pub(super) fn new(archive: &Archive, sections: Vec<Section>) -> Self {
-        Self { archive: archive.clone(), sections, loaded: None, rows: Rows::new(), has_damage: false }
+        Self {
+            archive: archive.clone(),
+            sections,
+            loaded: None,
+            rows: Rows::new(),
+            replaced: Vec::new(),
+            has_damage: false,
+        }
     }
 
     pub(super) async fn row(&mut self, key: &str) -> Result<Option<Row>> {
@@ -85,7 +96,7 @@ impl Parent {
         let Some(section) = self.sections.get(index) else { return Ok((&[], &self.rows)) };
         if self.loaded.replace(index) != Some(index) {
             self.rows.clear();
-            match load_section(&self.archive, section).await {
+            match load_with_replaced(&self.archive, section).await {
                 Err(error) if error.is_damage() => {
                     self.has_damage = true;
                     tracing::warn!(
@@ -93,7 +104,7 @@ impl Parent {
                         "an earlier generation is damaged; copying that part again"
                     );
                 }
-                rows => self.rows = rows?,
+                rows => (self.rows, self.replaced) = rows?,
             }
         }
         Ok((if self.rows.is_empty() { &[] } else { &section.packs }, &self.rows))
@@ -105,6 +116,8 @@ pub(super) struct TableWriter {
     pub(super) generation: Generation,
     /// Size of the packs that this writer has stored.
     pub(super) written_bytes: u64,
+    /// Keys of the rows whose earlier states may have erased records. No pack with such a state is used again (I-41).
+    pub(super) erased: BTreeSet<String>,
     etag: ETag,
     parent: Parent,
     /// Rows after the last section, and their size.
@@ -122,6 +135,7 @@ impl TableWriter {
         Self {
             generation,
             written_bytes: 0,
+            erased: BTreeSet::new(),
             etag,
             parent,
             rows: Vec::new(),
@@ -193,13 +207,18 @@ impl TableWriter {
         let sizes: Vec<_> = rows.iter().filter_map(|row| row.metered_bytes).collect();
 
         let (packs, old) = self.parent.section(section_of(&self.parent.sections, &last_key)).await?;
-        let changes = changes(old, &rows);
+        let (packs, changes) = (packs.to_vec(), changes(old, &rows));
+        let has_erased = changes
+            .iter()
+            .map(|row| &row.key)
+            .chain(&self.parent.replaced)
+            .any(|key| self.erased.contains(key));
         let stored: u64 = packs.iter().map(|pack| pack.row_bytes).chain(changes.iter().map(Row::bytes)).sum();
         let is_old =
             |changes: &PackRef| changes.written_ms.abs_diff(self.generation.began_ms()) >= REPLACED_MS_MAX;
         let is_outdated =
             packs.len() >= PACKS_MAX || stored > bytes * 3 / 2 || packs.get(1).is_some_and(is_old);
-        let (mut packs, new) = if is_outdated { (Vec::new(), rows) } else { (packs.to_vec(), changes) };
+        let (mut packs, new) = if is_outdated || has_erased { (Vec::new(), rows) } else { (packs, changes) };
         if !new.is_empty() {
             let pack = self.parent.archive.put_pack(&self.generation, new).await?;
             self.written_bytes += pack.bytes;

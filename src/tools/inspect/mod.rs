@@ -3,6 +3,7 @@
 //! It only reads. A report about a stream describes one version of its manifest.
 
 mod durable;
+mod erasures;
 mod show;
 mod text;
 mod verify;
@@ -24,6 +25,7 @@ use crate::storage::cas::header::State;
 use crate::storage::format::{identity::Identity, manifest::Manifest, store_record::StoreRecord};
 use crate::storage::{self, key};
 use crate::store::Store;
+use crate::tools::inspect::erasures::ErasuresReport;
 use crate::tools::inspect::show::{IndexReport, Settings};
 use crate::tools::walk::{self, Container};
 use crate::types::name::{ContainerName, StreamName};
@@ -90,7 +92,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// A report with the settings of its basins and buckets, and the event indexes of its streams.
+/// A report with the settings of its basins and buckets, the event indexes of its streams, and its erasures.
 #[derive(Debug, Serialize)]
 pub(crate) struct Overview {
     #[serde(flatten)]
@@ -99,6 +101,8 @@ pub(crate) struct Overview {
     settings: Vec<Settings>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     event_indexes: Vec<IndexReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erasures: Option<ErasuresReport>,
 }
 
 impl fmt::Display for Overview {
@@ -107,7 +111,8 @@ impl fmt::Display for Overview {
             Report::Store(store) => store.write(f, &self.settings),
             Report::Container(container) => container.write(f, &self.settings, &self.event_indexes),
             Report::Stream(stream) => stream.write(f, self.event_indexes.first()),
-        }
+        }?;
+        self.erasures.iter().try_for_each(|erasures| erasures.fmt(f))
     }
 }
 
@@ -134,16 +139,17 @@ impl Inspector {
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
     ) -> Result<Overview> {
-        Ok(match (container, stream) {
+        let overview = match (container, stream) {
             (None, _) => self.inspect_store().await?,
             (Some(container), None) => self.inspect_container(container).await?,
             (Some(container), Some(stream)) => {
                 let manifest = self.load_live_stream(container, stream).await?;
                 let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
                 let event_indexes = IndexReport::new(stream, &manifest).into_iter().collect();
-                Overview { report, settings: Vec::new(), event_indexes }
+                Overview { report, settings: Vec::new(), event_indexes, erasures: None }
             }
-        })
+        };
+        Ok(Overview { erasures: ErasuresReport::load(&*self.store, container, stream).await?, ..overview })
     }
 
     async fn inspect_store(&self) -> Result<Overview> {
@@ -165,7 +171,7 @@ impl Inspector {
         }
         let journals = self.engine.list_journals().await?.into_iter().map(JournalReport::from).collect();
         let report = StoreReport { journals, ..StoreReport::new(&self.record, basins, buckets) };
-        Ok(Overview { report: Report::Store(report), settings, event_indexes: Vec::new() })
+        Ok(Overview { report: Report::Store(report), settings, event_indexes: Vec::new(), erasures: None })
     }
 
     async fn inspect_container(&self, name: &ContainerName) -> Result<Overview> {
@@ -193,6 +199,7 @@ impl Inspector {
             report: Report::Container(report),
             settings: vec![settings_of(&container)],
             event_indexes,
+            erasures: None,
         })
     }
 

@@ -11,10 +11,12 @@
 //! | `feed` | feeds, their checkpoints and markers |
 //! | `journal` | journals and their streams |
 //! | `objects` | chunks, index pages, snapshots, producer pages and event indexes |
+//! | `erasures` | erases again what a repair may have brought back |
 //! | `loose` | finds the records in objects whose refs are lost |
 //! | `writer` | writes chunks and index pages, with placeholders for lost records |
 
 mod catalog;
+mod erasures;
 mod feed;
 mod journal;
 mod loose;
@@ -29,6 +31,7 @@ use futures::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
 use tokio::sync::Semaphore;
 
 use crate::engine::{self, Engine};
+use crate::service::{self, Service};
 use crate::storage::placement::Placement;
 use crate::store::Store;
 use crate::tools::inspect::{self, Damage, Finding, Problem};
@@ -122,11 +125,23 @@ impl Repairer {
         }
         let waits = "a journal is repaired after the other problems, which may hide streams that need it";
         effects.resize(others.len() + journals.len(), Err(waits.to_owned()));
+        let erasures = self.repeat_erasures().await;
         let done = others.iter().chain(&journals).zip(effects);
         done.filter_map(|((of, _), done)| {
             Some(Problem { message: done.err()?, ..of.problems.first()?.clone() })
         })
+        .chain(erasures)
         .collect()
+    }
+
+    async fn repeat_erasures(&self) -> Option<Problem> {
+        let options = service::Options { engine: self.options.clone(), ..service::Options::default() };
+        let service = Service::new(Arc::new(self.placement.clone()), self.clock.clone(), options);
+        let repeated = erasures::repeat_all(&service).await;
+        service.wait_until_idle().await;
+        let message =
+            format!("erased records may be back until the cleanup of their erasure: {}", repeated.err()?);
+        Some(Problem { basin: None, bucket: None, stream: None, message })
     }
 
     /// Plans the steps without an accepted effect, and carries out the others.

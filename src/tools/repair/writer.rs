@@ -3,9 +3,11 @@
 use std::ops::Range;
 
 use crate::storage::format::index::{Page, Ref, Target};
-use crate::storage::format::placeholder::{Rebuilt, add_range, metered_bytes, placeholder, rebuild};
+use crate::storage::format::placeholder::{
+    Rebuilt, add_range, metered_bytes, move_tail, placeholder, rebuild,
+};
 use crate::storage::format::record::RunWriter;
-use crate::storage::format::{chunk::ChunkWriter, manifest::Manifest, salvage::Slot, tail::InlineCommit};
+use crate::storage::format::{manifest::Manifest, salvage::Slot, tail::InlineCommit};
 use crate::storage::{self, key};
 use crate::tools::repair::work::{Result, Work};
 use crate::types::{display::records, id::ObjectId};
@@ -64,13 +66,6 @@ impl<'a, 'w> Writer<'a, 'w> {
         Ok(chunk)
     }
 
-    async fn put_chunk(&self, chunk: ChunkWriter, span: Ref) -> Result<Ref> {
-        let encoded = chunk.finish();
-        let r = Ref { id: ObjectId::fresh(), target: encoded.target(self.stream.data_class()), ..span };
-        self.work.put(&self.key(&r), encoded.bytes).await?;
-        Ok(r)
-    }
-
     /// Writes chunks with placeholders only.
     pub(super) async fn lost_chunks(&mut self, mut rest: Ref) -> Result<Vec<Ref>> {
         let mut chunks = Vec::new();
@@ -120,21 +115,9 @@ impl<'a, 'w> Writer<'a, 'w> {
     pub(super) async fn shrink(&self, next: &mut Manifest) -> Result<()> {
         let limits = self.work.engine.options().manifest_limits;
         if next.tail.bytes() > limits.inline_bytes_max {
-            let floor = next.levels.iter().find_map(|refs| refs.last()).map_or(0, |r| r.last_timestamp);
-            let first_ms = next.tail.0.first().map_or(0, |first| first.arrival_ms);
-            let (log, mut chunk) = (&next.log, ChunkWriter::new(next.header.incarnation));
-            let mut all = span(
-                next.tail_base()..log.next_seq_num,
-                (floor, log.last_timestamp),
-                (first_ms, log.last_arrival_ms),
-            );
-            for commit in std::mem::take(&mut next.tail.0) {
-                chunk
-                    .push_commit(&commit)
-                    .map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
-                all.metered_bytes += commit.metered_bytes;
-            }
-            next.push_chunk(self.put_chunk(chunk, all).await?);
+            let (chunk, bytes) =
+                move_tail(next).map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
+            self.work.put(&self.key(&chunk), bytes).await?;
         }
         let mut level = 0u8;
         while let Some(refs) =

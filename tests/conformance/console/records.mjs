@@ -131,6 +131,30 @@ await step("a tag in a feed leads to its events in all streams", async () => {
   await shows("h1", ["my-school"])
 })
 
+await step("records are erased by tag and by number, after a preview", async () => {
+  const confirm = async (preview) => {
+    await shows("dialog strong", [preview])
+    await checkLayout()
+    await page.getByLabel("to confirm").fill("courses")
+    await press("Erase", dialog)
+  }
+  await go(`#/basins/my-school/streams/courses?${new URLSearchParams({ tag: STUDENT })}`)
+  await press("Erase…")
+  await confirm("This erases 2 records and 2 copies for good.")
+  await shows(".body", ["erased", "erased"])
+  await follow("Back to all records")
+  await shows(".body", ["erased", "{}", "erased"])
+  await press("Erase…")
+  await dialog.getByLabel("Select records").selectOption("positions")
+  await dialog.getByLabel("Tag or numbers").fill("0-1")
+  await press("Preview", dialog)
+  await shows("dialog .problem", ["Enter whole numbers, with commas or spaces between them."])
+  await dialog.getByLabel("Tag or numbers").fill("0, 1")
+  await press("Preview", dialog)
+  await confirm("This erases 1 record and 1 copy for good.")
+  await shows(".body", ["erased", "erased", "erased"])
+})
+
 await step("only a sweeper that is on time is green", async () => {
   await go("#/store")
   for (const [lag, colour, text] of [[3_600, "warn", "1 hour late"], [86_400, "bad", "1 day late"], [300, "good", "on time"]]) {

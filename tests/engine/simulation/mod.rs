@@ -12,14 +12,18 @@
 //! | `feed` | clients and checks of feeds |
 //! | `damage` | a scenario of its own, with lost objects and the commands of an operator |
 //! | `events` | a scenario of its own, with queries and conditions |
+//! | `erasure` | a scenario of its own, with erasures beside appends, collections, sweeps and backups |
+//! | `incident` | what happens to a process in these two |
 
 mod backup;
 mod bucket;
 mod damage;
 mod durable;
+mod erasure;
 mod events;
 mod feed;
 mod history;
+mod incident;
 mod linearize;
 mod model;
 mod network;

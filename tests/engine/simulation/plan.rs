@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use leat::engine::{self, JournalOptions};
 use leat::service;
+use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::types::config::{RetentionPolicy, StorageClass};
 use leat::types::encryption::Cipher;
 use leat::types::feed::FeedConfig;
@@ -136,6 +137,8 @@ pub(super) struct Plan {
     pub(super) skew_ms: i64,
     pub(super) has_express_store: bool,
     pub(super) has_small_manifests: bool,
+    /// Whether small manifests still have so many refs that their chunks are merged.
+    pub(super) has_many_refs: bool,
     pub(super) has_caches: bool,
     pub(super) conflicts_before_inbox: u32,
     pub(super) journal: Option<JournalOptions>,
@@ -271,6 +274,7 @@ impl Plan {
             skew_ms: 0,
             has_express_store: one_in(3),
             has_small_manifests: !one_in(3),
+            has_many_refs: false,
             has_caches: !one_in(8),
             conflicts_before_inbox: pick(&[0, 1, 2, 2, 2, 2]),
             journal: pick(&[None, Some(usual), Some(always), Some(merging), Some(eager())]),
@@ -310,9 +314,14 @@ impl Plan {
     /// Settings of a process. All time limits are those of production.
     pub(super) fn options(&self, role: Role) -> service::Options {
         let cache_bytes_max = if self.has_caches { 64 * 1024 * 1024 } else { 0 };
+        let small = if self.has_many_refs {
+            ManifestLimits { refs_max: 64, page_refs_max: 64, ..SMALL }
+        } else {
+            SMALL
+        };
         let engine = engine::Options {
             has_express_store: self.has_express_store,
-            manifest_limits: if self.has_small_manifests { SMALL } else { Default::default() },
+            manifest_limits: if self.has_small_manifests { small } else { Default::default() },
             conflicts_before_inbox: self.conflicts_before_inbox,
             journal: self.journal.clone().filter(|_| role == Role::Server),
             streams_bytes_max: cache_bytes_max,

@@ -138,3 +138,23 @@ async fn encrypted_and_missing_streams_are_refused() {
         client.put("/streams/s/index").send().await.refused(status, code, part);
     }
 }
+
+#[apply(simulated_test!)]
+async fn an_event_without_an_id_is_not_taken_for_another_one() {
+    let client = server().await;
+    let body = |tag: &str| json!({"events": [{"type": "a", "id": "one"}, {"type": "a", "tags": [tag]}]});
+    for (tag, status) in [("x", 200), ("x", 200), ("y", 409)] {
+        post(&client, body(tag)).await.is(status);
+    }
+    assert_eq!(client.tail("s").await, 2);
+}
+
+#[apply(simulated_test!)]
+async fn a_server_that_knows_a_former_history_accepts_the_current_one() {
+    let (_, [outdated, other]) = servers().await;
+    add(&outdated, "old", &[]).await;
+    other.delete("/streams/s").send().await.is(202);
+    add(&other, "new", &[]).await;
+    let query = format!("max_age_ms=60000&history={}", page(&other, "").await["history"].as_str().unwrap());
+    assert_eq!(page(&outdated, &query).await["events"][0]["type"], "new");
+}

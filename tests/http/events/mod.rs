@@ -2,6 +2,7 @@
 
 mod access;
 mod append;
+mod erase;
 mod follow;
 mod read;
 

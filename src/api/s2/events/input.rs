@@ -10,10 +10,11 @@ use serde_json::value::RawValue;
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::wire::capped::Capped;
 use crate::api::s2::wire::object::{Object, parse};
+use crate::types::erasure::Erase;
 use crate::types::error::Invalid;
 use crate::types::event::{Condition, NewEvent};
 use crate::types::limits::{
-    BATCH_RECORDS_MAX, EVENT_TAGS_MAX, JSON_DEPTH_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX,
+    BATCH_RECORDS_MAX, ERASED_POSITIONS_MAX, EVENT_TAGS_MAX, JSON_DEPTH_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX,
 };
 use crate::types::query::{Query, QueryItem};
 use crate::types::record::Header;
@@ -46,6 +47,16 @@ struct GivenCondition {
     fail_if_events_match: Option<GivenQuery>,
     after: Option<u64>,
     history: Option<String>,
+}
+
+/// Body of a request to erase.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GivenErase {
+    positions: Option<Capped<u64, ERASED_POSITIONS_MAX>>,
+    query: Option<GivenQuery>,
+    dry_run: Option<bool>,
+    confirm_all: Option<bool>,
 }
 
 type GivenQuery = Capped<Object<GivenItem>, QUERY_ITEMS_MAX>;
@@ -109,6 +120,19 @@ fn to_query(given: Option<GivenQuery>) -> Result<Query> {
         Ok(QueryItem { types: terms(types)?, tags: terms(tags)?, stream })
     };
     elements(given, "a query", "items")?.into_iter().map(item).collect()
+}
+
+impl TryFrom<GivenErase> for Erase {
+    type Error = Error;
+
+    fn try_from(GivenErase { positions, query, dry_run, confirm_all }: GivenErase) -> Result<Self> {
+        let erase = match (&positions, &query) {
+            (Some(_), None) => Self::positions(elements(positions, "an erasure", "positions")?),
+            (None, Some(_)) => Self::matching(to_query(query)?),
+            _ => return Err(Error::invalid("an erasure needs either `positions` or a `query`")),
+        };
+        Ok(Self { is_dry_run: dry_run == Some(true), confirms_all: confirm_all == Some(true), ..erase })
+    }
 }
 
 impl TryFrom<GivenCondition> for Condition {

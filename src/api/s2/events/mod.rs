@@ -1,5 +1,6 @@
 //! Handlers for events: append on a condition, read by query, index.
 
+pub(super) mod erase;
 mod follow;
 mod input;
 mod output;

@@ -46,6 +46,8 @@ struct Event<'a> {
     metadata_base64: Vec<[String; 2]>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     lost: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    erased: bool,
 }
 
 impl<'a> From<&'a EventPage> for Page<'a> {
@@ -86,6 +88,7 @@ impl<'a> From<&'a StoredEvent> for Event<'a> {
             metadata,
             metadata_base64,
             lost: event.is_lost,
+            erased: event.is_erased,
         }
     }
 }

@@ -48,6 +48,8 @@ struct Scope {
     access_tokens: Option<Object<Names>>,
     op_groups: Option<OpGroups>,
     ops: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erase: Option<bool>,
 }
 
 /// An empty exact name is no name, an empty prefix every name.
@@ -93,6 +95,12 @@ fn check_basin_prefix(text: &str) -> std::result::Result<(), Invalid> {
 fn operation(name: &str) -> Result<Operation> {
     let known = Operation::ALL.iter().copied().find(|operation| operation.as_str() == name);
     known.ok_or_else(|| {
+        if name == "erase" {
+            return Error::new(
+                Code::BadJson,
+                r#"`scope.ops` cannot permit erasing: add `"erase":true` to the scope"#,
+            );
+        }
         let all: Vec<_> = Operation::ALL.iter().map(|operation| operation.as_str()).collect();
         Error::new(
             Code::BadJson,
@@ -104,7 +112,7 @@ fn operation(name: &str) -> Result<Operation> {
 impl TryFrom<Scope> for access::Scope {
     type Error = Error;
 
-    fn try_from(Scope { basins, streams, access_tokens, op_groups, ops }: Scope) -> Result<Self> {
+    fn try_from(Scope { basins, streams, access_tokens, op_groups, ops, erase }: Scope) -> Result<Self> {
         let OpGroups { account, basin, stream } = op_groups.unwrap_or_default();
         let groups = [(Group::Account, account), (Group::Basin, basin), (Group::Stream, stream)];
         let groups = groups.into_iter().fold(Groups::default(), |all, (group, permissions)| {
@@ -117,12 +125,14 @@ impl TryFrom<Scope> for access::Scope {
         let stream_prefix: Check = |text| StreamNamePart::parse(text, "prefix").map(|_| ());
         let token_id: Check = |id| TokenId::try_from(id).map(|_| ());
         let token_prefix: Check = |text| TokenIdPart::parse(text, "prefix").map(|_| ());
+        let operations: access::Operations =
+            ops.iter().flatten().map(|name| operation(name)).collect::<Result<_>>()?;
         Ok(Self {
             basins: names(basins, "basins", container, check_basin_prefix)?,
             streams: names(streams, "streams", stream_name, stream_prefix)?,
             access_tokens: names(access_tokens, "access_tokens", token_id, token_prefix)?,
             groups,
-            operations: ops.unwrap_or_default().iter().map(|name| operation(name)).collect::<Result<_>>()?,
+            operations: operations.with_erasing(erase.unwrap_or_default()),
         })
     }
 }
@@ -154,6 +164,7 @@ impl From<access::Scope> for Scope {
                 basin: permissions(Group::Basin),
                 stream: permissions(Group::Stream),
             }),
+            erase: operations.may_erase.then_some(true),
             ops: Some(operations.iter().map(|operation| operation.as_str().to_owned()).collect()),
         }
     }
@@ -179,7 +190,9 @@ impl TryFrom<IssueAccessToken> for access::AccessToken {
             scope: scope.try_into()?,
         };
         // Official tests compare these two messages.
-        if !Operation::ALL.iter().any(|operation| token.scope.permits(*operation)) {
+        if !token.scope.operations.may_erase
+            && !Operation::ALL.iter().any(|operation| token.scope.permits(*operation))
+        {
             return Err(Error::invalid("Access token permissions cannot be empty"));
         }
         if token.auto_prefix_streams && !matches!(token.scope.streams, access::Names::Prefix(_)) {

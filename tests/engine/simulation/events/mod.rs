@@ -21,8 +21,8 @@ use self::clients::{Client, Job, Ledger};
 use self::observer::{Harm, Observer};
 use super::network::{LATE_MS_MAX, Network};
 use super::plan::{Incident, Plan, Role, millis};
-use super::world::{Monotonic, Trace, World};
-use super::{DAY, HOUR, MINUTE, SECOND, bucket, check_seeds, check_traces, one_in, pick};
+use super::world::{Trace, World};
+use super::{DAY, HOUR, MINUTE, SECOND, bucket, check_seeds, check_traces, incident, one_in, pick};
 
 struct Scenario {
     world: World,
@@ -132,26 +132,10 @@ impl Scenario {
     }
 
     fn inject(&mut self, index: usize, incident: Incident) {
-        let (Client { service, host, network, .. }, now_ms) = (self.client(index), self.world.now_ms);
-        network.trace.line(now_ms, format_args!("{} ! {incident:?}", host.name));
-        let until_ms = now_ms + fastrand::u64(..pick(&[SECOND, 4 * SECOND, 15 * SECOND]));
-        let process = &mut self.world.processes[index];
-        match incident {
-            Incident::Crash | Incident::Restart => {
-                let new = self.world.start(host.role, self.plan.options(host.role));
-                self.world.processes.swap(index, new);
-                self.world.processes.pop();
-            }
-            Incident::Freeze => {
-                process.freeze(until_ms + pick(&[0, 0, 2 * DAY]), pick(&[Monotonic::Runs, Monotonic::Stops]));
-            }
-            Incident::CutOff => host.state.lock().cut_off = ("", until_ms),
-            Incident::PartlyCutOff => host.state.lock().cut_off = (pick(&["index/", "data/"]), until_ms),
-            Incident::HeldResponses => host.state.lock().held_ms = until_ms,
-            Incident::Congestion => host.state.lock().congested_ms = until_ms,
-            Incident::ClockStep => network.set_skew(&host, fastrand::i64(-3_000..3_000)),
-            Incident::Sweep => self.jobs.push(process.runtime.spawn(async { drop(sweep(service).await) })),
-            Incident::Backup | Incident::Prune => {}
+        incident::inject(&mut self.world, index, incident, 2 * DAY);
+        if incident == Incident::Sweep {
+            let service = self.client(index).service;
+            self.jobs.push(self.world.processes[index].runtime.spawn(async { drop(sweep(service).await) }));
         }
     }
 

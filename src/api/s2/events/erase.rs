@@ -1,0 +1,71 @@
+//! Handlers that erase records.
+
+use axum::response::Response;
+use http::{StatusCode, Uri};
+
+use crate::api::http::{access::Access, audit::Audit, respond::json};
+use crate::api::s2::details::stream_name;
+use crate::api::s2::error::Result;
+use crate::api::s2::events::{input::GivenErase, params};
+use crate::api::s2::extract::{BasinHeader, InPath, Json};
+use crate::service;
+use crate::types::access::Operation;
+use crate::types::erasure::{Erase, Erased};
+use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
+
+/// `POST /v1/streams/{stream}/erase`
+pub(crate) async fn in_basin(
+    access: Access,
+    BasinHeader(basin): BasinHeader,
+    InPath(name): InPath<StreamName>,
+    uri: Uri,
+    Json(body): Json<GivenErase>,
+) -> Result<Response> {
+    params::check_none(&uri)?;
+    erase(&access, (&basin).into(), &name, body.try_into()?).await
+}
+
+/// `POST /v1/buckets/{bucket}/streams/{stream}/erase`, for the feed of a bucket.
+pub(crate) async fn in_bucket(
+    access: Access,
+    InPath(bucket): InPath<BucketName>,
+    uri: Uri,
+    Json(body): Json<GivenErase>,
+) -> Result<Response> {
+    params::check_none(&uri)?;
+    erase(&access, (&bucket).into(), &stream_name(&uri)?, body.try_into()?).await
+}
+
+async fn erase(
+    access: &Access,
+    container: ContainerName,
+    name: &StreamName,
+    request: Erase,
+) -> Result<Response> {
+    let (service, name) = access.eraser(&container, name)?;
+    let call = Box::pin(service.erasures().erase(&container, &name, &request));
+    match request.is_dry_run {
+        true => Ok(json(StatusCode::OK, &call.await?)),
+        false => audited(Audit::container(access, "erase", container.clone()).of_stream(&name), call).await,
+    }
+}
+
+/// `DELETE /v1/streams/{stream}?erase=true`
+pub(crate) async fn with_deletion(access: &Access, basin: &BasinName, name: &StreamName) -> Result<Response> {
+    access.stream(&[Operation::DeleteStream], basin, name)?;
+    let (service, name) = access.eraser(&basin.into(), name)?;
+    let call = Box::pin(service.erasures().delete_and_erase(basin, &name));
+    audited(Audit::stream(access, Operation::DeleteStream, basin, &name), call).await
+}
+
+/// Runs an erasure and logs its numbers. The log does not get the query, whose tags may name a person.
+async fn audited(audit: Audit, call: impl Future<Output = service::Result<Erased>>) -> Result<Response> {
+    let numbers = |Erased { records, copies, is_complete, .. }: &Erased| {
+        Some(format!(
+            "erased records: {records}, copies: {copies}{}",
+            if *is_complete { "" } else { "; not complete" }
+        ))
+    };
+    let erased = audit.run_change(call, numbers).await?;
+    Ok(json(if erased.is_complete { StatusCode::OK } else { StatusCode::ACCEPTED }, &erased))
+}

@@ -1,0 +1,215 @@
+//! Finds the records that an erasure selects in one stream, and rewrites their chunks.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures::future::{join_all, try_join_all};
+
+use crate::engine::error::{Error, Result};
+use crate::engine::query::{Limit, Search};
+use crate::engine::read::{chunk::ChunkReader, records::Records, runs::RunLoader};
+use crate::engine::stream::Stream;
+use crate::engine::stream::rewrite::{Replacement, Rewrite};
+use crate::engine::versions::ManifestVersion;
+use crate::runtime::cpu;
+use crate::runtime::freeze::Stopwatch;
+use crate::storage;
+use crate::storage::format::erased::{Fingerprints, Form};
+use crate::storage::format::erasure_rule::{Candidates, ChunkEraser, Rule};
+use crate::storage::format::{erasure::Part, index::Ref, manifest::Manifest};
+use crate::types::time::Deadline;
+use crate::types::{event::Direction, id::ObjectId, query::Pattern};
+
+/// Size of the chunks that one commit replaces, unless the first alone is larger.
+const COMMIT_BYTES_MAX: u64 = 17 * 1024 * 1024;
+/// The most that one search returns.
+const SEARCHED_MAX: Limit = Limit { count: 8_192, bytes: 4 * 1024 * 1024 };
+/// Steps in a row that may make no progress, because others change the same chunks.
+const ATTEMPTS_MAX: usize = 16;
+
+/// What an [`Eraser`] does with its part.
+pub(crate) enum Task<'a> {
+    Erase,
+    /// Counts the records that it would erase.
+    Count,
+    /// Takes the fingerprint of each candidate, and changes nothing.
+    Fingerprint(&'a mut Fingerprints),
+    /// Rewrites the chunks that contain refused batches beside their records.
+    DropRefused,
+}
+
+/// Works through the part of an erasure in one stream, including trimmed and expired records.
+pub(crate) struct Eraser<'a> {
+    stream: &'a Stream,
+    rule: &'a Rule,
+    task: Task<'a>,
+    part: &'a mut Part,
+    /// Positions whose chunks must be rewritten. The search has found no others before `searched_to`.
+    found: Vec<u64>,
+    searched_to: u64,
+    /// Object that was already missing before the manifest was loaded again.
+    missing: Option<ObjectId>,
+}
+
+impl<'a> Eraser<'a> {
+    pub(crate) fn new(stream: &'a Stream, rule: &'a Rule, task: Task<'a>, part: &'a mut Part) -> Self {
+        Self { stream, rule, task, searched_to: part.next, part, found: Vec::new(), missing: None }
+    }
+
+    /// Advances the part to its end, or by at least one step if the deadline comes first.
+    pub(crate) async fn run(mut self, deadline: Deadline) -> Result<()> {
+        let (began_at, mut attempts) = (self.part.next, 0);
+        let mut loaded = None::<Stopwatch>;
+        while self.part.next < self.part.end && (self.part.next == began_at || !deadline.has_passed()) {
+            if loaded.as_ref().is_none_or(Stopwatch::is_overdue) {
+                loaded = Some(Stopwatch::start(&self.stream.shared().clock));
+                self.stream.reload().await?;
+            }
+            match Box::pin(self.step()).await {
+                Ok(()) => {}
+                Err(Error::Missing(id)) if self.missing != Some(id) => {
+                    (self.missing, loaded) = (Some(id), None)
+                }
+                // No read finds the records of a stream that has ended, and the sweeper removes them.
+                Err(Error::NoStream) => (self.found, self.searched_to) = (Vec::new(), self.part.end),
+                Err(error) => return Err(error),
+            }
+            let next = self.found.first().copied().unwrap_or(self.searched_to);
+            attempts = if next > self.part.next { 0 } else { attempts + 1 };
+            self.part.next = next;
+            if attempts == ATTEMPTS_MAX {
+                return Err(Error::Overloaded("other processes are rewriting the same records"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn step(&mut self) -> Result<()> {
+        let version = self.stream.known_live()?;
+        if version.doc.header.incarnation != self.part.incarnation() {
+            return Err(Error::NoStream);
+        }
+        let held = version.doc.first_held()..version.doc.log.next_seq_num;
+        self.found.retain(|position| held.contains(position));
+        match self.found.first() {
+            Some(first) if *first < version.doc.tail_base() => self.rewrite_chunks(&version.doc).await,
+            Some(_) => Box::pin(Rewrite::begin(self.stream, &version.doc).await?.roll_tail()).await,
+            None => {
+                let range = self.searched_to.max(held.start)..self.part.end.min(held.end);
+                let records = Records::of(&self.stream.versions);
+                self.searched_to = match Box::pin(self.search(&version, range)).await {
+                    // A lifecycle rule can remove expired chunks before the sweeper does.
+                    Err(Error::Unreadable { resume_at, .. })
+                        if resume_at <= records.oldest(&version.doc, self.missing).await? =>
+                    {
+                        resume_at
+                    }
+                    searched => searched?,
+                }
+                .min(self.part.end);
+                Ok(())
+            }
+        }
+    }
+
+    fn loader<'b>(&self, version: &'b Manifest) -> RunLoader<'b>
+    where
+        'a: 'b,
+    {
+        RunLoader {
+            missing: self.missing,
+            ..RunLoader::new(self.stream.shared(), version, Direction::Forwards)
+        }
+    }
+
+    /// Searches the start of a range. Returns the position that it has reached.
+    async fn search(&mut self, version: &Arc<ManifestVersion>, range: Range<u64>) -> Result<u64> {
+        if range.is_empty() {
+            return Ok(u64::MAX);
+        }
+        let (manifest, loader) = (&version.doc, self.loader(&version.doc));
+        let (records, reached) = match (&self.task, self.rule.candidates(manifest, range.clone())) {
+            (Task::DropRefused, _) => return self.search_refused(manifest, range).await,
+            (_, Candidates::At(wanted)) if wanted.is_empty() => return Ok(u64::MAX),
+            (_, Candidates::At(wanted)) => loader.records(&wanted).await?,
+            (_, Candidates::Matching(query)) => {
+                let (shared, pattern) = (&self.stream.versions.shared, Pattern::Query(&query));
+                let search = Search {
+                    shared,
+                    version,
+                    pattern,
+                    direction: Direction::Forwards,
+                    missing: self.missing,
+                };
+                let found = search.run(range, SEARCHED_MAX).await?;
+                (found.records, found.rest.start)
+            }
+        };
+        let selected = records.iter().filter(|record| self.rule.apply(Form::of(manifest), record).is_some());
+        match &mut self.task {
+            Task::Fingerprint(all) => all.add(Form::of(manifest), &self.stream.identity.name, &records),
+            Task::Count => self.part.erased += selected.count() as u64,
+            Task::Erase | Task::DropRefused => self.found = selected.map(|record| record.seq_num).collect(),
+        }
+        Ok(reached)
+    }
+
+    /// Finds the chunks at the start of a range that have more records than their refs.
+    async fn search_refused(&mut self, version: &Manifest, range: Range<u64>) -> Result<u64> {
+        let (loader, mut reached) = (self.loader(version), None);
+        let (refs, _) = loader.locate(std::slice::from_ref(&range)).await?;
+        let chunks =
+            refs.iter().filter_map(|r| Some(ChunkReader::of(loader.shared, version, r)?.whole_up_to(0)));
+        let chunks: Vec<_> = chunks.collect();
+        for (footer, r) in join_all(chunks.iter().map(ChunkReader::footer)).await.into_iter().zip(&refs) {
+            match footer {
+                Ok(footer) => {
+                    self.found.extend((footer.count() > r.count).then_some(r.base_seq.max(range.start)))
+                }
+                Err(error) => return reached.ok_or_else(|| loader.error(r.base_seq..r.end_seq(), error)),
+            }
+            reached = Some(r.end_seq());
+        }
+        Ok(reached.unwrap_or(u64::MAX))
+    }
+
+    /// Tries to replace the chunks of the first positions that were found.
+    async fn rewrite_chunks(&mut self, base: &Manifest) -> Result<()> {
+        let (wanted, loader): (Vec<_>, _) =
+            (self.found.iter().map(|at| *at..at + 1).collect(), self.loader(base));
+        let (mut refs, _) = loader.locate(&wanted).await?;
+        while refs.len() > 1 && refs.iter().map(Ref::chunk_bytes).sum::<u64>() > COMMIT_BYTES_MAX {
+            refs.pop();
+        }
+        let rewrite = Rewrite::begin(self.stream, base).await?;
+        let into = (base.header.incarnation, base.data_class());
+        let eraser = Arc::new(ChunkEraser { rules: vec![self.rule.clone()], form: Form::of(base), into });
+        let uploads: Vec<_> = refs.iter().map(|r| upload_erased(loader, eraser.clone(), *r)).collect();
+        let (chunks, erased): (Vec<_>, Vec<u64>) = try_join_all(uploads).await?.into_iter().unzip();
+        if Box::pin(rewrite.try_replace(&chunks)).await? {
+            self.part.erased += erased.iter().sum::<u64>();
+            self.found.retain(|position| refs.last().is_none_or(|last| *position >= last.end_seq()));
+        }
+        Ok(())
+    }
+}
+
+/// Uploads a chunk in the place of another one. Also yields the number of records that are erased in it.
+async fn upload_erased(
+    loader: RunLoader<'_>,
+    eraser: Arc<ChunkEraser>,
+    old: Ref,
+) -> Result<(Replacement, u64)> {
+    let RunLoader { shared, manifest: Manifest { hash, header, .. }, memory_wait, .. } = loader;
+    let (incarnation, size) = (header.incarnation, usize::try_from(old.chunk_bytes()).unwrap_or(usize::MAX));
+    let held = shared.options.memory.share().take_within(size.saturating_mul(2), memory_wait).await;
+    let _held =
+        held.map_err(|_out_of_memory| Error::Overloaded("the server has no memory left for this erasure"))?;
+    let (key, unreadable) =
+        (old.key(hash, incarnation), |error| loader.error(old.base_seq..old.end_seq(), error));
+    let object = shared.store.get(&key).await?.ok_or_else(|| unreadable(Error::Missing(old.id)))?;
+    let rewritten = cpu::run(size, move || eraser.rewrite(&object.bytes, &old, incarnation)).await;
+    let new = rewritten.map_err(|why| unreadable(storage::Error::damaged(key, why).into()))?;
+    shared.store.put(&new.chunk.key(hash, incarnation), new.bytes).await?;
+    Ok((Replacement { old, new: new.chunk, changes_index: new.had_placeholder }, new.erased))
+}

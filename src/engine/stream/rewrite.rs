@@ -1,0 +1,157 @@
+//! The commits of an erasure, which replace chunks beside appends.
+//!
+//! Each releases the stream from any journal and raises the collection epoch. So no owner keeps reading a former version, and
+//! no roll or merge that was prepared earlier can be committed (I-39).
+
+use std::collections::HashMap;
+
+use futures::future::{BoxFuture, join_all};
+
+use crate::engine::append::Roller;
+use crate::engine::error::Result;
+use crate::engine::objects::upload::{UploadContext, load_page, put_page};
+use crate::engine::stream::Stream;
+use crate::engine::versions::Updated;
+use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::{manifest::Manifest, placeholder::replace_objects};
+use crate::storage::key;
+
+/// Latest time of the visit that removes the uploads of an interrupted rewrite.
+const VISIT_AFTER_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Attempts to commit the same new chunks while appends move refs into index pages.
+const ATTEMPTS_MAX: usize = 4;
+
+/// One change to the objects of a stream. It must begin before its uploads (I-8, I-13).
+pub(crate) struct Rewrite<'a> {
+    stream: &'a Stream,
+    base: &'a Manifest,
+    context: UploadContext,
+    /// The due marker that its commit names (I-14).
+    due: String,
+}
+
+/// A chunk, and the uploaded one that takes its place.
+pub(super) struct Replacement {
+    pub(super) old: Ref,
+    pub(super) new: Ref,
+    /// Whether the event index differs for the two (I-34).
+    pub(super) changes_index: bool,
+}
+
+impl<'a> Rewrite<'a> {
+    pub(crate) async fn begin(stream: &'a Stream, base: &'a Manifest) -> Result<Self> {
+        let now_ms = stream.shared().clock.now_ms();
+        let at_ms = key::due_at_ms(&base.due).unwrap_or(now_ms).clamp(now_ms, now_ms + VISIT_AFTER_MS);
+        let due = stream.schedule_visit(base.header.incarnation, key::due_not_before(at_ms)).await?;
+        Ok(Self { stream, base, context: UploadContext::new(base, now_ms), due })
+    }
+
+    /// Commits a version without other changes, so that no running upload can be committed. `None` if the base is outdated.
+    pub(crate) async fn end_uploads(self) -> Result<Option<Box<Manifest>>> {
+        self.commit(|now| Some(now.next())).await
+    }
+
+    /// Tries to move the inline tail of the base into a chunk.
+    pub(super) async fn roll_tail(self) -> Result<()> {
+        let (base, mut rolled) = (self.base, self.base.clone());
+        Roller::default().roll_tail(&self.stream.versions.shared, &mut rolled).await?;
+        let swap = |now: &Manifest| {
+            let mut next =
+                (now.levels == base.levels && now.tail_base() == base.tail_base()).then(|| now.next())?;
+            next.tail.0 = now.tail.0.get(base.tail.0.len() - rolled.tail.0.len()..)?.to_vec();
+            next.levels.clone_from(&rolled.levels);
+            Some(next)
+        };
+        self.commit(swap).await.map(drop)
+    }
+
+    /// Tries to commit new chunks, and removes the objects that are of no use afterwards. Returns whether it has committed.
+    pub(super) async fn try_replace(self, chunks: &[Replacement]) -> Result<bool> {
+        for _ in 0..ATTEMPTS_MAX {
+            let newest = self.stream.known_live()?;
+            if !self.context.permits(&newest.doc, self.stream.shared().clock.now_ms()) {
+                break;
+            }
+            let (mut top, mut replaced) = (HashMap::new(), Vec::new());
+            for r in newest.doc.levels.concat() {
+                let new = self.replace_below(r, chunks, &mut replaced).await?;
+                top.extend((new != r).then_some((r.id, Some(new))));
+            }
+            if !chunks.iter().all(|chunk| replaced.contains(&chunk.old)) {
+                break;
+            }
+            let swap = |now: &Manifest| {
+                let mut next = now.next();
+                if chunks.iter().any(|chunk| chunk.changes_index) {
+                    next.header.renew_event_index();
+                }
+                (replace_objects(&mut next, &top) == top.len()).then_some(next)
+            };
+            if self.commit(swap).await?.is_some() {
+                self.remove(replaced).await;
+                return Ok(true);
+            }
+        }
+        self.remove(chunks.iter().map(|chunk| chunk.new).collect()).await;
+        Ok(false)
+    }
+
+    /// A ref to the same records that leads to the new chunks. Adds the chunks and pages that it leaves out to `replaced`.
+    fn replace_below<'b>(
+        &'b self,
+        r: Ref,
+        chunks: &'b [Replacement],
+        replaced: &'b mut Vec<Ref>,
+    ) -> BoxFuture<'b, Result<Ref>> {
+        Box::pin(async move {
+            let (shared, hash) = (self.stream.shared(), &self.base.hash);
+            let new =
+                match chunks.iter().find(|chunk| (r.base_seq..r.end_seq()).contains(&chunk.old.base_seq)) {
+                    Some(chunk) if chunk.old == r => chunk.new,
+                    Some(_) if matches!(r.target, Target::Page { .. }) => {
+                        let mut page =
+                            Page::clone(&*load_page(shared, hash, self.context.incarnation, &r).await?);
+                        for r in &mut page.refs {
+                            *r = self.replace_below(*r, chunks, replaced).await?;
+                        }
+                        put_page(shared, hash, page).await?
+                    }
+                    Some(_) | None => return Ok(r),
+                };
+            replaced.push(r);
+            Ok(new)
+        })
+    }
+
+    /// Commits what `change` makes of the current version, unless that may not name the uploads.
+    async fn commit(&self, change: impl Fn(&Manifest) -> Option<Manifest>) -> Result<Option<Box<Manifest>>> {
+        let (shared, mut former_due) = (self.stream.shared(), None);
+        let change = |now: &Manifest| {
+            // A sweeper that finds the new marker may have given it to the stream.
+            let is_valid = self.context.permits(now, shared.clock.now_ms()) && now.due != self.due;
+            let mut next = change(now).filter(|_| is_valid)?;
+            former_due = now.has_marker().then(|| now.due.clone());
+            next.collection_epoch += 1;
+            next.classes_used |= self.context.class.bit();
+            next.due.clone_from(&self.due);
+            Some(next)
+        };
+        let updated = Box::pin(self.stream.update_known(change)).await?;
+        let Updated::Changed(committed) = updated else { return Ok(None) };
+        if let Some(key) = former_due {
+            self.remove_key(key).await;
+        }
+        Ok(Some(committed))
+    }
+
+    async fn remove(&self, objects: Vec<Ref>) {
+        join_all(objects.iter().map(|r| self.remove_key(r.key(&self.base.hash, self.context.incarnation))))
+            .await;
+    }
+
+    async fn remove_key(&self, key: String) {
+        if let Err(error) = self.stream.shared().store.delete(&key).await {
+            tracing::debug!(%error, "removing a replaced object failed; the sweeper will repeat it");
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Erases records and their copies. `docs/design/erasure.md` has the rules.
+//!
+//! This file checks a request and stores its erasure. `stages` does the work, for requests, sweeps and repairs.
+
+mod stages;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use stages::{Mode, Stages};
+
+use crate::engine::{Eraser, ManifestVersion, Stream, Task};
+use crate::runtime::freeze::Stopwatch;
+use crate::service::context::Context;
+use crate::service::error::{Error, Result, stream_error};
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::protection::Removal;
+use crate::service::s2::Streams;
+use crate::storage::erasures::StoredErasure;
+use crate::storage::format::erased::{Fingerprints, Form};
+use crate::storage::format::erasure::{Erasure, Origin, Part, shown_as};
+use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::Manifest};
+use crate::storage::{self, key};
+use crate::types::erasure::{Erase, Erased, Selector};
+use crate::types::error::Invalid;
+use crate::types::id::ObjectId;
+use crate::types::name::{BasinName, ContainerName, StreamName};
+use crate::types::time::Deadline;
+
+/// Time after which the sweeper continues an erasure that its client has left.
+const SWEEP_AFTER_MS: u64 = 5 * 60 * 1_000;
+/// Longest time for reading the records at the positions of a request.
+const READ_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Erases records. A call works for a few seconds, and its repetition continues.
+#[derive(Clone, Copy, Debug)]
+pub struct Erasures<'a> {
+    pub(super) context: &'a Context,
+    pub(super) feeds: &'a Feeds,
+    pub(super) streams: &'a Streams,
+}
+
+impl<'a> Erasures<'a> {
+    pub(crate) fn stages(self, mode: Mode) -> Stages<'a> {
+        Stages { context: self.context, feeds: self.feeds, mode }
+    }
+
+    /// Erases records of an S2 stream or of a feed, and their copies. After [`Error::Indefinite`], the erasure may have begun.
+    pub async fn erase(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        request: &Erase,
+    ) -> Result<Erased> {
+        request.check().map_err(|Invalid(why)| Error::Invalid(why))?;
+        let (stream, version) = self.open(container, name, request).await?;
+        if !version.doc.header.is_live() {
+            return Err(Error::StreamNotFound(name.to_string()));
+        }
+        self.feeds.view().check(&version.doc)?;
+        let version = Box::pin(self.feeds.caught_up(version)).await?;
+        check_selector(&request.selector, name, &version.doc)?;
+        let erasure = self.plan(container, &stream, &version.doc, &request.selector);
+        Box::pin(self.run(erasure, request)).await
+    }
+
+    /// Deletes a stream unless it is deleted already, and erases the copies of its records.
+    pub async fn delete_and_erase(self, basin: &BasinName, name: &StreamName) -> Result<Erased> {
+        let (container, request) = (basin.into(), Erase::everything());
+        let has_deleted = match Box::pin(self.streams.delete_stream(basin, name)).await {
+            Err(Error::StreamNotFound(_)) => false,
+            deleted => deleted.map(|()| true)?,
+        };
+        let erase = async {
+            let (stream, version) = self.open(&container, name, &request).await?;
+            let mut erasure = self.plan(&container, &stream, &version.doc, &request.selector);
+            // A stream that was created since keeps its records.
+            let end = if version.doc.header.is_live() { 0 } else { u64::MAX };
+            (erasure.origin.tail, erasure.origin.last_timestamp) = (end, end);
+            Box::pin(self.run(erasure, &request)).await
+        };
+        erase.await.map_err(|error| if has_deleted { interrupted(error) } else { error })
+    }
+
+    /// Checks the protection, and loads the manifest of a name. It may be a tombstone.
+    async fn open(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        request: &Erase,
+    ) -> Result<(Arc<Stream>, Arc<ManifestVersion>)> {
+        let header = self.feeds.load_header(container).await?.filter(|header| header.is_live());
+        let header = header.ok_or_else(|| Error::BasinNotFound(container.as_str().to_owned()))?;
+        if !header.protection().allows_erasure && !request.is_dry_run {
+            Removal::Erasure.check_header(&header, container)?;
+        }
+        let identity = Identity { kind: container.into(), container: header.incarnation, name: name.clone() };
+        let stream = self.context.engine.stream(&identity);
+        let version = stream.reload().await.map_err(|error| stream_error(name, error))?;
+        Ok((stream, version.ok_or_else(|| Error::StreamNotFound(name.to_string()))?))
+    }
+
+    /// The erasure of what a version has, still without fingerprints.
+    fn plan(
+        self,
+        container: &ContainerName,
+        stream: &Stream,
+        version: &Manifest,
+        selector: &Selector,
+    ) -> Erasure {
+        let origin = Origin {
+            created_at_ms: version.created_at_ms,
+            shown_as: shown_as(version),
+            tail: version.log.next_seq_num,
+            last_timestamp: version.log.last_timestamp,
+            has_copies: Form::of(version).has_copies(),
+            is_feed: version.is_feed(),
+        };
+        let query = if let Selector::Query(query) = selector { Some(query) } else { None };
+        let mut erasure = Erasure::new(container, origin, Part::new(&stream.identity, version), query);
+        if let Selector::Positions(positions) = selector {
+            erasure.positions = positions.iter().map(|position| (*position, 0)).collect();
+        }
+        erasure.started_ms = self.context.now_ms();
+        erasure
+    }
+
+    /// Continues the unfinished erasure of the same request, or else begins this one.
+    async fn run(self, mut erasure: Erasure, request: &Erase) -> Result<Erased> {
+        let (store, deadline) =
+            (self.context.store(), Deadline::after(self.context.deadline().remaining() / 2));
+        if request.is_dry_run {
+            self.add_fingerprints(&mut erasure).await?;
+            self.stages(Mode::Count).advance(&mut erasure, self.context.deadline()).await?;
+            return Ok(erasure.progress());
+        }
+        let (stages, earlier) =
+            (self.stages(Mode::Erase), StoredErasure::list(store, erasure.key_prefix()).await?);
+        let unfinished = earlier.erasures.into_iter().find(|earlier| earlier.doc.finished_ms.is_none());
+        if let Some(mut earlier) = unfinished {
+            stages.advance_stored(&mut earlier, deadline).await.map_err(interrupted)?;
+            let progress = earlier.doc.progress();
+            if !progress.is_complete
+                || !self.selects_more(&erasure, &earlier.doc).await.map_err(interrupted)?
+            {
+                return Ok(progress);
+            }
+        }
+        self.add_fingerprints(&mut erasure).await?;
+        let mut stored =
+            StoredErasure::new(format!("{}{}", erasure.key_prefix(), ObjectId::fresh()), erasure);
+        // The marker and the record come before any change (I-38).
+        let step = Stopwatch::start(self.context.engine.clock());
+        stored.schedule(store, key::due_not_before(self.context.now_ms() + SWEEP_AFTER_MS)).await?;
+        if step.is_overdue() {
+            return Err(storage::Error::Expired { key: stored.key }.into());
+        }
+        stored.save(store).await.map_err(|error| interrupted(error.into()))?;
+        stages.advance_stored(&mut stored, deadline).await.map_err(interrupted)?;
+        Ok(stored.doc.progress())
+    }
+
+    /// Whether a repeated request may select records that were appended after its first erasure had begun.
+    async fn selects_more(self, repeated: &Erasure, first: &Erasure) -> Result<bool> {
+        if repeated.origin.tail <= first.origin.tail {
+            return Ok(false);
+        }
+        let mut newer = repeated.own().clone();
+        // Records that have left the stream already may have copies.
+        let has_gap = first.origin.tail < newer.start || repeated.origin.tail > newer.end;
+        newer.next = first.origin.tail;
+        self.read(repeated, Task::Count, &mut newer).await?;
+        Ok(has_gap || newer.erased > 0 || newer.next < newer.end)
+    }
+
+    /// Reads the records at the positions of an erasure, to recognise them and their copies later. Fails at a command.
+    async fn add_fingerprints(self, erasure: &mut Erasure) -> Result<()> {
+        if erasure.positions.is_empty() {
+            return Ok(());
+        }
+        let (mut own, mut found) = (erasure.own().clone(), Fingerprints::default());
+        self.read(erasure, Task::Fingerprint(&mut found), &mut own).await?;
+        erasure.positions.extend(found.by_position);
+        match found.command {
+            Some(position) => Err(Error::Invalid(format!(
+                "the record at position {position} is a command, which cannot be erased: leave it out"
+            ))),
+            None if own.next < own.end => Err(Error::RateLimited(
+                "reading these records takes too long: send fewer positions".to_owned(),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs a task that changes nothing on the stream of an erasure.
+    async fn read(self, erasure: &Erasure, task: Task<'_>, own: &mut Part) -> Result<()> {
+        let (stream, rule) = (self.context.engine.stream(&own.identity()), Rule::new(erasure, None));
+        let done = Box::pin(Eraser::new(&stream, &rule, task, own).run(Deadline::after(READ_TIME_MAX))).await;
+        done.map_err(|error| stream_error(&stream.identity.name, error))
+    }
+}
+
+/// Fails unless a request can be applied to this stream.
+fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) -> Result<()> {
+    let tail = version.log.next_seq_num;
+    let why = match (selector, Form::of(version)) {
+        (_, Form::Plain) if version.log.durable.is_some() => format!(
+            "`{name}` is a Durable Stream, whose messages may be cached for good: delete it, and erase its copies in the feed"
+        ),
+        (Selector::Positions(positions), _) => match positions.range(tail..).next() {
+            Some(position) => {
+                format!("stream `{name}` has no position {position}: its next record gets {tail}")
+            }
+            None => return Ok(()),
+        },
+        (Selector::Query(_), Form::Encrypted) => {
+            format!(
+                "stream `{name}` is encrypted, which hides its types and tags from a query: erase by `positions`"
+            )
+        }
+        (Selector::Query(query), Form::Plain) if query.names_stream() => {
+            "only a query for a feed can name a `stream`: leave it out".to_owned()
+        }
+        (Selector::Query(query), Form::Messages)
+            if query.items().iter().any(|item| !item.types.is_empty() || !item.tags.is_empty()) =>
+        {
+            "the events of a bucket have no types and tags: select them by `stream`".to_owned()
+        }
+        (Selector::Query(_), _) => return Ok(()),
+    };
+    Err(Error::Invalid(why))
+}
+
+/// An error after the first change, which must not promise that nothing was written.
+fn interrupted(error: Error) -> Error {
+    let cause = match &error {
+        Error::Indefinite { .. } => "the outcome of a change is unknown".to_owned(),
+        Error::Storage { message, .. } => format!("{message}; `leat repair` replaces damaged objects"),
+        other => other.to_string(),
+    };
+    let message = format!("the erasure may have begun, but is not complete ({cause}): repeat the request");
+    Error::Indefinite { message, source: Arc::new(error) }
+}

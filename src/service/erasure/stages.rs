@@ -1,0 +1,141 @@
+//! Takes an erasure through its stages: the records, then their copies.
+//!
+//! A stream with copies is searched only when nothing can add a copy of the content any more (I-40).
+
+use crate::engine::{Eraser, Task};
+use crate::service::context::Context;
+use crate::service::error::{Error, Result, stream_error};
+use crate::service::feed::Feeds;
+use crate::service::lifecycle::catalog::list_catalog;
+use crate::storage::cas::header::State;
+use crate::storage::erasures::StoredErasure;
+use crate::storage::feed_role::former_feeds;
+use crate::storage::format::erasure::{Current, Erasure, Part, Stage, shown_as};
+use crate::storage::format::{erased::Form, erasure_rule::Rule, identity::Identity};
+use crate::types::{stream::ListRequest, time::Deadline};
+
+/// Whether records are changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Erase,
+    Count,
+}
+
+/// Advances erasures. Any number of processes may advance the same one.
+#[derive(Clone, Copy)]
+pub(crate) struct Stages<'a> {
+    pub(super) context: &'a Context,
+    pub(super) feeds: &'a Feeds,
+    pub(super) mode: Mode,
+}
+
+impl Stages<'_> {
+    /// Advances an erasure and saves its progress, also after an error.
+    pub(crate) async fn advance_stored(self, stored: &mut StoredErasure, deadline: Deadline) -> Result<()> {
+        let advanced = Box::pin(self.advance(&mut stored.doc, deadline)).await;
+        advanced.and(stored.save(self.context.store()).await.map_err(Error::from))
+    }
+
+    /// Works until the deadline, or until a stage that only the sweeper ends.
+    pub(super) async fn advance(self, erasure: &mut Erasure, deadline: Deadline) -> Result<()> {
+        loop {
+            while let Some(index) = erasure.parts.iter().position(|part| part.next < part.end) {
+                Box::pin(self.advance_part(erasure, index, deadline)).await?;
+                if deadline.has_passed() {
+                    return Ok(());
+                }
+            }
+            let next = match erasure.stage() {
+                Stage::Records if !erasure.origin.is_copied() => Stage::Parked,
+                Stage::Records => Box::pin(self.add_feeds(erasure)).await.map(|()| Stage::Feeds)?,
+                Stage::Feeds => Stage::Parked,
+                Stage::Parked if erasure.is_cleaning => {
+                    Box::pin(self.extend_parts(erasure)).await.map(|()| Stage::Chunks)?
+                }
+                Stage::Parked => {
+                    (erasure.finished_ms, erasure.journals) = (Some(self.context.now_ms()), None);
+                    Stage::Waiting
+                }
+                Stage::Chunks => Stage::Objects,
+                Stage::Waiting | Stage::Objects | Stage::Clean => return Ok(()),
+            };
+            erasure.set_stage(next);
+        }
+    }
+
+    async fn advance_part(self, erasure: &mut Erasure, index: usize, deadline: Deadline) -> Result<()> {
+        let rule = Rule::new(erasure, erasure.parts.get(index).filter(|_| index > 0).cloned());
+        let task = match (self.mode, erasure.stage()) {
+            (Mode::Count, _) => Task::Count,
+            (Mode::Erase, Stage::Chunks) => Task::DropRefused,
+            (Mode::Erase, _) => Task::Erase,
+        };
+        let Some(part) = erasure.parts.get_mut(index) else { return Ok(()) };
+        let (stream, before) = (self.context.engine.stream(&part.identity()), part.erased);
+        let done = Eraser::new(&stream, &rule, task, part).run(deadline).await;
+        // The objects that had these records need their time to go.
+        erasure.is_cleaning &= part.erased == before;
+        done.map_err(|error| stream_error(&stream.identity.name, error))
+    }
+
+    /// Adds the feed and the former feeds. A collection comes first, so that a collector with older records loses its race.
+    async fn add_feeds(self, erasure: &mut Erasure) -> Result<()> {
+        let (origin, container) = (erasure.own().identity(), erasure.container());
+        let request = ListRequest { prefix: former_feeds(), ..ListRequest::after(None) };
+        let former = list_catalog(self.context, origin.container, &request).await?.items;
+        let mut names: Vec<_> = former.into_iter().map(|entry| entry.name).collect();
+        if !erasure.origin.is_feed {
+            let stream = self.context.engine.stream(&origin);
+            stream.reload().await.map_err(|error| stream_error(&origin.name, error))?;
+            self.feeds.settle_in_feed(&stream).await?;
+            let header = self.feeds.load_header(&container).await?;
+            names.extend(header.and_then(|header| Some(header.feed_link()?.config.name.clone())));
+        }
+        for name in names {
+            self.add_copies(erasure, &Identity { name, ..origin.clone() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds the part for a stream that may have copies, or renews it.
+    async fn add_copies(self, erasure: &mut Erasure, identity: &Identity) -> Result<()> {
+        let load = async |of: &Identity| {
+            self.context.engine.stream(of).reload().await.map_err(|error| stream_error(&of.name, error))
+        };
+        let Some(copies) = load(identity).await?.filter(|of| Form::of(&of.doc).has_copies()) else {
+            return Ok(());
+        };
+        let (mut part, own) = (Part::new(identity, &copies.doc), erasure.own());
+        let current = load(&own.identity()).await?.filter(|of| of.doc.header.state != State::Tombstone);
+        part.current = current.map(|current| Current {
+            shown_as: shown_as(&current.doc),
+            is_origin: current.doc.header.incarnation == own.incarnation(),
+        });
+        match erasure.parts.iter_mut().skip(1).find(|known| known.incarnation() == part.incarnation()) {
+            Some(known) => {
+                (part.earlier_end, part.erased) = (known.earlier_end, known.erased);
+                *known = part;
+            }
+            None => {
+                // A feed that began after the erasure has no copies of earlier streams.
+                part.earlier_end = if erasure.finished_ms.is_some() { 0 } else { part.end };
+                erasure.parts.push(part);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets each part cover all that its stream has now. A refused repeat of an append lies behind the erased record.
+    async fn extend_parts(self, erasure: &mut Erasure) -> Result<()> {
+        let mut parts = erasure.parts.clone();
+        for part in &mut parts {
+            let stream = self.context.engine.stream(&part.identity());
+            let version =
+                stream.refresh().await.map_err(|error| stream_error(&stream.identity.name, error))?;
+            (part.next, part.end) =
+                (part.start, part.end.max(version.map_or(0, |of| of.doc.log.next_seq_num)));
+        }
+        erasure.parts = parts;
+        Ok(())
+    }
+}

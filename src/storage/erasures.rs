@@ -1,0 +1,83 @@
+//! Loads and saves the records of erasures, and writes their due markers.
+
+use futures::{StreamExt, stream};
+
+use crate::storage::format::{erasure::Erasure, salvage::Salvaged};
+use crate::storage::frame::Damaged;
+use crate::storage::{Error, key};
+use crate::store::{self, ETag, Store, list_all};
+
+/// Records that are loaded at the same time.
+const LOADS_AT_ONCE: usize = 32;
+
+/// An erasure, and the stored version that it was made from.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredErasure {
+    pub(crate) key: String,
+    pub(crate) doc: Erasure,
+    etag: Option<ETag>,
+}
+
+/// The erasures below a prefix, in the order of their keys.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    pub(crate) erasures: Vec<StoredErasure>,
+    /// Keys of the records that cannot be read.
+    pub(crate) damaged: Vec<String>,
+}
+
+impl StoredErasure {
+    /// An erasure that is not stored yet.
+    pub(crate) fn new(key: String, doc: Erasure) -> Self {
+        Self { key, doc, etag: None }
+    }
+
+    /// Loads an erasure, and corrects a flipped bit.
+    pub(crate) async fn load(store: &dyn Store, key: &str) -> Result<Option<Self>, Error> {
+        let Some(object) = store.get(key).await.map_err(Error::Store)? else { return Ok(None) };
+        let destroyed =
+            || Damaged::new("erasure", "remove the object, and repeat the request that began the erasure");
+        let doc = Salvaged::read(&object.bytes, Erasure::from_stored)
+            .and_then(|of| of.into_doc().ok_or_else(destroyed));
+        let doc = doc.map_err(|why| Error::damaged(key, why))?;
+        Ok(Some(Self { key: key.to_owned(), doc, etag: Some(object.etag) }))
+    }
+
+    /// Loads all erasures whose keys have a prefix.
+    pub(crate) async fn list(store: &dyn Store, prefix: String) -> Result<Listing, Error> {
+        let (listed, mut listing) =
+            (list_all(store, prefix).await.map_err(Error::Store)?, Listing::default());
+        let loads = stream::iter(listed).map(|listed| async move { Self::load(store, &listed.key).await });
+        let mut loads = loads.buffered(LOADS_AT_ONCE);
+        while let Some(loaded) = loads.next().await {
+            match loaded {
+                Err(Error::Damaged { key, .. }) => listing.damaged.push(key),
+                loaded => listing.erasures.extend(loaded?),
+            }
+        }
+        Ok(listing)
+    }
+
+    /// Stores the erasure. If another process has changed it meanwhile, this takes over that state instead.
+    pub(crate) async fn save(&mut self, store: &dyn Store) -> Result<(), Error> {
+        let written = match &self.etag {
+            Some(etag) => store.replace(&self.key, self.doc.to_stored(), etag).await,
+            None => store.create(&self.key, self.doc.to_stored()).await,
+        };
+        match written {
+            Ok(etag) => self.etag = Some(etag),
+            Err(error) => {
+                let stored = Self::load(store, &self.key).await?;
+                *self = stored
+                    .filter(|of| of.etag != self.etag || of.doc == self.doc)
+                    .ok_or(Error::Store(error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the sweeper to continue the erasure at this time.
+    pub(crate) async fn schedule(&self, store: &dyn Store, at_ms: u64) -> store::Result<()> {
+        store.put(&key::due_erasure(at_ms), self.key.clone().into()).await.map(drop)
+    }
+}

@@ -1,0 +1,134 @@
+//! What is left of an erased record (*pure*).
+//!
+//! Its type, tags and id stay, so conditions and the event index remain valid (I-39).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::storage::feed_role::is_former_feed;
+use crate::storage::format::{encrypted_record, manifest::Manifest, placeholder::empty_trim};
+use crate::storage::key::short_hash;
+use crate::types::erasure::ERASED;
+use crate::types::feed::{EventForm, EventKind, FeedEvent, OWN_HEADERS};
+use crate::types::name::StreamName;
+use crate::types::query::{ID, TAG, TYPE};
+use crate::types::record::{Header, SequencedRecord};
+
+/// The kind of records in a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    Plain,
+    Encrypted,
+    /// Copies of records that begin with the headers of a feed.
+    Copies,
+    /// Copies in JSON, in the feed of a bucket.
+    Messages,
+}
+
+impl Form {
+    pub(crate) fn of(stream: &Manifest) -> Self {
+        let has_copies =
+            stream.is_feed() || stream.identity.as_ref().is_some_and(|of| is_former_feed(&of.name));
+        match (stream.cipher, has_copies, &stream.log.durable) {
+            (Some(_), ..) => Self::Encrypted,
+            (None, false, _) => Self::Plain,
+            (None, true, None) => Self::Copies,
+            (None, true, Some(_)) => Self::Messages,
+        }
+    }
+
+    pub(crate) fn has_copies(self) -> bool {
+        matches!(self, Self::Copies | Self::Messages)
+    }
+
+    /// Where a record comes from, if it is a copy.
+    pub(crate) fn event_of(self, record: &SequencedRecord) -> Option<FeedEvent> {
+        self.has_copies().then(|| FeedEvent::parse(record)).flatten()
+    }
+
+    /// The erased record; `None` if it is a command, or has nothing to lose.
+    pub(crate) fn erase(self, record: &SequencedRecord) -> Option<SequencedRecord> {
+        let with_terms = |leading: usize| {
+            let (leading, rest) = record.headers.split_at_checked(leading)?;
+            let mark = Header { name: ERASED.into(), value: "true".into() };
+            Some((leading.iter().chain(terms(rest)).cloned().chain([mark]).collect(), Bytes::new()))
+        };
+        let (headers, body) = match (self, self.event_of(record)) {
+            _ if is_command(record) => return None,
+            (Self::Encrypted, _) => empty_trim(),
+            (Self::Messages, event) => {
+                let event = event.filter(|event| event.kind == EventKind::Record)?;
+                (
+                    Vec::new(),
+                    FeedEvent { kind: EventKind::Reference, ..event }.encode(EventForm::Json, None).body,
+                )
+            }
+            (_, Some(event)) if event.kind == EventKind::Record || is_placeholder(record) => {
+                with_terms(OWN_HEADERS)?
+            }
+            (_, Some(_)) => return None,
+            (_, None) => with_terms(0)?,
+        };
+        Some(SequencedRecord { headers, body, ..*record }).filter(|erased| erased != record)
+    }
+
+    /// A hash of what an erasure leaves of a record of this stream. Its copies have the same.
+    pub(crate) fn fingerprint(self, stream: &StreamName, record: &SequencedRecord) -> u64 {
+        let event = self.event_of(record);
+        let (stream, numbers) = match &event {
+            Some(event) => (&event.stream, [event.seq_num, event.timestamp]),
+            None => (stream, [record.seq_num, record.timestamp]),
+        };
+        let numbers = numbers.map(u64::to_le_bytes);
+        let values = terms(&record.headers).map(|header| &*header.value);
+        short_hash(
+            &[numbers.as_flattened(), stream.as_str().as_bytes()]
+                .into_iter()
+                .chain(values)
+                .collect::<Vec<_>>(),
+        )
+    }
+
+    pub(crate) fn metered_bytes(self, record: &SequencedRecord) -> u64 {
+        if self == Self::Encrypted { encrypted_record::metered_bytes(record) } else { record.metered_bytes() }
+    }
+}
+
+/// What an erasure finds at its positions.
+#[derive(Debug, Default)]
+pub(crate) struct Fingerprints {
+    pub(crate) by_position: BTreeMap<u64, u64>,
+    /// Position of the first command.
+    pub(crate) command: Option<u64>,
+}
+
+impl Fingerprints {
+    pub(crate) fn add(&mut self, form: Form, stream: &StreamName, records: &[SequencedRecord]) {
+        for record in records {
+            let is_erased =
+                || form == Form::Encrypted && (record.headers.clone(), record.body.clone()) == empty_trim();
+            if is_command(record) && !is_erased() {
+                self.command.get_or_insert(record.seq_num);
+            }
+            self.by_position.insert(record.seq_num, form.fingerprint(stream, record));
+        }
+    }
+}
+
+fn is_command(record: &SequencedRecord) -> bool {
+    record.headers.first().is_some_and(|header| header.name.is_empty())
+}
+
+/// Whether a record stands for a lost one.
+pub(crate) fn is_placeholder(record: &SequencedRecord) -> bool {
+    record.headers.iter().any(|header| header.name == "leat-lost" && header.value == "true")
+}
+
+/// The first type, the first id and all tags. Further headers `type` and `id` are metadata.
+fn terms(headers: &[Header]) -> impl Iterator<Item = &Header> {
+    let firsts = [TYPE, ID].map(|name| headers.iter().position(|header| header.name == name));
+    let kept =
+        headers.iter().enumerate().filter(move |(at, of)| of.name == TAG || firsts.contains(&Some(*at)));
+    kept.map(|(_, header)| header)
+}

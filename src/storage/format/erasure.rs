@@ -1,0 +1,244 @@
+//! The stored record of an erasure: its selection and its progress (*pure*).
+//!
+//! ```text
+//! erasure := frame( protobuf Erasure )        changed by compare-and-swap, and never removed
+//! ```
+//! It has no content of any record. Its due marker contains its key.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::storage::format::identity::{Identity, IdentityProto};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::frame::{self, Damaged, INDEXED_WRITER};
+use crate::storage::key::{self, StreamKind};
+use crate::types::erasure::Erased;
+use crate::types::id::Incarnation;
+use crate::types::name::{BasinName, BucketName, ContainerName};
+use crate::types::query::Query;
+
+const KIND: u8 = b'r';
+/// Time from the last commit of an erasure until its cleanup. Late requests and entries of journals are gone after 25 hours.
+const CLEANUP_AFTER_MS: u64 = 26 * 60 * 60 * 1_000;
+
+/// The steps of an erasure. The cleanup repeats the first three, and then goes on with `Chunks`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Stage {
+    /// Erases the records in their stream.
+    Records = 0,
+    /// Erases their copies in the feed and in former feeds.
+    Feeds = 1,
+    /// Erases their copies among parked events.
+    Parked = 2,
+    /// No read returns the content. Objects that no read uses may still have it.
+    Waiting = 3,
+    /// Rewrites the chunks that also contain refused batches.
+    Chunks = 4,
+    /// Removes the objects that no manifest names.
+    Objects = 5,
+    /// No object has the content.
+    Clean = 6,
+}
+
+/// An erasure. [`Erasure::from_stored`] checks the fields that have a method of the same name.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Erasure {
+    /// Name of the basin or bucket. Unlike its incarnation, that survives a restore.
+    #[prost(string, tag = "1")]
+    container: String,
+    #[prost(message, required, tag = "2")]
+    pub(crate) origin: Origin,
+    /// The query in JSON; empty in an erasure by positions.
+    #[prost(string, tag = "3")]
+    query: String,
+    /// Positions, each with the fingerprint of its record, or 0 if the stream did not hold that any more.
+    #[prost(btree_map = "uint64, fixed64", tag = "4")]
+    pub(crate) positions: BTreeMap<u64, u64>,
+    /// The stream of the request, and then those that may have copies.
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) parts: Vec<Part>,
+    #[prost(enumeration = "Stage", tag = "6")]
+    stage: i32,
+    #[prost(uint64, tag = "7")]
+    pub(crate) started_ms: u64,
+    /// When it last reached [`Stage::Waiting`]; `None` until it has.
+    #[prost(uint64, optional, tag = "8")]
+    pub(crate) finished_ms: Option<u64>,
+    /// Whether the cleanup has begun, and has found nothing to erase so far.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_cleaning: bool,
+    /// The journals that may have the content; `None` until the sweeper has listed them.
+    #[prost(message, optional, tag = "10")]
+    pub(crate) journals: Option<Journals>,
+}
+
+/// The stream of the request, as it was when the erasure began. Records that were appended later are not selected.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Origin {
+    /// It identifies the stream across restores.
+    #[prost(uint64, tag = "1")]
+    pub(crate) created_at_ms: u64,
+    /// Its incarnation in the events of a feed.
+    #[prost(string, tag = "2")]
+    pub(crate) shown_as: String,
+    #[prost(uint64, tag = "3")]
+    pub(crate) tail: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) last_timestamp: u64,
+    /// Whether its own records are copies, as in a feed.
+    #[prost(bool, tag = "5")]
+    pub(crate) has_copies: bool,
+    #[prost(bool, tag = "6")]
+    pub(crate) is_feed: bool,
+}
+
+impl Origin {
+    /// Whether other streams get copies of its records. None does of a former feed or of parked events.
+    pub(crate) fn is_copied(&self) -> bool {
+        self.is_feed || !self.has_copies
+    }
+}
+
+/// The work of an erasure in one stream.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Part {
+    #[prost(message, required, tag = "1")]
+    identity: IdentityProto,
+    #[prost(bytes = "vec", tag = "2")]
+    incarnation: Vec<u8>,
+    /// The current stage works on the positions from `start` to `end`, and has reached `next`.
+    #[prost(uint64, tag = "3")]
+    pub(crate) start: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) next: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) end: u64,
+    /// Number of records that were erased.
+    #[prost(uint64, tag = "6")]
+    pub(crate) erased: u64,
+    /// Only copies before this position can come from earlier streams with the name of the origin.
+    #[prost(uint64, tag = "7")]
+    pub(crate) earlier_end: u64,
+    /// The stream that had that name when the stage began.
+    #[prost(message, optional, tag = "8")]
+    pub(crate) current: Option<Current>,
+}
+
+/// The stream that has the name of the origin.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Current {
+    /// Its incarnation in the events of a feed. A repair can change that.
+    #[prost(string, tag = "1")]
+    pub(crate) shown_as: String,
+    /// Otherwise it is a later stream, whose copies stay.
+    #[prost(bool, tag = "2")]
+    pub(crate) is_origin: bool,
+}
+
+/// Ids of journals.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Journals {
+    #[prost(string, repeated, tag = "1")]
+    pub(crate) ids: Vec<String>,
+}
+
+/// The incarnation that the events of a stream have in a feed.
+pub(crate) fn shown_as(stream: &Manifest) -> String {
+    stream.header.membership().map_or(stream.header.incarnation, |member| member.shown_as).to_string()
+}
+
+impl Part {
+    /// The work on all records that a version holds.
+    pub(crate) fn new(identity: &Identity, version: &Manifest) -> Self {
+        let (start, end) = (version.first_held(), version.log.next_seq_num);
+        let (identity, incarnation) = (identity.into(), version.header.incarnation.as_bytes().to_vec());
+        Self { identity, incarnation, start, next: start, end, erased: 0, earlier_end: end, current: None }
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        Identity::try_from(&self.identity).expect("it was checked when it was decoded")
+    }
+
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        Incarnation::from_slice(&self.incarnation).expect("it was checked when it was decoded")
+    }
+}
+
+impl Erasure {
+    /// An erasure that has done nothing yet. Without a query, it needs positions.
+    pub(crate) fn new(container: &ContainerName, origin: Origin, own: Part, query: Option<&Query>) -> Self {
+        let query = query.map(|query| serde_json::to_string(query).expect("a query is JSON"));
+        let (container, query) = (container.as_str().to_owned(), query.unwrap_or_default());
+        Self { container, origin, query, parts: vec![own], ..Self::default() }
+    }
+
+    /// Its work in the stream of the request.
+    pub(crate) fn own(&self) -> &Part {
+        self.parts.first().expect("it was checked when it was decoded")
+    }
+
+    pub(crate) fn container(&self) -> ContainerName {
+        self.parse_container().expect("it was checked when it was decoded")
+    }
+
+    fn parse_container(&self) -> Option<ContainerName> {
+        match self.parts.first()?.identity().kind {
+            StreamKind::S2 => BasinName::try_from(&*self.container).ok().map(ContainerName::Basin),
+            StreamKind::Durable => BucketName::try_from(&*self.container).ok().map(ContainerName::Bucket),
+        }
+    }
+
+    /// `None` in an erasure by positions.
+    pub(crate) fn query(&self) -> Option<Query> {
+        serde_json::from_str(&self.query).ok()
+    }
+
+    /// Start of its key. A repetition of its request has the same.
+    pub(crate) fn key_prefix(&self) -> String {
+        let positions: Vec<_> = self.positions.keys().flat_map(|position| position.to_le_bytes()).collect();
+        let request = key::short_hash(&[&self.own().incarnation, self.query.as_bytes(), &positions]);
+        format!("{}{request:016x}-", key::erasures(&self.container(), Some(&self.own().identity().name)))
+    }
+
+    /// Begins again with the records of the stream.
+    pub(crate) fn restart(&mut self) {
+        self.set_stage(Stage::Records);
+        for (index, part) in self.parts.iter_mut().enumerate() {
+            part.next = if index == 0 { part.start } else { part.end };
+        }
+    }
+
+    /// Earliest time of the cleanup, once the erasure has finished.
+    pub(crate) fn cleanup_ms(&self) -> Option<u64> {
+        self.finished_ms.map(|finished_ms| finished_ms.saturating_add(CLEANUP_AFTER_MS))
+    }
+
+    pub(crate) fn progress(&self) -> Erased {
+        Erased {
+            records: self.own().erased,
+            copies: self.parts.iter().skip(1).map(|part| part.erased).sum(),
+            searched: self.parts.iter().map(|part| part.next.saturating_sub(part.start)).sum(),
+            is_complete: self.finished_ms.is_some(),
+        }
+    }
+
+    pub(crate) fn to_stored(&self) -> Bytes {
+        frame::seal_for(INDEXED_WRITER, KIND, &self.encode_to_vec())
+    }
+
+    pub(crate) fn from_stored(bytes: &Bytes) -> Result<Self, Damaged> {
+        let payload = frame::open_as(KIND, "erasure", bytes)?.payload;
+        let erasure = Self::decode(payload).map_err(|why| Damaged::new("erasure", why.to_string()))?;
+        let names_stream = |part: &Part| {
+            Identity::try_from(&part.identity).is_ok() && Incarnation::from_slice(&part.incarnation).is_some()
+        };
+        let is_valid = erasure.parts.iter().all(names_stream)
+            && erasure.parse_container().is_some()
+            && erasure.query().is_some() == erasure.positions.is_empty();
+        is_valid
+            .then_some(erasure)
+            .ok_or_else(|| Damaged::new("erasure", "its streams or its selection are invalid"))
+    }
+}

@@ -1,0 +1,143 @@
+//! Finishes interrupted erasures, and removes erased bytes that no read can reach.
+
+use std::time::Duration;
+
+use crate::engine::{self, Rewrite};
+use crate::service::{Service, erasure::Mode};
+use crate::storage::damaged::SET_ASIDE;
+use crate::storage::erasures::StoredErasure;
+use crate::storage::format::erasure::{Erasure, Journals, Part, Stage};
+use crate::storage::{cas::header::State, key};
+use crate::store::{ListQuery, Listed, Pages, Store, list_all};
+use crate::sweeper::compaction::UnusedObject;
+use crate::sweeper::{Error, LIST_KEYS, Result, garbage, report::Report};
+use crate::types::{error::ErrorWithCause, time::Deadline};
+
+/// Time for which one visit rewrites chunks. The same sweep continues, if it has time left.
+const WORK_TIME_MAX: Duration = Duration::from_secs(20);
+/// Time between two looks whether the objects that a cleanup waits for are gone.
+const RETRY_MS: u64 = 60 * 60 * 1_000;
+/// Longer than a request can be late, and than the entries of a journal stay after its end.
+const LATE_MS_MAX: u64 = 26 * 60 * 60 * 1_000;
+
+/// The visit for the due marker of an erasure.
+pub(super) struct ErasureVisit<'a> {
+    pub(super) service: &'a Service,
+    pub(super) report: &'a mut Report,
+}
+
+impl<'a> ErasureVisit<'a> {
+    fn store(&self) -> &'a dyn Store {
+        &**self.service.engine().store()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.service.engine().clock().now_ms()
+    }
+
+    /// Does what is due for the erasure with this key, and replaces its marker.
+    pub(super) async fn run(mut self, marker: &Listed, key: &str) -> Result<()> {
+        let store = self.store();
+        let Some(mut stored) = StoredErasure::load(store, key).await? else {
+            if marker.last_modified_ms.saturating_add(LATE_MS_MAX) < self.now_ms() {
+                store.delete(&marker.key).await?;
+            }
+            return Ok(());
+        };
+        if stored.doc.stage() == Stage::Waiting && self.try_end_wait(&mut stored.doc).await? {
+            stored.doc.is_cleaning = true;
+            stored.doc.restart();
+        }
+        let stages = self.service.erasures().stages(Mode::Erase);
+        stages
+            .advance_stored(&mut stored, Deadline::after(WORK_TIME_MAX))
+            .await
+            .map_err(|error| failed(key, error))?;
+        if stored.doc.stage() == Stage::Objects && Box::pin(self.try_remove_objects(&stored)).await? {
+            stored.doc.set_stage(Stage::Clean);
+            stored.save(store).await?;
+        }
+        let later_ms = stored.doc.cleanup_ms().unwrap_or(0).max(self.now_ms() + RETRY_MS);
+        match stored.doc.stage() {
+            Stage::Clean => {}
+            Stage::Waiting | Stage::Objects if stored.doc.journals.is_some() => {
+                stored.schedule(store, key::due_not_before(later_ms)).await?;
+            }
+            _ => stored.schedule(store, self.now_ms()).await?,
+        }
+        Ok(store.delete(&marker.key).await?)
+    }
+
+    /// Notes which journals may still have the content. Returns whether the cleanup can begin.
+    async fn try_end_wait(&self, erasure: &mut Erasure) -> Result<bool> {
+        let is_due = erasure.cleanup_ms() <= Some(self.now_ms());
+        let mut ids = self.journals_with_records().await?;
+        ids.retain(|id| erasure.journals.as_ref().is_none_or(|earlier| earlier.ids.contains(id)));
+        Ok(erasure.journals.insert(Journals { ids }).ids.is_empty() && is_due)
+    }
+
+    /// A journal has a due marker for the next day or so, until its records are removed.
+    async fn journals_with_records(&self) -> Result<Vec<String>> {
+        let mut pages =
+            Pages::new(ListQuery { prefix: key::DUE.to_owned(), start_after: None, limit: LIST_KEYS });
+        let (mut ids, end) = (Vec::new(), key::due_journals(self.now_ms() + LATE_MS_MAX));
+        while let Some(page) = pages.next(self.store()).await? {
+            ids.extend(page.iter().filter_map(|listed| Some(key::due_journal_id(&listed.key)?.to_string())));
+            if page.last().is_none_or(|last| last.key > end) {
+                break;
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Removes the objects outside the streams of an erasure that may have their records. Returns whether none is left.
+    async fn try_remove_objects(&mut self, StoredErasure { key, doc, .. }: &StoredErasure) -> Result<bool> {
+        for part in &doc.parts {
+            if !self.try_remove_orphans(key, part).await? {
+                return Ok(false);
+            }
+        }
+        // An entry of a journal can have records of any stream.
+        let mut names = vec![format!("/{}", key::JOURNALS)];
+        names.extend(
+            doc.parts.iter().flat_map(|of| [of.incarnation().to_string(), of.identity().hash().to_string()]),
+        );
+        let mut set_aside = list_all(self.store(), SET_ASIDE.to_owned()).await?;
+        set_aside.retain(|listed| names.iter().any(|name| listed.key.contains(name)));
+        let set_aside: Vec<_> = set_aside.into_iter().map(UnusedObject::from).collect();
+        garbage::remove(self.store(), &set_aside, self.report).await.map(|()| true)
+    }
+
+    /// Removes the orphans of one stream, as a visit does (I-12). Returns whether none is left.
+    async fn try_remove_orphans(&mut self, key: &str, part: &Part) -> Result<bool> {
+        let (store, stream, now_ms) =
+            (self.store(), self.service.engine().stream(&part.identity()), self.now_ms());
+        let Some(found) = stream.reload().await.map_err(|error| failed(key, error))? else {
+            return Ok(false);
+        };
+        stream.remove_outdated_versions(&found.doc).await?;
+        let mut listed = garbage::list_incarnation(store, &found.doc, part.incarnation()).await?;
+        if !found.doc.header.is_live() || found.doc.header.incarnation != part.incarnation() {
+            // The visits to a deleted stream remove all that it had.
+            return Ok(listed.is_empty() && found.doc.header.state != State::Deleting);
+        }
+        if found.doc.inbox.epoch == 0 {
+            listed.extend(list_all(store, key::inbox(&found.doc.hash, part.incarnation())).await?);
+        }
+        if garbage::orphans(store, &found.doc, &listed, now_ms).await?.is_empty() {
+            return Ok(true);
+        }
+        let committed = match async { Rewrite::begin(&stream, &found.doc).await?.end_uploads().await }.await {
+            Ok(Some(committed)) => committed,
+            Ok(None) | Err(engine::Error::NoStream) => return Ok(false),
+            Err(error) => return Err(failed(key, error)),
+        };
+        let orphans = garbage::orphans(store, &committed, &listed, now_ms).await?;
+        self.report.orphans_removed += orphans.len() as u64;
+        garbage::remove(store, &orphans, self.report).await.map(|()| true)
+    }
+}
+
+fn failed(key: &str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    ErrorWithCause::new(format!("cannot continue the erasure `{key}`"), source).into()
+}

@@ -1,0 +1,137 @@
+//! The erasures of a basin or bucket, as backups and restores need them.
+//!
+//! The row of a basin lists its erasures as they were before its streams were saved. So a generation can have the content of
+//! exactly those erasures that its row lacks, or shows as unfinished.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::storage::erasures::{Listing, StoredErasure};
+use crate::storage::format::backup::{Generation, Row, Subject};
+use crate::storage::format::erasure::{Erasure, Stage};
+use crate::storage::format::{erasure_rule::Rule, manifest::Manifest};
+use crate::storage::key;
+use crate::store::Store;
+use crate::tools::backup::{Result, archive::Archive, table::load_row};
+use crate::types::name::ContainerName;
+
+/// Erasures by their keys in a store.
+#[derive(Debug, Default)]
+pub(super) struct Erasures {
+    all: BTreeMap<String, Erasure>,
+    /// Keys of those that the store has.
+    stored: BTreeSet<String>,
+    /// Keys of those that had finished before the generation.
+    finished: BTreeSet<String>,
+    /// Keys of the records that cannot be read.
+    pub(super) damaged: Vec<String>,
+}
+
+fn of_row(row: &Row) -> impl Iterator<Item = (String, Erasure)> {
+    let saved = row.erasures.iter();
+    saved.filter_map(|(key, bytes)| {
+        Some((key.clone(), Erasure::from_stored(&Bytes::copy_from_slice(bytes)).ok()?))
+    })
+}
+
+impl Erasures {
+    /// Those that a generation has in the row of a basin or bucket.
+    pub(super) fn new(row: Option<&Row>) -> Self {
+        let all: BTreeMap<_, _> = row.into_iter().flat_map(of_row).collect();
+        let finished =
+            all.iter().filter(|(_, of)| of.finished_ms.is_some()).map(|(key, _)| key.clone()).collect();
+        Self { all, finished, ..Self::default() }
+    }
+
+    /// Adds those in the row of a later generation.
+    pub(super) fn with_row(mut self, row: &Row) -> Self {
+        self.all.extend(of_row(row));
+        self
+    }
+
+    /// Adds those that a store has.
+    pub(super) async fn with_stored(mut self, store: &dyn Store, name: &ContainerName) -> Result<Self> {
+        let Listing { erasures, damaged } = StoredErasure::list(store, key::erasures(name, None)).await?;
+        self.stored = erasures.iter().map(|stored| &stored.key).chain(&damaged).cloned().collect();
+        self.all.extend(erasures.into_iter().map(|stored| (stored.key, stored.doc)));
+        Ok(Self { damaged, ..self })
+    }
+
+    /// Adds those of the newest generation after `restored` that has the basin or bucket. A new store knows none of them.
+    pub(super) async fn with_later(
+        self,
+        archive: &Archive,
+        name: &ContainerName,
+        restored: &str,
+    ) -> Result<Self> {
+        let row_key = Subject::Container(name.clone()).key();
+        for key in archive.generations().await?.iter().rev().take_while(|key| key.as_str() > restored) {
+            let later = archive.load_readable(key).await?.map(|found| found.doc);
+            let Some(later) = later.filter(|later| later.containers.contains(&row_key)) else { continue };
+            match load_row(archive, &later, &row_key).await {
+                Ok(None) => {}
+                Err(error) if error.is_damage() => {}
+                Ok(Some(row)) => return Ok(self.with_row(&row)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(self)
+    }
+
+    /// Those whose content the generation may have.
+    fn later(&self) -> impl Iterator<Item = &Erasure> {
+        self.all.iter().filter(|(key, _)| !self.finished.contains(*key)).map(|(_, erasure)| erasure)
+    }
+
+    /// Keys of the rows that may have erased content in the generation.
+    pub(super) fn row_keys(&self) -> impl Iterator<Item = String> {
+        self.later().flat_map(|of| {
+            of.parts.iter().map(|part| Subject::Stream(of.container(), part.identity().name).key())
+        })
+    }
+
+    /// Whether copies were erased in a feed, but not the records from which a restore builds it again.
+    pub(super) fn has_later_of_feed(&self) -> bool {
+        self.later().any(|erasure| erasure.origin.has_copies)
+    }
+
+    /// The rules that a restore must apply to the stream in a row. One that was damaged may be older than its generation.
+    pub(super) fn rules(&self, generation: &Generation, key: &str, saved: &Manifest) -> Vec<Rule> {
+        let rule = |erasure| Rule::for_saved(erasure, saved);
+        match generation.may_have_damage(key) {
+            true => self.all.values().filter_map(rule).collect(),
+            false => self.later().filter_map(rule).collect(),
+        }
+    }
+
+    /// The field of a row.
+    pub(super) fn to_saved(&self) -> BTreeMap<String, Vec<u8>> {
+        self.all.iter().map(|(key, erasure)| (key.clone(), erasure.to_stored().to_vec())).collect()
+    }
+
+    /// Gives a store those that it lacks, for later restores. They have no work there.
+    pub(super) async fn restore(&self, store: &dyn Store) -> Result<()> {
+        for (key, erasure) in self.all.iter().filter(|(key, _)| !self.stored.contains(*key)) {
+            let mut restored = StoredErasure::new(key.clone(), erasure.clone());
+            restored.doc.finished_ms.get_or_insert(erasure.started_ms);
+            restored.doc.set_stage(Stage::Clean);
+            restored.save(store).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The positions that were erased in an encrypted stream. They look like the placeholders of lost records.
+pub(super) async fn erased_positions(
+    store: &dyn Store,
+    row_key: &str,
+    saved: &Manifest,
+) -> Result<BTreeSet<u64>> {
+    let Ok(Subject::Stream(container, name)) = Subject::parse(row_key) else {
+        return Ok(BTreeSet::new());
+    };
+    let mut erasures = StoredErasure::list(store, key::erasures(&container, Some(&name))).await?.erasures;
+    erasures.retain(|of| of.doc.origin.created_at_ms == saved.created_at_ms);
+    Ok(erasures.into_iter().flat_map(|of| of.doc.positions.into_keys()).collect())
+}

@@ -1,0 +1,93 @@
+//! Reports which erasures still have bytes in the store.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::storage::erasures::{Listing, StoredErasure};
+use crate::storage::format::erasure::{Erasure, Stage};
+use crate::storage::{self, key};
+use crate::store::Store;
+use crate::types::display::count;
+use crate::types::name::{ContainerName, StreamName};
+use crate::types::time::rfc3339;
+
+/// The erasures of a store, a container or a stream.
+#[derive(Debug, Serialize)]
+pub(super) struct ErasuresReport {
+    /// Number of those whose bytes have left the store.
+    clean: usize,
+    pending: Vec<Pending>,
+    /// Keys of the records that cannot be read.
+    damaged: Vec<String>,
+}
+
+/// An erasure whose bytes may still be in the store.
+#[derive(Debug, Serialize)]
+struct Pending {
+    container: String,
+    stream: String,
+    started_at: String,
+    records: u64,
+    copies: u64,
+    /// `None` while reads can still return some of the content.
+    sweep_after: Option<String>,
+}
+
+impl From<&Erasure> for Pending {
+    fn from(erasure: &Erasure) -> Self {
+        Self {
+            container: erasure.container().as_str().to_owned(),
+            stream: erasure.own().identity().name.to_string(),
+            started_at: rfc3339(erasure.started_ms),
+            records: erasure.progress().records,
+            copies: erasure.progress().copies,
+            sweep_after: erasure.cleanup_ms().map(rfc3339),
+        }
+    }
+}
+
+impl ErasuresReport {
+    /// `None` if there was no erasure.
+    pub(super) async fn load(
+        store: &dyn Store,
+        container: Option<&ContainerName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Option<Self>, storage::Error> {
+        let prefix =
+            container.map_or_else(|| key::ERASURES.to_owned(), |container| key::erasures(container, None));
+        let Listing { mut erasures, damaged } = StoredErasure::list(store, prefix).await?;
+        erasures.retain(|of| {
+            stream.is_none_or(|name| of.doc.parts.iter().any(|part| part.identity().name == *name))
+        });
+        erasures.sort_by_key(|of| of.doc.started_ms);
+        let pending = erasures.iter().filter(|of| of.doc.stage() != Stage::Clean);
+        let pending: Vec<_> = pending.map(|of| Pending::from(&of.doc)).collect();
+        Ok((erasures.len() + damaged.len() > 0).then(|| Self {
+            clean: erasures.len() - pending.len(),
+            pending,
+            damaged,
+        }))
+    }
+}
+
+impl fmt::Display for ErasuresReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "\nErasures: {} with bytes left in the store, {} without",
+            self.pending.len(),
+            self.clean
+        )?;
+        for Pending { container, stream, started_at, records, sweep_after, .. } in &self.pending {
+            write!(f, "  {started_at}  {container} {stream:?}, {}: ", count(*records, "record"))?;
+            match sweep_after {
+                Some(time) => writeln!(f, "erased; the last bytes wait for a sweep after {time}")?,
+                None => writeln!(f, "not complete; repeat the request, or run a sweep")?,
+            }
+        }
+        self.damaged
+            .iter()
+            .try_for_each(|key| writeln!(f, "  `{key}` is damaged: remove it, and repeat its request"))
+    }
+}

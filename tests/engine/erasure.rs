@@ -1,0 +1,278 @@
+//! Erasures beside interruptions, damage, encryption, backups and restores.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::FutureExt;
+use leat::backup::{Expired, Mode, Selection};
+use leat::service::{Error, s2::StreamRef};
+use leat::store::{Operation, Store, list_all};
+use leat::types::{encryption::EncryptionKey, record::AppendInput, time::rfc3339_ms};
+use leat::{BasinConfig, Cipher, Condition, Erase, Erased, FeedConfig, NewEvent, Query, Record};
+
+use crate::backups::{DAY, keeping, small};
+use crate::cluster::{Cluster, Process, basin, batch, from_seq, name, target};
+use crate::{faulty::Fault, fixtures::frozen_store, journals, repair::repair};
+
+/// Content that [`secrets_in`] finds.
+pub(crate) fn secret(number: usize) -> String {
+    format!("<secret {number}>")
+}
+
+/// The numbers of all secrets in a store and its backup, each with the key of an object that has it.
+pub(crate) async fn secrets_in(store: &dyn Store) -> BTreeMap<usize, String> {
+    let mut found = BTreeMap::new();
+    for listed in list_all(store, String::new()).await.expect("listed") {
+        let Some(mut object) = store.get(&listed.key).await.expect("read") else { continue };
+        if object.bytes.starts_with(b"LEATBAK") {
+            object.bytes = zstd::stream::decode_all(&object.bytes[12..]).expect("a pack").into();
+        }
+        for rest in String::from_utf8_lossy(&object.bytes).split("<secret ").skip(1) {
+            found.extend(
+                rest.split_once('>')
+                    .and_then(|(number, _)| Some((number.parse::<usize>().ok()?, listed.key.clone()))),
+            );
+        }
+    }
+    found
+}
+
+async fn secrets(process: &Process) -> Vec<usize> {
+    secrets_in(&process.faults).await.into_keys().collect()
+}
+
+/// A record with the tag `even` or `odd`. From 1,100 bytes on, it gets a chunk of its own.
+fn note(number: usize, size: usize) -> Record {
+    Record::new(format!("{:size$}", secret(number))).with_header("tag", ["even", "odd"][number % 2])
+}
+
+async fn fill(process: &Process, sizes: &[usize]) {
+    for (number, size) in sizes.iter().enumerate() {
+        process.clock.advance_ms(10);
+        process.append_input("s", batch(vec![note(number, *size)])).await.expect("appended");
+    }
+    process.clock.advance_ms(10);
+}
+
+/// The stream `s` and the feed have two records in chunks, and two small ones.
+async fn with_feed() -> (Cluster, Process) {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.service.enable_feed(&(&basin()).into(), &FeedConfig::default()).await.expect("enabled");
+    fill(&process, &[1_100, 1_100, 20, 20]).await;
+    assert_eq!(process.tail("$all").await.expect("collected"), 5);
+    process.service.wait_until_idle().await;
+    (cluster, process)
+}
+
+fn odd() -> Erase {
+    Erase::matching(Query::tag("odd"))
+}
+
+async fn erase(process: &Process, request: &Erase) -> Result<Erased, Error> {
+    process.service.erasures().erase(&(&basin()).into(), &name("s"), request).boxed().await
+}
+
+async fn clean_up(cluster: &Cluster) {
+    for _ in 0..4 {
+        cluster.clock.advance_ms(DAY + DAY / 8);
+        let report = cluster.process().sweep_as(Default::default()).await.expect("swept");
+        assert_eq!(report.failures, 0);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_that_stops_at_any_request_has_no_effect_or_is_finished_by_sweeps() {
+    for requests in 0.. {
+        let (cluster, observer) = with_feed().await;
+        let process = cluster.process();
+        process.faults.die_after(requests, Fault::DropAfterApply);
+        let outcome = erase(&process, &odd()).await;
+        clean_up(&cluster).await;
+        let has_begun = !observer.service_list("meta/erasures/").await.is_empty();
+        assert_eq!(
+            secrets(&observer).await,
+            if has_begun { vec![0, 2] } else { vec![0, 1, 2, 3] },
+            "{requests}"
+        );
+        match outcome {
+            Ok(erased) => return assert!((erased.records, erased.copies) == (2, 2) && requests > 20),
+            Err(error) => assert!(error.is_indefinite() || !has_begun, "{error}"),
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_slow_erasure_continues_in_other_processes_and_rewrites_only_its_chunks() {
+    let cluster = small();
+    let first = keeping(&cluster).await;
+    fill(&first, &[1_100; 140]).await;
+    let mut progress = Vec::new();
+    for _ in 0..4 {
+        let process = cluster.process();
+        process.faults.inject(Operation::Put, "data/", usize::MAX, Fault::Delay(Duration::from_secs(3)));
+        let erased = erase(&process, &Erase::positions((1..140).step_by(2))).await.expect("advanced");
+        progress.push((erased.records, erased.is_complete, process.faults.count(Operation::Put, "data/")));
+    }
+    assert_eq!(progress, [(32, false, 32), (64, false, 32), (70, false, 6), (70, true, 0)]);
+    assert_eq!(secrets(&first).await, (0..140).step_by(2).collect::<Vec<_>>());
+}
+
+#[apply(simulated_test!)]
+async fn a_repeated_request_covers_newer_events_but_a_sweep_does_not() {
+    for is_repeated in [false, true] {
+        let (cluster, process) = with_feed().await;
+        process.faults.inject(Operation::Put, "data/", 1, Fault::Refused);
+        assert!(erase(&process, &odd()).await.expect_err("interrupted").is_indefinite());
+        process.append_input("s", batch(vec![note(5, 20)])).await.expect("appended");
+        if is_repeated {
+            assert!(erase(&process, &odd()).await.expect("erased").is_complete);
+        }
+        clean_up(&cluster).await;
+        assert_eq!(secrets(&process).await, if is_repeated { vec![0, 2] } else { vec![0, 2, 5] });
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_cleanup_removes_a_refused_repeat_from_the_chunk_of_other_records() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100, 1_100]).await;
+    // The chunk of the next two batches is uploaded during this commit, before they are checked.
+    process.faults.inject(Operation::Replace, "manifest/", 1, Fault::Delay(Duration::from_secs(1)));
+    let append = async |after_ms, record, at| {
+        tokio::time::sleep(Duration::from_millis(after_ms)).await;
+        process
+            .append_input("s", AppendInput::new(vec![record], at, None).expect("valid"))
+            .boxed()
+            .await
+            .is_ok()
+    };
+    let stored = tokio::join!(
+        append(0, note(2, 20), None),
+        append(100, note(1, 1_100), Some(1)),
+        append(200, note(4, 1_100), None)
+    );
+    assert_eq!(stored, (true, false, true));
+    erase(&process, &odd()).await.expect("erased");
+    assert_eq!(secrets(&process).await, [0, 1, 2, 4]);
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2, 4]);
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_from_the_journal_does_not_bring_erased_records_back() {
+    let mut cluster = small();
+    cluster.options.journal = Some(journals::eager());
+    let owner = keeping(&cluster).await;
+    for number in 0..8 {
+        cluster.clock.advance_ms(10);
+        owner.append_input("s", batch(vec![note(number, 20)])).await.expect("appended");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    owner.service.close_journal().await;
+    cluster.options.journal = None;
+    erase(&cluster.process(), &odd()).await.expect("erased");
+    assert!(secrets_in(&*cluster.store).await[&7].starts_with("journal/"));
+    for lost in owner.service_list("manifest/").await.into_iter().chain(owner.service_list("data/").await) {
+        cluster.store.put(&lost.key, "damaged".into()).await.expect("written");
+    }
+    repair(&cluster).await;
+    assert_eq!(
+        cluster.process().bodies("s").await.last_chunk(),
+        Some(&[format!("{:20}", secret(6)), String::new()])
+    );
+    clean_up(&cluster).await;
+    assert!(secrets(&owner).await.iter().all(|number| number % 2 == 0));
+}
+
+#[apply(simulated_test!)]
+async fn a_placeholder_is_erased_by_position_only_and_the_damaged_chunk_goes_with_it() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100; 8]).await;
+    let key = &secrets_in(&*cluster.store).await[&3];
+    cluster.store.put(key, secret(3).into()).await.expect("written");
+    let error = erase(&cluster.process(), &odd()).await.expect_err("damaged");
+    assert!(error.to_string().contains("`leat repair`"), "{error}");
+    repair(&cluster).await;
+    let process = cluster.process();
+    assert!(process.service.events().index(&target("s")).await.expect("built").is_complete);
+    let append = async || {
+        let (events, is_free) = (vec![NewEvent::new("named", "")], Condition::no_match(Query::tag("free")));
+        process.service.events().append(&target("s"), events, Some(is_free)).await.expect("answered").is_ok()
+    };
+    assert_eq!(erase(&process, &odd()).await.expect("erased").records, 0, "the repair has finished it");
+    assert!(!append().await);
+    assert_eq!(erase(&process, &Erase::positions([3])).await.expect("erased").records, 1);
+    assert!(append().await);
+    clean_up(&cluster).await;
+    assert_eq!((secrets(&process).await, repair(&cluster).await), (vec![0, 2, 4, 6], String::new()));
+}
+
+#[apply(simulated_test!)]
+async fn encrypted_records_are_erased_by_position_and_a_backup_sees_no_loss() {
+    let process = small().process();
+    let config = BasinConfig { stream_cipher: Some(Cipher::Aegis256), ..BasinConfig::event_store() };
+    process.service.ensure_basin(&basin(), config).await.expect("created");
+    let stream = StreamRef { key: EncryptionKey::new(&BASE64_STANDARD.encode([7; 32])).ok(), ..target("s") };
+    process
+        .service
+        .append(&stream, batch((0..4).map(|number| note(number, 0)).collect()))
+        .await
+        .expect("appended");
+    let before = process.save().await;
+    assert!(erase(&process, &odd()).await.expect_err("refused").to_string().contains("erase by `positions`"));
+    for erased in [2, 0] {
+        assert_eq!(erase(&process, &Erase::positions([0, 2])).await.expect("erased").records, erased);
+    }
+    assert_eq!(process.save().await.generation.damage.count, 0);
+    for process in [&process.copy(Some(&before)).await.0, &process] {
+        let read = process.service.read(&stream, from_seq(0)).await.expect("decrypted");
+        let bodies: Vec<_> = read.records.iter().map(|record| &*record.body).collect();
+        assert_eq!(bodies, [&[0; 8], secret(1).as_bytes(), &[0; 8], secret(3).as_bytes()]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_older_generation_is_erased_again_unless_the_operator_undoes_that() {
+    let (_, process) = with_feed().await;
+    // So many unchanged rows that the next generation would use their pack again.
+    journals::append_to_all(&process, &journals::streams(30), "other").await;
+    let before = process.save().await;
+    erase(&process, &odd()).await.expect("erased");
+    assert_eq!(process.save().await.generation.damage.count, 0);
+
+    let (copy, restored) = process.copy(Some(&before)).await;
+    assert_eq!((secrets(&copy).await, restored.erased.count), (vec![0, 2], 2), "{restored}");
+    assert_eq!(process.copy(None).await.1.erased.count, 0);
+    // The restored store has a former feed, in which the stream has another incarnation.
+    let erased = erase(&copy, &Erase::positions([2])).await.expect("erased");
+    assert!(erased.copies > 0 && secrets(&copy).await == [0], "{erased:?}");
+
+    let undone = Cluster { clock: process.clock.clone(), ..small() }.process();
+    let restore = process
+        .backup()
+        .restore(&undone.service, Selection::Store, rfc3339_ms(&before.generation.started_at))
+        .await;
+    restore.expect("found").undoing_erasures().run(Expired::Remove, Mode::Apply).await.expect("restored");
+    assert_eq!(secrets(&undone).await, [0, 1, 2, 3]);
+
+    process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned");
+    assert_eq!(secrets(&process).await, [0, 2]);
+}
+
+/// Another fingerprint or layout would make sweeps and restores miss the records of stored erasures.
+#[apply(simulated_test!)]
+async fn the_frozen_example_of_interrupted_erasures_is_finished() {
+    let (cluster, process) = with_feed().await;
+    process.faults.inject(Operation::Put, "data/", usize::MAX, Fault::Refused);
+    for request in [odd(), Erase::positions([2])] {
+        erase(&process, &request).await.expect_err("interrupted");
+    }
+    let cluster = frozen_store("erasure-7.json", &cluster).await;
+    assert_eq!(secrets(&cluster.process()).await, [0, 1, 2, 3]);
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&cluster.process()).await, [0]);
+}

@@ -1,0 +1,183 @@
+//! Erasing records and their copies.
+
+use serde_json::{Value, json};
+
+use super::{page, positions, post, server, servers};
+use crate::support::client::{Answer, Client, unique};
+
+const FEED: &str = "/basins/test-basin/feed";
+
+async fn erase(client: &Client, stream: &str, body: Value) -> Answer {
+    client.post(&format!("/streams/{stream}/erase")).json(&body).send().await
+}
+
+/// The numbers of records and copies of a complete erasure.
+#[track_caller]
+fn counts(answer: Answer) -> Value {
+    let erased = answer.is(200).json();
+    assert_eq!(erased["is_complete"], true);
+    json!([erased["records"], erased["copies"]])
+}
+
+fn moved(id: &str, tag: &str) -> Value {
+    json!({"events": [{"type": "moved", "tags": [tag], "id": id, "data": format!("street of {tag}"), "metadata": {"by": "phone"}}]})
+}
+
+async fn copies(client: &Client) -> Vec<String> {
+    client.read_all("$all").await.into_iter().filter(|body| !body.is_empty()).collect()
+}
+
+#[apply(simulated_test!)]
+async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
+    let (_, [client, other]) = servers().await;
+    client.put(FEED).json(&json!({})).send().await.is(200);
+    for (id, tag) in [("1", "a"), ("2", "b"), ("3", "a")] {
+        post(&other, moved(id, tag)).await.is(200);
+    }
+    let (mut expected, query) = (page(&other, "").await, json!([{"tags": ["a"]}]));
+    for (dry_run, erased) in [(true, 2), (false, 2), (false, 0)] {
+        assert_eq!(
+            counts(erase(&client, "s", json!({"query": query, "dry_run": dry_run})).await),
+            json!([erased, erased])
+        );
+    }
+    for at in [0, 2] {
+        let event = &mut expected["events"][at];
+        event.as_object_mut().unwrap().remove("data");
+        (event["erased"], event["metadata"]) = (json!(true), json!({"leat-erased": "true"}));
+    }
+    assert_eq!(page(&other, "").await, expected);
+    assert_eq!(
+        (positions(&page(&other, "tag=a").await), copies(&other).await),
+        (vec![0, 2], vec![r#""street of b""#.to_owned()])
+    );
+    assert_eq!(post(&other, moved("3", "a")).await.is(200).json()["first"], 2);
+    post(
+        &other,
+        json!({"events": [{"type": "x"}], "condition": {"fail_if_events_match": query, "after": 1}}),
+    )
+    .await
+    .is(412);
+}
+
+#[apply(simulated_test!)]
+async fn a_new_follower_does_not_get_what_was_encoded_for_an_earlier_one() {
+    let (_, [client, other]) = servers().await;
+    client.append_bodies("s", &["private", &"x".repeat(20_000)]).await;
+    let has_content =
+        async || client.follow("s", "seq_num=0").await.next().await.unwrap().data.contains("private");
+    assert!(has_content().await);
+    assert_eq!(counts(erase(&other, "s", json!({"positions": [0]})).await), json!([1, 0]));
+    assert!(!has_content().await);
+}
+
+#[apply(simulated_test!)]
+async fn a_request_that_may_be_a_mistake_erases_nothing() {
+    let client = server().await;
+    client
+        .append("s", json!({"records": [{"body": "a"}, {"headers": [["", "fence"]], "body": "t"}]}))
+        .await
+        .is(200);
+    for (body, part) in [
+        (json!({}), "either `positions` or a `query`"),
+        (json!({"positions": [0], "query": [{"tags": ["a"]}]}), "either `positions` or a `query`"),
+        (json!({"positions": []}), "1 to 1000 positions"),
+        (json!({"positions": vec![0; 1_001]}), "at most 1000 positions"),
+        (json!({"positions": [0, 2]}), "no position 2"),
+        (json!({"positions": [0, 1]}), "position 1 is a command"),
+        (json!({"query": []}), "confirm_all"),
+        (json!({"query": [{"tags": ["a"]}, {"tags": []}]}), "confirm_all"),
+        (json!({"query": [{"stream": "s"}]}), "only a query for a feed"),
+    ] {
+        erase(&client, "s", body).await.refused(422, "invalid", part);
+    }
+    erase(&client, "s", json!({"positions": [0], "dryrun": true})).await.refused(400, "bad_json", "dry");
+    client.post("/streams/s/erase?dry_run=true").json(&json!({"positions": [0]})).send().await.is(400);
+    erase(&client, "none", json!({"positions": [0]})).await.is(404);
+    assert_eq!(counts(erase(&client, "s", json!({"query": [], "confirm_all": true})).await), json!([1, 0]));
+    assert_eq!(client.read_all("s").await, ["", "t"]);
+}
+
+#[apply(simulated_test!)]
+async fn erasing_needs_its_own_permission_and_that_of_the_protection() {
+    let root = server().await;
+    root.put(FEED).json(&json!({})).send().await.is(200);
+    root.append_bodies("s", &["a"]).await;
+    let issue = async |by: &Client, prefix: &str, may_erase: bool| {
+        let (all, both) = (json!({"prefix": ""}), json!({"read": true, "write": true}));
+        let groups = json!({"account": both, "basin": both, "stream": both});
+        let scope = json!({"basins": all, "streams": {"prefix": prefix}, "access_tokens": all, "op_groups": groups, "erase": may_erase});
+        by.post("/access-tokens").json(&json!({"id": unique("t"), "scope": scope})).send().await
+    };
+    let token = async |prefix, may_erase| {
+        root.with_token(issue(&root, prefix, may_erase).await.json()["access_token"].as_str().unwrap())
+    };
+    let (first, admin, eraser) = (json!({"positions": [0]}), token("", false).await, token("s", true).await);
+    erase(&admin, "s", first.clone()).await.refused(403, "permission_denied", r#""erase":true"#);
+    admin.delete("/streams/s?erase=true").send().await.is(403);
+    issue(&admin, "", true).await.refused(403, "permission_denied", "permit more");
+    erase(&eraser, "other", first.clone()).await.is(403);
+    erase(&token("$", true).await, "$all", first.clone()).await.is(403);
+
+    let protect = async |body| {
+        assert_eq!(
+            root.put("/basins/test-basin/protection").json(&body).send().await.json()["protected"],
+            true
+        )
+    };
+    protect(json!({"protected": true})).await;
+    erase(&root, "s", first.clone()).await.refused(403, "permission_denied", "`allows_erasure`");
+    protect(json!({"protected": true, "allows_erasure": true})).await;
+    root.delete("/streams/s?erase=true").send().await.is(403);
+    assert_eq!(counts(erase(&eraser, "s", first).await)[0], 1);
+}
+
+#[apply(simulated_test!)]
+async fn the_copies_of_deleted_streams_are_erased() {
+    let client = server().await;
+    client.put(FEED).json(&json!({})).send().await.is(200);
+    for stream in ["now", "earlier", "by-query", "kept"] {
+        client.append_bodies(stream, &[stream]).await;
+    }
+    client.delete("/streams/earlier").send().await.is(202);
+    client.delete("/streams/by-query").send().await.is(202);
+    for stream in ["now", "earlier"] {
+        assert_eq!(
+            counts(client.delete(&format!("/streams/{stream}?erase=true")).send().await),
+            json!([0, 1])
+        );
+    }
+    assert_eq!(
+        counts(erase(&client, "$all", json!({"query": [{"stream": "by-query"}]})).await),
+        json!([1, 0])
+    );
+    client.delete("/streams/never?erase=true").send().await.is(404);
+    client.append_bodies("now", &["again"]).await;
+    assert_eq!(copies(&client).await, ["kept", "again"]);
+}
+
+#[apply(simulated_test!)]
+async fn the_feed_of_a_bucket_drops_the_copies_of_a_stream() {
+    let client = server().await;
+    client.root("PUT", "/ds/chats").send().await.is(201);
+    client.put("/buckets/chats/feed").json(&json!({})).send().await.is(200);
+    for stream in ["a", "b"] {
+        client
+            .root("PUT", &format!("/ds/chats/{stream}"))
+            .json(&json!([format!("text of {stream}")]))
+            .send()
+            .await
+            .is(201);
+    }
+    client.root("DELETE", "/ds/chats/a").send().await.is(204);
+    let erase = async |stream, body| {
+        client.post(&format!("/buckets/chats/streams/{stream}/erase")).json(&body).send().await
+    };
+    erase("b", json!({"positions": [0]})).await.refused(422, "invalid", "is a Durable Stream");
+    assert_eq!(counts(erase("$all", json!({"query": [{"stream": "a"}]})).await), json!([1, 0]));
+    let events = client.root("GET", "/ds/chats/$all?offset=-1").send().await.is(200).json();
+    assert_eq!(
+        json!([events[1]["type"], events[1]["data"], events[3]["data"]]),
+        json!(["reference", null, "text of b"])
+    );
+}
