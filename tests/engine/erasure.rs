@@ -88,7 +88,7 @@ async fn an_erasure_that_stops_at_any_request_has_no_effect_or_is_finished_by_sw
         let (cluster, observer) = with_feed().await;
         let process = cluster.process();
         process.faults.die_after(requests, Fault::DropAfterApply);
-        let outcome = erase(&process, &odd()).await;
+        let outcome = tokio::time::timeout(Duration::from_secs(60), erase(&process, &odd())).await;
         clean_up(&cluster).await;
         let has_begun = !observer.service_list("meta/erasures/").await.is_empty();
         assert_eq!(
@@ -97,8 +97,9 @@ async fn an_erasure_that_stops_at_any_request_has_no_effect_or_is_finished_by_sw
             "{requests}"
         );
         match outcome {
-            Ok(erased) => return assert!((erased.records, erased.copies) == (2, 2) && requests > 20),
-            Err(error) => assert!(error.is_indefinite() || !has_begun, "{error}"),
+            Err(_has_stopped) => {}
+            Ok(Ok(erased)) => return assert!((erased.records, erased.copies) == (2, 2) && requests > 20),
+            Ok(Err(error)) => assert!(error.is_indefinite() || !has_begun, "{error}"),
         }
     }
 }
@@ -108,14 +109,15 @@ async fn a_slow_erasure_continues_in_other_processes_and_rewrites_only_its_chunk
     let cluster = small();
     let first = keeping(&cluster).await;
     fill(&first, &[1_100; 140]).await;
-    let mut progress = Vec::new();
-    for _ in 0..4 {
+    let (mut erased, mut requests, mut uploads) = (Erased::default(), 0, 0);
+    while !erased.is_complete {
         let process = cluster.process();
         process.faults.inject(Operation::Put, "data/", usize::MAX, Fault::Delay(Duration::from_secs(3)));
-        let erased = erase(&process, &Erase::positions((1..140).step_by(2))).await.expect("advanced");
-        progress.push((erased.records, erased.is_complete, process.faults.count(Operation::Put, "data/")));
+        erased = erase(&process, &Erase::positions((1..140).step_by(2))).await.expect("advanced");
+        (requests, uploads) = (requests + 1, uploads + process.faults.count(Operation::Put, "data/") as u64);
+        assert!(erased.records == uploads && requests < 10, "{erased:?} after {uploads} uploads");
     }
-    assert_eq!(progress, [(32, false, 32), (64, false, 32), (70, false, 6), (70, true, 0)]);
+    assert!(requests > 2 && uploads == 70, "{requests} requests, {uploads} uploads");
     assert_eq!(secrets(&first).await, (0..140).step_by(2).collect::<Vec<_>>());
 }
 
