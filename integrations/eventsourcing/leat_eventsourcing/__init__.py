@@ -1,6 +1,7 @@
-"""A persistence module for the eventsourcing library on Leat."""
+"""A persistence module with a stream for each aggregate. See also `leat_eventsourcing.events`."""
 
+from .erasure import ErasedEvent
+from .errors import ErasedEventError, LostEventError, UnknownOutcomeError
 from .factory import Factory
-from .stream import UnknownOutcomeError
 
-__all__ = ["Factory", "UnknownOutcomeError"]
+__all__ = ["ErasedEvent", "ErasedEventError", "Factory", "LostEventError", "UnknownOutcomeError"]

@@ -3,7 +3,7 @@
 import sys
 from collections import deque
 from collections.abc import Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 from uuid import UUID
 
@@ -14,10 +14,11 @@ from eventsourcing.persistence import (
     NotSupportedError,
     StoredEvent,
 )
-from s2_sdk import Record, SequencedRecord
 
 from .client import Client
-from .stream import Stream
+from .erasure import Erasure
+from .errors import ErasedEventError, LostEventError
+from .stream import Record, Stream
 
 
 def encode(event: StoredEvent) -> Record:
@@ -29,22 +30,33 @@ def encode(event: StoredEvent) -> Record:
     return Record(body=event.state, headers=headers)
 
 
-def decode(record: SequencedRecord, stream: str) -> StoredEvent:
+def decode(record: Record, stream: str) -> StoredEvent:
+    if record.is_lost():
+        raise LostEventError(f"Record {record.seq_num} of {stream!r} is lost: a repair has replaced it by a placeholder")
     headers = dict(record.headers)
     text = stream.partition("/")[2]
     try:
         originator_id = UUID(text) if headers[b"id-type"] == b"uuid" else text
         return StoredEvent(originator_id, int(headers[b"version"]), headers[b"topic"].decode(), record.body)
     except (KeyError, ValueError) as error:
-        raise DataError(f"{stream!r} has a record that is lost, or that this module has not written") from error
+        raise DataError(f"{stream!r} has a record that this module has not written") from error
+
+
+def first_version_of(stream: Stream, last: Record) -> int:
+    """An erased record has no version, so this takes it from any other one."""
+    for record in chain([last], stream.scan(0, last.seq_num)):
+        if not record.is_erased():
+            return decode(record, stream.name).originator_version - record.seq_num
+    raise ErasedEventError(f"All events of {stream.name!r} were erased, so its version is unknown")
 
 
 class StreamRecorder(AggregateRecorder):
     """The stream of an aggregate is `{application}/{id}`."""
 
-    def __init__(self, client: Client, basin: str, application: str) -> None:
+    def __init__(self, client: Client, basin: str, application: str, erasure: Erasure) -> None:
         self._client = client
         self._basin = basin
+        self._erasure = erasure
         self._prefix = f"{application}/"
 
     def _open(self, originator_id: UUID | str) -> Stream:
@@ -60,10 +72,10 @@ class LeatAggregateRecorder(StreamRecorder):
         if not stored_events:
             return None
         if len({event.originator_id for event in stored_events}) > 1:
-            raise NotSupportedError("Leat has no transactions across streams: save one aggregate at a time")
+            raise NotSupportedError("Leat has no transactions across streams: save one aggregate at a time, or use leat_eventsourcing.events")
         stream = self._open(stored_events[0].originator_id)
         last = stream.last()
-        first = decode(last, stream.name).originator_version + 1 if last else stored_events[0].originator_version
+        first = first_version_of(stream, last) + last.seq_num + 1 if last else stored_events[0].originator_version
         for version, event in enumerate(stored_events, first):
             if event.originator_version != version:
                 raise IntegrityError(f"The next version of {stream.name!r} is {version}, not {event.originator_version}")
@@ -81,16 +93,27 @@ class LeatAggregateRecorder(StreamRecorder):
         limit: int | None = None,
     ) -> Sequence[StoredEvent]:
         stream = self._open(originator_id)
-        start, end = 0, sys.maxsize
+        start, end, first_version = 0, sys.maxsize, None
         if gt is not None or lte is not None or desc:
             if (last := stream.last()) is None:
                 return []
-            first_version = decode(last, stream.name).originator_version - last.seq_num
+            first_version = first_version_of(stream, last)
             start = 0 if gt is None else max(0, gt + 1 - first_version)
             end = 1 + (last.seq_num if lte is None else min(last.seq_num, lte - first_version))
         if limit is not None:
             start, end = (max(start, end - limit), end) if desc else (start, min(end, start + limit))
-        events = [decode(record, stream.name) for record in stream.scan(start, end)]
+        events = []
+        for record in stream.scan(start, end):
+            if not record.is_erased():
+                events.append(decode(record, stream.name))
+                continue
+            self._erasure.check(f"Record {record.seq_num} of {stream.name!r}")
+            if first_version is None:
+                try:
+                    first_version = first_version_of(stream, stream.last() or record)
+                except ErasedEventError:
+                    return []
+            events.append(self._erasure.stand_in(originator_id, first_version + record.seq_num))
         return events[::-1] if desc else events
 
 
@@ -98,6 +121,7 @@ class LeatSnapshotRecorder(StreamRecorder):
     """Versions ascend, so that the last record is the newest snapshot.
 
     A snapshot that comes too late for that is dropped. An error would make `save` fail after it has stored the events.
+    Erased and lost snapshots are left out, because the events can replace them.
     """
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> None:
@@ -106,7 +130,8 @@ class LeatSnapshotRecorder(StreamRecorder):
             # Each lost race raises the stored version, so this ends.
             while True:
                 last = stream.last()
-                if last and decode(last, stream.name).originator_version >= snapshot.originator_version:
+                newest = self._select(stream, last, desc=True, limit=1)
+                if newest and newest[0].originator_version >= snapshot.originator_version:
                     break
                 if stream.try_append(last.seq_num + 1 if last else 0, [encode(snapshot)]):
                     break
@@ -120,14 +145,19 @@ class LeatSnapshotRecorder(StreamRecorder):
         desc: bool = False,
         limit: int | None = None,
     ) -> Sequence[StoredEvent]:
+        stream = self._open(originator_id)
+        return self._select(stream, stream.last(), gt=gt, lte=lte, desc=desc, limit=limit)
+
+    def _select(
+        self, stream: Stream, last: Record | None, *, gt: int | None = None, lte: int | None = None, desc: bool, limit: int | None
+    ) -> Sequence[StoredEvent]:
         def matches(snapshot: StoredEvent) -> bool:
             version = snapshot.originator_version
             return (gt is None or version > gt) and (lte is None or version <= lte)
 
-        stream = self._open(originator_id)
-        if (last := stream.last()) is None:
+        if last is None:
             return []
-        if desc and limit == 1 and matches(newest := decode(last, stream.name)):
+        if desc and limit == 1 and last.has_content() and matches(newest := decode(last, stream.name)):
             return [newest]
-        found = filter(matches, (decode(record, stream.name) for record in stream.scan(0, last.seq_num + 1)))
+        found = filter(matches, (decode(record, stream.name) for record in stream.scan(0, last.seq_num + 1) if record.has_content()))
         return list(reversed(deque(found, maxlen=limit)) if desc else islice(found, limit))

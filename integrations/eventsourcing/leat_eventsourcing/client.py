@@ -1,113 +1,117 @@
-"""The connection to Leat: runs the asynchronous SDK for synchronous callers."""
+"""Sends requests to Leat, and repeats them."""
 
-import asyncio
-import os
+import json
 import random
+import re
 import time
-from collections.abc import Awaitable, Callable
-from concurrent.futures import CancelledError, Future, wait
-from datetime import timedelta
-from threading import Event, Lock, Thread
-from typing import NamedTuple, TypeVar
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from http.client import HTTPException
+from threading import Event
+from typing import Any, TypeVar
+from urllib.parse import quote, urlencode, urlsplit
 
-from eventsourcing.persistence import InterfaceError, OperationalError
-from s2_sdk import S2, Endpoints, Retry, S2ClientError, S2Error, S2ServerError, Timeout
+from eventsourcing.persistence import DataError
+
+from .connections import Connections
+from .errors import RequestError
 
 T = TypeVar("T")
+Json = dict[str, Any]
+
+FOREVER: Json = {"retention_policy": {"infinite": {}}}
+RECORDS_MAX = 1_000
+NAME_BYTES_MAX = 512
+# This cannot match within a string, where a backslash precedes each quotation mark.
+DATA_FIELD = re.compile(r'[{,]\s*"data"\s*:\s*')
 
 
-class Session(NamedTuple):
-    """An SDK client, and the event loop in which it runs."""
-
-    s2: S2
-    loop: asyncio.AbstractEventLoop
-    closing: asyncio.Event
-    pid: int
+@dataclass(frozen=True)
+class Request:
+    method: str
+    path: str
+    """The part after `/v1/`."""
+    query: Mapping[str, object] = field(default_factory=dict)
+    """Parameters that are `None` are left out."""
+    body: Json | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
 
 
 class Client:
-    """Any number of threads may share a client. It connects on first use, and again after a fork."""
+    """Any number of threads may share a client, also across a fork."""
 
     def __init__(self, url: str, token: str, timeout: float) -> None:
-        self.url = url.rstrip("/")
-        self.token = token
-        self.timeout = timeout
-        self._lock = Lock()
-        self._session: Session | None = None
-        self._is_closed = False
+        self._url = url.rstrip("/")
+        self._headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
+        self._timeout = timeout
+        self.connections = Connections(self._url, timeout / 2)
+        # A read that waits for records must end before its connection counts as silent.
+        self.wait_seconds = min(max(1, int(timeout / 4)), 60)
 
-    def send(self, request: Callable[[S2], Awaitable[T]], stop: Event | None = None) -> T:
+    def send(self, request: Request, stop: Event | None = None) -> Json:
         """Sends a request once."""
-        session = self._connect()
-
-        async def run() -> T:
-            try:
-                # The timeouts of the SDK do not cover sending the body.
-                return await asyncio.wait_for(request(session.s2), self.timeout / 2)
-            except TimeoutError as error:
-                raise S2ClientError("no answer in time") from error
-
-        future = asyncio.run_coroutine_threadsafe(run(), session.loop)
-        while not wait([future], timeout=0.1).done and not future.cancelled():
-            if self._is_closed or (stop and stop.is_set()):
-                future.cancel()
+        query = urlencode({name: value for name, value in request.query.items() if value is not None}, quote_via=quote)
+        target = f"{urlsplit(self._url).path}/v1/{request.path}?{query}".removesuffix("?")
+        body = None if request.body is None else compact(request.body).encode()
         try:
-            return future.result()
-        except CancelledError:
-            raise InterfaceError("The connection to Leat is closed") from None
+            with self.connections.use(stop) as connection:
+                connection.request(request.method, target, body, {**self._headers, **request.headers})
+                with connection.getresponse() as response:
+                    status, text = response.status, response.read().decode(errors="replace")
+        except (OSError, HTTPException) as error:
+            raise RequestError(f"Leat at {self._url} has not answered: {error!r}") from error
+        answer = parse(text)
+        if status >= 300:
+            raise RequestError(f"Leat at {self._url} has answered {status}: {(answer or {}).get('message', text[:200])}", status, answer)
+        if answer is None:
+            # A function that ends early can leave a part of its response.
+            raise RequestError(f"The answer of {self._url} is incomplete, or not from Leat: {text[:200]!r}")
+        return answer
 
-    def retry(self, operation: Callable[[], T], stop: Event | None = None) -> T:
+    def call(self, request: Request, stop: Event | None = None) -> Json:
+        """Sends a request that may be repeated."""
+        return self.retry(lambda: self.send(request, stop))
+
+    def retry(self, operation: Callable[[], T]) -> T:
         """Repeats an operation while it fails with a temporary error."""
-        deadline, pause = time.monotonic() + self.timeout, 0.02
-        while True:
+        for _ in self.attempts():
             try:
                 return operation()
-            except S2Error as error:
-                if not is_temporary(error) or time.monotonic() > deadline or (stop and stop.is_set()):
-                    raise OperationalError(f"Leat at {self.url}: {error}") from error
+            except RequestError as error:
+                if not error.is_temporary():
+                    raise
+                last = error
+        raise last
+
+    def attempts(self) -> Iterator[None]:
+        """Yields at once, and then after growing pauses until the timeout."""
+        deadline, pause = time.monotonic() + self._timeout, 0.02
+        yield
+        while time.monotonic() < deadline:
             time.sleep(pause * random.uniform(0.5, 1.5))
             pause = min(2 * pause, 1)
-
-    def close(self) -> None:
-        """Does not block: the garbage collector closes applications, in any thread."""
-        self._is_closed = True
-        session, self._session = self._session, None
-        if session and session.pid == os.getpid():
-            session.loop.call_soon_threadsafe(session.closing.set)
-
-    def _connect(self) -> Session:
-        with self._lock:
-            if self._is_closed:
-                raise InterfaceError("The connection to Leat is closed")
-            session = self._session
-            if session is None or session.pid != os.getpid():
-                endpoints = Endpoints(self.url, self.url)
-                timeout = Timeout(request=timedelta(seconds=self.timeout))
-                # Retries in the SDK would hide that an earlier attempt had an unknown outcome.
-                s2 = S2(self.token, endpoints=endpoints, timeout=timeout, retry=Retry(max_attempts=1))
-                started = Future[Session]()
-                Thread(target=asyncio.run, args=[serve(s2, started)], name="leat", daemon=True).start()
-                session = self._session = started.result()
-            return session
+            yield
 
 
-async def serve(s2: S2, started: Future[Session]) -> None:
-    closing = asyncio.Event()
-    started.set_result(Session(s2, asyncio.get_running_loop(), closing, os.getpid()))
-    await closing.wait()
-    await s2.close()
+def stream_path(name: str) -> str:
+    if len(name.encode()) > NAME_BYTES_MAX or "\0" in name:
+        raise DataError(f"The name of a stream has up to {NAME_BYTES_MAX} bytes and no NUL, but is {name!r}")
+    return f"streams/{quote(name, safe='')}"
 
 
-def has_code(error: BaseException, code: str) -> bool:
-    return isinstance(error, S2ServerError) and error.code == code
+def compact(value: object) -> str:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False)
 
 
-def is_temporary(error: S2Error) -> bool:
-    if not isinstance(error, S2ServerError):
-        return True
-    return error.status_code in (408, 429, 500, 502, 503, 504) or error.code == "transaction_conflict"
-
-
-def is_indefinite(error: BaseException) -> bool:
-    """Whether a request that failed with this error may have an effect."""
-    return not isinstance(error, S2ServerError) or (error.status_code >= 500 and error.code != "server_draining")
+def parse(text: str) -> Json | None:
+    """Parses an object, but keeps each field `data` as its text, because the library needs the bytes that it has stored."""
+    decoder, parts, end = json.JSONDecoder(parse_int=str), [], 0
+    try:
+        while found := DATA_FIELD.search(text, end):
+            parts.append(text[end : found.end()])
+            end = decoder.raw_decode(text, found.end())[1]
+            parts.append(json.dumps(text[found.end() : end]))
+        answer = json.loads("".join(parts) + text[end:])
+    except ValueError:
+        return None
+    return answer if isinstance(answer, dict) else None

@@ -15,11 +15,12 @@ from eventsourcing.persistence import (
     StoredEvent,
     Subscription,
 )
-from s2_sdk import SeqNum, SequencedRecord, TailOffset
 
 from .aggregates import LeatAggregateRecorder, decode
-from .client import Client
-from .stream import RECORDS_MAX, Page, Stream
+from .client import RECORDS_MAX, Client
+from .erasure import Erasure
+from .errors import LostEventError
+from .stream import Page, Record, SeqNum, Stream, TailOffset
 
 # After a restore, a feed begins at the time in microseconds. No other feed gets that far.
 RESTORED_START_MIN = 10**15
@@ -43,8 +44,8 @@ class UnassignedId:
 
 
 class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
-    def __init__(self, client: Client, basin: str, application: str, feed: str) -> None:
-        super().__init__(client, basin, application)
+    def __init__(self, client: Client, basin: str, application: str, erasure: Erasure, feed: str) -> None:
+        super().__init__(client, basin, application, erasure)
         self._feed = Stream(client, basin, feed)
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int]:
@@ -95,7 +96,7 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
         return None
 
     def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> Subscription[ApplicationRecorder]:
-        return LeatSubscription(self, gt, topics)
+        return LeatSubscription(self, self._client, gt, topics)
 
     def read_feed(self, position: int, count: int, stop: Event | None = None) -> Page:
         """Reads from exactly this position, where 0 is the beginning. With `stop`, it waits like `Stream.read`."""
@@ -107,7 +108,7 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
             raise DataError(f"The notifications up to id {first} have expired. If the basin was restored, rebuild the view")
         return page
 
-    def notification_of(self, change: SequencedRecord, topics: Sequence[str]) -> Notification | None:
+    def notification_of(self, change: Record, topics: Sequence[str]) -> Notification | None:
         """The event of this application in a record of the feed, if there is one."""
         # The headers of the feed come first, and override those of the record.
         headers = dict(reversed(change.headers))
@@ -117,15 +118,18 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
         if not name.startswith(self._prefix) or kind not in (b"record", b"reference", b"lost"):
             return None
         if kind == b"lost":
-            raise DataError(f"The events at id {change.seq_num + 1} are lost. To go on without them, start after it")
+            raise LostEventError(f"The events at id {change.seq_num + 1} are lost. To go on without them, start after it")
         record = change
         if kind == b"reference":
             seq_num, timestamp = int(headers[b"leat-seq-num"]), int(headers[b"leat-timestamp"])
             found = Stream(self._client, self._basin, name).read(SeqNum(seq_num), 1).records
-            # The timestamp tells an erased event from a record in a new stream of the same name.
+            # The timestamp tells a deleted event from a record in a new stream of the same name.
             if not found or (found[0].seq_num, found[0].timestamp) != (seq_num, timestamp):
                 return None
             record = found[0]
+        if record.is_erased():
+            self._erasure.check(f"The event of {name!r} with id {change.seq_num + 1}")
+            return None
         event = decode(record, name)
         if topics and event.topic not in topics:
             return None
@@ -142,15 +146,16 @@ def check_tracked(notification_id: int, following: Page) -> None:
 
 
 class LeatSubscription(Subscription[LeatApplicationRecorder]):
-    def __init__(self, recorder: LeatApplicationRecorder, gt: int | None, topics: Sequence[str]) -> None:
+    def __init__(self, recorder: LeatApplicationRecorder, client: Client, gt: int | None, topics: Sequence[str]) -> None:
         super().__init__(recorder, gt, topics)
+        self._client = client
         self._position = int(gt or 0)
-        self._changes = deque[SequencedRecord]()
+        self._changes = deque[Record]()
         self._stop = Event()
 
     def stop(self) -> None:
         super().stop()
-        self._stop.set()
+        self._client.connections.interrupt(self._stop)
 
     def __next__(self) -> Notification:
         try:

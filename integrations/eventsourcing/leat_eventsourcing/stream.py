@@ -1,42 +1,61 @@
 """One stream of records: reads, and appends that are stored at most once."""
 
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
-from dataclasses import replace
 from threading import Event
 from typing import NamedTuple
 from uuid import uuid4
 
 from eventsourcing.persistence import DataError, InterfaceError, OperationalError
-from s2_sdk import (
-    S2,
-    AppendInput,
-    ReadLimit,
-    ReadUnwrittenError,
-    Record,
-    S2Error,
-    S2ServerError,
-    SeqNum,
-    SeqNumMismatchError,
-    SequencedRecord,
-    StreamConfig,
-    TailOffset,
-    metered_bytes,
-)
 
-from .client import Client, has_code, is_indefinite
+from .basins import create_stream
+from .client import FOREVER, RECORDS_MAX, Client, Json, Request, compact, stream_path
+from .errors import RequestError, UnknownOutcomeError, is_indefinite
 
-FOREVER = StreamConfig(retention_policy="infinite")
-RECORDS_MAX = 1_000
 BYTES_MAX = 1 << 20
-NAME_BYTES_MAX = 512
+# A basin may create streams on append or on read.
+HEADERS = {"s2-format": "base64", "s2-stream-config": compact(FOREVER)}
 
 
-class UnknownOutcomeError(OperationalError):
-    """The events may or may not be stored, and may still be stored later."""
+class Record(NamedTuple):
+    headers: list[tuple[bytes, bytes]]
+    body: bytes
+    seq_num: int = 0
+    """Leat assigns this and the timestamp."""
+    timestamp: int = 0
+
+    @staticmethod
+    def from_json(record: Json) -> "Record":
+        headers = [(b64decode(name), b64decode(value)) for name, value in record.get("headers", [])]
+        return Record(headers, b64decode(record.get("body", "")), record["seq_num"], record["timestamp"])
+
+    def to_json(self) -> Json:
+        headers = [[b64encode(part).decode() for part in header] for header in self.headers]
+        return {"headers": headers, "body": b64encode(self.body).decode()}
+
+    def metered_bytes(self) -> int:
+        return 8 + len(self.body) + sum(2 + len(name) + len(value) for name, value in self.headers)
+
+    def is_erased(self) -> bool:
+        return (b"leat-erased", b"true") in self.headers
+
+    def is_lost(self) -> bool:
+        return (b"leat-lost", b"true") in self.headers
+
+    def has_content(self) -> bool:
+        return not (self.is_erased() or self.is_lost())
+
+
+class SeqNum(NamedTuple):
+    seq_num: int
+
+
+class TailOffset(NamedTuple):
+    tail_offset: int
 
 
 class Page(NamedTuple):
-    records: list[SequencedRecord]
+    records: list[Record]
     tail: int | None
     """The next sequence number of the stream, if Leat has reported it."""
     exists: bool = True
@@ -48,8 +67,7 @@ class Page(NamedTuple):
 
 class Stream:
     def __init__(self, client: Client, basin: str, name: str) -> None:
-        if len(name.encode()) > NAME_BYTES_MAX or "\0" in name:
-            raise DataError(f"The name of a stream has up to {NAME_BYTES_MAX} bytes and no NUL, but is {name!r}")
+        self._path = f"{stream_path(name)}/records"
         self._client = client
         self._basin = basin
         self.name = name
@@ -66,15 +84,15 @@ class Stream:
             again = self._read_once(start, count)
             return again if again.records else end
 
-        return self._client.retry(attempt, stop)
+        return self._client.retry(attempt)
 
-    def last(self) -> SequencedRecord | None:
+    def last(self) -> Record | None:
         page = self.read(TailOffset(1), 1)
         if not page.records and page.tail:
             raise self._missing(page.tail)
         return page.records[0] if page.records else None
 
-    def scan(self, start: int, end: int) -> Iterator[SequencedRecord]:
+    def scan(self, start: int, end: int) -> Iterator[Record]:
         """Yields the records from `start` up to `end` or the tail, exclusively."""
         while start < end:
             page = self.read(SeqNum(start), end - start)
@@ -91,24 +109,24 @@ class Stream:
         All attempts name the same position, so at most one is stored, and the record there shows whose it was.
         """
         mark = (b"append-id", uuid4().hex.encode())
-        records = [replace(records[0], headers=[*records[0].headers, mark]), *records[1:]]
-        if len(records) > RECORDS_MAX or metered_bytes(records) > BYTES_MAX:
-            size = f"{len(records)} events and {metered_bytes(records)} bytes"
+        records = [Record([*records[0].headers, mark], records[0].body), *records[1:]]
+        metered = sum(record.metered_bytes() for record in records)
+        if len(records) > RECORDS_MAX or metered > BYTES_MAX:
+            size = f"{len(records)} events and {metered} bytes"
             raise DataError(f"Leat saves up to {RECORDS_MAX} events and {BYTES_MAX} bytes at once, not {size}")
-        batch = AppendInput(records, match_seq_num=position, stream_config=FOREVER)
         may_be_stored = False
 
         def attempt() -> bool:
             nonlocal may_be_stored
             try:
-                self._client.send(lambda s2: self._append(s2, batch))
-            except (S2Error, InterfaceError) as error:
+                self._append(position, records)
+            except RequestError as error:
                 may_be_stored |= is_indefinite(error)
-                if not (may_be_stored or isinstance(error, SeqNumMismatchError)):
+                if not (may_be_stored or "seq_num_mismatch" in error.answer):
                     raise
                 # Also after the first attempt: a proxy may have sent it twice.
                 found = self._read_once(SeqNum(position), 1).records
-                if found and found[0].seq_num == position:
+                if found and found[0].seq_num == position and found[0].has_content():
                     return mark in found[0].headers
                 if may_be_stored:
                     raise
@@ -122,39 +140,30 @@ class Stream:
                 raise UnknownOutcomeError(f"The append to {self.name!r} may or may not be stored. {error}") from error
             raise
 
-    async def _append(self, s2: S2, batch: AppendInput) -> None:
-        basin = s2.basin(self._basin)
+    def _append(self, position: int, records: list[Record]) -> None:
+        body = {"records": [record.to_json() for record in records], "match_seq_num": position}
+        request = Request("POST", self._path, {"basin": self._basin}, body, HEADERS)
         try:
-            await basin.stream(self.name).append(batch)
-            return
-        except S2ServerError as error:
-            if batch.match_seq_num != 0 or not has_code(error, "stream_not_found"):
+            self._client.send(request)
+        except RequestError as error:
+            if position != 0 or error.code != "stream_not_found":
                 raise
-        try:
-            await basin.create_stream(self.name, config=FOREVER)
-        except S2ServerError as error:
-            if not has_code(error, "resource_already_exists"):
-                raise
-        await basin.stream(self.name).append(batch)
+            create_stream(self._client, self._basin, self.name)
+            self._client.send(request)
 
     def _read_once(self, start: SeqNum | TailOffset, count: int, stop: Event | None = None) -> Page:
-        limit = ReadLimit(count=min(count, RECORDS_MAX))
-        wait = min(max(1, int(self._client.timeout / 4)), 60) if stop else None
-
-        async def read(s2: S2) -> Page:
-            stream = s2.basin(self._basin).stream(self.name)
-            try:
-                # A basin may create streams on read.
-                batch = await stream.read(start=start, limit=limit, wait=wait, stream_config=FOREVER)
-            except ReadUnwrittenError as error:
-                return Page([], error.tail.seq_num)
-            except S2ServerError as error:
-                if has_code(error, "stream_not_found"):
-                    return Page([], 0, exists=False)
-                raise
-            return Page(batch.records, batch.tail.seq_num if batch.tail else None)
-
-        return self._client.send(read, stop)
+        wait = self._client.wait_seconds if stop else None
+        query = {"basin": self._basin, **start._asdict(), "count": min(count, RECORDS_MAX), "wait": wait}
+        try:
+            batch = self._client.send(Request("GET", self._path, query, headers=HEADERS), stop)
+        except RequestError as error:
+            if error.status == 416:
+                return Page([], error.answer["tail"]["seq_num"])
+            if error.code == "stream_not_found":
+                return Page([], 0, exists=False)
+            raise
+        tail = batch.get("tail")
+        return Page([Record.from_json(record) for record in batch["records"]], tail["seq_num"] if tail else None)
 
     def _missing(self, count: int) -> DataError:
         return DataError(f"The first {count} records of {self.name!r} have expired or were trimmed")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import select
 import socket
 from contextlib import suppress
@@ -9,16 +10,20 @@ from socketserver import BaseRequestHandler, ThreadingTCPServer
 from threading import Thread
 from unittest import TestCase
 from unittest.mock import patch
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 from urllib.request import Request, urlopen
 from uuid import uuid4
 
+from eventsourcing.persistence import InfrastructureFactory, StoredEvent
 from eventsourcing.utils import Environment
-from leat_eventsourcing import Factory
 
 URL = os.environ["LEAT_URL"]
-# The proxy recognises an append by this state.
-MARKED = b"state of an event that meets a fault"
+EVENTS = "leat_eventsourcing.events"
+APPEND = re.compile(rb'{"(records|events)":')
+
+
+def events(*versions, of="a"):
+    return [StoredEvent(of, version, "topic", b"\xff state") for version in versions]
 
 
 def call(method, path, body=None, url=URL):
@@ -28,22 +33,29 @@ def call(method, path, body=None, url=URL):
 
 
 class LeatCase(TestCase):
+    module = "leat_eventsourcing"
+
     def setUp(self):
         self.basin = f"test-{uuid4().hex[:8]}"
-        self.enterContext(patch.dict(os.environ, PERSISTENCE_MODULE="leat_eventsourcing", LEAT_BASIN=self.basin))
+        self.enterContext(patch.dict(os.environ, PERSISTENCE_MODULE=self.module, LEAT_BASIN=self.basin))
 
     def new_factory(self, name="Test", **settings):
-        factory = Factory(Environment(name, {**os.environ, **settings}))
+        factory = InfrastructureFactory.construct(Environment(name, {**os.environ, **settings}))
         self.addCleanup(factory.close)
         return factory
+
+    def post(self, stream, route, body, basin=None):
+        return call("POST", f"streams/{quote(stream, safe='')}/{route}?basin={basin or self.basin}", body)
 
     def proxy(self, *faults):
         """Starts a proxy, and returns its address.
 
         Each fault gets one append, as a function that sends it on and waits for the response. The client gets none.
         """
-        server = self.enterContext(ThreadingTCPServer(("127.0.0.1", 0), Connection))
+        server = self.proxy_server = self.enterContext(ThreadingTCPServer(("127.0.0.1", 0), Connection))
         server.daemon_threads, server.faults = True, list(faults)
+        # The connections in `silent` stay open, but pass nothing on.
+        server.connections, server.silent, server.swallowed = set(), set(), set()
         Thread(target=server.serve_forever, args=[0.01]).start()
         self.addCleanup(server.shutdown)
         self.addCleanup(lambda: self.assertEqual(server.faults, [], "a fault was not applied"))
@@ -52,17 +64,19 @@ class LeatCase(TestCase):
 
 class Connection(BaseRequestHandler):
     def handle(self):
+        self.server.connections.add(self)
         address = urlsplit(URL)
         with socket.create_connection((address.hostname, address.port)) as leat, suppress(ConnectionError):
             while data := (source := select.select([self.request, leat], [], [])[0][0]).recv(1 << 16):
-                if source is self.request and MARKED in data and self.server.faults:
+                if self in self.server.silent:
+                    self.server.swallowed.add(self)
+                    continue
+                if source is self.request and APPEND.search(data) and self.server.faults:
                     return self.server.faults.pop(0)(lambda: exchange(leat, data))
                 (self.request if source is leat else leat).sendall(data)
 
 
 def exchange(leat, data):
-    """Sends the rest of a request, and reads HTTP/2 frames up to the headers of the response."""
+    """Sends the rest of a request, and waits for the response."""
     leat.sendall(data)
-    with leat.makefile("rb") as frames:
-        while (header := frames.read(9))[3] != 1:
-            frames.read(int.from_bytes(header[:3]))
+    assert leat.recv(1 << 16).startswith(b"HTTP/1.1 ")

@@ -1,7 +1,9 @@
 """Events and snapshots of aggregates, also with lost requests and responses."""
 
 import multiprocessing
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from itertools import product
 
 from eventsourcing.persistence import (
@@ -15,14 +17,10 @@ from eventsourcing.persistence import (
 )
 from eventsourcing.popo import POPOAggregateRecorder
 from leat_eventsourcing import UnknownOutcomeError
-from support import MARKED, LeatCase, call
+from support import EVENTS, URL, LeatCase, call, events
 
 
-def events(*versions, of="a"):
-    return [StoredEvent(of, version, "topic", b"\xff" + MARKED) for version in versions]
-
-
-class Aggregates(LeatCase):
+class BothModules:
     def setUp(self):
         super().setUp()
         self.recorder = self.new_factory().aggregate_recorder()
@@ -56,29 +54,26 @@ class Aggregates(LeatCase):
 
     def test_what_is_refused_stores_nothing(self):
         for error, batch in [
-            (NotSupportedError, events(1) + events(1, of="b")),
-            (IntegrityError, events(1, 3)),
+            *self.refused,
+            (IntegrityError, events(1, 1)),
+            (DataError, [StoredEvent("a", 1, "topic", bytes(9 << 20))]),
             (DataError, events(*range(1_001))),
             (DataError, [StoredEvent("a", 1, "topic", bytes(1 << 20))]),
             (DataError, events(1, of="a" * 600)),
         ]:
             self.assertRaises(error, self.recorder.insert_events, batch)
-        self.assertEqual(call("GET", f"streams?basin={self.basin}")["streams"], [])
+        self.assert_nothing_is_stored()
 
     def test_streams_get_infinite_retention_however_the_basin_creates_them(self):
         for index, config in enumerate([{}, {"create_stream_on_append": True}, {"create_stream_on_read": True}]):
             basin = f"{self.basin}-{index}"
             call("POST", "basins", {"basin": basin, "config": config})
             self.new_factory(LEAT_BASIN=basin).aggregate_recorder().insert_events(events(1))
-            self.assertEqual(call("GET", f"streams/Test%2Fa?basin={basin}")["retention_policy"], {"infinite": {}})
-
-    def test_a_foreign_record_is_an_error(self):
-        call("POST", f"streams/Test%2Fb/records?basin={self.basin}", {"records": [{"body": "text"}]})
-        self.assertRaisesRegex(DataError, "has not written", self.recorder.select_events, "b")
+            self.assertEqual(call("GET", f"streams/{self.stream}?basin={basin}")["retention_policy"], {"infinite": {}})
 
     def test_wrong_settings_are_named(self):
         wrong = {"LEAT_URL": "", "LEAT_BASIN": "short", "LEAT_TIMEOUT": "soon", "LEAT_SNAPSHOT_BASIN": self.basin}
-        for key, value in wrong.items():
+        for key, value in [*wrong.items(), ("LEAT_URL", f"{URL}/v1"), ("LEAT_ERASED", "yes"), ("LEAT_TOKEN", "a\nb")]:
             with self.assertRaisesRegex(InfrastructureFactoryError, key):
                 self.new_factory(**{key: value}).aggregate_recorder("snapshots")
         self.assertRaisesRegex(OperationalError, "token", self.new_factory(LEAT_TOKEN="wrong").aggregate_recorder)
@@ -109,5 +104,60 @@ class Aggregates(LeatCase):
         closed = factory.aggregate_recorder()
         self.assertRaises(UnknownOutcomeError, closed.insert_events, events(1))
         self.assertRaises(InterfaceError, closed.insert_events, events(2))
-        faulty = self.faulty(lambda send: (send(), call("DELETE", f"streams/Test%2Fa?basin={self.basin}")))
+        faulty = self.faulty(lambda send: (send(), call("DELETE", f"streams/{self.stream}?basin={self.basin}")))
+        self.assertEqual(faulty.select_events("a"), events(1))
         self.assertRaises(UnknownOutcomeError, faulty.insert_events, events(2))
+
+    def test_connections_that_have_gone_silent_cost_one_attempt(self):
+        factory = self.new_factory(LEAT_URL=self.proxy())
+        recorder, proxy = factory.aggregate_recorder(), self.proxy_server
+        for count, action in enumerate([lambda: recorder.insert_events(events(1)), lambda: recorder.select_events("a")], 1):
+            with ExitStack() as lent:
+                for _ in range(3):
+                    connection = lent.enter_context(factory._client.connections.use(None))
+                    connection.request("GET", "/health")
+                    connection.getresponse().read()
+                    # Only the silent connections get a short timeout.
+                    connection.sock.settimeout(0.05)
+            proxy.silent |= proxy.connections
+            action()
+            while len(proxy.swallowed) < count:
+                time.sleep(0.01)
+            self.assertEqual(len(proxy.swallowed), count)
+        self.assertEqual(recorder.select_events("a"), events(1))
+
+    def test_a_state_comes_back_byte_for_byte(self):
+        json = [b'{ "data" : 1.10,"a":"\\u00fc\xc3\xbc","a":1e400}', b' {"a":\n1}\r\n', b'",\\"data\\":"', b'"\\ud800"', b"null", b"9" * 5_000]
+        states = [*json, b"", b" ", b" \xff\n", b"\xef\xbb\xbf{}", b"[" * 200 + b"]" * 200]
+        saved = [StoredEvent("a:1 +&\n", version, "größe", state) for version, state in enumerate(states)]
+        self.recorder.insert_events(saved)
+        self.assertEqual(self.recorder.select_events("a:1 +&\n"), saved)
+
+
+class StreamForEachAggregate(BothModules, LeatCase):
+    stream = "Test%2Fa"
+    refused = ((NotSupportedError, events(1) + events(1, of="b")), (IntegrityError, events(1, 3)))
+
+    def assert_nothing_is_stored(self):
+        self.assertEqual(call("GET", f"streams?basin={self.basin}")["streams"], [])
+
+    def test_a_foreign_record_is_an_error(self):
+        self.post("Test/b", "records", {"records": [{"body": "text"}]})
+        self.assertRaisesRegex(DataError, "has not written", self.recorder.select_events, "b")
+
+    def test_records_of_earlier_releases_are_read_and_continued(self):
+        headers = [["topic", "topic"], ["version", "1"], ["id-type", "text"], ["append-id", "0" * 32]]
+        self.post("Test/a", "records", {"records": [{"headers": headers, "body": "{}"}]})
+        self.recorder.insert_events(events(2))
+        self.assertEqual(self.recorder.select_events("a"), [StoredEvent("a", 1, "topic", b"{}"), *events(2)])
+
+
+class OneStream(BothModules, LeatCase):
+    module, stream, refused = EVENTS, "Test", ()
+
+    def assert_nothing_is_stored(self):
+        self.assertEqual(call("GET", f"streams/Test/events?basin={self.basin}")["events"], [])
+
+    def test_a_foreign_event_is_an_error(self):
+        self.post("Test", "events", {"events": [{"type": "foreign", "tags": ["aggregate:b"]}]})
+        self.assertRaisesRegex(DataError, "has not written", self.recorder.select_events, "b")

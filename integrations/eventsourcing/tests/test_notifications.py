@@ -94,9 +94,9 @@ class Notifications(LeatCase):
         call("PUT", f"basins/{self.basin}/feed", config)
         return self.new_factory().application_recorder()
 
-    def test_a_feed_without_bodies_has_the_events_that_were_not_erased(self):
+    def test_a_feed_without_bodies_has_the_events_that_were_not_deleted(self):
         recorder = self.recorder_with_feed({"bodies": False})
-        save(recorder, "a", 1, "erased")
+        save(recorder, "a", 1, "deleted")
         save(recorder, "b", 1, "kept")
         call("DELETE", f"streams/Test%2Fa?basin={self.basin}")
         save(recorder, "a", 1, "new")
@@ -104,7 +104,8 @@ class Notifications(LeatCase):
 
     def test_expired_events_and_notifications_are_errors(self):
         config = {"retention_policy": {"age": 1}}
-        recorder = self.recorder_with_feed(config)
+        with self.assertWarnsRegex(UserWarning, "deletes events after 1 seconds"):
+            recorder = self.recorder_with_feed(config)
         call("PUT", f"streams/Test%2Fa?basin={self.basin}", config)
         save(recorder, "a", 1)
         for select in [lambda: recorder.select_notifications(None, 1), lambda: recorder.select_events("a")]:

@@ -1,0 +1,92 @@
+"""Iterators over the events of a stream."""
+
+import threading
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import replace
+
+from eventsourcing.persistence import DataError, PersistenceError
+
+from .event import Event, any_tag
+from .stream import EventStream, Selection, number_of
+
+
+class Reader(Iterator[Event]):
+    """Reads a selection page by page. After an error, it continues at the same event."""
+
+    def __init__(self, stream: EventStream, selection: Selection) -> None:
+        self._stream = stream
+        self._rest = selection
+        self._events = deque[Event]()
+        self._has_more = True
+        self._oldest = 0
+        self._stop = threading.Event()
+        self.head = 0
+        """The highest number at which the read has looked."""
+
+    def __next__(self) -> Event:
+        while self._events or self._has_more:
+            if not self._events:
+                self.load()
+            elif self._accepts(self._events[0]):
+                return self._events.popleft()
+            else:
+                self._events.popleft()
+        self._stream.check_kept(self._rest.after, self._oldest)
+        raise StopIteration
+
+    def load(self) -> None:
+        """Reads the next page."""
+        page = self._stream.read_page(self._rest, self._stop)
+        if self._rest.backwards:
+            # Removed events matter only if the caller reads that far.
+            self._oldest = page["oldest"]
+            self._rest = replace(self._rest, until=page["next"], expected=None)
+        else:
+            self._stream.check_kept(self._rest.after, page["oldest"])
+            self._rest = replace(self._rest, after=number_of(page["next"]), expected=None)
+        self.head, self._has_more = max(self.head, number_of(page["head"])), page["has_more"]
+        self._events.extend(map(Event.from_json, page["events"]))
+
+    def check_start(self) -> None:
+        """A reader that continues after an event has got it from the stream, so that cannot be shorter."""
+        after, until = self._rest.after, self._rest.until
+        if self.head < after and (until is None or self.head < until):
+            raise DataError(f"Id {after} is beyond the end of {self._stream.name!r}. If the stream was restored, rebuild the view")
+
+    def _accepts(self, event: Event) -> bool:
+        return self._stream.accepts(event)
+
+
+class ContentReader(Reader):
+    """A reader that yields no erased events."""
+
+    def _accepts(self, event: Event) -> bool:
+        return super()._accepts(event) and self._stream.has_content(event)
+
+
+class Follower(ContentReader):
+    """A reader that waits for new events until it is stopped."""
+
+    def stop(self) -> None:
+        self._stream.client.connections.interrupt(self._stop)
+
+    def load(self) -> None:
+        super().load()
+        self._has_more = True
+        self.check_start()
+        # The first read does not wait, or new events could hide a start beyond the end.
+        self._rest = replace(self._rest, waits=True)
+
+    def __next__(self) -> Event:
+        try:
+            if not self._stop.is_set():
+                return super().__next__()
+        except PersistenceError:
+            if not self._stop.is_set():
+                raise
+        raise StopIteration
+
+
+def newest(stream: EventStream, tag: str) -> Event | None:
+    return next(Reader(stream, Selection(any_tag(tag), backwards=True, expected=1)), None)

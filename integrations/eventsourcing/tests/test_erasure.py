@@ -1,0 +1,99 @@
+"""Erased events in both modules."""
+
+from eventsourcing.application import AggregateNotFoundError, Application
+from eventsourcing.cipher import AESCipher
+from eventsourcing.dcb.api import DCBAppendCondition, DCBEvent
+from eventsourcing.domain import Aggregate, event
+from eventsourcing.persistence import IntegrityError, Tracking
+from leat_eventsourcing import ErasedEventError, LostEventError
+from support import EVENTS, LeatCase, events
+
+ENCODED = {"CIPHER_KEY": AESCipher.create_key(16), "COMPRESSOR_TOPIC": "zlib", "IS_SNAPSHOTTING_ENABLED": "yes"}
+
+
+class Diary(Aggregate):
+    def __init__(self):
+        self.notes = []
+
+    @event("Noted")
+    def note(self, text):
+        self.notes.append(text)
+
+
+class BothModules:
+    def setUp(self):
+        super().setUp()
+        self.strict = self.enterContext(Application(ENCODED))
+        self.skipping = self.enterContext(Application(ENCODED | {"LEAT_ERASED": "skip"}))
+        diary = Diary()
+        for text in "abc":
+            diary.note(text)
+        self.strict.save(diary)
+        self.diary = diary.id
+        # A feed has its copies from here on.
+        self.assertEqual(len(self.strict.recorder.select_notifications(None, 10)), 4)
+
+    def erase(self, *positions, basin=None):
+        self.post(self.stream.format(self.diary), "erase", {"positions": positions}, basin)
+
+    def test_an_erased_event_is_an_error_that_names_the_way_out(self):
+        self.erase(0)
+        recorder = self.strict.recorder
+        subscription = recorder.subscribe()
+        reads = [lambda: self.strict.repository.get(self.diary), lambda: recorder.select_notifications(None, 10)]
+        for read in [*reads, subscription.__next__, subscription.__next__]:
+            self.assertRaisesRegex(ErasedEventError, "was erased.*LEAT_ERASED=skip", read)
+
+    def test_an_aggregate_and_its_followers_go_on_without_skipped_events(self):
+        self.erase(1, 3)
+        notifications = self.skipping.recorder.select_notifications(None, 2)
+        self.assertEqual([n.originator_version for n in notifications], [1, 3])
+        self.assertEqual(self.skipping.recorder.max_notification_id(), notifications[1].id)
+        self.assertEqual(next(self.skipping.recorder.subscribe(gt=notifications[0].id)), notifications[1])
+        diary = self.skipping.repository.get(self.diary)
+        self.assertEqual((diary.notes, diary.version), (["b"], 4))
+        self.assertRaises(IntegrityError, self.skipping.recorder.insert_events, events(4, of=self.diary))
+        diary.note("d")
+        self.skipping.save(diary)
+        self.assertEqual(self.skipping.repository.get(self.diary, version=5).notes, ["b", "d"])
+
+    def test_an_aggregate_whose_creation_is_skipped_is_not_found(self):
+        for positions in [(0,), (1, 2, 3)]:
+            self.erase(*positions)
+            self.assertRaises(AggregateNotFoundError, self.skipping.repository.get, self.diary)
+
+    def test_an_erased_snapshot_is_left_out_and_can_be_taken_again(self):
+        for version in [2, 4]:
+            self.strict.take_snapshot(self.diary, version)
+        self.erase(1, basin=f"{self.basin}-snapshots")
+        self.assertEqual(self.strict.repository.get(self.diary).notes, ["a", "b", "c"])
+        self.strict.take_snapshot(self.diary)
+        self.assertEqual([snapshot.originator_version for snapshot in self.strict.snapshots.get(self.diary)], [2, 4])
+
+    def test_a_lost_event_is_not_skipped_with_the_erased_ones(self):
+        self.post(self.stream.format(self.diary), "records", {"records": [{"headers": [["leat-lost", "true"]]}]})
+        self.assertRaisesRegex(LostEventError, "is lost", self.skipping.repository.get, self.diary)
+
+
+class StreamForEachAggregate(BothModules, LeatCase):
+    stream = "Application/{}"
+
+
+class OneStream(BothModules, LeatCase):
+    module, stream = EVENTS, "Application"
+
+    def test_a_tracked_position_outlasts_the_erasure_of_its_event(self):
+        recorder = self.new_factory().process_recorder()
+        recorder.insert_events(events(1), tracking=Tracking("up", 7))
+        self.post("Test", "erase", {"query": [{"tags": ["aggregate:a"]}]})
+        self.assertRaises(ErasedEventError, recorder.select_events, "a")
+        self.assertEqual(recorder.max_tracking_id("up"), 7)
+
+    def test_a_dcb_read_skips_an_erased_event_which_still_fails_a_condition(self):
+        strict, skipping = self.new_factory().dcb_recorder(), self.new_factory(LEAT_ERASED="skip").dcb_recorder()
+        strict.append([DCBEvent("type", b"1", [f"person:{n}"]) for n in (6, 7)])
+        self.post("Test", "erase", {"query": [{"tags": ["person:7"]}]})
+        self.assertRaises(ErasedEventError, list, strict.read())
+        read = skipping.read()
+        self.assertEqual(([found.position for found in read], read.head), ([1], 2))
+        self.assertRaises(IntegrityError, skipping.append, [DCBEvent("type", b"")], DCBAppendCondition(after=1))
