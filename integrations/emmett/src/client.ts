@@ -14,6 +14,8 @@ export type ClientOptions = {
   timeoutMs?: number;
 };
 
+type FeedSettings = { state: string; name: string; retention_policy: { age?: number } };
+
 export class Client {
   readonly s2: S2;
   readonly timeoutMs: number;
@@ -59,18 +61,18 @@ export class Client {
   }
 
   /** Enables the feed of a basin. A feed that exists keeps its settings. */
-  async enableFeed(basin: string, name: string): Promise<void> {
+  async enableFeed(basin: string, name: string): Promise<FeedSettings> {
     const fresh = { name, history: true, retention_policy: { infinite: {} } };
-    await this.retry(async () => {
+    return this.retry(async () => {
       const found = await this.#requestFeed("GET", basin).catch(ignore("feed_not_found"));
       const kept = found?.state === "removing" ? undefined : found;
       if (kept && kept.name !== name) throw new Error(`The feed of ${basin} is named ${JSON.stringify(kept.name)}: set the option feed to that.`);
-      if (kept?.state !== "active") await this.#requestFeed("PUT", basin, JSON.stringify(kept ? {} : fresh));
+      return kept?.state === "active" ? kept : this.#requestFeed("PUT", basin, JSON.stringify(kept ? {} : fresh));
     });
   }
 
   /** Feeds are not part of S2, so the SDK has no such request. */
-  async #requestFeed(method: string, basin: string, body?: string): Promise<{ state: string; name: string }> {
+  async #requestFeed(method: string, basin: string, body?: string): Promise<FeedSettings> {
     const url = `${this.#endpoint}/basins/${basin}/feed`;
     const headers = { authorization: `Bearer ${this.#accessToken}`, "content-type": "application/json" };
     const [{ ok, status }, text] = await fetch(url, { method, headers, body, signal: this.timeout() })

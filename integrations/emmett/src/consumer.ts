@@ -2,11 +2,21 @@
 
 import { randomUUID } from "node:crypto";
 import { setMaxListeners } from "node:events";
-import { defaultProcessorPartition, defaultProcessorVersion, onShutdown, projector, reactor } from "@event-driven-io/emmett";
+import {
+  DATABASE_REQUIRED_ERROR_MESSAGE,
+  defaultProcessorPartition,
+  defaultProcessorVersion,
+  inMemoryProjector,
+  onShutdown,
+  projector,
+  reactor,
+} from "@event-driven-io/emmett";
 import type {
   BaseMessageProcessorOptions,
   DefaultRecord,
   Event,
+  InMemoryDatabase,
+  InMemoryProjectorOptions,
   MessageConsumer,
   MessageProcessor,
   ProjectorOptions,
@@ -23,6 +33,7 @@ const WAIT_SECS = 20;
 const SAVE_EVERY_MS = 1_000;
 
 type Processor<EventType extends Event> = MessageProcessor<EventType, LeatFeedMetadata, DefaultRecord, bigint>;
+type InMemory = { connectionOptions?: { database: InMemoryDatabase } };
 type Settings = Pick<BaseMessageProcessorOptions, "startFrom" | "partition" | "version"> & { checkpoints?: unknown };
 type Job<EventType extends Event> = {
   processor: Processor<EventType>;
@@ -61,11 +72,13 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
     return this.#add(reactor(options), options);
   }
 
-  /** Adds a projector. Its checkpoint is stored in Leat, unless it has the option `checkpoints`. */
-  projector(options: ProjectorOptions<EventType, LeatFeedMetadata, DefaultRecord, bigint>): Processor<EventType> {
+  /** Adds a projector. Its checkpoint is stored in Leat, unless it has the option `checkpoints`, or an in-memory database. */
+  projector(options: ProjectorOptions<EventType, LeatFeedMetadata, DefaultRecord, bigint> & InMemory): Processor<EventType> {
     if (!options.processorId && !options.projection.name) throw new TypeError("A projector needs a processorId, or a projection with a name.");
     if (options.truncateOnStart) throw new TypeError("truncateOnStart would keep the checkpoint. To rebuild, empty the read model and raise version.");
-    return this.#add(projector(options), options);
+    if (!options.connectionOptions) return this.#add(projector(options), options);
+    // The checkpoint is in the database, so that both end with the process, and the next one builds the documents again.
+    return this.#add(inMemoryProjector(options as InMemoryProjectorOptions<EventType>), { ...options, checkpoints: true });
   }
 
   /** Follows the feed until `stop()`, or until all processors have stopped. The first error stops them all. */
@@ -121,7 +134,7 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
     await this.#run.ended;
     this.#run = undefined;
     unregister();
-    if (errors.length > 0) throw errors[0];
+    if (errors.length > 0) throw explain(errors[0]);
   }
 
   /** Starts a processor, and returns the position of its first event. */
@@ -176,4 +189,10 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
       await checkpoint?.save(position);
     } while (position.next < end && isActive());
   }
+}
+
+/** Adds the remedy to an error of Emmett that names none. */
+function explain(error: unknown): unknown {
+  if (!(error instanceof Error) || error.message !== DATABASE_REQUIRED_ERROR_MESSAGE) return error;
+  return new TypeError("An in-memory projection needs a database: give the projector connectionOptions: { database: getInMemoryDatabase() }.", { cause: error });
 }

@@ -18,3 +18,15 @@ export class UnknownOutcomeError extends Error {
 export class MissingEventsError extends Error {
   override readonly name = "MissingEventsError";
 }
+
+/** The content of an event was erased on request. */
+export class ErasedEventError extends Error {
+  override readonly name = "ErasedEventError";
+
+  constructor(
+    readonly streamName: string,
+    readonly streamPosition: bigint,
+  ) {
+    super(`Version ${streamPosition} of ${JSON.stringify(streamName)} was erased. To go on without erased events, give the store the option erased: "skip".`);
+  }
+}

@@ -4,12 +4,19 @@ import { JSONParser } from "@event-driven-io/emmett";
 import type { Event, ReadEvent, ReadEventMetadataWithGlobalPosition, ReadEventMetadataWithoutGlobalPosition } from "@event-driven-io/emmett";
 import { AppendRecord } from "@s2-dev/streamstore";
 import type { ReadRecord } from "@s2-dev/streamstore";
-import { headerOf, ID } from "./stream.js";
+import { ErasedEventError } from "./errors.js";
+import { headerOf, ID, isErased } from "./stream.js";
 
 /** Metadata of an event that was read from its stream. */
 export type LeatEventMetadata = ReadEventMetadataWithoutGlobalPosition;
 /** Metadata of an event that was read from the feed. `globalPosition` is its sequence number there. */
 export type LeatFeedMetadata = ReadEventMetadataWithGlobalPosition;
+
+/** What a reader does at an erased event. */
+export type OnErased = "error" | "skip";
+
+/** The type of a record that has none. */
+const UNTYPED = "LeatRecord";
 
 type Written = Event & { metadata?: object };
 export type Recorded = ReadEvent<Event, LeatEventMetadata>;
@@ -18,16 +25,33 @@ export function encode({ type, data, metadata }: Written, messageId: string): Ap
   return AppendRecord.string({ headers: [["type", type], [ID, messageId]], body: JSONParser.stringify({ data, metadata }) });
 }
 
-/** Whether `leat repair` has put this record in the place of a damaged one. */
-export function isLost(record: ReadRecord): boolean {
-  return headerOf(record, "leat-lost") !== undefined;
+/** Returns nothing for an erased event that is skipped. */
+export function decode(record: ReadRecord, streamName: string, seqNum: number, erased: OnErased): Recorded | undefined {
+  if (isErased(record)) {
+    if (erased === "skip") return undefined;
+    throw new ErasedEventError(streamName, BigInt(seqNum + 1));
+  }
+  const [type = UNTYPED, messageId] = [headerOf(record, "type"), headerOf(record, ID)];
+  if (messageId !== undefined) return recorded({ ...JSON.parse(record.body), type }, messageId, streamName, seqNum);
+  const event = { type, data: foreignData(record.body), metadata: foreignMetadata(record) };
+  return recorded(event, headerOf(record, "id") ?? `${streamName}:${seqNum}`, streamName, seqNum);
 }
 
-/** Returns nothing for a record that this package has not written. */
-export function decode(record: ReadRecord, streamName: string, seqNum: number): Recorded | undefined {
-  const [type, messageId] = [headerOf(record, "type"), headerOf(record, ID)];
-  if (type === undefined || messageId === undefined) return undefined;
-  return recorded({ ...JSON.parse(record.body), type }, messageId, streamName, seqNum);
+/** The data of an event of Emmett is an object, so any other body becomes its field `body`. */
+function foreignData(body: string): Event["data"] {
+  try {
+    const data = JSON.parse(body || "{}");
+    return typeof data === "object" && data !== null && !Array.isArray(data) ? data : { body };
+  } catch {
+    return { body };
+  }
+}
+
+function foreignMetadata({ headers }: ReadRecord): object {
+  const tags = headers.filter(([name]) => name === "tag").map(([, value]) => value);
+  const others = headers.filter(([name]) => !/^(type|tag|id|leat-.*)$/.test(name));
+  // The first header of a name counts.
+  return { ...Object.fromEntries(others.reverse()), ...(tags.length > 0 && { tags }) };
 }
 
 export function recorded({ type, data, metadata }: Written, messageId: string, streamName: string, seqNum: number): Recorded {

@@ -3,9 +3,9 @@
 import type { Event, ReadEvent } from "@event-driven-io/emmett";
 import type { ReadRecord } from "@s2-dev/streamstore";
 import { MissingEventsError } from "./errors.js";
-import { decode, isLost } from "./events.js";
-import type { LeatFeedMetadata } from "./events.js";
-import { headerOf } from "./stream.js";
+import { decode } from "./events.js";
+import type { LeatFeedMetadata, OnErased } from "./events.js";
+import { headerOf, isLost } from "./stream.js";
 import type { Stream } from "./stream.js";
 
 /** After a restore, a feed begins at the time in microseconds. No other feed gets that far. */
@@ -17,10 +17,12 @@ export type Position = { next: number; timestamp?: number };
 export class Feed {
   readonly #open: (name: string) => Stream;
   readonly #feed: Stream;
+  readonly #erased: OnErased;
 
-  constructor(open: (name: string) => Stream, name: string) {
+  constructor(open: (name: string) => Stream, name: string, erased: OnErased) {
     this.#open = open;
     this.#feed = open(name);
+    this.#erased = erased;
   }
 
   /** A position after all appends that have been acknowledged. */
@@ -61,11 +63,11 @@ export class Feed {
     let record = type === "record" ? change : undefined;
     if (type === "reference") {
       const [found] = (await this.#open(name).read({ seqNum }, { count: 1 })).records;
-      // Otherwise the event was erased. The timestamp tells it from a record in a new stream of the same name.
+      // Otherwise the event was deleted. The timestamp tells it from a record in a new stream of the same name.
       if (found?.seqNum === seqNum && found.timestamp.getTime() === Number(headerOf(change, "leat-timestamp"))) record = found;
     }
     if (type === "lost" || isLost(record ?? change)) throw missing(`The events at position ${change.seqNum} of the feed are lost.`, change.seqNum);
-    const event = record && decode(record, name, seqNum);
+    const event = record && decode(record, name, seqNum, this.#erased);
     if (!event) return undefined;
     // Emmett prefers `checkpoint`, so one in the stored metadata must not show through.
     const metadata = { ...event.metadata, globalPosition: BigInt(change.seqNum), checkpoint: BigInt(change.seqNum) };

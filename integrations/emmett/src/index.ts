@@ -1,7 +1,7 @@
 // An event store for Emmett on Leat.
 
 export type { LeatConsumer } from "./consumer.js";
-export { MissingEventsError, UnknownOutcomeError } from "./errors.js";
+export { ErasedEventError, MissingEventsError, UnknownOutcomeError } from "./errors.js";
 export type { LeatEventMetadata, LeatFeedMetadata } from "./events.js";
 export { getLeatEventStore } from "./store.js";
 export type { LeatEventStore, LeatEventStoreOptions } from "./store.js";

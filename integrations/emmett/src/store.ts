@@ -15,10 +15,10 @@ import { Client } from "./client.js";
 import type { ClientOptions } from "./client.js";
 import { LeatConsumer } from "./consumer.js";
 import { MissingEventsError } from "./errors.js";
-import { decode, encode, isLost, recorded } from "./events.js";
-import type { LeatEventMetadata } from "./events.js";
+import { decode, encode, recorded } from "./events.js";
+import type { LeatEventMetadata, OnErased } from "./events.js";
 import { Feed } from "./feed.js";
-import { headerOf, Stream } from "./stream.js";
+import { headerOf, isLost, Stream } from "./stream.js";
 
 export type LeatEventStoreOptions = ClientOptions &
   DefaultEventStoreOptions<LeatEventStore> & {
@@ -28,10 +28,12 @@ export type LeatEventStoreOptions = ClientOptions &
     checkpointBasin?: string;
     /** The name of the feed. Default: `$all`. */
     feed?: string;
+    /** Whether reads and consumers throw at an erased event, or skip it. Default: `error`. */
+    erased?: OnErased;
   };
 
 export interface LeatEventStore extends EventStore<LeatEventMetadata> {
-  /** Creates both basins and the feed, as far as they are missing. */
+  /** Creates both basins and the feed, as far as they are missing. Warns if the feed has a finite retention. */
   setUp(): Promise<void>;
   /** Creates a consumer of the events of all streams. */
   consumer<EventType extends Event = Event>(): LeatConsumer<EventType>;
@@ -39,7 +41,8 @@ export interface LeatEventStore extends EventStore<LeatEventMetadata> {
 
 /** Returns an event store. It sends no request yet, and has nothing to close. */
 export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStore {
-  const { basin, checkpointBasin = `${basin}-checkpoints`, feed = "$all", hooks } = options;
+  const { basin, checkpointBasin = `${basin}-checkpoints`, feed = "$all", erased = "error", hooks } = options;
+  if (!["error", "skip"].includes(erased)) throw new TypeError(`erased must be "error" or "skip", but is ${JSON.stringify(erased)}.`);
   if (checkpointBasin === basin) throw new TypeError("checkpointBasin must differ from basin: each checkpoint would be a new event in the feed.");
   const client = new Client(options);
   const open = (name: string) => new Stream(client, basin, name);
@@ -48,22 +51,26 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
     async setUp() {
       await client.createBasin(basin);
       await client.createBasin(checkpointBasin);
-      await client.enableFeed(basin, feed);
+      const { age } = (await client.enableFeed(basin, feed)).retention_policy;
+      if (age === undefined) return;
+      const remedy = `To keep them, send {"retention_policy":{"infinite":{}}} with PUT /v1/basins/${basin}/feed.`;
+      const warning = `The feed of ${basin} deletes events after ${age} seconds. After that, no projection can be rebuilt. ${remedy}`;
+      process.emitWarning(warning, { code: "LEAT_FEED_RETENTION" });
     },
 
-    consumer: () => new LeatConsumer(new Feed(open, feed), (name) => new Stream(client, checkpointBasin, name)),
+    consumer: () => new LeatConsumer(new Feed(open, feed, erased), (name) => new Stream(client, checkpointBasin, name)),
 
     streamExists: async (name) => (await open(name).tail()) > 0,
 
     async readStream<Read extends Event, Stored extends Event>(name: string, options?: ReadStreamOptions<bigint, Read, Stored>) {
       const events: ReadEvent<Read, LeatEventMetadata>[] = [];
-      const { tail } = await scan(open(name), options ?? {}, (event) => events.push(event));
+      const { tail } = await scan(open(name), erased, options ?? {}, (event) => events.push(event));
       return { events, currentStreamVersion: BigInt(tail), streamExists: tail > 0 };
     },
 
     async aggregateStream(name, { evolve, initialState, read }) {
       let state = initialState();
-      const { next, tail } = await scan(open(name), read ?? {}, (event) => (state = evolve(state, event)));
+      const { next, tail } = await scan(open(name), erased, read ?? {}, (event) => (state = evolve(state, event)));
       // The version of the state, so that a decision on a part of the stream cannot be appended.
       return { state, currentStreamVersion: BigInt(Math.min(next, tail)), streamExists: tail > 0 };
     },
@@ -104,6 +111,7 @@ async function append(stream: Stream, id: string, records: AppendRecord[], expec
 /** Visits the selected events. Returns the sequence number after them, and that after the stream. */
 async function scan<Read extends Event, Stored extends Event>(
   stream: Stream,
+  erased: OnErased,
   { from = 0n, to, maxCount, expectedStreamVersion, schema }: ReadStreamOptions<bigint, Read, Stored>,
   visit: (event: ReadEvent<Read, LeatEventMetadata>) => void,
 ): Promise<{ next: number; tail: number }> {
@@ -121,9 +129,8 @@ async function scan<Read extends Event, Stored extends Event>(
       const isCommand = headerOf(record, "") !== undefined;
       if (isCommand) continue;
       if (isLost(record)) throw new MissingEventsError(`Version ${next} of ${name} is lost.`);
-      const event = decode(record, stream.name, record.seqNum) as ReadEvent<Stored, LeatEventMetadata> | undefined;
-      if (!event) throw new Error(`Record ${record.seqNum} of ${name} is not an event of Emmett.`);
-      visit(upcastRecordedMessage<Read, Stored, LeatEventMetadata>(event, schema?.versioning));
+      const event = decode(record, stream.name, record.seqNum, erased) as ReadEvent<Stored, LeatEventMetadata> | undefined;
+      if (event) visit(upcastRecordedMessage<Read, Stored, LeatEventMetadata>(event, schema?.versioning));
     }
   }
   tail ??= await stream.tail();

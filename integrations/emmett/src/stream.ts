@@ -74,7 +74,8 @@ export class Stream {
         // Also after the first attempt: a proxy may have sent it twice.
         const page = await this.#readOnce({ seqNum: position }, { count: 1 });
         const [found] = page.records;
-        if (found?.seqNum === position) {
+        // A record without its headers does not show whose it was.
+        if (found?.seqNum === position && !isErased(found) && !isLost(found)) {
           return headerOf(found, ID) === id ? { isStored: true } : { isStored: false, tail: tail ?? page.tail ?? position + 1 };
         }
         if (mayBeStored) throw error;
@@ -125,4 +126,13 @@ export class Stream {
 /** The first header with this name. */
 export function headerOf(record: ReadRecord, name: string): string | undefined {
   return record.headers.find(([key]) => key === name)?.[1];
+}
+
+/** Whether `leat repair` has put this record in the place of a damaged one. */
+export function isLost(record: ReadRecord): boolean {
+  return headerOf(record, "leat-lost") !== undefined;
+}
+
+export function isErased(record: ReadRecord): boolean {
+  return headerOf(record, "leat-erased") === "true";
 }

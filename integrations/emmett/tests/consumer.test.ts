@@ -5,8 +5,8 @@ import { execFile } from "node:child_process";
 import { EventEmitter, once } from "node:events";
 import { test } from "node:test";
 import { promisify } from "node:util";
-import { EmmettError } from "@event-driven-io/emmett";
-import { getLeatEventStore, MissingEventsError } from "leat-emmett";
+import { EmmettError, getInMemoryDatabase, inMemorySingleStreamProjection } from "@event-driven-io/emmett";
+import { ErasedEventError, getLeatEventStore, MissingEventsError } from "leat-emmett";
 import type { LeatConsumer, LeatEventStore } from "leat-emmett";
 import { added, call, freshOptions, loseResponse, proxy, range } from "./support.js";
 import type { Added } from "./support.js";
@@ -31,9 +31,8 @@ async function consume(store: LeatEventStore, settings: Settings = {}): Promise<
 }
 
 test("a consumer gets all events in order, and the next one continues after them", async () => {
-  const { options, store } = await setUp(...range(1_000));
+  const { store } = await setUp(...range(1_000));
   await store.appendToStream("b", added(1_000));
-  await call("POST", `streams/foreign/records?basin=${options.basin}`, { records: [{ body: "text" }] });
   await store.appendToStream("a", added(1_001));
   assert.deepEqual(await consume(store), range(1_002));
   assert.deepEqual(await consume(store), []);
@@ -155,16 +154,16 @@ test("setUp adds a feed with the earlier events and infinite retention, and a co
   await assert.rejects(consume(store), /belongs to a feed that was replaced/);
 });
 
-test("a feed without bodies delivers the events that were not erased", async () => {
+test("a feed without bodies delivers the events that were not deleted", async () => {
   const options = freshOptions();
   const store = getLeatEventStore(options);
   await call("POST", "basins", { basin: options.basin });
-  await call("PUT", `basins/${options.basin}/feed`, { bodies: false });
+  await call("PUT", `basins/${options.basin}/feed`, { bodies: false, retention_policy: { infinite: {} } });
   await store.setUp();
-  await store.appendToStream("erased", added(1, 2));
+  await store.appendToStream("deleted", added(1, 2));
   await store.appendToStream("kept", added(3));
-  await call("DELETE", `streams/erased?basin=${options.basin}`);
-  await store.appendToStream("erased", added(4));
+  await call("DELETE", `streams/deleted?basin=${options.basin}`);
+  await store.appendToStream("deleted", added(4));
   assert.deepEqual(await consume(store), [3, 4]);
 });
 
@@ -184,6 +183,77 @@ test("expired and lost events stop a consumer", async (context) => {
     await assert.rejects(consume(getLeatEventStore({ ...options, url })), isExplained);
   }
 });
+
+test("a read and a consumer get the same events for the records of other writers", async () => {
+  const { options, store } = await setUp();
+  const placed = { headers: [["type", "placed"], ["command", "c1"], ["command", "c2"]], body: '{"cents":3200}' };
+  const records = [placed, { headers: [["", "fence"]] }, { body: '{"data":1}' }, { body: "text" }, { body: "[1]" }];
+  await call("POST", `streams/s/records?basin=${options.basin}`, { records });
+  await call("POST", `streams/s/events?basin=${options.basin}`, { events: [{ type: "paid", tags: ["a", "b"], id: "p1" }] });
+  const event = (type: string, data: object, version: bigint, more = {}) =>
+    ({ kind: "Event", type, data, metadata: { messageId: `s:${version - 1n}`, streamName: "s", streamPosition: version, ...more } });
+  const expected = [
+    event("placed", { cents: 3200 }, 1n, { command: "c1" }),
+    event("LeatRecord", { data: 1 }, 3n),
+    event("LeatRecord", { body: "text" }, 4n),
+    event("LeatRecord", { body: "[1]" }, 5n),
+    event("paid", {}, 6n, { tags: ["a", "b"], messageId: "p1" }),
+  ];
+  assert.deepEqual((await store.readStream("s")).events, expected);
+  const seen: unknown[] = [];
+  await consume(store, { eachMessage: (event: unknown) => void seen.push(event) });
+  const inFeed = ({ metadata, ...rest }: ReturnType<typeof event>) =>
+    ({ ...rest, metadata: { ...metadata, globalPosition: metadata.streamPosition, checkpoint: metadata.streamPosition } });
+  assert.deepEqual(seen, expected.map(inFeed));
+});
+
+test("an in-memory projection continues in its database, and is built again in a new one", async () => {
+  const { store } = await setUp(1, 2);
+  const projection = inMemorySingleStreamProjection<{ sum: number }, Added>({
+    collectionName: "sums",
+    canHandle: ["Added"],
+    evolve: (document: { sum: number } | null, { data }: Added) => ({ sum: (document?.sum ?? 0) + data.n }),
+  });
+  const project = async (database?: ReturnType<typeof getInMemoryDatabase>) => {
+    const consumer = store.consumer<Added>();
+    consumer.projector({ processorId: "sums", projection, connectionOptions: database && { database } });
+    await consumer.catchUp();
+    return (await database?.collection<{ sum: number }>("sums").findOne())?.sum;
+  };
+  await assert.rejects(project(), /give the projector connectionOptions/);
+  const database = getInMemoryDatabase();
+  assert.equal(await project(database), 3);
+  await store.appendToStream("a", added(4));
+  assert.deepEqual([await project(database), await project(getInMemoryDatabase())], [7, 7]);
+});
+
+test("setUp warns about a feed that forgets", async (context) => {
+  const { mock } = context.mock.method(process, "emitWarning", () => {});
+  const { options, store } = await setUp();
+  assert.equal(mock.callCount(), 0);
+  await call("PUT", `basins/${options.basin}/feed`, { retention_policy: { age: 600 } });
+  await store.setUp();
+  assert.match(String(mock.calls[0]?.arguments[0]), /deletes events after 600 seconds.*PUT \/v1\/basins/);
+});
+
+for (const bodies of [true, false]) {
+  test(`an erased event is an error, or is skipped on request, if the feed has bodies: ${bodies}`, async () => {
+    const options = freshOptions();
+    const [strict, skipping] = [getLeatEventStore(options), getLeatEventStore({ ...options, erased: "skip" })];
+    await call("POST", "basins", { basin: options.basin });
+    await call("PUT", `basins/${options.basin}/feed`, { bodies, retention_policy: { infinite: {} } });
+    await strict.setUp();
+    await strict.appendToStream("a", added(1, 2, 4, 8));
+    assert.deepEqual(await consume(strict, { processorId: "before" }), [1, 2, 4, 8]);
+    await call("POST", `streams/a/erase?basin=${options.basin}`, { positions: [1, 3] });
+    await assert.rejects(strict.readStream("a"), /Version 2 of "a" was erased.*erased: "skip"/);
+    await assert.rejects(consume(strict), ErasedEventError);
+    assert.deepEqual(await consume(skipping), [4]);
+    const sum = await skipping.aggregateStream("a", { initialState: () => 0, evolve: (sum: number, { data }: Added) => sum + data.n });
+    assert.deepEqual(sum, { state: 5, currentStreamVersion: 4n, streamExists: true });
+    await assert.rejects(strict.appendToStream("a", added(0), { expectedStreamVersion: 3n }), { current: "4" });
+  });
+}
 
 const { LEAT_BINARY = "", LEAT_TEST_FOLDER: cwd, LEAT_TEST_FOLDER_URL = "" } = process.env;
 

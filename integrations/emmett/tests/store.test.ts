@@ -91,6 +91,7 @@ test("streams get infinite retention, however the basin creates them", async () 
 test("wrong settings are named", async () => {
   assert.throws(() => getLeatEventStore({ ...options, url: "" }), /url must begin/);
   assert.throws(() => getLeatEventStore({ ...options, checkpointBasin: basin }), /must differ/);
+  assert.throws(() => getLeatEventStore({ ...options, erased: "yes" as never }), /erased must be/);
   await assert.rejects(store.readStream(".."), /cannot be the name/);
   for (const name of ["ü".repeat(257), "a\0b", "😀".slice(0, 1)]) {
     await assert.rejects(store.appendToStream(name, added(1), { expectedStreamVersion: 0n }), /up to 512 bytes/);
@@ -149,14 +150,12 @@ test("an outcome that cannot be read is unknown, and a refusal is not", async (c
   assert.deepEqual(await numbersOf(store, "unknown"), [1]);
 });
 
-test("expired events and foreign records are errors, not a wrong state", async () => {
+test("expired and lost events are errors, not a wrong state", async () => {
   await assert.rejects(async () => {
     while ((await store.aggregateStream("short", sum)).state === 1) await sleep(200);
   }, MissingEventsError);
   await store.appendToStream("short", added(2));
   await assert.rejects(store.readStream("short"), MissingEventsError);
-  await call("POST", `streams/foreign/records?basin=${basin}`, { records: [{ headers: [["", "fence"]] }, { body: "text" }] });
-  await assert.rejects(store.readStream("foreign"), /Record 1 of "foreign" is not an event/);
   await call("POST", `streams/repaired/records?basin=${basin}`, { records: [{ headers: [["leat-lost", "true"]] }] });
   await assert.rejects(store.readStream("repaired"), MissingEventsError);
 });
