@@ -19,3 +19,13 @@ fn emmett_works_with_a_server() {
 fn eventsourcing_works_with_a_server() {
     test("eventsourcing", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
 }
+
+#[test]
+fn the_typescript_client_works_with_a_server() {
+    test("typescript", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+}
+
+#[test]
+fn the_example_of_the_typescript_client_works_with_a_server() {
+    test("courses", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+}

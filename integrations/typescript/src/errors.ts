@@ -1,0 +1,43 @@
+// The errors of the client.
+
+import type { Appended } from "./types.js";
+
+type Details = { status?: number; position?: number; cause?: unknown };
+
+/** A request has failed, or a read is incomplete. If an append throws this, it has stored nothing. */
+export class LeatError extends Error {
+  override readonly name = "LeatError";
+  /** A code of Leat such as `condition_failed`, or `event_erased`, `event_lost`, `no_answer` or `gateway`. */
+  readonly code: string;
+  /** The HTTP status, if the error is an answer. */
+  readonly status: number | undefined;
+  /** The event that has caused the error, if there is one. */
+  readonly position: number | undefined;
+
+  constructor(code: string, message: string, { status, position, ...options }: Details = {}) {
+    super(message, options);
+    this.code = code;
+    this.status = status;
+    this.position = position;
+  }
+}
+
+/** The events of an append may or may not be stored, and may still be stored later. */
+export class UnknownOutcomeError extends Error {
+  override readonly name = "UnknownOutcomeError";
+  readonly #repeat: () => Promise<Appended>;
+
+  constructor(cause: unknown, repeat: () => Promise<Appended>) {
+    super(`The events may or may not be stored. ${cause instanceof Error ? cause.message : cause}`, { cause });
+    this.#repeat = repeat;
+  }
+
+  /** Sends the same append again. Its events are stored at most once. */
+  repeat(): Promise<Appended> {
+    return this.#repeat();
+  }
+}
+
+export function hasCode(error: unknown, code: string): boolean {
+  return error instanceof LeatError && error.code === code;
+}

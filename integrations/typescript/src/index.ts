@@ -1,0 +1,5 @@
+// A client for the events of Leat that needs only `fetch`.
+
+export { LeatError, UnknownOutcomeError } from "./errors.js";
+export { EventStream } from "./stream.js";
+export type * from "./types.js";

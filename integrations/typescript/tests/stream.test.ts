@@ -1,0 +1,195 @@
+// Reads, appends and commands, also with lost requests and responses.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { EventStream, UnknownOutcomeError } from "leat-events";
+import type { Batch, Options } from "leat-events";
+
+type Added = { type: "added"; data: number };
+/** Decides what becomes of a request. */
+type Fault = (forward: () => Promise<Response>, signal: AbortSignal) => Promise<Response>;
+
+const url = process.env.LEAT_URL ?? assert.fail("Run integrations/test.");
+const accessToken = process.env.LEAT_TOKEN;
+const TAG = "größe:1 +&%";
+const MINE = [{ tags: [TAG] }];
+
+const added = (...numbers: number[]) => numbers.map((data) => ({ type: "added" as const, tags: [TAG], data }));
+const range = (length: number) => Array.from({ length }, (_, n) => n);
+const numbers = ({ events }: Batch<Added>) => events.map(({ data }) => data);
+const lose = () => Promise.reject(new TypeError("fetch failed"));
+const loseResponse: Fault = (forward) => forward().then(lose);
+const refuse = (status: number, code: string) => async () => Response.json({ code, message: code }, { status });
+
+async function setUp() {
+  const options = { url, accessToken, basin: `test-${randomUUID().slice(0, 8)}`, stream: "a/ü ?" };
+  const open = (more: Partial<Options> = {}) => new EventStream<Added>({ ...options, ...more });
+  await open().setUp();
+  /** A client that takes a fault from the list for each request, while there is one. */
+  const faulty = (faults: Fault[], timeoutMs?: number) =>
+    open({ timeoutMs, fetch: (url, { signal, ...init }) => faults.shift()?.(() => fetch(url, init), signal!) ?? fetch(url, init) });
+  const call = async (method: string, route: string, body?: object) => {
+    const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json", "s2-basin": options.basin };
+    const response = await fetch(`${url}/v1/streams/${encodeURIComponent(options.stream)}${route}`, { method, headers, body: JSON.stringify(body) });
+    assert.ok(response.ok, await response.text());
+  };
+  return { stream: open(), open, faulty, call };
+}
+
+test("a read has the matches of all pages, and continues after a stored cursor", async () => {
+  const { stream } = await setUp();
+  await stream.append(added(...range(1_000)));
+  assert.deepEqual(await stream.append([...added(1_000), { type: "added", data: -1 }]), { first: 1_000, last: 1_001 });
+  const all = await stream.read(MINE);
+  assert.deepEqual([numbers(all), all.cursor.position], [range(1_001), 1_001]);
+  const caught = [];
+  for await (const batch of stream.catchUp(MINE)) caught.push(...numbers(batch));
+  assert.deepEqual(caught, range(1_001));
+  await stream.append(added(7));
+  assert.deepEqual(numbers(await stream.read([], { after: JSON.parse(JSON.stringify(all.cursor)) })), [7]);
+});
+
+test("a condition fails only for a match after its cursor, and an own id makes a later call a repeat", async () => {
+  const { stream } = await setUp();
+  await stream.append(added(1), { failIfEventsMatch: MINE });
+  const condition = { failIfEventsMatch: MINE, after: (await stream.read(MINE)).cursor };
+  for (let n = 0; n < 2; n++) {
+    assert.deepEqual(await stream.append([{ type: "added", data: 2, id: "own" }, { type: "added", data: 3 }]), { first: 1, last: 2 });
+  }
+  await stream.append(added(4), condition);
+  await assert.rejects(stream.append(added(5), condition), { code: "condition_failed", status: 412, position: 3 });
+});
+
+test("a follower gets old and new events once across a failure, and ends with its signal", async () => {
+  const { stream, faulty } = await setUp();
+  await stream.append(added(1));
+  const stop = new AbortController();
+  const appendMeanwhile: Fault = (forward) => Promise.all([forward(), stream.append(added(2))]).then(lose);
+  const abortMeanwhile: Fault = (_, signal) => Promise.all([once(signal, "abort"), stop.abort()]).then(lose);
+  const seen = [];
+  const follower = faulty([(forward) => forward(), appendMeanwhile, (forward) => forward(), abortMeanwhile]);
+  for await (const batch of follower.follow(MINE, { signal: stop.signal })) seen.push(numbers(batch));
+  assert.deepEqual(seen, [[1], [2]]);
+  await assert.rejects(stream.read([], { signal: stop.signal }), { name: "AbortError" });
+});
+
+const FAULTS: Record<string, Fault[]> = {
+  "its request is lost, and then a response": [lose, loseResponse],
+  "it is stored, and a gateway answers 502": [(forward) => forward().then(() => new Response("<html>", { status: 502 }))],
+  "its response is cut off": [(forward) => forward().then(() => new Response('{"first"'))],
+  "a proxy sends it twice": [(forward) => forward().then(forward)],
+  "Leat is busy": [refuse(429, "rate_limited")],
+};
+for (const [what, faults] of Object.entries(FAULTS)) {
+  test(`an append succeeds once if ${what}`, async () => {
+    const { stream, faulty } = await setUp();
+    assert.deepEqual(await faulty([...faults]).append(added(1, 2), { failIfEventsMatch: MINE }), { first: 0, last: 1 });
+    assert.deepEqual(await faulty([...faults]).append(added(3)), { first: 2, last: 2 });
+    assert.deepEqual(numbers(await stream.read()), [1, 2, 3]);
+  });
+}
+
+test("a request on a silent connection is given up and sent again", async () => {
+  const { faulty } = await setUp();
+  assert.deepEqual(await faulty([(_, signal) => once(signal, "abort").then(lose)], 10).append(added(1)), { first: 0, last: 0 });
+});
+
+test("an outcome is unknown until a repeat settles it, and a refusal or conflict is not", async () => {
+  const { stream, faulty, open } = await setUp();
+  const denied = refuse(403, "permission_denied");
+  await assert.rejects(faulty([refuse(429, "rate_limited"), denied]).append(added(0)), { name: "LeatError", status: 403 });
+  await assert.rejects(open({ fetch: lose, timeoutMs: 1 }).append(added(0)), UnknownOutcomeError);
+  const error = await faulty([loseResponse, denied, denied]).append(added(1)).catch((error: unknown) => error);
+  assert.ok(error instanceof UnknownOutcomeError);
+  await assert.rejects(error.repeat(), UnknownOutcomeError);
+  assert.deepEqual(await error.repeat(), { first: 0, last: 0 });
+  await assert.rejects(faulty([lose]).append(added(1), { failIfEventsMatch: MINE }), { code: "condition_failed" });
+  assert.deepEqual(numbers(await stream.read()), [1]);
+});
+
+test("simultaneous decisions see each other, and one that refuses stores nothing", async () => {
+  const { stream } = await setUp();
+  await stream.append(added(0));
+  await Promise.all(range(5).map(() => stream.decide(MINE, (events) => added(events.splice(0).length))));
+  assert.equal(await stream.decide(MINE, () => []), undefined);
+  await assert.rejects(stream.decide(MINE, () => assert.fail("refused")), /refused/);
+  assert.deepEqual(numbers(await stream.read()), range(6));
+});
+
+test("a decision that is always overtaken ends with the time limit", async () => {
+  const { stream, faulty } = await setUp();
+  await assert.rejects(faulty([], 1).decide(MINE, () => stream.append(added(1)).then(() => added(2))), { code: "condition_failed" });
+});
+
+test("a command with an id appends once, also if its events do not match its query", async () => {
+  const { stream } = await setUp();
+  const command = () => stream.decide([{ tags: ["other"] }], () => added(1, 2), { commandId: "c1" });
+  assert.deepEqual([...(await Promise.all([command(), command()])), await command()], Array(3).fill({ first: 0, last: 1 }));
+  await stream.decide([], (events) => added(events.length), { commandId: "c2" });
+  assert.deepEqual(numbers(await stream.read()), [1, 2, 2]);
+});
+
+test("an erased event is an error, or is skipped on request, and its command stays done", async () => {
+  const { stream, open, call } = await setUp();
+  const command = () => stream.decide(MINE, () => [{ type: "added", tags: [TAG, "person:7"], data: 2 }], { commandId: "c1" });
+  await stream.append(added(1));
+  await command();
+  await call("POST", "/erase", { query: [{ tags: ["person:7"] }] });
+  for (const read of [() => stream.read(), () => stream.follow().next(), () => stream.decide(MINE, () => [])]) {
+    await assert.rejects(read, { code: "event_erased", position: 1, message: /erased: "skip"/ });
+  }
+  assert.deepEqual(await command(), { first: 1, last: 1 });
+  await open({ erased: "skip" }).decide(MINE, (events) => added(10 + events.length));
+  assert.deepEqual(numbers(await open({ erased: "skip" }).read()), [1, 11]);
+});
+
+test("a lost event and a cursor of another history are errors", async () => {
+  const { stream, open, call } = await setUp();
+  await stream.append(added(1));
+  const { cursor } = await stream.read();
+  await call("POST", "/records", { records: [{ headers: [["leat-lost", "true"]] }] });
+  await assert.rejects(open({ erased: "skip" }).read(MINE), { code: "event_lost", position: 1 });
+  assert.deepEqual(await open({ lost: "skip" }).decide(MINE, () => added(2)), { first: 2, last: 2 });
+  await assert.rejects(stream.follow([], { after: { ...cursor, position: 50 } }).next(), { code: "beyond_end" });
+  await call("DELETE", "");
+  await stream.setUp();
+  await stream.append(added(1, 2));
+  await assert.rejects(stream.read([], { after: cursor }), { code: "other_history" });
+  await assert.rejects(stream.append(added(3), { failIfEventsMatch: [], after: cursor }), { code: "other_history" });
+});
+
+test("setUp warns about a stream that forgets, and a read notices what has expired", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const { stream, call } = await setUp();
+  assert.equal(mock.callCount(), 0);
+  await call("PATCH", "", { retention_policy: { age: 1 } });
+  await stream.setUp();
+  assert.match(mock.calls[0]?.arguments[0], /after 1 seconds/);
+  await stream.append(added(1));
+  const readWhileKept = async () => {
+    while ((await stream.read()).events.length > 0) await sleep(200);
+  };
+  await assert.rejects(readWhileKept, { code: "events_gone", message: /"position":0,/ });
+});
+
+test("wrong arguments are named, and store nothing", async () => {
+  const { stream, open } = await setUp();
+  for (const [name, value] of Object.entries({ url: `${url}/v1`, stream: "..", basin: undefined, timeoutMs: 0, erased: true })) {
+    assert.throws(() => open({ [name]: value }), new RegExp(name));
+  }
+  await assert.rejects(open({ accessToken: "wrong" }).append(added(1)), { status: 401 });
+  await assert.rejects(open({ stream: "typo" }).read(), { code: "stream_not_found" });
+  await assert.rejects(stream.append([{ type: "added", data: 1, metadata: { large: "x".repeat(9 << 20) } }]), /1 MiB/);
+  await assert.rejects(stream.decide(MINE, () => added(1), { commandId: "" }), /commandId/);
+  // @ts-expect-error A position is no cursor.
+  await assert.rejects(stream.read([], { after: 5 }), /cursor of a read/);
+  // @ts-expect-error A condition needs its query.
+  await assert.rejects(stream.append(added(1), { query: MINE }), /failIfEventsMatch/);
+  // @ts-expect-error A decision returns a list.
+  await assert.rejects(stream.decide(MINE, () => added(1)[0]), /must be an array/);
+  // @ts-expect-error The stream has no such type.
+  assert.deepEqual(numbers(await stream.read([{ types: ["added", "removed"] }])), []);
+});
