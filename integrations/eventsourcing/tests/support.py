@@ -29,7 +29,7 @@ def events(*versions, of="a"):
 def call(method, path, body=None, url=URL):
     headers = {"authorization": f"Bearer {os.environ['LEAT_TOKEN']}", "content-type": "application/json"}
     with urlopen(Request(f"{url}/v1/{path}", body and json.dumps(body).encode(), headers, method=method)) as response:
-        return json.loads(response.read() or "null")
+        return json.loads(response.read().strip() or "null")
 
 
 class LeatCase(TestCase):

@@ -125,6 +125,14 @@ class Events(LeatCase):
         snapshots.insert_events(events(2))
         self.assertEqual(snapshots.select_events("a"), events(2))
 
+    def test_snapshots_of_another_history_are_left_out(self):
+        self.new_factory().aggregate_recorder("snapshots").insert_events(events(9))
+        self.assertEqual(self.new_factory().aggregate_recorder("snapshots").select_events("a"), events(9))
+        call("DELETE", f"streams/Test?basin={self.basin}")
+        snapshots = self.new_factory().aggregate_recorder("snapshots")
+        snapshots.insert_events(events(2))
+        self.assertEqual(snapshots.select_events("a"), events(2))
+
     def test_a_token_for_streams_is_enough_after_the_first_start(self):
         scope = {"basins": {"exact": self.basin}, "streams": {"exact": "Test"}, "ops": ["read", "append"]}
         token = call("POST", "access-tokens", {"id": self.basin, "scope": scope})["access_token"]

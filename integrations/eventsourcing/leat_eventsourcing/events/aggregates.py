@@ -17,7 +17,7 @@ from eventsourcing.persistence import (
 )
 
 from .conditions import Condition, append
-from .event import Event, any_tag
+from .event import Event, Query, any_tag
 from .readers import Reader, newest
 from .stream import EventStream, Selection
 
@@ -33,8 +33,8 @@ def version_tag(originator_id: UUID | str, version: int) -> str:
     return f"version:{originator_id}:{version}"
 
 
-def encode(event: StoredEvent) -> Event:
-    tags = [aggregate_tag(event.originator_id), version_tag(event.originator_id, event.originator_version), NOTIFICATION]
+def encode(event: StoredEvent, *other_tags: str) -> Event:
+    tags = [aggregate_tag(event.originator_id), version_tag(event.originator_id, event.originator_version), NOTIFICATION, *other_tags]
     return Event(event.topic, tags, bytes(event.state), {"id-type": "uuid" if isinstance(event.originator_id, UUID) else "text"})
 
 
@@ -83,7 +83,7 @@ class LeatAggregateRecorder(AggregateRecorder):
             return (gt is None or version_of(event) > gt) and (lte is None or version_of(event) <= lte)
 
         after, until = self._find(originator_id, gt) or 0, self._find(originator_id, lte)
-        reader = Reader(self._stream, Selection(any_tag(aggregate_tag(originator_id)), after, until, desc, limit))
+        reader = Reader(self._stream, Selection(self._with_tag(aggregate_tag(originator_id)), after, until, desc, limit))
         return [
             self._stream.erasure.stand_in(originator_id, version_of(event)) if event.is_erased else decode(event)
             for event in islice(filter(is_selected, reader), limit)
@@ -91,8 +91,11 @@ class LeatAggregateRecorder(AggregateRecorder):
 
     def _find(self, originator_id: UUID | str, version: int | None) -> int | None:
         """The number of the event with this version, if there is one."""
-        found = None if version is None else newest(self._stream, version_tag(originator_id, version))
+        found = None if version is None else newest(self._stream, self._with_tag(version_tag(originator_id, version)))
         return found.number if found else None
+
+    def _with_tag(self, tag: str) -> Query:
+        return any_tag(tag)
 
 
 class LeatSnapshotRecorder(LeatAggregateRecorder):
@@ -101,14 +104,27 @@ class LeatSnapshotRecorder(LeatAggregateRecorder):
     A snapshot that comes too late for that is dropped. An error would make `save` fail after it has stored the events.
     """
 
+    def __init__(self, stream: EventStream, events: EventStream) -> None:
+        super().__init__(stream)
+        self._events = events
+
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> None:
         for snapshot in stored_events:
-            query = any_tag(aggregate_tag(snapshot.originator_id))
+            query = self._with_tag(aggregate_tag(snapshot.originator_id))
             # Each lost race raises the stored version, so this ends.
             while True:
                 reader = Reader(self._stream, Selection(query, backwards=True, expected=1))
                 if (last := next(reader, None)) and version_of(last) >= snapshot.originator_version:
                     break
                 with suppress(IntegrityError):
-                    append(self._stream, [encode(snapshot)], Condition(query, reader.head))
+                    append(self._stream, [encode(snapshot, self._history_tag())], Condition(query, reader.head))
                     break
+
+    def _with_tag(self, tag: str) -> Query:
+        return [{"tags": [tag, self._history_tag()]}]
+
+    def _history_tag(self) -> str:
+        """A snapshot counts only for the events that it was taken from. After a restore, it could be ahead of them."""
+        if self._events.history is None:
+            newest(self._events, [])
+        return f"history:{self._events.history}"

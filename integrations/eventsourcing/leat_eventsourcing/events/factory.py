@@ -1,5 +1,6 @@
 """Builds the recorders that keep one stream for each application."""
 
+from functools import cached_property
 from typing import TypeVar
 
 from eventsourcing.dcb.persistence import DCBInfrastructureFactory
@@ -20,19 +21,23 @@ T = TypeVar("T")
 
 class Factory(settings.BaseFactory, DCBInfrastructureFactory[TrackingRecorder]):
     def aggregate_recorder(self, purpose: str = "events") -> LeatAggregateRecorder:
-        return (LeatAggregateRecorder if purpose == "events" else LeatSnapshotRecorder)(self._open(purpose))
+        return LeatAggregateRecorder(self._events) if purpose == "events" else LeatSnapshotRecorder(self._open(purpose), self._events)
 
     def application_recorder(self) -> LeatApplicationRecorder:
-        return self._choose(LeatApplicationRecorder, self.APPLICATION_RECORDER_TOPIC)(self._open("events"))
+        return self._choose(LeatApplicationRecorder, self.APPLICATION_RECORDER_TOPIC)(self._events)
 
     def process_recorder(self) -> LeatProcessRecorder:
-        return self._choose(LeatProcessRecorder, self.PROCESS_RECORDER_TOPIC)(self._open("events"))
+        return self._choose(LeatProcessRecorder, self.PROCESS_RECORDER_TOPIC)(self._events)
 
     def tracking_recorder(self, tracking_recorder_class: type[TrackingRecorder] | None = None) -> LeatTrackingRecorder:
-        return self._choose(LeatTrackingRecorder, self.TRACKING_RECORDER_TOPIC, tracking_recorder_class)(self._open("events"))
+        return self._choose(LeatTrackingRecorder, self.TRACKING_RECORDER_TOPIC, tracking_recorder_class)(self._events)
 
     def dcb_recorder(self) -> LeatDCBRecorder:
-        return LeatDCBRecorder(self._open("events"))
+        return LeatDCBRecorder(self._events)
+
+    @cached_property
+    def _events(self) -> EventStream:
+        return self._open("events")
 
     def _choose(self, base: type[T], key: str, given: type | None = None) -> type[T]:
         topic = self.env.get(key)

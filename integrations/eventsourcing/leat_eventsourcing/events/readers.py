@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from eventsourcing.persistence import DataError, PersistenceError
 
-from .event import Event, any_tag
+from .event import Event, Query
 from .stream import EventStream, Selection, number_of
 
 
@@ -88,5 +88,5 @@ class Follower(ContentReader):
         raise StopIteration
 
 
-def newest(stream: EventStream, tag: str) -> Event | None:
-    return next(Reader(stream, Selection(any_tag(tag), backwards=True, expected=1)), None)
+def newest(stream: EventStream, query: Query) -> Event | None:
+    return next(Reader(stream, Selection(query, backwards=True, expected=1)), None)

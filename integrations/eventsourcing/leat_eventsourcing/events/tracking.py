@@ -17,7 +17,7 @@ from eventsourcing.persistence import (
 
 from .aggregates import encode, versions_are_new
 from .conditions import append
-from .event import Event
+from .event import Event, any_tag
 from .notifications import LeatApplicationRecorder
 from .readers import newest
 from .stream import EventStream
@@ -31,7 +31,7 @@ class LeatTrackingRecorder(TrackingRecorder):
         self._insert_tracked([], tracking)
 
     def max_tracking_id(self, application_name: str) -> int | None:
-        last = newest(self._stream, f"upstream:{application_name}")
+        last = newest(self._stream, any_tag(f"upstream:{application_name}"))
         return last.numbered_tag("tracked")[1] if last else None
 
     def _insert_tracked(self, stored_events: Sequence[StoredEvent], tracking: Tracking) -> list[int]:
