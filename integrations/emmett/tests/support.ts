@@ -28,7 +28,7 @@ export async function call(method: string, path: string, body?: unknown, server 
   const response = await fetch(`${server}/v1/${path}`, { method, headers, body: JSON.stringify(body) });
   const text = await response.text();
   assert.ok(response.ok, `${method} ${path}: ${response.status} ${text}`);
-  return JSON.parse(text || "null");
+  return JSON.parse(text.trim() || "null");
 }
 
 /** Decides what becomes of a request. Without a response, the connection is closed. */
