@@ -17,7 +17,7 @@ tidy:
 
 # Run a range of seeds of the simulation, or replay one seed with its trace
 simulate seeds='0..2000':
-    LEAT_SEEDS={{seeds}} cargo test --test engine simulation::every_seed -- --nocapture
+    LEAT_SEEDS={{seeds}} cargo test --test engine -- --nocapture simulation::every_seed simulation::subscriptions
 
 # Report how many seeds the simulation needs to catch each deliberate break, or the named ones
 breaks *names:
@@ -123,6 +123,11 @@ bench-feed *args:
 bench-subscriptions *args:
     cargo build --release
     benches/peer/subscriptions.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+
+# Measure the price of subscriptions on functions, with S3, Lambda and SQS simulated; needs Python
+bench-functions *args:
+    cargo build --release
+    benches/peer/functions.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Compare the sessions of Leat and `s2 lite`, using `s2 bench`; needs `just cli-tour` once
 bench-sessions:

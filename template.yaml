@@ -49,6 +49,12 @@ Parameters:
     Default: disabled
     Description: Whether to add the queue and the function that deliver subscriptions
     AllowedValues: [enabled, disabled]
+  SubscriptionQueues:
+    Type: String
+    Default: ''
+    Description: ARNs of the SQS queues to which subscriptions may send events, separated by commas. Needs Subscriptions
+    AllowedPattern: '(arn:[a-z-]+:sqs:[a-z0-9-]+:[0-9]{12}:[A-Za-z0-9_.-]+(,arn:[a-z-]+:sqs:[a-z0-9-]+:[0-9]{12}:[A-Za-z0-9_.-]+)*)?'
+    ConstraintDescription: must be ARNs of queues, separated by commas without spaces
   DeliveryConcurrency:
     Type: Number
     Default: 5
@@ -164,6 +170,7 @@ Conditions:
   LacksBackupBucket: !Equals [!Ref ExistingBackupBucket, '']
   CreateBackupBucket: !And [!Condition HasBackup, !Condition LacksBackupBucket]
   HasSubscriptions: !Equals [!Ref Subscriptions, enabled]
+  HasSubscriptionQueues: !And [!Condition HasSubscriptions, !Not [!Equals [!Ref SubscriptionQueues, '']]]
   HasReservedConcurrency: !Not [!Equals [!Ref ReservedConcurrency, -1]]
   HasAlarmEmail: !Not [!Equals [!Ref AlarmEmail, '']]
 
@@ -186,6 +193,7 @@ Globals:
             - Name: !If [CreateExpressBucket, !Ref ExpressBucket, !Ref ExistingExpressBucket]
           - !Ref AWS::NoValue
         LEAT_DELIVERY_QUEUE: !If [HasSubscriptions, !Ref DeliveryQueue, !Ref AWS::NoValue]
+        LEAT_SUBSCRIPTION_QUEUES: !If [HasSubscriptionQueues, !Ref SubscriptionQueues, !Ref AWS::NoValue]
         LEAT_LOG_FORMAT: json
 
 Resources:
@@ -778,7 +786,7 @@ Resources:
       AlarmActions: [!Ref AlarmTopic]
       OKActions: [!Ref AlarmTopic]
 
-  # A message only names a basin or bucket that may have work. If it is lost, the next sweep sends another one.
+  # A message only names a feed or stream that may have work. If it is lost, the next sweep sends another one.
   DeliveryQueue:
     Type: AWS::SQS::Queue
     Condition: HasSubscriptions
@@ -860,6 +868,12 @@ Resources:
               - Effect: Allow
                 Action: [sqs:ReceiveMessage, sqs:DeleteMessage, sqs:GetQueueAttributes]
                 Resource: !GetAtt DeliveryQueue.Arn
+              - !If
+                - HasSubscriptionQueues
+                - Effect: Allow
+                  Action: sqs:SendMessage
+                  Resource: !Split [',', !Ref SubscriptionQueues]
+                - !Ref AWS::NoValue
 
   # The sweeper measures the lag, so the alarm also works if Delivery does not run.
   SubscriptionLag:

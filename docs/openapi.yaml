@@ -782,7 +782,7 @@ paths:
       - $ref: '#/components/parameters/SubscriptionName'
     put:
       operationId: createBasinSubscription
-      summary: Send the events of the feed to a URL
+      summary: Send the events of the feed or of one stream to a URL or a queue
       tags: [Subscriptions]
       requestBody:
         required: true
@@ -821,7 +821,7 @@ paths:
         default: { $ref: '#/components/responses/Error' }
     patch:
       operationId: changeBasinSubscription
-      summary: Pause, resume or move a subscription
+      summary: Change a subscription, or skip, park or resend events
       tags: [Subscriptions]
       requestBody:
         required: true
@@ -848,6 +848,48 @@ paths:
           description: It does not exist any more
         '400': { $ref: '#/components/responses/Malformed' }
         '409': { $ref: '#/components/responses/Conflict' }
+        default: { $ref: '#/components/responses/Error' }
+
+  /v1/basins/{basin}/subscriptions/{name}/parked:
+    parameters:
+      - $ref: '#/components/parameters/BasinInPath'
+      - $ref: '#/components/parameters/SubscriptionName'
+    get:
+      operationId: listParkedEvents
+      summary: List the parked events of a subscription
+      tags: [Subscriptions]
+      parameters:
+        - { name: start_after, in: query, description: Position after which the page begins, schema: { type: integer, minimum: 0 } }
+        - $ref: '#/components/parameters/Limit'
+      responses:
+        '200':
+          description: At most 100 events and 1 MiB of records, by position
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/ParkedEvents' }
+        '400': { $ref: '#/components/responses/Malformed' }
+        '404': { $ref: '#/components/responses/NotFound' }
+        '409': { $ref: '#/components/responses/Conflict' }
+        default: { $ref: '#/components/responses/Error' }
+
+  /v1/subscriptions/failing:
+    get:
+      operationId: listFailingSubscriptions
+      summary: Name the subscriptions that are damaged, or whose last attempt has failed
+      tags: [Subscriptions]
+      responses:
+        '200':
+          description: Those that the token may show, without paused ones
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [subscriptions, is_complete]
+                properties:
+                  subscriptions:
+                    type: array
+                    items: { type: object, required: [name], properties: { basin: { type: string }, bucket: { type: string }, name: { type: string } } }
+                  is_complete: { type: boolean, description: 'False if only the first 1,000 subscriptions were checked' }
         default: { $ref: '#/components/responses/Error' }
 
   /v1/buckets/{bucket}/subscriptions:
@@ -2778,13 +2820,21 @@ components:
           $ref: '#/components/schemas/OptionalPosition'
     NewSubscription:
       type: object
-      required: [url]
+      description: It needs either `url` or `queue`
       properties:
         url: { type: string }
+        queue: { type: string, description: 'Name, URL or ARN of an allowed queue of Amazon SQS, instead of `url`' }
+        batch_bytes: { type: [integer, 'null'], minimum: 4096, maximum: 8388608, description: Largest body. A larger event is sent as a reference }
+        park_after: { type: [integer, 'null'], minimum: 1, maximum: 10000, description: Failed attempts with a single event after which it is parked }
+        pause_on_gone: { type: boolean, description: Whether the answer 410 pauses the subscription }
+        headers: { type: [object, 'null'], additionalProperties: { type: string }, description: Headers of each call. Their values are never shown }
+        secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
+        group_by_tag: { type: string, description: Begin of the tag that is the group of a message in a FIFO queue }
+        stream: { type: string, description: Stream to follow instead of the feed }
         prefix: { type: string, description: Begin of the names of the streams }
         types: { type: array, items: { type: string }, description: Types of events; all by default }
         query: { $ref: '#/components/schemas/SubscriptionQuery' }
-        position: { type: integer, minimum: 0, description: First position; the end of the feed by default }
+        position: { type: integer, minimum: 0, description: First position; the end of the feed or stream by default }
         batch_events: { type: integer, minimum: 1, maximum: 1000, default: 1000 }
         timeout_ms: { type: integer, minimum: 1000, maximum: 30000, default: 30000 }
     SubscriptionQuery:
@@ -2816,6 +2866,38 @@ components:
         timeout_ms: { type: integer, minimum: 1000, maximum: 30000 }
         position: { $ref: '#/components/schemas/Number' }
         url: { type: string }
+        queue: { type: string, description: 'Name, URL or ARN of an allowed queue of Amazon SQS, instead of `url`' }
+        batch_bytes: { type: [integer, 'null'], minimum: 4096, maximum: 8388608, description: Largest body. A larger event is sent as a reference }
+        park_after: { type: [integer, 'null'], minimum: 1, maximum: 10000, description: Failed attempts with a single event after which it is parked }
+        pause_on_gone: { type: boolean, description: Whether the answer 410 pauses the subscription }
+        headers: { type: [object, 'null'], additionalProperties: { type: string }, description: Headers of each call. Their values are never shown }
+        secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
+        skip: { type: integer, minimum: 0, description: Drops the next event if it has this position }
+        park: { type: integer, minimum: 0, description: Parks the next event if it has this position }
+        resend: { $ref: '#/components/schemas/ChosenEvents' }
+        discard: { $ref: '#/components/schemas/ChosenEvents' }
+
+    ChosenEvents:
+      description: All parked events, or those with these positions
+      oneOf:
+        - { type: string, enum: [all] }
+        - { type: array, items: { type: integer, minimum: 0 } }
+
+    ParkedEvents:
+      type: object
+      required: [parked, has_more]
+      properties:
+        parked:
+          type: array
+          items:
+            type: object
+            required: [event, parked_at, reason, resending]
+            properties:
+              event: { type: object, description: The event as a receiver gets it. Its type is `expired` if the copy is gone }
+              parked_at: { type: string, format: date-time }
+              reason: { type: [string, 'null'] }
+              resending: { type: boolean, description: Whether it waits to be sent again }
+        has_more: { $ref: '#/components/schemas/HasMore' }
     SubscriptionPaths:
       type: object
       required: [streams]
@@ -2835,13 +2917,32 @@ components:
         type: { type: string, enum: [events, webhook, pull-wake] }
         created_at: { type: string, format: date-time }
         status: { type: string, enum: [active, paused, failed] }
-        position: { type: integer, description: Next position in the feed }
-        tail: { type: integer, description: End of the feed }
+        position: { type: integer, description: Next position in the feed or stream }
+        tail: { type: integer, description: End of the feed or stream }
         lag_ms: { type: integer, description: Age of the oldest event that waits }
         failures: { type: integer, description: Failed attempts since the last success }
         next_attempt_at: { type: [string, 'null'] }
         last_error: { type: [object, 'null'], properties: { at: { type: string }, message: { type: string } } }
         expired_events: { type: integer, description: Events that expired before the subscription reached them }
+        failed_batch:
+          type: [object, 'null']
+          description: The batch of the last attempt, if that has failed
+          properties:
+            first: { type: integer, description: Position of its first event }
+            last: { type: integer, description: Position of its last event }
+            events: { type: integer }
+            status: { type: [integer, 'null'], description: Status of the answer }
+            answer: { type: string, description: First 256 bytes of the answer }
+        failing_position: { type: [integer, 'null'], description: The event that the receiver has refused on its own }
+        parked_events: { type: integer }
+        stream: { type: [string, 'null'] }
+        queue: { type: [string, 'null'] }
+        group_by_tag: { type: [string, 'null'] }
+        batch_bytes: { type: [integer, 'null'] }
+        park_after: { type: [integer, 'null'] }
+        pause_on_gone: { type: boolean }
+        header_names: { type: array, items: { type: string } }
+        signature: { type: [string, 'null'], enum: [ed25519, standard-webhooks, null] }
         url: { type: [string, 'null'] }
         prefix: { type: string }
         types: { type: array, items: { type: string } }

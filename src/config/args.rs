@@ -141,6 +141,10 @@ pub(crate) struct ServiceArgs {
     #[arg(long, env = "LEAT_WEBHOOK_HOSTS", value_name = "HOSTS", help_heading = "Access")]
     pub(crate) webhook_hosts: Option<String>,
 
+    /// URLs or ARNs of queues in Amazon SQS, separated by commas, to which subscriptions may send
+    #[arg(long, env = "LEAT_SUBSCRIPTION_QUEUES", value_name = "QUEUES", help_heading = "Access")]
+    pub(crate) subscription_queues: Option<String>,
+
     /// Storage class of new streams that do not set one: standard or express
     #[arg(long, env = "LEAT_DEFAULT_STORAGE_CLASS", value_name = "CLASS", help_heading = "Store")]
     #[arg(default_value = "standard")]

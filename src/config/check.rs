@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::{ops::RangeInclusive, time::Duration};
 
-use crate::api::{Allowed, Receivers, RootToken};
+use crate::api::{Allowed, RootToken};
 use crate::config::args::{CommonArgs, ServiceArgs};
 use crate::config::root_token::AuthConfig;
+use crate::config::subscriptions::parse_receivers;
 use crate::config::{ExpressStore, LogConfig, Lookup, Responses, ServiceConfig, Stores, TlsFiles};
 use crate::engine::JournalOptions;
 use crate::runtime::memory;
@@ -112,9 +113,12 @@ impl<'a> Checker<'a> {
     /// Settings of the roles that answer requests. `default_auth` applies if neither a mode nor a token is set.
     pub(crate) fn service(&mut self, args: ServiceArgs, default_auth: Option<AuthConfig>) -> ServiceConfig {
         let token = self.token(args.root_token_file, args.root_token_secret);
-        match Receivers::parse_hosts(&args.webhook_hosts.unwrap_or_default()) {
-            Ok(hosts) => self.webhook_hosts = hosts,
-            Err(why) => self.problem(format!("--webhook-hosts (LEAT_WEBHOOK_HOSTS) {why}")),
+        match parse_receivers(
+            &args.webhook_hosts.unwrap_or_default(),
+            &args.subscription_queues.unwrap_or_default(),
+        ) {
+            Ok(receivers) => self.webhook_hosts = receivers,
+            Err(why) => self.problem(why),
         }
         ServiceConfig {
             location: self.location(args.location),

@@ -96,6 +96,8 @@ pub(crate) struct Shared {
     indexer: Arc<Indexer>,
     /// The container of each commit that adds a change to a feed.
     feed_changes: broadcast::Sender<Incarnation>,
+    /// The container and stream of each append that a subscription waits for.
+    followed_appends: broadcast::Sender<(Incarnation, StreamHash)>,
     /// Uploads, pollers, and writers that outlived their callers.
     tasks: TaskTracker,
 }
@@ -177,6 +179,7 @@ impl Engine {
             indexer: Arc::default(),
             scheduler: Arc::new(Scheduler::new(tasks.clone())),
             feed_changes: broadcast::Sender::new(FEED_CHANGES_MAX),
+            followed_appends: broadcast::Sender::new(FEED_CHANGES_MAX),
             tasks,
         });
         Self { store, shared, containers: Arc::default(), streams }
@@ -305,6 +308,11 @@ impl Engine {
     /// Receives the incarnation of the basin or bucket whenever this process commits a change for a feed.
     pub(crate) fn feed_changes(&self) -> broadcast::Receiver<Incarnation> {
         self.shared.feed_changes.subscribe()
+    }
+
+    /// Receives the basin and the stream whenever this process appends to a stream that a subscription follows.
+    pub(crate) fn followed_appends(&self) -> broadcast::Receiver<(Incarnation, StreamHash)> {
+        self.shared.followed_appends.subscribe()
     }
 
     /// The current version of a stream, which does not stay in memory.

@@ -1,10 +1,10 @@
 //! The Lambda function that delivers subscriptions, and its queue.
 //!
-//! A message only says that a basin or bucket may have work. It comes from S3 when a feed marker is written, from a request that
-//! has changed a subscription, from a sweep, or from this function while a marker, lease or retry remains. Messages may be
-//! repeated, and the next sweep makes up for a lost one.
+//! A message only says that a feed or stream may have work. It comes from S3 when a feed marker is written, from a request that
+//! has changed a subscription or appended to a followed stream, from a sweep, or from this function while a marker, lease or retry
+//! remains. Messages may be repeated, and the next sweep makes up for a lost one.
 
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::lambda::delivery_message::{Batch, Message, Polls, Reminders};
 use crate::lambda::{EmbeddedMetrics, Error, runtime::diagnostic, scheduled::deadline};
 use crate::service::Service;
-use crate::service::subscriptions::{DeliveryQueue, Remaining};
+use crate::service::subscriptions::{DeliveryQueue, Remaining, Topic, deliver_topic};
 use crate::storage::format::subscription::{ENTRIES, Entry};
 use crate::store::{Source, list_all, send_message};
 use crate::types::time::{Clock, Deadline};
@@ -31,26 +31,59 @@ const LOADS_AT_ONCE: usize = 32;
 /// Longest delay of a message in SQS.
 const DELAY_SECS_MAX: u16 = 900;
 
+/// Time within which changes share one delivery.
+const SHARED_MS: u64 = 1_000;
+/// Time by which a reminder may be late. Delays are whole seconds, and are rounded up.
+const LATE_MS_MAX: u64 = 1_999;
+/// Time until the first poll after a marker, which that poll can then remove.
+const FIRST_POLL: Duration = Duration::from_secs(2);
+
+/// The messages by which this process has announced its appends.
+static ANNOUNCED: LazyLock<Mutex<Reminders>> = LazyLock::new(Mutex::default);
+
 /// URL of the queue in Amazon SQS, if there is one.
 #[derive(Debug)]
 pub(crate) struct Queue(pub(crate) Option<String>);
 
 #[async_trait]
 impl DeliveryQueue for Queue {
-    async fn request(&self, container: &ContainerName) {
+    async fn request(&self, topic: &Topic) {
+        self.send(topic, 0).await;
+    }
+
+    /// A lone append is announced at once. The next one gets a delayed message, which also stands for all until it is due.
+    async fn request_after_append(&self, topic: &Topic) {
+        let now_ms = Clock::system().local_ms();
+        let recent_ms = now_ms.saturating_sub(SHARED_MS);
+        if ANNOUNCED.lock().covers(topic, now_ms, now_ms + SHARED_MS) {
+            return;
+        }
+        let delay_secs = u16::from(ANNOUNCED.lock().covers(topic, recent_ms, now_ms));
+        if self.send(topic, delay_secs).await.is_some() {
+            ANNOUNCED.lock().add(topic, recent_ms, now_ms + u64::from(delay_secs) * SHARED_MS);
+        }
+    }
+}
+
+impl Queue {
+    /// Sends a request. `None` after a failure, which it logs.
+    async fn send(&self, topic: &Topic, delay_secs: u16) -> Option<()> {
+        let container = &topic.container;
         let Some(queue) = &self.0 else {
             tracing::warn!(
                 %container,
                 "no function delivers subscriptions: deploy with Subscriptions=enabled, which sets LEAT_DELIVERY_QUEUE, or run a server"
             );
-            return;
+            return None;
         };
-        let send = send_message(queue, Message::encode(container, 0), 0);
+        let send = send_message(queue, Message::encode(topic, 0), delay_secs);
         let sent = tokio::time::timeout(REQUEST_TIMEOUT, send).await;
         if let Err(error) = sent.unwrap_or_else(|_| Err("SQS does not answer".into())) {
             let error = describe(&*error);
             tracing::error!(error, %container, "sending to LEAT_DELIVERY_QUEUE failed; the next sweep tries again");
+            return None;
         }
+        Some(())
     }
 }
 
@@ -83,14 +116,19 @@ impl Delivery {
     async fn handle(&self, event: LambdaEvent<Batch>) -> Result<(), Diagnostic> {
         let end = deadline(event.context.deadline);
         let turn = Deadline::after(TURN.min(end.remaining() / 2));
-        let (mut containers, mut outcomes) = (Vec::new(), Vec::new());
+        let (mut topics, mut outcomes) = (Vec::new(), Vec::new());
         for message in event.payload.messages() {
-            match self.container(message).await {
-                Ok(Some(container)) if !containers.contains(&container) => containers.push(container),
+            let poll_min = if matches!(message, Message::Marker(_)) { FIRST_POLL } else { Duration::ZERO };
+            match self.topic(message).await {
+                Ok(Some(topic)) if topics.iter().all(|(other, _)| *other != topic) => {
+                    topics.push((topic, poll_min))
+                }
                 outcome => outcomes.push(outcome.map(drop)),
             }
         }
-        outcomes.extend(join_all(containers.iter().map(|container| self.deliver(container, turn))).await);
+        outcomes.extend(
+            join_all(topics.iter().map(|(topic, poll_min)| self.deliver(topic, turn, *poll_min))).await,
+        );
         self.service.write_usage_if_due();
         // AWS freezes the process after the response.
         drop(tokio::time::timeout(end.remaining(), self.service.wait_until_idle()).await);
@@ -98,12 +136,17 @@ impl Delivery {
         outcome.map_err(|error| diagnostic("DeliveryFailed", describe(&*error)))
     }
 
-    async fn container(&self, message: Message) -> Result<Option<ContainerName>, Source> {
+    /// What to deliver for a message. A marker is left to a poll that follows soon, so that busy streams share collections.
+    async fn topic(&self, message: Message) -> Result<Option<Topic>, Source> {
         Ok(match message {
-            Message::Marker(feed) => self.container_of(feed).await?,
-            Message::Request { container, due_ms } => {
-                self.reminders.lock().remove(&container, due_ms);
-                Some(container)
+            Message::Marker(feed) => {
+                let (topic, now_ms) =
+                    (self.container_of(feed).await?.map(Topic::feed), self.clock.local_ms());
+                topic.filter(|topic| !self.reminders.lock().covers(topic, now_ms, now_ms + SHARED_MS))
+            }
+            Message::Request { topic, due_ms } => {
+                self.reminders.lock().remove(&topic, due_ms);
+                Some(topic)
             }
         })
     }
@@ -127,35 +170,37 @@ impl Delivery {
         Ok(None)
     }
 
-    async fn deliver(&self, container: &ContainerName, turn: Deadline) -> Result<(), Source> {
-        let remaining = self.service.deliver(container, turn).await.unwrap_or_else(|error| {
-            tracing::error!(error = describe(&error), %container, "delivering subscriptions failed");
-            // Other errors last, and are left to the next sweep.
-            Remaining { due: error.is_outage().then_some(OUTAGE_PAUSE), needs_poll: false }
-        });
+    async fn deliver(&self, topic: &Topic, turn: Deadline, poll_min: Duration) -> Result<(), Source> {
+        let container = &topic.container;
+        let remaining =
+            deliver_topic(self.service.subscriptions(), topic, turn).await.unwrap_or_else(|error| {
+                tracing::error!(error = describe(&error), %container, "delivering subscriptions failed");
+                // Other errors last, and are left to the next sweep.
+                Remaining { due: error.is_outage().then_some(OUTAGE_PAUSE), needs_poll: false }
+            });
         let pause = if remaining.needs_poll {
             let feed = self.service.feeds().open_feed(container).await.ok().flatten();
             let tail = feed.and_then(|feed| feed.stream().known()).map(|known| known.doc.log.next_seq_num);
-            remaining.pause(self.polls.lock().next_pause(container, tail))
+            remaining.pause(self.polls.lock().next_pause(topic, tail).max(poll_min))
         } else {
-            self.polls.lock().end(container);
+            self.polls.lock().end(topic);
             remaining.due
         };
         match pause {
-            Some(pause) => self.remind(container, pause).await,
+            Some(pause) => self.remind(topic, pause).await,
             None => Ok(()),
         }
     }
 
-    /// Makes sure that a message for this container arrives, at the latest after this time.
-    async fn remind(&self, container: &ContainerName, after: Duration) -> Result<(), Source> {
+    /// Makes sure that a message for this feed or stream arrives, at the latest after this time.
+    async fn remind(&self, topic: &Topic, after: Duration) -> Result<(), Source> {
         let secs =
             u16::try_from(after.as_millis().div_ceil(1_000)).unwrap_or(u16::MAX).clamp(1, DELAY_SECS_MAX);
         let now_ms = self.clock.local_ms();
         let due_ms = now_ms + u64::from(secs) * 1_000;
-        if !self.reminders.lock().covers(container, now_ms, due_ms) {
-            send_message(&self.queue, Message::encode(container, due_ms), secs).await?;
-            self.reminders.lock().add(container, now_ms, due_ms);
+        if !self.reminders.lock().covers(topic, now_ms, due_ms + LATE_MS_MAX) {
+            send_message(&self.queue, Message::encode(topic, due_ms), secs).await?;
+            self.reminders.lock().add(topic, now_ms, due_ms);
         }
         Ok(())
     }

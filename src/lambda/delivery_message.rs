@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::storage::format::subscription::Topic;
 use crate::storage::key::FEED_MARKERS;
-use crate::types::id::Incarnation;
+use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::{BasinName, BucketName, ContainerName};
 
 /// Event with messages from SQS.
@@ -27,7 +28,7 @@ pub(super) enum Message {
     /// S3 has stored a marker of this feed.
     Marker(Incarnation),
     /// Leat has sent it. `due_ms` is 0 if it had no delay.
-    Request { container: ContainerName, due_ms: u64 },
+    Request { topic: Topic, due_ms: u64 },
 }
 
 impl Batch {
@@ -50,8 +51,9 @@ impl Batch {
 
 impl Message {
     /// Body of a request.
-    pub(super) fn encode(container: &ContainerName, due_ms: u64) -> String {
-        json!({ container.kind(): container.as_str(), "due_ms": due_ms }).to_string()
+    pub(super) fn encode(Topic { container, stream }: &Topic, due_ms: u64) -> String {
+        let stream = stream.map(|hash| hash.to_string());
+        json!({ container.kind(): container.as_str(), "stream": stream, "due_ms": due_ms }).to_string()
     }
 
     fn request(body: &Value) -> Option<Self> {
@@ -59,7 +61,11 @@ impl Message {
             Some(name) => ContainerName::Basin(BasinName::try_from(name.as_str()?).ok()?),
             None => ContainerName::Bucket(BucketName::try_from(body.get("bucket")?.as_str()?).ok()?),
         };
-        Some(Self::Request { container, due_ms: body.get("due_ms").and_then(Value::as_u64).unwrap_or(0) })
+        let stream = body.get("stream").and_then(Value::as_str).and_then(StreamHash::parse);
+        Some(Self::Request {
+            topic: Topic { container, stream },
+            due_ms: body.get("due_ms").and_then(Value::as_u64).unwrap_or(0),
+        })
     }
 
     fn marker(notification: &Value) -> Option<Self> {
@@ -72,21 +78,21 @@ impl Message {
 
 /// Basins and buckets that are polled because they have markers: the end of each feed, and the polls since it has changed.
 #[derive(Debug, Default)]
-pub(super) struct Polls(Vec<(ContainerName, Option<u64>, u32)>);
+pub(super) struct Polls(Vec<(Topic, Option<u64>, u32)>);
 
 impl Polls {
     /// Time until the next poll. A marker goes a few seconds after its stream's last change. One of a damaged stream or of an
     /// idle journal stays, so the time then grows to half a minute.
-    pub(super) fn next_pause(&mut self, container: &ContainerName, tail: Option<u64>) -> Duration {
-        let same = self.0.iter().find(|(own, known, _)| (own, *known) == (container, tail));
+    pub(super) fn next_pause(&mut self, topic: &Topic, tail: Option<u64>) -> Duration {
+        let same = self.0.iter().find(|(own, known, _)| (own, *known) == (topic, tail));
         let quiet = same.map_or(0, |(.., quiet)| quiet.saturating_add(1));
-        self.end(container);
-        self.0.push((container.clone(), tail, quiet));
+        self.end(topic);
+        self.0.push((topic.clone(), tail, quiet));
         Duration::from_secs(1 << quiet.saturating_sub(5).min(5))
     }
 
-    pub(super) fn end(&mut self, container: &ContainerName) {
-        self.0.retain(|(own, ..)| own != container);
+    pub(super) fn end(&mut self, topic: &Topic) {
+        self.0.retain(|(own, ..)| own != topic);
     }
 }
 
@@ -95,21 +101,21 @@ impl Polls {
 /// While work remains, each message leads to another one. Without this list, every marker would add such a chain for good.
 /// With it, chains end when they meet in a process.
 #[derive(Debug, Default)]
-pub(super) struct Reminders(Vec<(ContainerName, u64)>);
+pub(super) struct Reminders(Vec<(Topic, u64)>);
 
 impl Reminders {
-    /// Whether a message will become due between these times. Delays are whole seconds and are rounded up, so it may be a little later.
-    pub(super) fn covers(&self, container: &ContainerName, now_ms: u64, due_ms: u64) -> bool {
-        self.0.iter().any(|(own, at_ms)| own == container && (now_ms + 1..due_ms + 2_000).contains(at_ms))
+    /// Whether a message becomes due after the first time, and at the latest at the second.
+    pub(super) fn covers(&self, topic: &Topic, now_ms: u64, due_ms: u64) -> bool {
+        self.0.iter().any(|(own, at_ms)| own == topic && (now_ms + 1..=due_ms).contains(at_ms))
     }
 
-    pub(super) fn add(&mut self, container: &ContainerName, now_ms: u64, due_ms: u64) {
+    pub(super) fn add(&mut self, topic: &Topic, now_ms: u64, due_ms: u64) {
         self.0.retain(|(_, at_ms)| *at_ms > now_ms);
-        self.0.push((container.clone(), due_ms));
+        self.0.push((topic.clone(), due_ms));
     }
 
     /// Forgets a message that has arrived. By the clock of this process, it may be early.
-    pub(super) fn remove(&mut self, container: &ContainerName, due_ms: u64) {
-        self.0.retain(|(own, at_ms)| (own, *at_ms) != (container, due_ms));
+    pub(super) fn remove(&mut self, topic: &Topic, due_ms: u64) {
+        self.0.retain(|(own, at_ms)| (own, *at_ms) != (topic, due_ms));
     }
 }

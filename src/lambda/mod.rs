@@ -179,6 +179,10 @@ impl Function {
     /// Finishes a request, apart from its response.
     async fn finish(&self, deadlines: Deadlines) {
         self.wait_until_idle(deadlines).await;
+        let announce = self.service.subscriptions().announce_appends();
+        if tokio::time::timeout(deadlines.background.remaining(), announce).await.is_err() {
+            tracing::warn!("no time was left to announce an append; the next append or sweep does");
+        }
         self.options.metrics.write_if_due(self.clock.local_ms());
         if let Some(traces) = self.options.traces.as_ref().filter(|_| !self.keeps_running()) {
             traces.flush().await;

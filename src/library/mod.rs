@@ -185,8 +185,10 @@ impl Leat {
         drop(timeout(USAGE_TIMEOUT, Box::pin(self.service().write_usage())).await);
     }
 
-    /// Sets the key and the private hosts for webhooks. Call it before a router is created.
-    pub(crate) fn allow_receivers(&self, auth: &Auth, hosts: Vec<String>, loopback: Loopback) {
+    /// Sets the key for webhooks, and allows private hosts and the URLs of queues. Call it before a router is created.
+    pub(crate) fn allow_receivers(&self, auth: &Auth, receivers: Vec<String>, loopback: Loopback) {
+        let (queues, hosts) = receivers.into_iter().partition(|receiver| receiver.contains('/'));
+        self.service().subscriptions().allow_queues(queues);
         let loopback = if self.0.process == Process::Function { Loopback::Never } else { loopback };
         self.service().set_webhooks(Arc::new(HttpWebhooks::new(auth.clone(), Receivers { hosts, loopback })));
     }

@@ -50,6 +50,7 @@ impl FeedLink {
 }
 
 const FORMER_FEED: &str = "$former-feed-";
+const PARKED: &str = "$leat-parked";
 
 /// Name of the ordinary stream in which a restore or repair keeps the events of a lost feed.
 pub(crate) fn former_feed_name(feed: Incarnation) -> StreamName {
@@ -59,6 +60,16 @@ pub(crate) fn former_feed_name(feed: Incarnation) -> StreamName {
 /// Whether a stream has such events. They do not become events a second time.
 pub(crate) fn is_former_feed(stream: &StreamName) -> bool {
     stream.as_str().starts_with(FORMER_FEED)
+}
+
+/// Name of the stream of a basin that has the copies of parked events.
+pub(crate) fn parked_name() -> StreamName {
+    StreamName::try_from(PARKED).expect("the name is valid")
+}
+
+/// Whether a stream has such copies. It joins no feed, where they would become events a second time.
+pub(crate) fn is_parked(container: &ContainerName, stream: &StreamName) -> bool {
+    matches!(container, ContainerName::Basin(_)) && stream.as_str() == PARKED
 }
 
 /// The state of a stream in a feed. `format/feed_position.rs` defines positions.

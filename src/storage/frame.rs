@@ -33,7 +33,7 @@ pub const FORMAT: u8 = 6;
 /// | 4 | outcomes of the inbox in manifests, checksums of footers in refs to chunks |
 /// | 5 | pending trims and visits of the sweeper in manifests |
 /// | 6 | protection of basins and buckets. Only protected records have this version |
-/// | 7 | the event index in manifests, conditions on events in submissions, and queries in subscriptions. Only those with one have this version |
+/// | 7 | the event index in manifests, conditions on events in submissions, followed streams, and the newer settings and parked events of subscriptions. Only those with one have this version |
 pub const WRITER: u8 = 5;
 /// Writer version of protected records. Older processes read them, but can neither change nor delete them.
 pub(crate) const PROTECTED_WRITER: u8 = 6;

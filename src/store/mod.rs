@@ -73,7 +73,7 @@ pub(crate) use pages::Pages;
 pub(crate) use place::{Place, real_path};
 pub(crate) use probe::probe_with_workarounds;
 pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
-pub(crate) use queue::send_message;
+pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
 pub(crate) use quirks::Quirks;
 pub(crate) use response::root_element;
 pub use retrying::{OUTAGE_WAIT, Retrying};

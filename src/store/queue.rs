@@ -1,19 +1,95 @@
 //! Sends messages to Amazon SQS.
 
+use aws_sdk_sqs::types::SendMessageBatchRequestEntry;
 use aws_sdk_sqs::{Client, config};
 
 use crate::store::Source;
 use crate::store::aws::{endpoint, service_config};
 use crate::store::explain::explain_sdk_error;
 
+/// The URL of a queue that is given by its URL or ARN.
+pub(crate) fn queue_url(text: &str) -> Option<String> {
+    let url = match text.split(':').collect::<Vec<_>>().as_slice() {
+        ["arn", "aws-cn", "sqs", region, account, name] => {
+            format!("https://sqs.{region}.amazonaws.com.cn/{account}/{name}")
+        }
+        ["arn", _, "sqs", region, account, name] => {
+            format!("https://sqs.{region}.amazonaws.com/{account}/{name}")
+        }
+        ["http" | "https", rest, ..] if rest.starts_with("//") => text.trim_end_matches('/').to_owned(),
+        _ => return None,
+    };
+    let name = url.split('/').skip(4).last()?;
+    (!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))).then_some(url)
+}
+
+/// A message of a batch.
+#[derive(Debug)]
+pub(crate) struct QueueMessage {
+    pub(crate) body: String,
+    /// Its group, in a FIFO queue.
+    pub(crate) group: Option<String>,
+    /// Id by which a FIFO queue removes duplicates.
+    pub(crate) id: Option<String>,
+}
+
+/// The first message of a batch that a queue may not have.
+#[derive(Debug)]
+pub(crate) struct Unsent {
+    pub(crate) index: usize,
+    pub(crate) why: String,
+    /// Whether SQS has refused this very message.
+    pub(crate) is_invalid: bool,
+}
+
+/// A short-lived client of one queue. It has its own connections, so it also works after the process was frozen.
+pub(crate) struct QueueClient<'a> {
+    client: Client,
+    url: &'a str,
+}
+
+impl<'a> QueueClient<'a> {
+    pub(crate) async fn new(url: &'a str) -> Result<Self, Source> {
+        let shared = service_config(None).await?;
+        let mut config = config::Builder::from(&shared);
+        config.set_endpoint_url(endpoint(&shared, "sqs"));
+        if let Some((region, _)) =
+            url.strip_prefix("https://sqs.").and_then(|rest| rest.split_once(".amazonaws."))
+        {
+            config = config.region(config::Region::new(region.to_owned()));
+        }
+        Ok(Self { client: Client::from_conf(config.build()), url })
+    }
+
+    /// Sends up to ten messages with one request.
+    pub(crate) async fn send_batch(&self, messages: Vec<QueueMessage>) -> Result<(), Unsent> {
+        let (mut request, count) = (self.client.send_message_batch().queue_url(self.url), messages.len());
+        for (index, QueueMessage { body, group, id }) in messages.into_iter().enumerate() {
+            let entry = SendMessageBatchRequestEntry::builder().id(index.to_string()).message_body(body);
+            let entry = entry.set_message_group_id(group).set_message_deduplication_id(id);
+            request = request.entries(entry.build().expect("it has an id and a body"));
+        }
+        let sent = Box::pin(request.send()).await.map_err(|error| Unsent {
+            index: 0,
+            why: explain_sdk_error("SQS", &error),
+            is_invalid: false,
+        })?;
+        let is_sent = |index: &usize| sent.successful.iter().any(|entry| entry.id == index.to_string());
+        let Some(index) = (0..count).find(|index| !is_sent(index)) else { return Ok(()) };
+        Err(match sent.failed.iter().find(|entry| entry.id == index.to_string()) {
+            Some(entry) => Unsent {
+                index,
+                why: format!("{}: {}", entry.code, entry.message().unwrap_or("no message")),
+                is_invalid: entry.sender_fault,
+            },
+            None => Unsent { index, why: "SQS has not confirmed the message".to_owned(), is_invalid: false },
+        })
+    }
+}
+
 /// Sends a message that the queue with this URL hands out after a delay.
-///
-/// Each call has its own connection, so it also works after the process was frozen.
 pub(crate) async fn send_message(queue: &str, body: String, delay_secs: u16) -> Result<(), Source> {
-    let shared = service_config(None).await?;
-    let mut config = config::Builder::from(&shared);
-    config.set_endpoint_url(endpoint(&shared, "sqs"));
-    let request = Client::from_conf(config.build()).send_message().queue_url(queue);
+    let request = QueueClient::new(queue).await?.client.send_message().queue_url(queue);
     let sent = Box::pin(request.message_body(body).delay_seconds(delay_secs.into()).send()).await;
     Ok(sent.map(drop).map_err(|error| explain_sdk_error("SQS", &error))?)
 }

@@ -53,7 +53,7 @@ fn the_console_shows_feeds() {
 #[test]
 fn the_console_shows_and_moves_subscriptions() {
     let (script, _closed) = script("subscriptions.mjs");
-    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 5);
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 8);
 }
 
 #[test]

@@ -182,13 +182,13 @@ async fn polls_slow_down_if_a_marker_stays() {
     for _ in 0..12 {
         let event = stack.take().await;
         let message: Value = serde_json::from_str(event["Records"][0]["body"].as_str().unwrap()).unwrap();
-        if message["due_ms"].as_u64() > Some(answered_ms.saturating_add(1_000)) {
+        if message["due_ms"].as_u64() > Some(answered_ms.saturating_add(2_000)) {
             return;
         }
         invoke(&delivery, &event).await;
         answered_ms = Clock::system().local_ms();
     }
-    panic!("every message had a delay of one second");
+    panic!("every message had a delay of at most two seconds");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -38,6 +38,7 @@ mod minio;
 mod pages;
 mod replaceable_server;
 mod unsafe_stores;
+mod webhooks;
 
 use replaceable_server::{ROOT_TOKEN, ReplaceableServer, Replacement, closed};
 use serde_json::json;

@@ -267,3 +267,50 @@ async fn subscriptions_return_paused_at_a_position_that_skips_nothing() {
     let report = source.copy(None).await.1;
     assert_eq!((report.subscriptions, report.problems.count), (2, 2), "{report}");
 }
+
+#[apply(simulated_test!)]
+async fn a_subscription_of_one_stream_returns_at_its_position_with_its_parked_events() {
+    let (source, _) = saved(&small()).await;
+    let mailer = "/v1/basins/test-basin/subscriptions/mailer";
+    call(&source, "DELETE", "/v1/basins/test-basin/feed", "").await;
+    call(&source, "PUT", mailer, r#"{"url":"receiver","stream":"a","position":0,"headers":{"x-key":"k"}}"#)
+        .await;
+    let position = call(&source, "PATCH", mailer, r#"{"park":0}"#).await["position"].clone();
+    let parked = call(&source, "GET", &format!("{mailer}/parked"), "").await;
+    assert_eq!(parked["parked"][0]["event"]["type"], "record");
+    source.save().await;
+    assert!(restore(&source, whole_basin(), Expired::Remove).await.expect("done").is_empty());
+
+    let (copy, _) = source.copy(None).await;
+    let shown = call(&copy, "GET", mailer, "").await;
+    assert!(shown["status"] == "paused" && shown["position"] == position, "{shown}");
+    assert_eq!(call(&copy, "GET", &format!("{mailer}/parked"), "").await, parked);
+    // The backup lacks the key of the header.
+    call(&copy, "PATCH", mailer, r#"{"paused":false,"resend":"all"}"#).await;
+    let deadline = leat::types::time::Deadline::after(std::time::Duration::from_secs(10));
+    copy.service.deliver(&"test-basin".try_into().expect("valid"), deadline).await.expect("tried");
+    assert!(call(&copy, "GET", mailer, "").await["last_error"].to_string().contains("set `headers` again"));
+}
+
+#[apply(simulated_test!)]
+async fn a_subscription_of_a_recovered_stream_fails_until_it_gets_a_position() {
+    let (cluster, mailer) = (small().with_express(), "/v1/basins/test-basin/subscriptions/mailer");
+    let server = keeping(&cluster).await;
+    server.append("s", &["kept"]).await.expect("appended");
+    call(&server, "PUT", mailer, r#"{"url":"receiver","stream":"s"}"#).await;
+    for body in ["may be", "lost"] {
+        server.append("s", &[body]).await.expect("appended");
+    }
+    for listed in server.service_list("express/").await {
+        cluster.store.delete(&listed.key).await.expect("deleted");
+    }
+    let config = leat::config::RecoverConfig { dry_run: false, yes: true };
+    leat::recover::run(cluster.store.clone(), config, &mut Vec::new()).await.expect("recovered");
+    let process = crate::journal_gaps::function(&cluster);
+    let shown = call(&process, "GET", mailer, "").await;
+    assert!(
+        shown["status"] == "failed" && shown["last_error"].to_string().contains("set `position`"),
+        "{shown}"
+    );
+    assert_eq!(call(&process, "PATCH", mailer, r#"{"position":1}"#).await["status"], "active");
+}

@@ -1,6 +1,7 @@
 // Page of the store: health, requests, costs, conflicts, latency and sweeps, with the figures of `/metrics` and `/v1/metrics`.
 
 import { call, text } from "./api.js"
+import { link } from "./containers.js"
 import { bytes, count, duration, empty, h, select, usd } from "./dom.js"
 import { plot } from "./plot.js"
 
@@ -8,6 +9,9 @@ import { plot } from "./plot.js"
 const LATE_SECS = 900
 const SAMPLE_MS = 2_000
 const SAMPLES_MAX = 300
+/** Each check loads all subscriptions. */
+const SUBSCRIPTIONS_MS = 60_000
+const NAMED_MAX = 10
 const DAY_SECS = 86_400
 
 /** US dollars per request in S3 Standard. Deletions are free. */
@@ -83,6 +87,8 @@ export function store() {
   const past = h("div", { class: "plots" })
   const period = select([["1", "Last 24 hours"], ["30", "Last 30 days"]], { value: "30", "aria-label": "Period", onchange: () => history(past, Number(period.value)) })
   let isReady = "…"
+  const failing = h("p", { class: "problem", hidden: true })
+  let deliveries = ["…", ""]
 
   async function sample() {
     try {
@@ -106,10 +112,24 @@ export function store() {
     render()
   }
 
+  async function checkSubscriptions() {
+    try {
+      const { subscriptions, is_complete } = await call("GET", "v1/subscriptions/failing")
+      deliveries = subscriptions.length > 0 ? [`${count(subscriptions.length)} failing`, "bad"] : is_complete ? ["none failing", "good"] : ["too many to check", ""]
+      const links = subscriptions.slice(0, NAMED_MAX).map(({ basin, bucket, name }) => h("a", { href: link(basin ? "basins" : "buckets", basin ?? bucket, "subscriptions") }, h("u", {}, `${name} of ${basin ?? bucket}`)))
+      failing.replaceChildren(...links.flatMap((one, index) => [index === 0 ? "Failing subscriptions: " : ", ", one]))
+    } catch {
+      deliveries = ["unknown", ""]
+    }
+    failing.hidden = deliveries[1] !== "bad"
+    render()
+  }
+
   function render() {
     const now = samples.at(-1)
     const ok = isReady === "OK"
     const tiles = [["Store", ok ? "available" : isReady, ok ? "good" : isReady === "…" ? "" : "bad", "It can be read and written."]]
+    tiles.push(["Subscriptions", ...deliveries, "Those whose last attempt has failed, unless they are paused."])
     if (now) {
       const lag = sum(now, "leat_sweep_lag_seconds")
       const failures = sum(now, "leat_sweep_failures_total")
@@ -126,9 +146,11 @@ export function store() {
 
   sample()
   check()
+  checkSubscriptions()
+  const subscriptionChecks = setInterval(() => document.hidden || checkSubscriptions(), SUBSCRIPTIONS_MS)
   const timer = setInterval(() => document.hidden || sample(), SAMPLE_MS)
   const checks = setInterval(() => document.hidden || check(), 15_000)
-  stopping.signal.addEventListener("abort", () => [timer, checks].forEach(clearInterval))
+  stopping.signal.addEventListener("abort", () => [timer, checks, subscriptionChecks].forEach(clearInterval))
   return {
     title: "Store",
     ready: history(past, 30),
@@ -136,6 +158,7 @@ export function store() {
     content: [
       h("h1", {}, "Store"),
       health,
+      failing,
       h("section", {}, h("header", { class: "bar" }, h("h2", {}, "This server, now")), live),
       h("section", {}, h("header", { class: "bar" }, h("h2", {}, "All servers and functions"), h("span", { class: "grow" }), period), past),
     ],

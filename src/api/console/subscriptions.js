@@ -2,7 +2,7 @@
 
 import { call } from "./api.js"
 import { KINDS, crumbs, link, refused, reload, views } from "./containers.js"
-import { badge, button, confirmName, count, dialog, duration, empty, field, h, since, time, toast } from "./dom.js"
+import { badge, button, check, confirmName, count, dialog, duration, empty, field, h, plural, select, since, time, toast } from "./dom.js"
 
 /**
  * @typedef {object} Subscription
@@ -10,6 +10,12 @@ import { badge, button, confirmName, count, dialog, duration, empty, field, h, s
  * @property {"events" | "webhook" | "pull-wake"} type
  * @property {"active" | "paused" | "failed"} status
  * @property {string} [url]
+ * @property {string} [queue]
+ * @property {string} [stream]
+ * @property {object[]} [query]
+ * @property {number} [parked_events]
+ * @property {number | null} [failing_position]
+ * @property {{ first: number, last: number, events: number, answer: string } | null} [failed_batch]
  * @property {string} [wake_stream]
  * @property {string} [prefix]
  * @property {string} [pattern]
@@ -26,6 +32,8 @@ import { badge, button, confirmName, count, dialog, duration, empty, field, h, s
 /** Each subscription on screen costs requests to the store at each refresh. */
 const PAGE_SIZE = 20
 const REFRESH_MS = 5_000
+/** Characters of a body that a dialog shows. */
+const BODY_MAX = 4_000
 
 /**
  * `#/{kind}/{container}/subscriptions`
@@ -44,12 +52,12 @@ export function subscriptionsPage(kind, container, query) {
   function show({ subscriptions, has_more }) {
     const isSame = subscriptions.length === cards.size && subscriptions.every(({ name }) => cards.has(name))
     if (!isSame) {
-      cards = new Map(subscriptions.map(({ name }) => [name, new Card(`${path}/${encodeURIComponent(name)}`, name)]))
+      cards = new Map(subscriptions.map(({ name }) => [name, new Card(`${path}/${encodeURIComponent(name)}`, name, container)]))
       list.replaceChildren(...[...cards.values()].map(({ element }) => element))
     }
     for (const one of subscriptions) cards.get(one.name).show(one)
     note.replaceChildren()
-    if (subscriptions.length === 0) note.append(empty("No subscriptions", "A subscription calls your code when a stream changes. Create one with the API."))
+    if (subscriptions.length === 0) note.append(empty("No subscriptions", `A subscription calls your code when a stream changes.${kind === "buckets" ? " Create one with the API." : ""}`))
     if (has_more) note.append(h("a", { href: `${link(kind, container, "subscriptions")}?after=${encodeURIComponent(subscriptions.at(-1).name)}` }, "Next page"))
   }
 
@@ -68,12 +76,57 @@ export function subscriptionsPage(kind, container, query) {
   }
 
   refresh()
+  const actions = [h("span", { class: "grow" }), kind === "basins" && button("New subscription", () => create(path), "main")]
   return {
     title: `Subscriptions of ${container}`,
     stop: () => running.abort(),
-    content: [crumbs([KINDS[kind].many, "#/"]), h("header", { class: "bar" }, h("h1", { class: "name" }, container)), views(kind, container, "subscriptions"), list, note],
+    content: [crumbs([KINDS[kind].many, "#/"]), h("header", { class: "bar" }, h("h1", { class: "name" }, container), actions), views(kind, container, "subscriptions"), list, note],
   }
 }
+
+/**
+ * Asks for the settings of a subscription of a basin.
+ * @param {string} path
+ */
+function create(path) {
+  /** @type {(name: string, more?: object) => HTMLElement} */
+  const input = (name, more) => h("input", { name, autocomplete: "off", spellcheck: "false", ...more })
+  const fields = [
+    field("Name", input("name", { required: true })),
+    field("Send to", select([["url", "A URL"], ["queue", "A queue of Amazon SQS"]], { name: "kind" })),
+    field("Receiver", input("receiver", { required: true }), "The URL, or the name of a queue that the operator has allowed."),
+    field("Stream", input("stream"), "Leave it empty to follow the feed, which has all streams."),
+    field("Types of events", input("types"), "Separated by commas. Leave it empty for all."),
+    field("Authorization header", input("authorization", { type: "password", autocomplete: "new-password" }), "Optional. It is never shown again."),
+    field("Park an event after", input("park_after", { type: "number", min: 1 }), "Failed attempts. Without it, a bad event blocks the later ones."),
+    check("Begin with the oldest event", { name: "oldest" }),
+  ]
+  /** @param {FormData} data */
+  async function submit(data) {
+    const { name, kind, receiver, stream, types, authorization, park_after, oldest } = Object.fromEntries([...data].map(([key, value]) => [key, String(value)]))
+    const wanted = types.split(",").map((type) => type.trim()).filter(Boolean)
+    const json = {
+      [kind]: receiver.trim(),
+      stream: stream || undefined,
+      query: wanted.length > 0 ? [{ types: wanted }] : undefined,
+      headers: authorization ? { authorization } : undefined,
+      park_after: park_after ? Number(park_after) : undefined,
+      position: oldest ? 0 : undefined,
+    }
+    await call("PUT", `${path}/${encodeURIComponent(name.trim())}`, { json })
+    reload()
+  }
+  dialog("New subscription", fields, { label: "Create", submit })
+}
+
+/** @param {{ headers?: string[][], body?: string }} record */
+function content({ headers = [], body = "" }) {
+  const parts = [headers.map((pair) => pair.join(": ")).join("\n"), body.length > BODY_MAX ? `${body.slice(0, BODY_MAX)}…` : body]
+  return h("pre", { tabindex: 0 }, parts.filter(Boolean).join("\n\n") || "No content")
+}
+
+/** @param {Error} error */
+const report = (error) => toast(error.message, "bad")
 
 /** @param {number} ms */
 function lag(ms) {
@@ -86,51 +139,97 @@ class Card {
   /**
    * @param {string} path
    * @param {string} name
+   * @param {string} container
    */
-  constructor(path, name) {
+  constructor(path, name, container) {
+    this.container = container
     this.path = path
     this.state = h("span", { class: "states" })
     this.details = h("div")
-    this.pause = button("Pause", () => this.change({ paused: this.shown.status !== "paused" }).catch((error) => toast(error.message, "bad")))
+    this.pause = button("Pause", () => this.change({ paused: this.shown.status !== "paused" }).catch(report))
+    this.retry = button("Retry now", () => this.change({}).catch(report))
+    this.ofEvent = [button("Show event", () => this.showEvent().catch(report)), button("Park…", () => this.pass("park")), button("Skip…", () => this.pass("skip"))]
+    this.parked = button("Parked events", () => this.showParked().catch(report))
+    this.remedies = h("footer", { class: "bar" }, this.retry, this.ofEvent, this.parked)
     const remove = () => confirmName("Delete the subscription", "Its receiver gets no more calls, and its position is lost.", name, () => call("DELETE", path).then(reload))
     const actions = [this.pause, button("Move…", () => this.move()), button("Delete", remove, "danger quiet")]
     const head = h("header", { class: "bar" }, h("h2", { class: "name" }, name, this.state), h("span", { class: "grow" }), actions)
-    this.element = h("section", { class: "card pad subscription", "aria-label": name }, head, this.details)
+    this.element = h("section", { class: "card pad subscription", "aria-label": name }, head, this.details, this.remedies)
   }
 
   /** @param {Subscription} shown */
   show(shown) {
     this.shown = shown
-    const { status, last_error: error, next_attempt_at: next } = shown
+    const { status, last_error: error, next_attempt_at: next, failed_batch: batch, failing_position: failing = null } = shown
+    this.retry.hidden = !next
+    for (const action of this.ofEvent) action.hidden = failing === null
+    this.parked.hidden = !shown.parked_events
+    this.remedies.hidden = !next && failing === null && !shown.parked_events
     this.state.replaceChildren(badge(status, { active: "accent", paused: "warn", failed: "bad" }[status]))
     this.pause.textContent = status === "paused" ? "Resume" : "Pause"
-    const filter = [shown.prefix && `prefix ${shown.prefix}`, shown.pattern, shown.types?.join(", ")].filter(Boolean).join("; ")
+    const filter = [shown.stream && `stream ${shown.stream}`, shown.prefix && `prefix ${shown.prefix}`, shown.pattern, shown.types?.join(", "), shown.query && JSON.stringify(shown.query)].filter(Boolean).join("; ")
     const facts = [
       ["Position", count(shown.position)],
-      ["End of the feed", count(shown.tail)],
+      [shown.stream ? "End of the stream" : "End of the feed", count(shown.tail)],
       ["Lag", lag(shown.lag_ms)],
+      failing !== null && ["Failing event", count(failing)],
+      batch?.events > 1 && ["Failed batch", `${count(batch.first)} to ${count(batch.last)}`],
+      shown.parked_events > 0 && ["Parked", count(shown.parked_events)],
       shown.failures > 0 && ["Failed attempts", count(shown.failures)],
       next && status === "failed" && ["Next attempt", time(next).split(" ")[1]],
       shown.expired_events > 0 && ["Expired undelivered", count(shown.expired_events)],
     ].filter(Boolean)
     // A damaged subscription has no receiver, and its figures mean nothing.
-    const receiver = shown.url || shown.wake_stream
+    const receiver = shown.url || shown.queue || shown.wake_stream
     this.details.replaceChildren(
       h("p", { class: "soft", hidden: !receiver }, `${shown.type}${filter && ` (${filter})`} to ${receiver}`),
       h("dl", { class: "facts", hidden: !receiver }, facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)))),
       error ? h("p", { class: shown.failures > 0 ? "problem" : "soft" }, "Last error, ", since(error.at), ": ", error.message) : "",
+      batch?.answer ? h("p", { class: "soft" }, "The answer began with: ", h("code", {}, batch.answer)) : "",
     )
   }
 
-  /** @param {{ paused?: boolean, position?: number }} json */
+  /** @param {object} json */
   async change(json) {
     this.show(await call("PATCH", this.path, { json }))
+  }
+
+  async showEvent() {
+    const { stream, failing_position: position } = this.shown
+    const name = stream ?? (await call("GET", `v1/basins/${encodeURIComponent(this.container)}/feed`)).name
+    const options = { query: { seq_num: position, count: 1 }, headers: { "s2-basin": this.container } }
+    const [record] = (await call("GET", `v1/streams/${encodeURIComponent(name)}/records`, options)).records
+    dialog(`Event ${position}`, record?.seq_num === position ? content(record) : h("p", {}, "It has expired."), { close: "Close" })
+  }
+
+  /** @param {"skip" | "park"} action */
+  pass(action) {
+    const position = this.shown.failing_position
+    const [label, kind, effect] = action === "skip" ? ["Skip", "danger", "The receiver will not get this event."] : ["Park", "main", "A copy is kept, which you can send again."]
+    dialog(`${label} event ${position}`, h("p", {}, `${effect} Delivery continues with the next one.`), { label, kind, submit: () => this.change({ [action]: position }) })
+  }
+
+  /** @param {number} [after] */
+  async showParked(after) {
+    /** @type {{ parked: { event: { position: number, type: string, stream?: string, body?: string }, parked_at: string, reason: string | null }[], has_more: boolean }} */
+    const { parked, has_more } = await call("GET", `${this.path}/parked`, { query: { start_after: after, limit: PAGE_SIZE } })
+    /** @param {object} json */
+    const change = (json) => this.change(json).then(() => box.close())
+    const items = parked.flatMap(({ event, parked_at, reason }) => {
+      const { position, type, stream } = event
+      const discard = () => dialog(`Discard event ${position}`, h("p", {}, "The receiver will not get this event."), { label: "Discard", kind: "danger", submit: () => change({ discard: [position] }) })
+      const actions = [button("Resend", () => change({ resend: [position] }).catch(report)), button("Discard…", discard, "danger quiet")]
+      const about = h("p", { class: "soft" }, stream ? `${type} of ${stream}` : type, ", ", since(parked_at), reason && `: ${reason}`)
+      return [h("div", { class: "bar" }, h("h3", {}, `Event ${position}`), h("span", { class: "grow" }), actions), about, content(event)]
+    })
+    const extra = has_more && button("Next page", () => this.showParked(parked.at(-1).event.position).then(() => box.close(), report))
+    const box = dialog(plural(this.shown.parked_events, "parked event"), items, { label: "Resend all", close: "Close", extra, submit: () => this.change({ resend: "all" }) })
   }
 
   move() {
     const { name, type, position, tail } = this.shown
     const input = h("input", { type: "number", min: 0, required: true })
-    const hint = `It is at ${position}, and the feed ends at ${tail}. A lower position delivers events again. A higher one skips events.`
+    const hint = `It is at ${position}, and the events end at ${tail}. A lower position delivers events again. A higher one skips events.`
     const warning = type !== "events" && h("p", { class: "notice" }, "Every move acknowledges all messages before the new position, also those that still wait for a worker.")
     dialog(`Move ${name}`, [warning, field("Next position", input, hint)], { label: "Move", submit: () => this.change({ position: Number(input.value) }) })
   }

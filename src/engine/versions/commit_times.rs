@@ -14,6 +14,8 @@ pub(super) struct CommitTimes {
     /// That of the first change for a feed, if there is any.
     pub(super) changed_ms: Option<u64>,
     last_ms: u64,
+    /// Whether it adds records to a stream that a subscription follows.
+    is_followed: bool,
 }
 
 impl CommitTimes {
@@ -34,10 +36,12 @@ impl CommitTimes {
         if let Some(wait) = shared.arrivals.time_until(last_ms) {
             Box::pin(tokio::time::sleep(wait)).await;
         }
-        Ok(Self { changed_ms, last_ms })
+        let is_followed = next.header.is_followed()
+            && base.is_some_and(|base| base.log.next_seq_num < next.log.next_seq_num);
+        Ok(Self { changed_ms, last_ms, is_followed })
     }
 
-    /// Lets whatever follows the acknowledgement get a later time, and tells the collectors of this process.
+    /// Lets whatever follows the acknowledgement get a later time, and tells the collectors and subscriptions of this process.
     pub(super) async fn committed(self, shared: &Shared, container: Incarnation, stream: &StreamHash) {
         // In a feed, the millisecond must be over for other processes, too.
         let until_ms = self.last_ms.saturating_add(u64::from(self.changed_ms.is_some()));
@@ -45,6 +49,9 @@ impl CommitTimes {
         if self.changed_ms.is_some() {
             // Nobody may be listening.
             let _ = shared.feed_changes.send(container);
+        }
+        if self.is_followed {
+            let _ = shared.followed_appends.send((container, *stream));
         }
     }
 }

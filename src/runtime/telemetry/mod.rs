@@ -16,7 +16,7 @@
 //! | `leat_feed_delay_seconds` | histogram | | age of the oldest change in each append to a feed |
 //! | `leat_feed_obstacles` | gauge | `container`, `stream`, `remedy` | 1 while this process cannot add the changes of a stream to its feed |
 //! | `leat_subscription_lag_seconds` | gauge | | highest lag of a subscription that is not paused, at the last sweep |
-//! | `leat_subscription_deliveries_total` | counter | `outcome` | attempts of subscriptions: `delivered` or `failed` |
+//! | `leat_subscription_deliveries_total` | counter | `outcome` | attempts of subscriptions: `delivered` or `failed`; and events that were `parked` |
 //! | `leat_sweep_lag_seconds` | gauge | | longest time that work of the last sweep had been due |
 //! | `leat_sweep_objects_removed_total` | counter | | objects removed by sweeps of this process |
 //! | `leat_sweep_failures_total` | counter | | streams that a sweep could not process; the next sweep retries them |

@@ -1,6 +1,7 @@
 //! Saves collected positions in manifests, and removes markers (I-24, I-27).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{FutureExt, StreamExt};
 
@@ -25,6 +26,24 @@ const POSITION_MS_MAX: u64 = 10 * 60 * 1_000;
 /// Positions that are saved after one checkpoint. More than the events before the next one can add.
 const SAVED_MAX: usize = 5_000;
 
+/// Number of the markers that a collection has listed, and its cleanups have not removed. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MarkerCount(Arc<AtomicUsize>);
+
+impl MarkerCount {
+    pub(super) fn add(&self, markers: usize) {
+        self.0.fetch_add(markers, Ordering::SeqCst);
+    }
+
+    fn remove_one(&self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_zero(&self) -> bool {
+        self.0.load(Ordering::SeqCst) == 0
+    }
+}
+
 /// What a step of a collection leaves to do.
 #[derive(Debug, Default)]
 pub(super) struct PendingCleanup {
@@ -32,6 +51,7 @@ pub(super) struct PendingCleanup {
     pub(super) streams: Vec<(StreamHash, Vec<ListedMarker>)>,
     /// Journals that have ended and are collected.
     pub(super) journals: Vec<Incarnation>,
+    pub(super) listed: MarkerCount,
 }
 
 /// Cleans up after collections. Whatever fails or is interrupted, a later one finds again.
@@ -45,9 +65,9 @@ impl Cleanup {
         Self { feeds: feeds.clone(), feed: feed.clone() }
     }
 
-    pub(super) async fn run(&self, PendingCleanup { streams, journals }: PendingCleanup) {
+    pub(super) async fn run(&self, PendingCleanup { streams, journals, listed }: PendingCleanup) {
         let feed = &*self.feed;
-        let clear = |(hash, markers)| self.clear_markers(hash, markers).map(log_failure);
+        let clear = |(hash, markers)| self.clear_markers(hash, markers, &listed).map(log_failure);
         futures::stream::iter(streams).for_each_concurrent(STREAMS_AT_ONCE, clear).await;
         for journal in journals {
             self.feeds.context.remove_unused(&Marked::Journal(journal).key(feed.id())).await;
@@ -82,7 +102,12 @@ impl Cleanup {
         futures::stream::iter(all).for_each_concurrent(STREAMS_AT_ONCE, save).await;
     }
 
-    async fn clear_markers(&self, hash: StreamHash, markers: Vec<ListedMarker>) -> Result<()> {
+    async fn clear_markers(
+        &self,
+        hash: StreamHash,
+        markers: Vec<ListedMarker>,
+        listed: &MarkerCount,
+    ) -> Result<()> {
         let feed = &*self.feed;
         let mut found = match feed.engine.find_stream(&hash).await.map_err(|error| feed.error(error))? {
             FoundByHash::Stream(stream) => Some(stream),
@@ -117,6 +142,7 @@ impl Cleanup {
                 |now: &Manifest| now.header.version > id.base_version && !names_marker(feed, now, id);
             if stream.known().is_some_and(|known| is_unused(&known.doc)) {
                 feed.store().delete(&key).await?;
+                listed.remove_one();
             }
         }
         Ok(())

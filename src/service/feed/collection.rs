@@ -12,9 +12,10 @@ use crate::engine::{self, JournalChanges};
 use crate::runtime::telemetry::{FEED_DELAY, FEED_EVENTS};
 use crate::service::error::{Error, Result};
 use crate::service::feed::Feed;
-use crate::service::feed::cleanup::PendingCleanup;
+use crate::service::feed::cleanup::{MarkerCount, PendingCleanup};
 use crate::service::feed::hints::{ChangeHints, ListedMarker, NewestHint};
 use crate::service::feed::journals::{self, Journaled};
+use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::merge::Change;
 use crate::service::feed::obstacles::{Obstacle, Subject};
 use crate::service::feed::step::Step;
@@ -53,6 +54,7 @@ pub(super) struct Collection {
     has_appended: bool,
     /// Latest arrival time of a change that the feed lacked.
     pub(super) seen_ms: u64,
+    pub(super) listed: MarkerCount,
 }
 
 impl Collection {
@@ -85,6 +87,7 @@ impl Collection {
         let streams: BTreeSet<_> = taken.iter().map(|(_, hash)| *hash).collect();
         let Step { merge, bulk, held: _held, .. } = self.read(feed, &streams).await?;
         let ((changes, left), mut pending) = (merge.finish(), PendingCleanup::default());
+        pending.listed = self.listed.clone();
         let has_changes = !changes.is_empty();
         let load_ahead = bulk.load_after(&changes).then(|()| std::future::pending());
         let is_appended = tokio::select! {
@@ -131,6 +134,7 @@ impl Collection {
             })
         });
         let page = pages.next(&*feed.store()).await?.unwrap_or_default();
+        self.listed.add(page.iter().filter(|marker| !is_of_feed(marker)).count());
         let (is_last, mut reads) = (pages.has_ended(), Vec::new());
         for Listed { key, last_modified_ms, .. } in page {
             match Marked::parse(&key) {

@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::service::error::{Error, Result};
-use crate::service::feed::cleanup::Cleanup;
+use crate::service::feed::cleanup::{Cleanup, MarkerCount};
 use crate::service::feed::collection::Collection;
 use crate::service::feed::obstacles::Obstacle;
 use crate::service::feed::{Feed, Feeds};
@@ -43,6 +43,8 @@ struct CollectorState {
     finished: u64,
     /// Latest arrival time that it has seen.
     seen_ms: u64,
+    /// Its markers.
+    listed: MarkerCount,
 }
 
 impl Default for Collector {
@@ -80,6 +82,13 @@ impl Collector {
     /// Waits for the cleanups that have begun.
     pub(super) async fn wait_for_cleanups(&self) {
         drop(self.cleanups.acquire_many(CLEANUPS_MAX).await);
+    }
+
+    /// Whether the last finished collection has listed a marker that may still exist.
+    pub(super) async fn has_markers(&self) -> bool {
+        let listed = self.state.lock().await.listed.clone();
+        self.wait_for_cleanups().await;
+        !listed.is_zero()
     }
 
     /// Collects regularly, for as long as anybody holds a result of this.
@@ -120,7 +129,7 @@ async fn run_step(feeds: Feeds, feed: Arc<Feed>, mut state: OwnedMutexGuard<Coll
     collector
         .covered
         .store(if collection.has_left_changes() { state.finished } else { number }, Ordering::SeqCst);
-    (state.finished, state.seen_ms) = (number, collection.seen_ms);
+    (state.finished, state.seen_ms, state.listed) = (number, collection.seen_ms, collection.listed);
     Ok(false)
 }
 

@@ -3,7 +3,6 @@
 use crate::engine::JournalChanges;
 use crate::service::context::Context;
 use crate::service::error::Result;
-use crate::service::feed::Feed;
 use crate::service::feed::hints::load_marker;
 use crate::storage::feed_role::FeedRef;
 use crate::storage::format::feed_marker::{FeedMarker, Marked};
@@ -50,11 +49,6 @@ impl Markers<'_> {
         self.context.store().put(&key, FeedMarker::encode(feed, None)).await?;
         // After a long freeze, the sweeper may have removed it.
         if deadline.has_passed() { Err(storage::Error::Expired { key }.into()) } else { Ok(key) }
-    }
-
-    /// Whether streams can change without writing another marker.
-    pub(crate) async fn has_feed_markers(self, feed: &Feed) -> Result<bool> {
-        Ok(!self.first_markers(feed.id()).await?.iter().all(is_of_feed))
     }
 
     pub(super) async fn first_markers(self, feed: Incarnation) -> Result<Vec<Listed>> {

@@ -10,7 +10,7 @@ use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::{Feeds, Linked, STREAMS_AT_ONCE, has_events_of};
 use crate::service::lifecycle::{Lifecycle, live_version};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole};
+use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole, is_parked};
 use crate::storage::format::feed_checkpoint::Checkpoint;
 use crate::storage::format::feed_marker::{FeedMarker, Marked};
 use crate::storage::format::feed_position::{end, is_unreadable, new_member};
@@ -48,6 +48,9 @@ impl Members<'_> {
         if first.identity.as_ref() == Some(&linked.identity) {
             return Err(Error::read_only(&linked.identity.name));
         }
+        if first.identity.as_ref().is_some_and(|own| is_parked(&feed.container, &own.name)) {
+            return Ok(true);
+        }
         let created_ms = self.context.engine.arrival_ms(&first.hash).await?;
         first.header.set_feed_role(Some(FeedRole::Member(new_member(first, feed.clone(), created_ms))));
         Ok(true)
@@ -71,6 +74,7 @@ impl Members<'_> {
             let is_later = |role: &FeedRole| role.feed().since_version >= link.feed.since_version;
             // A later incarnation has got its feed at its creation.
             if now.is_feed()
+                || is_parked(&link.feed.container, &stream.identity.name)
                 || now.header.feed_role().is_some_and(is_later)
                 || now.header.incarnation != found.doc.header.incarnation
             {

@@ -110,6 +110,11 @@ impl Feed {
         &self.stream
     }
 
+    /// Whether the last collection has left a marker, so that a stream can change without writing another one.
+    pub(crate) async fn has_markers(&self) -> bool {
+        self.collector.has_markers().await
+    }
+
     fn store(&self) -> Arc<dyn Store> {
         self.engine.store_of(self.stream.identity.container)
     }

@@ -1,14 +1,23 @@
 //! Creates, changes and ends the documents of subscriptions, and their entries.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
+use crate::engine::Updated;
 use crate::service::error::Error as ServiceError;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::{Versioned, load};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::format::subscription::{Entry, Subscription, SubscriptionKey, changed_key, revised_key};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::format::subscription::{
+    Entry, Subscription, SubscriptionKey, Topic, changed_key, revised_key,
+};
+use crate::storage::key::ANY_FEED;
+use crate::storage::subscriptions::entries;
+use crate::store::{ETag, list_all};
 use crate::types::id::{Incarnation, random_hex};
 use crate::types::{error::describe, name::ContainerName};
 
@@ -17,6 +26,15 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// A version in the store.
 pub(super) type Stored = Versioned<Subscription>;
+
+/// The entries of a container.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    /// Versions of the objects under [`changed_key`] and [`revised_key`] before the entries were listed.
+    pub(super) changed: Option<ETag>,
+    pub(super) revised: Option<ETag>,
+    pub(super) entries: Vec<Entry>,
+}
 
 /// The documents of a store.
 #[derive(Clone, Copy)]
@@ -72,11 +90,15 @@ impl Documents<'_> {
 
     /// Stores a subscription under a new incarnation, unless its name is in use. Yields the one that has the name then.
     pub(super) async fn create(self, new: &mut Subscription) -> Result<Subscription> {
+        if new.stream.is_some() {
+            // Without it, sweeps would not look for subscriptions.
+            self.0.context.store().put(ANY_FEED, Bytes::new()).await?;
+        }
         for _ in 0..ATTEMPTS_MAX {
             // The base is loaded before the entry exists, so any later commit makes this creation fail.
             let base = self.load(&new.entry().document()).await?;
             if let Some(Versioned { doc, .. }) = base.as_ref().filter(|base| base.doc.header.is_live()) {
-                if self.0.subscribed_feed(doc).await?.is_some() {
+                if self.0.source_of(doc).await?.is_some() {
                     return Ok(doc.clone());
                 }
                 self.end(&doc.entry()).await?;
@@ -125,16 +147,61 @@ impl Documents<'_> {
         Ok(Some(()))
     }
 
+    /// The entries of a container as of its last announcement. One GET, unless there was another announcement.
+    pub(super) async fn listing(self, container: &ContainerName) -> Result<Arc<Listing>> {
+        let (store, key) = (self.0.context.store(), changed_key(container));
+        let changed = store.get(&key).await?.map(|object| object.etag);
+        if changed.is_none() {
+            return Ok(Arc::default());
+        }
+        if let Some(known) = self.0.shared.listings.get(&key).filter(|known| known.changed == changed) {
+            return Ok(known);
+        }
+        let revised = store.get(&revised_key(container)).await?.map(|object| object.etag);
+        let listing = Arc::new(Listing { changed, revised, entries: entries(store, container).await? });
+        self.0.shared.listings.insert(key, listing.clone());
+        Ok(listing)
+    }
+
+    /// Lets a stream announce its appends if and only if it has entries. A process that changes this lists them again, so the
+    /// last one is right.
+    pub(super) async fn mark_stream(self, topic: &Topic) -> Result<()> {
+        if topic.stream.is_none() {
+            return Ok(());
+        }
+        let Some(source) = self.0.source(topic).await? else { return Ok(()) };
+        for _ in 0..ATTEMPTS_MAX {
+            let has_entries = !list_all(self.0.context.store(), topic.prefix()).await?.is_empty();
+            let mark = |now: &Manifest| {
+                let mut next = (now.header.is_followed() != has_entries).then(|| now.next())?;
+                next.header.toggle_followed();
+                Some(next)
+            };
+            if let Updated::Unchanged(_) =
+                Box::pin(source.stream.update(mark)).await.map_err(|error| source.failed(error))?
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Makes all processes list the subscriptions of a container again, and asks for a delivery.
-    pub(super) async fn announce(self, container: &ContainerName) {
-        self.touch(&changed_key(container)).await;
-        self.0.request_delivery(container).await;
+    pub(super) async fn announce(self, topic: &Topic) {
+        if let Err(error) = self.mark_stream(topic).await {
+            tracing::warn!(
+                error = describe(&error),
+                "cannot mark a followed stream; the next sweep tries again"
+            );
+        }
+        self.touch(&changed_key(&topic.container)).await;
+        self.0.request_delivery(topic).await;
     }
 
     /// Makes all processes list and load the subscriptions of a container again, and asks for a delivery.
-    pub(super) async fn announce_revision(self, container: &ContainerName) {
-        self.touch(&revised_key(container)).await;
-        self.announce(container).await;
+    pub(super) async fn announce_revision(self, topic: &Topic) {
+        self.touch(&revised_key(&topic.container)).await;
+        self.announce(topic).await;
     }
 
     async fn touch(self, key: &str) {

@@ -13,7 +13,7 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 pub(crate) enum Error {
     #[error("subscription `{0}` does not exist")]
     NotFound(SubscriptionName),
-    #[error("{0} has no active feed, which a subscription needs")]
+    #[error("{0} has no active feed, which a subscription without `stream` needs")]
     NoFeed(ContainerName),
     #[error("subscription `{0}` already exists with other settings")]
     Taken(SubscriptionName),
@@ -34,6 +34,10 @@ pub(crate) enum Error {
 impl Error {
     pub(crate) fn invalid(why: impl Into<String>) -> Self {
         Self::Other(durable::Error::Invalid(why.into()))
+    }
+
+    pub(crate) fn is_missing_stream(&self) -> bool {
+        matches!(self, Self::Other(durable::Error::Other(ServiceError::StreamNotFound(_))))
     }
 
     /// Whether stored data cannot be used.

@@ -4,179 +4,35 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::service::context::Context;
-use crate::service::durable;
 use crate::service::durable::DurableStreams;
+use crate::service::error::Error as ServiceError;
 use crate::service::feed::Feeds;
+use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::change::{Change, add_streams, check_named, resolve_position};
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::source::Source;
-use crate::service::subscriptions::{Subscriptions, durable_ref};
+use crate::service::subscriptions::status::Status;
 use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::feed_role::is_parked;
+use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::subscription::{
-    Delivery, Entry, Failure, NAMED_STREAMS_MAX, Progress, Settings, Subscription, SubscriptionKey,
+    ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Topic,
 };
 use crate::storage::subscriptions::{entries, load_listed};
+use crate::store::list_all;
 use crate::types::config::RetentionPolicy;
-use crate::types::feed::FeedConfig;
+use crate::types::feed::{FeedConfig, FeedState};
+use crate::types::name::{ContainerName, StreamName};
 use crate::types::stream::{Page, Provision};
-use crate::types::{error::describe, id::Incarnation, name::ContainerName, subscription::SubscriptionName};
+use crate::types::{id::Incarnation, subscription::SubscriptionName};
 
-/// Subscriptions or streams that a request loads at the same time.
+/// Subscriptions that a search for failing ones loads.
+const SEARCHED_MAX: usize = 1_000;
+/// Subscriptions that a request loads at the same time.
 const LOADS_AT_ONCE: usize = 16;
 /// Retention of a feed that nobody has asked for, but that a subscription needs.
 const IMPLICIT_FEED_RETENTION: RetentionPolicy = RetentionPolicy::Age(7 * 24 * 60 * 60);
-
-/// A subscription, compared with its feed.
-#[derive(Debug)]
-pub(crate) struct Status {
-    pub(crate) doc: Subscription,
-    pub(crate) tail: u64,
-    pub(crate) lag_ms: u64,
-}
-
-impl Status {
-    /// The status after a commit, which nothing may turn into an error.
-    async fn committed(source: &Source, doc: Subscription, tail: u64) -> Self {
-        Self::new(source, doc.clone()).await.unwrap_or(Self { doc, tail, lag_ms: 0 })
-    }
-
-    async fn new(source: &Source, mut doc: Subscription) -> Result<Self> {
-        let (now_ms, mut scanned) = (source.subscriptions.context.now_ms(), doc.clone());
-        // A feed that only needs more time has not failed.
-        let blocked = source.failure.as_ref().filter(|error| !error.is_unfinished()).map(ToString::to_string);
-        let (since_ms, problem) = match source.scan(&mut scanned).await {
-            // The operator needs the subscription to move it past events that are damaged or refused.
-            Err(error @ Error::Other(durable::Error::Other(_))) => (None, Some(format!("feed: {error}"))),
-            // An earlier failure of the receiver comes first.
-            since_ms => (since_ms?, blocked.filter(|_| scanned.progress.failures == 0)),
-        };
-        if let Some(message) = problem {
-            scanned.progress.failures += 1;
-            scanned.progress.last_error = Some(Failure { at_ms: now_ms, message });
-        }
-        if !doc.progress.is_paused {
-            doc = scanned;
-        }
-        let tail = source.tail()?.max(doc.progress.position);
-        Ok(Self { doc, tail, lag_ms: now_ms.saturating_sub(since_ms.unwrap_or(now_ms)) })
-    }
-}
-
-/// Changes to a subscription.
-#[derive(Debug, Default)]
-pub(crate) struct Change {
-    pub(crate) paused: Option<bool>,
-    pub(crate) position: Option<u64>,
-    pub(crate) url: Option<String>,
-    pub(crate) batch_events: Option<u64>,
-    pub(crate) timeout_ms: Option<u64>,
-    /// Streams to name.
-    pub(crate) add: Vec<String>,
-    /// Stream to name no longer.
-    pub(crate) remove: Option<String>,
-}
-
-impl Change {
-    async fn apply(&self, source: &Source, mut doc: Subscription) -> Result<Subscription> {
-        if !self.add.is_empty() || self.remove.is_some() {
-            source.scan(&mut doc).await?;
-            add_streams(&source.subscriptions, &mut doc, &self.add).await?;
-        }
-        let Subscription { settings, progress, .. } = &mut doc;
-        if let Some(stream) = &self.remove {
-            match progress.links.get_mut(stream) {
-                Some(link) if settings.matches(stream) => link.is_named = false,
-                _ => drop(progress.links.remove(stream)),
-            }
-        }
-        if let Some(position) = self.position {
-            move_to(source, &mut doc, position).await?;
-        }
-        let Subscription { settings, progress, .. } = &mut doc;
-        if let Some(url) = &self.url {
-            let refused = || Error::invalid("a subscription of type `pull-wake` has no `url`");
-            settings.url.as_mut().ok_or_else(refused)?.clone_from(url);
-        }
-        if self.batch_events.or(self.timeout_ms).is_some() && settings.delivery() != Delivery::Events {
-            return Err(Error::invalid("only a subscription of a basin has `batch_events` and `timeout_ms`"));
-        }
-        settings.batch_events = self.batch_events.unwrap_or(settings.batch_events);
-        settings.timeout_ms = self.timeout_ms.unwrap_or(settings.timeout_ms);
-        progress.is_paused = self.paused.unwrap_or(progress.is_paused);
-        if let Some(wake) = progress.wake.as_mut().filter(|wake| wake.has_failed) {
-            wake.due_ms = source.subscriptions.context.now_ms();
-        }
-        Ok(doc)
-    }
-}
-
-/// Continues at the position of a client. Everything before it counts as acknowledged.
-async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Result<()> {
-    doc.progress.move_to(resolve_position(source, position).await?);
-    // The stored tails of the named streams lack the events that were skipped. So they begin at their ends again, and the
-    // first event from the position on lowers the offset of its stream.
-    let named: Vec<String> = std::mem::take(&mut doc.progress.links).into_keys().collect();
-    add_streams(&source.subscriptions, doc, &named).await
-}
-
-/// Checks the position of a client. 0 stands for the oldest event that is kept.
-async fn resolve_position(source: &Source, position: u64) -> Result<u64> {
-    let tail = source.tail()?;
-    if position == 0 && tail > 0 {
-        return Ok(Box::pin(source.read(0, 1)).await?.expired);
-    }
-    if position > tail {
-        source.check_is_complete()?;
-        return Err(Error::invalid(format!(
-            "`position` must be at most {tail}, the end of the feed, got {position}"
-        )));
-    }
-    Ok(position)
-}
-
-/// Checks streams that a client wants to name, besides this many others.
-fn check_named(bucket: &str, settings: &Settings, streams: &[String], others: usize) -> Result<()> {
-    let count = others + streams.len();
-    if count > NAMED_STREAMS_MAX {
-        return Err(Error::invalid(format!(
-            "a subscription can name {NAMED_STREAMS_MAX} streams, got {count}: use a pattern"
-        )));
-    }
-    if settings.wake_bucket == bucket
-        && settings.wake_stream.as_ref().is_some_and(|own| streams.contains(own))
-    {
-        return Err(Error::invalid(
-            "`streams` must not contain the `wake_stream`: each wake would cause another",
-        ));
-    }
-    Ok(())
-}
-
-/// Names streams. New ones begin at their tails.
-async fn add_streams(
-    subscriptions: &Subscriptions,
-    doc: &mut Subscription,
-    streams: &[String],
-) -> Result<()> {
-    let bucket = doc.container.as_str();
-    let others = doc.progress.links.iter().filter(|(name, link)| link.is_named && !streams.contains(name));
-    check_named(bucket, &doc.settings, streams, others.count())?;
-    let targets: Vec<_> = streams.iter().filter_map(|name| durable_ref(bucket, name)).collect();
-    let loads = futures::stream::iter(targets).map(|target| async move {
-        match Box::pin(subscriptions.durable.durable_properties(&target)).await {
-            Err(durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_)) => {
-                Ok((target.name, 0))
-            }
-            properties => properties.map(|properties| (target.name, properties.tail)),
-        }
-    });
-    for (name, tail) in loads.buffered(LOADS_AT_ONCE).try_collect::<Vec<_>>().await? {
-        let full =
-            || Error::invalid("the subscription tracks too many streams with pending work: acknowledge some");
-        doc.progress.link(name.as_str(), tail).ok_or_else(full)?.is_named = true;
-    }
-    Ok(())
-}
 
 /// Creates, shows, changes, deletes and restores subscriptions.
 #[derive(Clone, Copy)]
@@ -205,11 +61,17 @@ impl Management<'_> {
             false => Err(Error::Taken(name.clone())),
         };
         if let ContainerName::Bucket(bucket) = container
-            && self.subscriptions.source(container).await?.is_none()
+            && self.subscriptions.source(&Topic::feed(container.clone())).await?.is_none()
         {
             self.durable_subscription(name).await?.as_ref().map_or(Ok(()), check_is_same)?;
             self.durable.buckets().ensure_bucket(bucket).await?;
-            let begun = self.feeds.setup().feed(container).await?.map(|feed| feed.config);
+            let begun = self
+                .feeds
+                .setup()
+                .feed(container)
+                .await?
+                .filter(|feed| feed.state != FeedState::Removing)
+                .map(|feed| feed.config);
             let config = begun.unwrap_or_else(|| FeedConfig {
                 bodies: false,
                 retention_policy: Some(IMPLICIT_FEED_RETENTION),
@@ -217,7 +79,7 @@ impl Management<'_> {
             });
             Box::pin(self.feeds.setup().enable_feed(container, &config)).await?;
         }
-        let source = self.required_source(container).await?.collected().await?;
+        let source = self.required_source(container, &settings).await?.collected().await?;
         let tail = source.tail()?;
         // A new subscription that began at the end of the stored events would get changes from before its creation.
         if position.is_none()
@@ -231,10 +93,12 @@ impl Management<'_> {
             container: container.clone(),
             name: name.clone(),
             feed: source.id,
+            stream: source.topic.stream,
             created_at_ms: self.context.now_ms(),
             settings: settings.clone(),
             progress: Progress {
                 position: resolve_position(&source, position.unwrap_or(tail)).await?,
+                history: source.history()?,
                 ..Progress::default()
             },
         };
@@ -242,7 +106,7 @@ impl Management<'_> {
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         check_is_same(&stored)?;
         let provision = if stored == new { Provision::Created } else { Provision::Noop };
-        Documents(self.subscriptions).announce(container).await;
+        Documents(self.subscriptions).announce(&source.topic).await;
         Ok((Status::committed(&source, stored, tail).await, provision))
     }
 
@@ -251,8 +115,35 @@ impl Management<'_> {
         self.subscriptions.webhooks()?.check(url).await.map_err(Error::UrlRejected)
     }
 
-    async fn required_source(self, container: &ContainerName) -> Result<Source> {
-        if let Some(source) = self.subscriptions.source(container).await? {
+    /// The feed or stream that these settings follow.
+    async fn required_source(self, container: &ContainerName, settings: &Settings) -> Result<Source> {
+        let (ContainerName::Basin(basin), Some(name)) = (container, &settings.stream) else {
+            return self.required_feed(container).await;
+        };
+        let name =
+            StreamName::try_from(name.as_str()).map_err(|why| Error::invalid(format!("`stream`: {why}")))?;
+        let containers = &self.subscriptions.containers;
+        let basin = containers.open_container::<BasinRecord>(basin).await?.header.incarnation;
+        let stream = containers.stream_in::<BasinRecord>(basin, &name);
+        let topic = Topic { container: container.clone(), stream: Some(stream.identity.hash()) };
+        let source = self
+            .subscriptions
+            .source(&topic)
+            .await?
+            .ok_or_else(|| ServiceError::StreamNotFound(name.to_string()))?;
+        let why = match &source.version()?.doc {
+            found if found.is_feed() => "is the feed: leave out `stream`",
+            found if found.cipher.is_some() && !settings.query.is_empty() => {
+                "is encrypted, which hides types and tags from a `query`"
+            }
+            _ if is_parked(container, &name) => "has the parked events, and cannot be followed",
+            _ => return Ok(source),
+        };
+        Err(Error::invalid(format!("stream `{name}` {why}")))
+    }
+
+    async fn required_feed(self, container: &ContainerName) -> Result<Source> {
+        if let Some(source) = self.subscriptions.source(&Topic::feed(container.clone())).await? {
             return Ok(source);
         }
         // Fails if the container is missing.
@@ -264,7 +155,7 @@ impl Management<'_> {
     pub(crate) async fn durable_subscription(self, name: &SubscriptionName) -> Result<Option<Subscription>> {
         let found = Documents(self.subscriptions).load(&SubscriptionKey::durable(name)).await?;
         let Some(found) = found.filter(|found| found.doc.header.is_live()) else { return Ok(None) };
-        Ok(self.subscriptions.subscribed_feed(&found.doc).await?.map(|_| found.doc))
+        Ok(self.subscriptions.source_of(&found.doc).await?.map(|_| found.doc))
     }
 
     /// Loads a subscription of this container. Its feed may have ended.
@@ -282,9 +173,14 @@ impl Management<'_> {
             .ok_or_else(|| Error::NotFound(name.clone()))
     }
 
+    /// Whether the feed or stream of a subscription is gone.
+    pub(crate) async fn has_ended(self, doc: &Subscription) -> Result<bool> {
+        Ok(self.subscriptions.source_of(doc).await?.is_none())
+    }
+
     /// Compares a subscription with its feed.
     pub(crate) async fn subscription_status(self, doc: Subscription) -> Result<Status> {
-        Status::new(&self.subscriptions.collected_feed(&doc).await?, doc).await
+        Status::new(&self.subscriptions.collected_source(&doc).await?, doc).await
     }
 
     /// Lists subscriptions by name. Those with a damaged document appear as failed, without settings.
@@ -295,27 +191,22 @@ impl Management<'_> {
         limit: usize,
     ) -> Result<Page<Status>> {
         let mut page = Page { items: Vec::new(), has_more: false };
-        let mut source = match self.required_source(container).await {
-            Err(Error::NoFeed(_)) => return Ok(page),
-            source => source?,
+        let feed = match self.required_feed(container).await {
+            Err(Error::NoFeed(_)) => None,
+            feed => Some(feed?),
         };
         let mut entries = entries(self.context.store(), container).await?;
-        entries.retain(|entry| entry.name.as_str() > after);
-        if !entries.is_empty() {
-            source = source.collected().await?;
-        }
-        let source = &source;
+        entries.retain(|entry| entry.name.as_str() > after && (entry.stream.is_some() || feed.is_some()));
+        let feed = &match feed.filter(|_| entries.iter().any(|entry| entry.stream.is_none())) {
+            Some(feed) => Some(feed.collected().await?),
+            None => None,
+        };
         let loads = futures::stream::iter(entries).map(|entry: Entry| async move {
-            match load_listed(self.context.store(), &entry, source.id).await {
-                Ok(Some(doc)) => Status::new(source, doc).await.map(Some),
-                Ok(None) => Ok(None),
-                Err(error) if error.is_damaged() => {
-                    tracing::error!(error = describe(&error), subscription = %entry.name, "listing a damaged subscription");
-let (mut doc, message) = (entry.tombstone(None), "it is damaged: delete it and create it again");
-doc.progress.fail(message, self.context.now_ms());
-Ok(Some(Status { doc, tail: 0, lag_ms: 0 }))
+            match Box::pin(self.listed_status(&entry, feed.clone())).await {
+                Err(error) if error.is_damage() => {
+                    Ok(Some(Status::damaged(&entry, &error, self.context.now_ms())))
                 }
-                Err(error) => Err(error.into()),
+                status => status,
             }
         });
         let found = loads.buffered(LOADS_AT_ONCE).try_filter_map(|status| std::future::ready(Ok(status)));
@@ -325,14 +216,51 @@ Ok(Some(Status { doc, tail: 0, lag_ms: 0 }))
         Ok(page)
     }
 
+    async fn listed_status(self, entry: &Entry, feed: Option<Source>) -> Result<Option<Status>> {
+        let Some(doc) = load_listed(self.context.store(), entry, feed.as_ref().map(|feed| feed.id)).await?
+        else {
+            return Ok(None);
+        };
+        let source = if doc.stream.is_some() { self.subscriptions.source_of(&doc).await? } else { feed };
+        let Some(source) = source else { return Ok(None) };
+        Status::new(&source, doc).await.map(Some)
+    }
+
+    /// Finds the subscriptions of all visible containers that are damaged, or whose last attempt has failed. It collects no feed.
+    pub(crate) async fn failing_subscriptions(
+        self,
+        is_visible: impl Fn(&ContainerName) -> bool,
+    ) -> Result<Page<Entry>> {
+        let listed = list_all(self.context.store(), ENTRIES.to_owned()).await?;
+        let entries: Vec<_> = listed
+            .iter()
+            .filter_map(|listed| Entry::parse(&listed.key))
+            .filter(|entry| is_visible(&entry.container))
+            .collect();
+        let has_more = entries.len() > SEARCHED_MAX;
+        let loads = futures::stream::iter(entries).take(SEARCHED_MAX).map(|entry: Entry| async move {
+            let is_failing = async {
+                let doc = Documents(self.subscriptions).load_live(&entry).await?.doc;
+                Ok(doc.progress.failures > 0 && !doc.progress.is_paused && !self.has_ended(&doc).await?)
+            };
+            match is_failing.await {
+                Err(Error::NotFound(_)) => Ok(None),
+                Err(error) if error.is_damage() => Ok(Some(entry)),
+                is_failing => is_failing.map(|is_failing| is_failing.then_some(entry)),
+            }
+        });
+        let found: Vec<_> = loads.buffered(LOADS_AT_ONCE).try_collect().await?;
+        Ok(Page { items: found.into_iter().flatten().collect(), has_more })
+    }
+
     /// Changes this incarnation of a subscription.
     pub(crate) async fn change_subscription(self, doc: &Subscription, change: &Change) -> Result<Status> {
         self.check_receiver(change.url.as_deref()).await?;
-        let source = self.subscriptions.collected_feed(doc).await?;
+        let source = self.subscriptions.collected_source(doc).await?;
         let tail = source.tail()?;
         let changed =
             Documents(self.subscriptions).change(&doc.entry(), |doc| change.apply(&source, doc)).await?;
-        Documents(self.subscriptions).announce_revision(&doc.container).await;
+        Documents(self.subscriptions).announce_revision(&source.topic).await;
         Ok(Status::committed(&source, changed, tail).await)
     }
 
@@ -347,31 +275,32 @@ Ok(Some(Status { doc, tail: 0, lag_ms: 0 }))
         for entry in ending {
             if entry.name == *name {
                 Documents(self.subscriptions).end(&entry).await?;
+                Documents(self.subscriptions).announce(&entry.topic()).await;
             }
         }
-        Documents(self.subscriptions).announce(container).await;
         Ok(())
     }
 
-    /// Creates a paused subscription from a backup, at its saved position or another one. Returns whether the container has a
-    /// subscription of its name afterwards: another bucket may use the name.
+    /// Creates a paused subscription from a backup, at its saved position or another one. Another bucket may have taken its name.
     pub(crate) async fn restore_subscription(
         self,
         container: &ContainerName,
         saved: &Bytes,
         position: Option<u64>,
-    ) -> durable::Result<bool> {
+    ) -> Result<()> {
         let mut new =
             Subscription::decode_any(saved).map_err(|e| crate::storage::Error::damaged("backup", e))?;
-        let source = self.required_source(container).await?;
+        let source = self.required_source(container, &new.settings).await?;
         if new.settings.wake_bucket == new.container.as_str() {
             new.settings.wake_bucket = container.as_str().to_owned();
         }
-        (new.container, new.feed) = (container.clone(), source.id);
+        (new.container, new.feed, new.stream) = (container.clone(), source.id, source.topic.stream);
+        new.progress.history = source.history()?;
         new.progress.end_wake();
         new.progress.is_paused = true;
         position.into_iter().for_each(|position| new.progress.move_to(position));
         new.progress.position = new.progress.position.min(source.refresh().await?);
-        Ok(Documents(self.subscriptions).create(&mut new).await?.container == *container)
+        let stored = Documents(self.subscriptions).create(&mut new).await?;
+        if stored.container == *container { Ok(()) } else { Err(Error::Taken(new.name)) }
     }
 }

@@ -1,58 +1,83 @@
-//! Subscriptions: deliver the new events of feeds to receivers and workers.
+//! Subscriptions: deliver the new events of feeds and streams to receivers and workers.
 //!
 //! `docs/design/subscriptions.md` has the rules.
 //!
 //! | file | content |
 //! |---|---|
-//! | `manage`, `workers` | requests of operators, and of workers |
+//! | `manage`, `change`, `status`, `workers` | requests of operators, and of workers |
 //! | `documents` | creates, changes and ends the stored documents |
-//! | `source` | reads a feed for a subscription |
-//! | `sender` | delivers one subscription |
-//! | `scheduler` | runs the senders of one basin or bucket |
+//! | `source` | reads a feed or stream for a subscription |
+//! | `wake_streams` | marks the streams that get wake events |
+//! | `parking` | stores and reads the copies of parked events |
+//! | `sender`, `attempt`, `outcome` | delivers one subscription: when, what, and what follows from the answer |
+//! | `webhooks`, `queues` | the two kinds of receivers |
+//! | `scheduler` | runs the senders of one feed or stream |
 //! | `server` | runs schedulers after the commits of a server |
 //! | `sweep` | finds work that is left, and subscriptions without a feed |
-//! | `payload`, `signing` | what receivers get, and its signature |
+//! | `payload`, `signing`, `secrets` | what receivers get, its signature, and their credentials |
 
+mod attempt;
+mod change;
 mod documents;
 mod error;
 mod manage;
+mod outcome;
+mod parking;
 mod payload;
+mod queues;
 mod scheduler;
+mod secrets;
 mod sender;
 mod server;
 mod signing;
 mod source;
+mod status;
 mod sweep;
+mod wake_streams;
+mod webhooks;
 mod workers;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::sync::{OnceCell, Semaphore, SetOnce};
+use parking_lot::Mutex;
+use quick_cache::sync::Cache;
+use tokio::sync::{OnceCell, Semaphore, SetOnce, broadcast};
 
+pub(crate) use change::{Change, Chosen, Tuning};
 pub(crate) use error::{Error, Result};
-pub(crate) use manage::{Change, Status};
 pub(crate) use payload::{listed_streams, woken_streams};
 pub use scheduler::Remaining;
 pub(super) use scheduler::deliver;
+pub(crate) use scheduler::deliver_topic;
 pub(super) use server::run_deliveries;
 pub(crate) use signing::{Keys, Ticket};
+pub(crate) use status::Status;
+pub use webhooks::{Answer, Call, Webhooks};
 pub(crate) use workers::{Lease, Report};
 
+use crate::engine::Stream;
 use crate::service::context::Context;
 use crate::service::durable::{DurableRef, DurableStreams, MissingBucket};
+use crate::service::error::Result as ServiceResult;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
+use crate::service::subscriptions::documents::Listing;
 use crate::service::subscriptions::manage::Management;
-use crate::service::subscriptions::signing::ensure_signing_seed;
+use crate::service::subscriptions::parking::Parking;
+use crate::service::subscriptions::secrets::Secrets;
+use crate::service::subscriptions::signing::{FormerKeys, ensure_signing_seed};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::workers::Workers;
-pub(crate) use crate::storage::format::subscription::{Delivery, Settings, Subscription};
+pub(crate) use crate::storage::format::subscription::{Delivery, Settings, Subscription, Topic};
+use crate::storage::{feed_role::parked_name, format::basin::BasinRecord};
+use crate::types::id::{Incarnation, StreamHash};
+use crate::types::name::ContainerName;
 use crate::types::time::Deadline;
-use crate::types::{name::ContainerName, secret::SigningKey};
 
 /// Longest time for the answer of a receiver.
 pub(crate) const TIMEOUT_MS_MAX: u64 = 30_000;
@@ -66,24 +91,19 @@ const LARGE_BATCHES_AT_ONCE: usize = 16;
 /// Size of all further batches that cannot be small, because a single event is not.
 const OVERSIZED_BYTES_MAX: u32 = 64 * 1_024 * 1_024;
 
-/// How a process reaches the receivers of webhooks. Errors are texts for the operator.
-#[async_trait]
-pub trait Webhooks: fmt::Debug + Send + Sync {
-    /// Secret keys from which the signing keys are derived. The first signs; all are published.
-    async fn root_keys(&self) -> Vec<SigningKey>;
-
-    /// Checks that a URL may be called.
-    async fn check(&self, url: &str) -> std::result::Result<(), String>;
-
-    /// Sends JSON with the header `webhook-signature`. Yields the body of a successful answer. The caller limits the time.
-    async fn post(&self, url: &str, signature: &str, body: Bytes) -> std::result::Result<Bytes, String>;
-}
+/// Containers whose entries and names a process remembers.
+const CONTAINERS_MAX: usize = 1_024;
 
 /// Lets some process deliver soon.
 #[async_trait]
 pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
-    /// Asks for a delivery of the subscriptions of a container. If the request is lost, the next sweep repeats it.
-    async fn request(&self, container: &ContainerName);
+    /// Asks for a delivery of the subscriptions of a feed or stream. If the request is lost, the next sweep repeats it.
+    async fn request(&self, topic: &Topic);
+
+    /// Asks for a delivery after an append. The appends of a busy stream may share a request.
+    async fn request_after_append(&self, topic: &Topic) {
+        self.request(topic).await;
+    }
 }
 
 /// What the subscriptions of a process share.
@@ -92,18 +112,30 @@ struct Shared {
     webhooks: SetOnce<Arc<dyn Webhooks>>,
     queue: OnceLock<Arc<dyn DeliveryQueue>>,
     signing_seed: OnceCell<Bytes>,
+    former_keys: FormerKeys,
+    /// URLs of the queues to which subscriptions may send.
+    allowed_queues: OnceLock<Vec<String>>,
+    listings: Cache<String, Arc<Listing>>,
+    names: Cache<Incarnation, ContainerName>,
+    /// Appends that a function has not announced yet.
+    appends: Mutex<broadcast::Receiver<(Incarnation, StreamHash)>>,
     scans: Semaphore,
     loads: Semaphore,
     large_batches: Semaphore,
     oversized_bytes: Semaphore,
 }
 
-impl Default for Shared {
-    fn default() -> Self {
+impl Shared {
+    fn new(context: &Context) -> Self {
         Self {
             webhooks: SetOnce::new(),
             queue: OnceLock::new(),
             signing_seed: OnceCell::new(),
+            former_keys: FormerKeys::default(),
+            allowed_queues: OnceLock::new(),
+            listings: Cache::new(CONTAINERS_MAX),
+            names: Cache::new(CONTAINERS_MAX),
+            appends: Mutex::new(context.engine.followed_appends()),
             scans: Semaphore::new(SCANS_AT_ONCE),
             loads: Semaphore::new(LOADS_AT_ONCE),
             large_batches: Semaphore::new(LARGE_BATCHES_AT_ONCE),
@@ -125,7 +157,7 @@ pub(crate) struct Subscriptions {
 impl Subscriptions {
     pub(crate) fn new(lifecycle: &Lifecycle, feeds: Feeds, durable: DurableStreams) -> Self {
         let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
-        Self { context, containers, feeds, durable, shared: Arc::default() }
+        Self { shared: Arc::new(Shared::new(&context)), context, containers, feeds, durable }
     }
 
     /// A handle that shares the state of this one, and reads feeds and streams with the rights of another caller.
@@ -156,41 +188,87 @@ impl Subscriptions {
         self.shared.queue.get_or_init(|| queue);
     }
 
+    /// Sets the URLs of the queues to which subscriptions may send. Only the first call counts.
+    pub(crate) fn allow_queues(&self, urls: Vec<String>) {
+        self.shared.allowed_queues.get_or_init(|| urls);
+    }
+
+    pub(crate) fn parking(&self) -> Parking<'_> {
+        Parking(self)
+    }
+
+    /// The streams with copies of the parked events of a container, also of deleted subscriptions. They were loaded just now.
+    pub(crate) async fn parked_streams(&self, container: &ContainerName) -> ServiceResult<Vec<Arc<Stream>>> {
+        let ContainerName::Basin(basin) = container else { return Ok(Vec::new()) };
+        let load = |stream: Arc<Stream>| async move { stream.refresh_live().await.map(|_| stream) };
+        let found = self.containers.call_stream::<BasinRecord, _, _>(basin, &parked_name(), load).await?;
+        Ok(found.done().into_iter().collect())
+    }
+
+    /// Asks for a delivery of the followed streams to which this process has appended. For a process without a background.
+    pub(crate) async fn announce_appends(&self) {
+        let Some(queue) = self.shared.queue.get() else { return };
+        let mut appends = BTreeSet::new();
+        loop {
+            match self.shared.appends.lock().try_recv() {
+                Ok(append) => drop(appends.insert(append)),
+                Err(broadcast::error::TryRecvError::Lagged(_)) => {}
+                Err(_) => break,
+            }
+        }
+        for (container, stream) in appends {
+            if let Some(topic) = self.topic_of(container, Some(stream)) {
+                queue.request_after_append(&topic).await;
+            }
+        }
+    }
+
+    /// The feed or a stream of a container that this process has used.
+    fn topic_of(&self, id: Incarnation, stream: Option<StreamHash>) -> Option<Topic> {
+        let find =
+            || self.containers.all_cached().find(|(_, cached)| *cached == id).map(|(name, _)| name).ok_or(());
+        Some(Topic { container: self.shared.names.get_or_insert_with(&id, find).ok()?, stream })
+    }
+
     fn webhooks(&self) -> Result<&dyn Webhooks> {
         let webhooks = self.shared.webhooks.get().map(|webhooks| &**webhooks);
         webhooks.ok_or_else(|| Error::invalid("this process is not set up for webhooks"))
     }
 
-    async fn request_delivery(&self, container: &ContainerName) {
+    async fn request_delivery(&self, topic: &Topic) {
         if let Some(queue) = self.shared.queue.get() {
-            queue.request(container).await;
+            queue.request(topic).await;
         }
     }
 
     /// Derives the keys. Neither the store nor the root token alone is enough for that.
     pub(crate) async fn webhook_keys(&self) -> Result<Keys> {
-        let seed = self.shared.signing_seed.get_or_try_init(|| ensure_signing_seed(&self.context)).await?;
-        Ok(Keys::derive(seed, &self.webhooks()?.root_keys().await))
+        let mut keys = Keys::derive(self.signing_seed().await?, &self.webhooks()?.root_keys().await);
+        self.shared.former_keys.add_to(&mut keys, &self.context).await;
+        Ok(keys)
     }
 
-    /// The feed of a container, by a request sent now. `None` also if the container does not exist.
-    async fn source(&self, container: &ContainerName) -> Result<Option<Source>> {
-        Ok(self.feeds.open_feed(container).await?.map(|feed| Source {
-            subscriptions: self.clone(),
-            id: feed.id(),
-            feed,
-            failure: None,
-        }))
+    async fn signing_seed(&self) -> Result<&Bytes> {
+        self.shared.signing_seed.get_or_try_init(|| ensure_signing_seed(&self.context)).await
     }
 
-    /// The feed of a subscription. Without it, the subscription has ended.
-    async fn subscribed_feed(&self, doc: &Subscription) -> Result<Option<Source>> {
-        Ok(self.source(&doc.container).await?.filter(|source| source.id == doc.feed))
+    async fn secrets(&self) -> Result<Secrets> {
+        Ok(Secrets::derive(self.signing_seed().await?))
     }
 
-    /// The feed of a subscription, after an attempt to collect all changes that were acknowledged until now.
-    async fn collected_feed(&self, doc: &Subscription) -> Result<Source> {
-        self.subscribed_feed(doc).await?.ok_or_else(|| Error::NotFound(doc.name.clone()))?.collected().await
+    /// A feed or stream, by a request sent now. `None` also if the container does not exist.
+    async fn source(&self, topic: &Topic) -> Result<Option<Source>> {
+        Box::pin(Source::open(self, topic)).await
+    }
+
+    /// The feed or stream of a subscription. Without it, the subscription has ended.
+    async fn source_of(&self, doc: &Subscription) -> Result<Option<Source>> {
+        Ok(self.source(&doc.topic()).await?.filter(|source| source.id == doc.feed))
+    }
+
+    /// The feed or stream of a subscription, after an attempt to collect all changes that were acknowledged until now.
+    async fn collected_source(&self, doc: &Subscription) -> Result<Source> {
+        self.source_of(doc).await?.ok_or_else(|| Error::NotFound(doc.name.clone()))?.collected().await
     }
 }
 

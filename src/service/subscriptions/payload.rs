@@ -1,6 +1,6 @@
 //! The JSON that receivers and workers get (*pure*).
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::Range};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -8,24 +8,71 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::storage::format::subscription::{Link, Subscription};
-use crate::types::feed::{EventKind, FeedEvent};
-use crate::types::{record::SequencedRecord, subscription::stream_path};
+use crate::types::feed::{EventForm, EventKind, FeedEvent};
+use crate::types::query::{ID, TAG, TYPE};
+use crate::types::record::{Record, SequencedRecord};
+use crate::types::subscription::stream_path;
 
 /// Headers that the feed puts before those of a record.
 const FEED_HEADERS: usize = 5;
 
-#[derive(Serialize)]
-struct Batch<'a> {
-    subscription_id: &'a str,
-    basin: &'a str,
-    feed: String,
-    next_position: u64,
-    events: Vec<Event<'a>>,
+/// An event for a receiver.
+#[derive(Clone, Debug)]
+pub(super) enum Event {
+    /// Stands for `count` events that are gone, the last of which had this position.
+    Expired { position: u64, count: u64 },
+    /// An event, and its record as a feed has it. The sequence number of the record is the position.
+    Change(FeedEvent, SequencedRecord),
+}
+
+impl Event {
+    pub(super) fn position(&self) -> u64 {
+        match self {
+            Self::Expired { position, .. } => *position,
+            Self::Change(_, record) => record.seq_num,
+        }
+    }
+
+    /// Makes a reference of an event that does not fit. It keeps type, tags and id if these fit.
+    pub(super) fn shrunk(self, fits: impl Fn(&Self) -> bool) -> Self {
+        let Self::Change(event, record) = &self else { return self };
+        if !matches!(event.kind, EventKind::Record | EventKind::Reference) || fits(&self) {
+            return self;
+        }
+        let event = FeedEvent { kind: EventKind::Reference, ..event.clone() };
+        let with_headers = |names: &[&str]| {
+            let Record { mut headers, body, .. } = event.encode(EventForm::Headers, None);
+            headers.extend(
+                record.headers.iter().filter(|header| names.iter().any(|name| header.name == name)).cloned(),
+            );
+            Self::Change(event.clone(), SequencedRecord { headers, body, ..*record })
+        };
+        Some(with_headers(&[TYPE, TAG, ID])).filter(fits).unwrap_or_else(|| with_headers(&[]))
+    }
+
+    /// The JSON, without the two characters that SQS refuses.
+    fn to_json(&self) -> String {
+        let json = serde_json::to_string(self).expect("all keys are text");
+        match json.as_bytes().contains(&0xef) {
+            true => json.replace('\u{fffe}', r"\ufffe").replace('\u{ffff}', r"\uffff"),
+            false => json,
+        }
+    }
+}
+
+impl Serialize for Event {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            &Self::Expired { position, count } => Fields::Expired { position, r#type: "expired", count },
+            Self::Change(event, record) => Fields::new(event, record),
+        }
+        .serialize(serializer)
+    }
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Event<'a> {
+enum Fields<'a> {
     Expired {
         position: u64,
         r#type: &'static str,
@@ -46,9 +93,13 @@ enum Event<'a> {
     },
 }
 
-impl<'a> Event<'a> {
-    fn new((event, record): &'a (FeedEvent, SequencedRecord)) -> Self {
-        let own = if event.kind == EventKind::Record { FEED_HEADERS } else { usize::MAX };
+impl<'a> Fields<'a> {
+    fn new(event: &'a FeedEvent, record: &'a SequencedRecord) -> Self {
+        let own = if matches!(event.kind, EventKind::Record | EventKind::Reference) {
+            FEED_HEADERS
+        } else {
+            usize::MAX
+        };
         let headers = record.headers.iter().skip(own).map(|header| [&header.name, &header.value]);
         let is_text =
             headers.clone().flatten().chain([&record.body]).all(|part| std::str::from_utf8(part).is_ok());
@@ -71,26 +122,50 @@ impl<'a> Event<'a> {
     }
 }
 
-/// A batch that begins at the position of a subscription.
-pub(super) fn batch(
-    doc: &Subscription,
-    expired: u64,
-    events: &[(FeedEvent, SequencedRecord)],
-    next: u64,
-) -> Bytes {
-    let expired = (expired > 0).then(|| Event::Expired {
-        position: doc.progress.position + expired - 1,
-        r#type: "expired",
-        count: expired,
-    });
-    let batch = Batch {
-        subscription_id: doc.name.as_str(),
-        basin: doc.container.as_str(),
-        feed: doc.feed.to_string(),
-        next_position: next,
-        events: expired.into_iter().chain(events.iter().map(Event::new)).collect(),
-    };
-    serde_json::to_vec(&batch).expect("all keys are text").into()
+/// The next events of a subscription, or a parked one.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) events: Vec<Event>,
+    /// Position of the subscription after them.
+    pub(super) next: u64,
+    pub(super) is_resent: bool,
+}
+
+impl Batch {
+    /// Position of the subscription once the receiver has this many of the events.
+    pub(super) fn next_after(&self, count: usize) -> u64 {
+        self.events.get(count).map_or(self.next, Event::position)
+    }
+
+    /// A body with the events in this range, or as many as fit, and their number. The first may become a reference.
+    pub(super) fn encode(&self, doc: &Subscription, range: Range<usize>, bytes_max: u64) -> (String, usize) {
+        let resent = if self.is_resent { r#""resent":true,"# } else { "" };
+        // These names need no escapes.
+        let (name, basin, feed) = (&doc.name, doc.container.as_str(), doc.feed);
+        let body = |next: u64, events: &str| {
+            format!(
+                r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}",{resent}"next_position":{next},"events":[{events}]}}"#
+            )
+        };
+        let room = usize::try_from(bytes_max).unwrap_or(usize::MAX).saturating_sub(body(self.next, "").len());
+        let (mut events, mut count) = (String::new(), 0);
+        for event in self.events.iter().take(range.end).skip(range.start) {
+            let json = event.to_json();
+            if count == 0 {
+                events = if json.len() <= room {
+                    json
+                } else {
+                    event.clone().shrunk(|event| event.to_json().len() <= room).to_json()
+                };
+            } else if events.len() + json.len() < room {
+                events.extend([",", &json]);
+            } else {
+                break;
+            }
+            count += 1;
+        }
+        (body(self.next_after(range.start + count), &events), count)
+    }
 }
 
 fn stream(doc: &Subscription, name: &str, link: &Link, tail: u64) -> Value {

@@ -1,17 +1,18 @@
-//! Collects one feed, and runs the senders of its subscriptions.
+//! Collects one feed or loads one stream, and runs the senders of its subscriptions.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::service::durable;
 use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::sender::{Next, Sender};
 use crate::service::subscriptions::source::Source;
-use crate::storage::format::subscription::{Entry, changed_key, retry_pause_ms, revised_key};
-use crate::storage::subscriptions::entries;
+use crate::storage::format::subscription::{Entry, Topic, retry_pause_ms};
 use crate::store::ETag;
 use crate::types::time::{Deadline, monotonic};
 use crate::types::{error::describe, id::Incarnation, name::ContainerName};
@@ -46,14 +47,14 @@ struct Ran {
     revised: Option<ETag>,
 }
 
-/// Scheduler of one container. Each sender has its own task, so a slow receiver delays no other.
+/// Scheduler of one feed or stream. Each sender has its own task, so a slow receiver delays no other.
 pub(super) struct Scheduler {
     subscriptions: Subscriptions,
-    container: ContainerName,
+    topic: Topic,
     source: Option<Source>,
-    /// Version of the object under [`changed_key`] when the subscriptions were listed.
+    /// [`Listing::changed`] of its slots.
     listed: Option<ETag>,
-    /// Version of the object under [`revised_key`] when the subscriptions were listed.
+    /// [`Listing::revised`] of its slots.
     revised: Option<ETag>,
     slots: BTreeMap<Incarnation, Slot>,
     running: JoinSet<Ran>,
@@ -87,22 +88,42 @@ pub(crate) async fn deliver(
     container: &ContainerName,
     deadline: Deadline,
 ) -> durable::Result<Remaining> {
-    let mut scheduler = Scheduler::new(subscriptions.clone(), container.clone());
+    let listing = Documents(subscriptions).listing(container).await?;
+    let topics: BTreeMap<_, _> = listing.entries.iter().map(|entry| (entry.stream, entry.topic())).collect();
+    let mut all = Remaining::default();
+    for remaining in
+        join_all(topics.values().map(|topic| deliver_topic(subscriptions, topic, deadline))).await
+    {
+        let Remaining { due, needs_poll } = remaining?;
+        all =
+            Remaining { due: all.due.into_iter().chain(due).min(), needs_poll: all.needs_poll || needs_poll };
+    }
+    Ok(all)
+}
+
+/// Like [`deliver`], for the subscriptions of one feed or stream.
+pub(crate) async fn deliver_topic(
+    subscriptions: &Subscriptions,
+    topic: &Topic,
+    deadline: Deadline,
+) -> durable::Result<Remaining> {
+    let mut scheduler = Scheduler::new(subscriptions.clone(), topic.clone());
     Box::pin(scheduler.finish(deadline)).await?;
     let due = scheduler.next_sender().map(|due| due.saturating_duration_since(monotonic()));
-    let Some(source) = scheduler.active_source() else { return Ok(Remaining { due, needs_poll: false }) };
+    let Some(source @ Source { feed: Some(feed), .. }) = scheduler.active_source() else {
+        return Ok(Remaining { due, needs_poll: false });
+    };
     // Appends to a stream that has a marker cause no notification. Another process may have collected them meanwhile.
-    let needs_poll = subscriptions.feeds.markers().has_feed_markers(&source.feed).await?
-        || source.refresh().await? > scheduler.tail;
+    let needs_poll = feed.has_markers().await || source.refresh().await? > scheduler.tail;
     Ok(Remaining { due, needs_poll })
 }
 
 impl Scheduler {
-    pub(super) fn new(subscriptions: Subscriptions, container: ContainerName) -> Self {
+    pub(super) fn new(subscriptions: Subscriptions, topic: Topic) -> Self {
         let (slots, running) = Default::default();
         Self {
             subscriptions,
-            container,
+            topic,
             source: None,
             listed: None,
             revised: None,
@@ -121,7 +142,7 @@ impl Scheduler {
                 earliest_round = monotonic() + ROUND_INTERVAL;
                 let tail = self.tail;
                 if let Err(error) = self.round().await {
-                    tracing::warn!(error = describe(&error), container = %self.container, "cannot deliver subscriptions");
+                    tracing::warn!(error = describe(&error), container = %self.topic.container, "cannot deliver subscriptions");
                     errors = if self.tail > tail { 1 } else { errors.saturating_add(1) };
                     self.next_round = Some(monotonic() + Duration::from_millis(retry_pause_ms(errors)));
                 } else {
@@ -143,7 +164,7 @@ impl Scheduler {
             }
         }
         if self.finish(Deadline::after(LAST_ATTEMPTS)).await.is_err() || self.next_sender().is_some() {
-            self.subscriptions.request_delivery(&self.container).await;
+            self.subscriptions.request_delivery(&self.topic).await;
         }
     }
 
@@ -164,7 +185,7 @@ impl Scheduler {
         }
         if !self.running.is_empty() {
             // Another process must serve the other subscriptions meanwhile.
-            self.subscriptions.request_delivery(&self.container).await;
+            self.subscriptions.request_delivery(&self.topic).await;
         }
         while !self.running.is_empty() {
             self.wait(monotonic() + IDLE_MAX).await;
@@ -174,16 +195,9 @@ impl Scheduler {
 
     /// Finds the subscriptions, collects, and makes their senders due.
     async fn round(&mut self) -> Result<()> {
-        let changed = self
-            .subscriptions
-            .context
-            .store()
-            .get(&changed_key(&self.container))
-            .await?
-            .map(|object| object.etag);
-        if changed != self.listed {
-            self.list().await?;
-            self.listed = changed;
+        let listing = Documents(&self.subscriptions).listing(&self.topic.container).await?;
+        if listing.changed != self.listed {
+            self.list(&listing).await?;
         }
         let Some(source) = self.active_source() else { return Ok(()) };
         let collected = source.collect().await;
@@ -202,22 +216,21 @@ impl Scheduler {
         collected.map(drop)
     }
 
-    async fn list(&mut self) -> Result<()> {
-        let revised = self
-            .subscriptions
-            .context
-            .store()
-            .get(&revised_key(&self.container))
-            .await?
-            .map(|object| object.etag);
-        let entries = entries(self.subscriptions.context.store(), &self.container).await?;
-        self.source =
-            if entries.is_empty() { None } else { self.subscriptions.source(&self.container).await? };
+    async fn list(&mut self, Listing { changed, revised, entries }: &Listing) -> Result<()> {
+        let entries: Vec<_> =
+            entries.iter().filter(|entry| entry.stream == self.topic.stream).cloned().collect();
+        self.source = if entries.is_empty() {
+            // The deletion of the last one may have been interrupted.
+            Documents(&self.subscriptions).mark_stream(&self.topic).await?;
+            None
+        } else {
+            self.subscriptions.source(&self.topic).await?
+        };
         let mut former = std::mem::take(&mut self.slots);
         for entry in entries.into_iter().filter(|_| self.source.is_some()) {
             let slot = match former.remove(&entry.incarnation) {
                 // One that seemed to have ended may have been listed before its document existed.
-                Some(slot) if revised == self.revised && slot.next != Next::OnChange => slot,
+                Some(slot) if *revised == self.revised && slot.next != Next::OnChange => slot,
                 slot => {
                     let is_running = slot.is_some_and(|slot| slot.is_running);
                     Slot { entry, sender: None, is_running, next: Next::OnEvent, due: None }
@@ -225,7 +238,7 @@ impl Scheduler {
             };
             self.slots.insert(slot.entry.incarnation, slot);
         }
-        self.revised = revised;
+        (self.listed, self.revised) = (changed.clone(), revised.clone());
         Ok(())
     }
 

@@ -4,31 +4,29 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use quick_cache::unsync::Cache;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::service::lifecycle::container::CONTAINERS_CACHED_MAX;
 use crate::service::subscriptions::scheduler::Scheduler;
 use crate::service::subscriptions::{DeliveryQueue, Subscriptions};
-use crate::storage::format::subscription::{ENTRIES, Entry, container_key};
+use crate::storage::format::subscription::{ENTRIES, Entry, Topic};
 use crate::store::list_all;
-use crate::types::{error::describe, id::Incarnation, name::ContainerName};
+use crate::types::error::describe;
 
 /// Shortest time between two searches for all subscriptions.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Containers for which this process was asked to deliver.
+/// Feeds and streams for which this process was asked to deliver.
 #[derive(Debug, Default)]
 struct Requests {
-    containers: Mutex<BTreeMap<String, ContainerName>>,
+    topics: Mutex<BTreeMap<String, Topic>>,
     arrived: Notify,
 }
 
 #[async_trait]
 impl DeliveryQueue for Requests {
-    async fn request(&self, container: &ContainerName) {
-        self.containers.lock().insert(container_key(container), container.clone());
+    async fn request(&self, topic: &Topic) {
+        self.topics.lock().insert(topic.prefix(), topic.clone());
         self.arrived.notify_one();
     }
 }
@@ -38,28 +36,17 @@ struct Schedulers {
     subscriptions: Subscriptions,
     signals: BTreeMap<String, mpsc::Sender<()>>,
     tasks: JoinSet<()>,
-    names: Cache<Incarnation, ContainerName>,
 }
 
 impl Schedulers {
-    fn signal(&mut self, container: ContainerName) {
-        let key = container_key(&container);
+    fn signal(&mut self, topic: Topic) {
+        let key = topic.prefix();
         let sent = self.signals.get(&key).map(|signal| signal.try_send(()));
         if matches!(sent, None | Some(Err(mpsc::error::TrySendError::Closed(())))) {
             let (signal, signals) = mpsc::channel(1);
             self.signals.insert(key, signal);
-            self.tasks.spawn(Scheduler::new(self.subscriptions.clone(), container).serve(signals));
+            self.tasks.spawn(Scheduler::new(self.subscriptions.clone(), topic).serve(signals));
         }
-    }
-
-    /// Name of a container that this process has used.
-    fn name(&mut self, container: Incarnation) -> Option<ContainerName> {
-        if let Some(name) = self.names.get(&container) {
-            return Some(name.clone());
-        }
-        let (name, _) = self.subscriptions.containers.all_cached().find(|(_, id)| *id == container)?;
-        self.names.insert(container, name.clone());
-        Some(name)
     }
 }
 
@@ -75,13 +62,9 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
     let requests = Arc::new(Requests::default());
     subscriptions.set_delivery_queue(requests.clone());
     let mut changes = subscriptions.context.engine.feed_changes();
+    let mut appends = subscriptions.context.engine.followed_appends();
     let (signals, tasks) = Default::default();
-    let mut schedulers = Schedulers {
-        subscriptions: subscriptions.clone(),
-        signals,
-        tasks,
-        names: Cache::new(CONTAINERS_CACHED_MAX),
-    };
+    let mut schedulers = Schedulers { subscriptions: subscriptions.clone(), signals, tasks };
     let unknown_change = Notify::new();
     let mut search = std::pin::pin!(search_subscriptions(subscriptions, &unknown_change));
     loop {
@@ -89,12 +72,16 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
             biased;
             () = &mut search => {}
             () = requests.arrived.notified() => {
-                let containers = std::mem::take(&mut *requests.containers.lock());
-                containers.into_values().for_each(|container| schedulers.signal(container));
+                let topics = std::mem::take(&mut *requests.topics.lock());
+                topics.into_values().for_each(|topic| schedulers.signal(topic));
             }
             Some(_) = schedulers.tasks.join_next() => schedulers.signals.retain(|_, signal| !signal.is_closed()),
-            changed = changes.recv() => match changed.ok().and_then(|container| schedulers.name(container)) {
-                Some(container) => schedulers.signal(container),
+            changed = changes.recv() => match changed.ok().and_then(|container| subscriptions.topic_of(container, None)) {
+                Some(topic) => schedulers.signal(topic),
+                None => unknown_change.notify_one(),
+            },
+            append = appends.recv() => match append.ok().and_then(|(basin, stream)| subscriptions.topic_of(basin, Some(stream))) {
+                Some(topic) => schedulers.signal(topic),
                 None => unknown_change.notify_one(),
             },
             _ = stop.wait_for(|stop| *stop) => break,
@@ -110,7 +97,7 @@ async fn search_subscriptions(subscriptions: &Subscriptions, again: &Notify) {
         match list_all(subscriptions.context.store(), ENTRIES.to_owned()).await {
             Ok(listed) => {
                 for entry in listed.into_iter().filter_map(|listed| Entry::parse(&listed.key)) {
-                    subscriptions.request_delivery(&entry.container).await;
+                    subscriptions.request_delivery(&entry.topic()).await;
                 }
             }
             Err(error) => tracing::warn!(

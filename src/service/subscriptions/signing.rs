@@ -1,17 +1,26 @@
 //! Signatures of webhooks, and tokens of wakes.
 
+use std::collections::BTreeMap;
+
 use base64::Engine;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64};
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
+use ring::hmac;
+use tokio::sync::Mutex;
 
 use crate::service::context::Context;
 use crate::service::error::Error as ServiceError;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::storage::format::subscription::{SIGNING_SEED, Subscription};
+use crate::storage::format::subscription::{PUBLIC_KEYS, SIGNING_SEED, Subscription};
 use crate::store;
 use crate::types::id::{Incarnation, random};
-use crate::types::{secret::SigningKey, subscription::SubscriptionName};
+use crate::types::{error::describe, secret::SigningKey, subscription::SubscriptionName};
+
+/// Time for which a key stays published after its root token is gone: twice the five minutes in which receivers accept a call.
+const FORMER_KEY_MS: u64 = 10 * 60 * 1_000;
+/// Time after which a process compares its keys with the stored list again.
+const LIST_AGE_MS_MAX: u64 = 60 * 1_000;
 
 /// What a valid token says.
 #[derive(Clone, Debug)]
@@ -35,13 +44,15 @@ pub(crate) struct PublishedKey {
     pub(crate) key: String,
 }
 
-impl From<&SigningKey> for PublishedKey {
-    fn from(key: &SigningKey) -> Self {
-        let key = BASE64.encode(key.public_key().0);
+fn public(key: &SigningKey) -> String {
+    BASE64.encode(key.public_key().0)
+}
+
+impl From<String> for PublishedKey {
+    fn from(key: String) -> Self {
         // The thumbprint of RFC 7638.
-        let thumbprint =
-            digest(&SHA256, format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{key}"}}"#).as_bytes());
-        Self { id: format!("ds_{}", BASE64.encode(thumbprint)), key }
+        let thumbprint = short_id(format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{key}"}}"#).as_bytes());
+        Self { id: format!("ds_{thumbprint}"), key }
     }
 }
 
@@ -50,6 +61,72 @@ pub(crate) struct Keys {
     current: SigningKey,
     /// Keys of other valid root tokens.
     others: Vec<SigningKey>,
+    /// Public keys that have signed calls which receivers may still check. Tokens of wakes with them are not valid.
+    former: Vec<String>,
+}
+
+/// Remembers the public keys in the store, so that a process can publish those whose root token it never had.
+#[derive(Debug, Default)]
+pub(super) struct FormerKeys(Mutex<KeyList>);
+
+#[derive(Debug, Default)]
+struct KeyList {
+    /// Keys of this process when it loaded the list.
+    own: Vec<String>,
+    loaded_ms: u64,
+    /// Each key, with its end once a process has lacked it.
+    until_ms: BTreeMap<String, Option<u64>>,
+}
+
+impl FormerKeys {
+    pub(super) async fn add_to(&self, keys: &mut Keys, context: &Context) {
+        let (mut list, now_ms) = (self.0.lock().await, context.now_ms());
+        let own: Vec<_> = keys.all().map(public).collect();
+        if list.own != own || list.loaded_ms.abs_diff(now_ms) > LIST_AGE_MS_MAX {
+            let updated = list.update(&own, context).await;
+            (list.own, list.loaded_ms) = (own, context.now_ms());
+            if let Err(error) = updated {
+                tracing::warn!(error = describe(&error), "cannot update the list of signing keys");
+            }
+        }
+        let published =
+            list.until_ms.iter().filter(|(_, until_ms)| until_ms.is_none_or(|until_ms| until_ms > now_ms));
+        keys.former = published.map(|(key, _)| key.clone()).filter(|key| !list.own.contains(key)).collect();
+    }
+}
+
+impl KeyList {
+    /// If another process overwrites the change, the next update repeats it.
+    async fn update(&mut self, own: &[String], context: &Context) -> store::Result<()> {
+        let object = context.store().get(PUBLIC_KEYS).await?;
+        self.until_ms =
+            object.and_then(|object| serde_json::from_slice(&object.bytes).ok()).unwrap_or_default();
+        let (stored, now_ms) = (self.until_ms.clone(), context.now_ms());
+        self.until_ms.retain(|_, until_ms| *until_ms.get_or_insert(now_ms + FORMER_KEY_MS) > now_ms);
+        self.until_ms.extend(own.iter().map(|key| (key.clone(), None)));
+        if self.until_ms != stored {
+            context
+                .store()
+                .put(PUBLIC_KEYS, serde_json::to_vec(&self.until_ms).expect("all keys are text").into())
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+/// The signature of Standard Webhooks, and the headers that it covers. Only calls with the same body have the same id.
+pub(super) fn sign_standard(secret: &[u8], body: &[u8], now_ms: u64) -> (String, [(String, String); 2]) {
+    let (id, seconds) = (format!("msg_{}", short_id(body)), now_ms / 1_000);
+    let mut signer = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
+    signer.update(format!("{id}.{seconds}.").as_bytes());
+    signer.update(body);
+    let headers = [("webhook-id".to_owned(), id), ("webhook-timestamp".to_owned(), seconds.to_string())];
+    (format!("v1,{}", BASE64_STANDARD.encode(signer.sign())), headers)
+}
+
+/// The SHA-256 of some bytes, in base64url.
+pub(super) fn short_id(bytes: &[u8]) -> String {
+    BASE64.encode(digest(&SHA256, bytes))
 }
 
 pub(super) async fn ensure_signing_seed(context: &Context) -> Result<Bytes> {
@@ -73,7 +150,7 @@ impl Keys {
         let message = [b"leat webhooks\0", seed].concat();
         let mut keys = roots.iter().map(|root| SigningKey::of_token(&root.sign(&message)));
         let current = keys.next().unwrap_or_else(|| SigningKey::of_token(&message));
-        Self { current, others: keys.collect() }
+        Self { current, others: keys.collect(), former: Vec::new() }
     }
 
     fn all(&self) -> impl Iterator<Item = &SigningKey> {
@@ -82,11 +159,11 @@ impl Keys {
 
     /// Id of the key that signs.
     pub(crate) fn current_id(&self) -> String {
-        PublishedKey::from(&self.current).id
+        PublishedKey::from(public(&self.current)).id
     }
 
     pub(crate) fn published(&self) -> impl Iterator<Item = PublishedKey> {
-        self.all().map(PublishedKey::from)
+        self.all().map(public).chain(self.former.clone()).map(PublishedKey::from)
     }
 
     /// Value of the header `webhook-signature`.

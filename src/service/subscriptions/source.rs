@@ -1,26 +1,30 @@
-//! Reads a feed for a subscription.
+//! Reads a feed or a stream for a subscription.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
-use crate::engine::{self, ManifestVersion};
+use crate::engine::{self, FoundByHash, Limit, ManifestVersion, Stream};
 use crate::service::error::{Error as ServiceError, stream_error};
 use crate::service::feed::Feed;
-use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::storage::format::subscription::{Delivery, Settings, Subscription, wake_stream_key};
-use crate::types::feed::{EventKind, FeedEvent};
+use crate::service::subscriptions::payload::Event;
+use crate::service::subscriptions::{Subscriptions, wake_streams};
+use crate::storage::feed_role::is_parked;
+use crate::storage::format::subscription::{Delivery, Settings, Subscription, Topic};
+use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::id::Incarnation;
-use crate::types::limits::BATCH_METERED_BYTES_MAX;
-use crate::types::record::{ReadLimits, SequencedRecord};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::record::{ReadLimits, Record, SequencedRecord};
+use crate::types::{event::Direction, name::StreamName, query::Pattern};
 
 /// Reads in one scan.
 const PAGES_MAX: usize = 32;
 /// Streams that are looked up at the same time.
 const LOOKUPS_AT_ONCE: usize = 32;
 
-/// Consecutive events of a feed.
+/// Events of a feed, or the records of a stream in the same form.
 pub(super) struct Page {
     /// Events before them that have expired.
     pub(super) expired: u64,
@@ -30,31 +34,66 @@ pub(super) struct Page {
 }
 
 impl Page {
-    fn first_selected(&self, settings: &Settings) -> Option<&SequencedRecord> {
-        let selects = settings.selector();
-        self.events.iter().find(|event| selects(event)).map(|(_, record)| record)
+    /// The events as a receiver gets them, if the page begins at this position.
+    pub(super) fn into_events(self, from: u64) -> impl Iterator<Item = Event> {
+        let expired = (self.expired > 0)
+            .then(|| Event::Expired { position: from + self.expired - 1, count: self.expired });
+        expired.into_iter().chain(self.events.into_iter().map(|(event, record)| Event::Change(event, record)))
     }
 }
 
-/// The active feed of a container.
+/// The active feed of a container, or one incarnation of a stream.
 #[derive(Clone)]
 pub(super) struct Source {
     pub(super) subscriptions: Subscriptions,
-    pub(super) feed: Arc<Feed>,
+    pub(super) topic: Topic,
+    pub(super) feed: Option<Arc<Feed>>,
+    /// The stream with the events.
+    pub(super) stream: Arc<Stream>,
     pub(super) id: Incarnation,
     /// Why the feed lacks acknowledged changes after [`Source::collected`].
     pub(super) failure: Option<ServiceError>,
 }
 
 impl Source {
-    /// Adds all acknowledged changes to the feed. Yields its tail.
-    pub(super) async fn collect(&self) -> Result<u64> {
-        Ok(self.subscriptions.feeds.catch_up(&self.feed).boxed().await?.doc.log.next_seq_num)
+    pub(super) async fn open(subscriptions: &Subscriptions, topic: &Topic) -> Result<Option<Self>> {
+        let new = |stream, id, feed| Self {
+            subscriptions: subscriptions.clone(),
+            topic: topic.clone(),
+            feed,
+            stream,
+            id,
+            failure: None,
+        };
+        let Some(hash) = &topic.stream else {
+            let feed = subscriptions.feeds.open_feed(&topic.container).await?;
+            return Ok(feed.map(|feed| new(feed.stream().clone(), feed.id(), Some(feed))));
+        };
+        // The name is in the manifest that cannot be read.
+        let unnamed = |error| {
+            stream_error(&StreamName::try_from(&*hash.to_string()).expect("a hash is a valid name"), error)
+        };
+        let FoundByHash::Stream(stream) =
+            subscriptions.context.engine.find_stream(hash).await.map_err(unnamed)?
+        else {
+            return Ok(None);
+        };
+        let found = stream.refresh().await.map_err(|error| stream_error(&stream.identity.name, error))?;
+        Ok(found
+            .filter(|found| found.doc.header.is_live())
+            .map(|live| new(stream, live.doc.header.incarnation, None)))
     }
 
-    /// Tries to add all acknowledged changes to the feed, for a request that can do with the stored events.
+    /// Makes all acknowledged changes known. Yields the tail.
+    pub(super) async fn collect(&self) -> Result<u64> {
+        let Some(feed) = &self.feed else { return self.refresh().await };
+        Ok(self.subscriptions.feeds.catch_up(feed).boxed().await?.doc.log.next_seq_num)
+    }
+
+    /// Tries to add all acknowledged changes to a feed that was just opened, for a request that can do with the stored events.
     pub(super) async fn collected(self) -> Result<Self> {
-        let (_, failure) = self.subscriptions.feeds.try_catch_up(&self.feed).boxed().await?;
+        let Some(feed) = &self.feed else { return Ok(self) };
+        let (_, failure) = self.subscriptions.feeds.try_catch_up(feed).boxed().await?;
         Ok(Self { failure, ..self })
     }
 
@@ -65,7 +104,7 @@ impl Source {
 
     /// Loads what other processes have collected. Yields the tail.
     pub(super) async fn refresh(&self) -> Result<u64> {
-        self.feed.stream().refresh().await.map_err(|error| self.failed(error))?;
+        self.stream.refresh().await.map_err(|error| self.failed(error))?;
         self.tail()
     }
 
@@ -74,21 +113,87 @@ impl Source {
         Ok(self.version()?.doc.log.next_seq_num)
     }
 
-    fn version(&self) -> Result<Arc<ManifestVersion>> {
-        self.feed.known().map_err(|_ended| self.failed(engine::Error::NoStream))
+    pub(super) fn version(&self) -> Result<Arc<ManifestVersion>> {
+        let known = match &self.feed {
+            Some(feed) => feed.known().ok(),
+            None => self.stream.known_live().ok().filter(|known| known.doc.header.incarnation == self.id),
+        };
+        known.ok_or_else(|| self.failed(engine::Error::NoStream))
     }
 
-    fn failed(&self, error: engine::Error) -> Error {
+    /// What the positions of a followed stream mean. A feed that loses events gets another id instead.
+    pub(super) fn history(&self) -> Result<u64> {
+        Ok(if self.feed.is_some() { 0 } else { self.version()?.doc.header.history().0 })
+    }
+
+    /// Seconds after which events expire.
+    pub(super) fn retention_secs(&self) -> Result<Option<u64>> {
+        Ok(self.version()?.doc.config.retention_policy.age_secs())
+    }
+
+    pub(super) fn failed(&self, error: engine::Error) -> Error {
         match error {
-            engine::Error::NoStream => Error::NoFeed(self.feed.container().clone()),
-            error => stream_error(&self.feed.stream().identity.name, error).into(),
+            engine::Error::NoStream if self.feed.is_some() => Error::NoFeed(self.topic.container.clone()),
+            error => stream_error(&self.stream.identity.name, error).into(),
         }
     }
 
-    /// Reads from a position before the tail.
-    pub(super) async fn read(&self, from: u64, bytes_max: u64) -> Result<Page> {
+    /// Reads the events that these settings select, from a position before the tail.
+    pub(super) async fn read(&self, settings: &Settings, from: u64, bytes_max: u64) -> Result<Page> {
+        if self.feed.is_none() {
+            return Box::pin(self.read_stream(settings, from, bytes_max)).await;
+        }
+        let (mut page, selects) = (Box::pin(self.read_feed(from, bytes_max)).await?, settings.selector());
+        // An earlier release may have added the parked events to the feed.
+        page.events.retain(|event| selects(event) && !is_parked(&self.topic.container, &event.0.stream));
+        Ok(page)
+    }
+
+    /// The event at the position of a subscription, or the expired ones there.
+    pub(super) async fn next_event(&self, doc: &Subscription) -> Result<Option<Event>> {
+        let from = doc.progress.position;
+        if from >= self.tail()? {
+            return Ok(None);
+        }
+        Ok(self.read(&doc.settings, from, 1).await?.into_events(from).next())
+    }
+
+    async fn read_stream(&self, settings: &Settings, from: u64, bytes: u64) -> Result<Page> {
+        let (version, query) = (self.version()?, settings.to_query());
+        let (tail, limit) = (version.doc.log.next_seq_num, Limit { count: BATCH_RECORDS_MAX, bytes });
+        let read = engine::Events(&self.stream).read(
+            &version,
+            (Pattern::Query(&query), Direction::Forwards),
+            from..tail,
+            limit,
+        );
+        let engine::Page { records, rest, oldest } = read.await.map_err(|error| self.failed(error))?;
+        let kind = if version.doc.cipher.is_some() { EventKind::Reference } else { EventKind::Record };
+        let to_event = |record: SequencedRecord| {
+            let (SequencedRecord { seq_num, timestamp, .. }, stream) =
+                (&record, self.stream.identity.name.clone());
+            let event = FeedEvent {
+                kind,
+                stream,
+                incarnation: self.id,
+                seq_num: *seq_num,
+                next_seq_num: seq_num + 1,
+                timestamp: *timestamp,
+            };
+            let Record { headers, body, .. } =
+                event.encode(EventForm::Headers, (kind == EventKind::Record).then_some(&record));
+            (event, SequencedRecord { headers, body, ..record })
+        };
+        Ok(Page {
+            expired: oldest.min(tail).saturating_sub(from),
+            events: records.into_iter().map(to_event).collect(),
+            next: if rest.is_empty() { tail } else { rest.start },
+        })
+    }
+
+    async fn read_feed(&self, from: u64, bytes_max: u64) -> Result<Page> {
         let version = self.version()?;
-        let read = self.feed.stream().read_batch(&version, from, ReadLimits::default(), bytes_max).await;
+        let read = self.stream.read_batch(&version, from, ReadLimits::default(), bytes_max).await;
         let batch = read.map_err(|error| self.failed(error))?;
         // What a repair has put in the place of lost events counts as expired, so a page ends before it.
         let parsed = batch.records.into_iter().map(|record| Some((FeedEvent::parse(&record)?, record)));
@@ -99,21 +204,25 @@ impl Source {
 
     /// Advances a subscription towards the tail, as far as that needs no delivery. Yields the time since which work waits.
     pub(super) async fn scan(&self, doc: &mut Subscription) -> Result<Option<u64>> {
+        if doc.progress.history != self.history()? {
+            return Err(Error::invalid(
+                "a repair or recovery may have given the positions of the stream to other records: set `position` to continue",
+            ));
+        }
         let tail = self.tail()?;
         for _ in 0..PAGES_MAX {
             if doc.progress.position >= tail {
                 break;
             }
             let _permit = self.subscriptions.shared.scans.acquire().await;
-            let page = Box::pin(self.read(doc.progress.position, BATCH_METERED_BYTES_MAX)).await?;
+            let page = self.read(&doc.settings, doc.progress.position, BATCH_METERED_BYTES_MAX).await?;
             if doc.settings.delivery() != Delivery::Events {
                 self.track(doc, &page).await?;
             } else if page.expired > 0 {
                 // They are at least as old as the retention.
-                let age_ms =
-                    self.version()?.doc.config.retention_policy.age_secs().unwrap_or(0).saturating_mul(1_000);
+                let age_ms = self.retention_secs()?.unwrap_or(0).saturating_mul(1_000);
                 return Ok(Some(self.subscriptions.context.now_ms().saturating_sub(age_ms)));
-            } else if let Some(record) = page.first_selected(&doc.settings) {
+            } else if let Some((_, record)) = page.events.first() {
                 doc.progress.position = record.seq_num;
                 return Ok(Some(record.timestamp));
             } else {
@@ -134,10 +243,10 @@ impl Source {
         let has_messages = |event: &FeedEvent| {
             matches!(event.kind, EventKind::Record | EventKind::Reference | EventKind::Lost)
         };
-        let mut matches = BTreeSet::new();
+        let mut matches = BTreeMap::new();
         for (event, _) in &page.events {
             if has_messages(event) && settings.matches(event.stream.as_str()) {
-                matches.insert(event.incarnation);
+                matches.insert(event.incarnation, event.stream.clone());
             }
         }
         let matches = self.without_wake_streams(matches).await?;
@@ -159,16 +268,13 @@ impl Source {
     }
 
     /// Subscriptions that match wake streams could wake each other forever.
-    async fn without_wake_streams(&self, streams: BTreeSet<Incarnation>) -> Result<BTreeSet<Incarnation>> {
-        let lookups = futures::stream::iter(streams).map(|stream| async move {
-            Ok(self
-                .subscriptions
-                .context
-                .store()
-                .get(&wake_stream_key(stream))
-                .await?
-                .is_none()
-                .then_some(stream))
+    async fn without_wake_streams(
+        &self,
+        streams: BTreeMap<Incarnation, StreamName>,
+    ) -> Result<BTreeSet<Incarnation>> {
+        let (store, bucket) = (self.subscriptions.context.store(), self.topic.container.as_str());
+        let lookups = futures::stream::iter(streams).map(|(stream, name)| async move {
+            Ok(wake_streams::find_sender(store, bucket, &name, stream).await?.is_none().then_some(stream))
         });
         lookups
             .buffered(LOOKUPS_AT_ONCE)

@@ -9,7 +9,8 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::source::Source;
-use crate::storage::format::subscription::{ENTRIES, Entry, Phase};
+use crate::service::subscriptions::status::lag_ms;
+use crate::storage::format::subscription::{ENTRIES, Entry, Phase, Topic};
 use crate::storage::key;
 use crate::store::list_all;
 use crate::types::{error::describe, name::ContainerName, time::Deadline};
@@ -45,7 +46,7 @@ impl Found {
     }
 }
 
-/// Ends subscriptions without a feed, stores positions, reports the lag, and asks for the deliveries that are left.
+/// Ends subscriptions without their feed or stream, stores positions, reports the lag, and asks for the deliveries that are left.
 /// Yields the number of failures.
 pub(crate) async fn sweep_subscriptions(subscriptions: &Subscriptions, deadline: Option<Deadline>) -> u64 {
     // The rest of the sweep needs time, too.
@@ -59,15 +60,16 @@ async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
         Ok(listed) => listed,
         Err(error) => return Found::failure(&error.into(), "the subscriptions").failures,
     };
-    let entries: Vec<_> = listed
+    let mut entries: Vec<_> = listed
         .into_iter()
         .filter_map(|listed| Some((Entry::parse(&listed.key)?, listed.last_modified_ms)))
         .collect();
+    entries.sort_by_cached_key(|(entry, _)| entry.topic().prefix());
     let mut visits = Vec::new();
-    for entries in entries.chunk_by(|a, b| a.0.container == b.0.container) {
-        let Some((Entry { container, .. }, _)) = entries.first() else { continue };
+    for entries in entries.chunk_by(|a, b| a.0.topic() == b.0.topic()) {
+        let Some((first @ Entry { container, .. }, _)) = entries.first() else { continue };
         visits.push(Box::pin(async move {
-            let found = visit_container(subscriptions, container, entries).await;
+            let found = visit_topic(subscriptions, &first.topic(), entries).await;
             found.unwrap_or_else(|error| Found::failure(&error, &format!("the subscriptions of {container}")))
         }));
     }
@@ -80,13 +82,13 @@ async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
     found.failures
 }
 
-async fn visit_container(
+async fn visit_topic(
     subscriptions: &Subscriptions,
-    container: &ContainerName,
+    topic: &Topic,
     entries: &[(Entry, u64)],
 ) -> Result<Found> {
     // An entry is written while its feed is active. So a feed that is missing after the listing has ended.
-    let source = subscriptions.source(container).await?;
+    let (source, container) = (subscriptions.source(topic).await?, &topic.container);
     let source = source.as_ref();
     let mut failures = 0;
     if let Some(source) = source {
@@ -96,9 +98,10 @@ async fn visit_container(
             source.refresh().await?;
         }
     } else {
-        let record = match container {
-            ContainerName::Basin(name) => key::basin(name),
-            ContainerName::Bucket(name) => key::bucket(name),
+        let record = match (&topic.stream, container) {
+            (Some(hash), _) => key::manifest(hash),
+            (None, ContainerName::Basin(name)) => key::basin(name),
+            (None, ContainerName::Bucket(name)) => key::bucket(name),
         };
         // A deletion leaves a tombstone.
         subscriptions
@@ -106,7 +109,7 @@ async fn visit_container(
             .store()
             .get(&record)
             .await?
-            .ok_or_else(|| Error::invalid("its record is missing: run `leat repair`"))?;
+            .ok_or_else(|| Error::invalid(format!("object `{record}` is missing: run `leat repair`")))?;
     }
     let mut visits = Vec::new();
     for (entry, written_ms) in entries {
@@ -118,8 +121,12 @@ async fn visit_container(
         });
     }
     let found = Found::sum(visits).await;
-    if found.needs_delivery {
-        Documents(subscriptions).announce_revision(container).await;
+    let lacks_mark = topic
+        .stream
+        .and(source)
+        .is_some_and(|source| source.version().is_ok_and(|known| !known.doc.header.is_followed()));
+    if found.needs_delivery || lacks_mark {
+        Documents(subscriptions).announce_revision(topic).await;
     }
     Ok(Found { failures: found.failures + failures, ..found })
 }
@@ -159,9 +166,11 @@ async fn visit(
         // After a conflict, another process is at work.
         documents.replace(&base, &mut next).await?;
     }
-    let has_work = waits_since_ms.is_some() || next.progress.position < source.tail()?;
+    let has_work = waits_since_ms.is_some()
+        || next.progress.batches.to_resend().is_some()
+        || next.progress.position < source.tail()?;
     Ok(Found {
-        lag_ms: waits_since_ms.map_or(0, |since_ms| subscriptions.context.now_ms().saturating_sub(since_ms)),
+        lag_ms: lag_ms(source, &next, waits_since_ms).await,
         needs_delivery: next.progress.phase().map_or(has_work, |phase| phase != Phase::Announced),
         failures: 0,
     })

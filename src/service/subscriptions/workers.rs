@@ -71,7 +71,7 @@ impl Workers<'_> {
             return Err(Error::invalid("only a subscription of type `pull-wake` can be claimed"));
         }
         let (source, keys) =
-            (&self.subscriptions.collected_feed(doc).await?, self.subscriptions.webhook_keys().await?);
+            (&self.subscriptions.collected_source(doc).await?, self.subscriptions.webhook_keys().await?);
         let claim = |mut doc: Subscription| async move {
             doc.progress.expire_lease(self.context.now_ms());
             if let Some(wake) = doc.progress.wake.as_ref().filter(|wake| wake.phase() == Phase::Leased) {
@@ -92,7 +92,7 @@ impl Workers<'_> {
         let claimed = Documents(self.subscriptions).change(&doc.entry(), claim).await;
         // A lease needs a timer, even if the outcome is unknown.
         if !matches!(claimed, Err(Error::Claimed { .. })) {
-            self.subscriptions.request_delivery(&doc.container).await;
+            self.subscriptions.request_delivery(&doc.topic()).await;
         }
         let claimed = Some(claimed?).filter(|doc| doc.progress.wake.is_some()).ok_or(Error::NoWork)?;
         let token = keys.token(&claimed);
@@ -108,7 +108,7 @@ impl Workers<'_> {
             .ok_or_else(|| Error::NotFound(name.clone()))?
             .doc;
         report.check_is_current(&mut doc, arrived_ms)?;
-        let source = &self.subscriptions.collected_feed(&doc).await?;
+        let source = &self.subscriptions.collected_source(&doc).await?;
         // Without the end of the feed, any offset may be that of a message which is not collected yet.
         let tail = if source.failure.is_some() { u64::MAX } else { source.tail()? };
         let apply = |mut doc: Subscription| async move {
@@ -128,7 +128,7 @@ impl Workers<'_> {
         let applied = Documents(self.subscriptions).change(&doc.entry(), apply).await;
         // The timer of the former lease finds the new one.
         if report.lease == Lease::End {
-            self.subscriptions.request_delivery(&doc.container).await;
+            self.subscriptions.request_delivery(&doc.topic()).await;
         }
         applied
     }

@@ -85,6 +85,8 @@ pub struct DocumentHeader {
     ring: Vec<CommitId>,
     /// Whether this incarnation of a basin or bucket is protected.
     is_protected: bool,
+    /// Whether a subscription follows this stream, so that its appends must be announced.
+    is_followed: bool,
     /// First incarnation of an encrypted stream that was restored from a backup.
     origin: Option<Incarnation>,
     /// Part of this incarnation in a feed.
@@ -110,6 +112,8 @@ pub struct DocumentHeaderProto {
     ring: Bytes,
     #[prost(bool, tag = "5")]
     is_protected: bool,
+    #[prost(bool, tag = "15")]
+    is_followed: bool,
     #[prost(bytes = "bytes", tag = "6")]
     origin: Bytes,
     #[prost(message, optional, tag = "7")]
@@ -133,6 +137,7 @@ impl DocumentHeader {
             min_writer: WRITER,
             ring: vec![CommitId::fresh()],
             is_protected: false,
+            is_followed: false,
             origin: None,
             feed_role: None,
             lineage: None,
@@ -151,6 +156,7 @@ impl DocumentHeader {
         let event_index = self.event_index.filter(|_| state != State::Tombstone);
         let next = Self {
             version: self.version + 1,
+            is_followed: self.is_followed && state != State::Tombstone,
             incarnation,
             state,
             ring,
@@ -185,6 +191,7 @@ impl DocumentHeader {
     pub(crate) fn writer(&self) -> u8 {
         match self.event_index {
             Some(_) => INDEXED_WRITER,
+            None if self.is_followed => INDEXED_WRITER,
             None if self.is_protected => WRITER.max(PROTECTED_WRITER),
             None => WRITER,
         }
@@ -241,6 +248,16 @@ impl DocumentHeader {
     /// Lets an event index begin again, because records have been replaced (I-34).
     pub(crate) fn renew_event_index(&mut self) {
         self.event_index = self.event_index.map(EventIndex::renewed);
+    }
+
+    pub(crate) fn is_followed(&self) -> bool {
+        self.is_followed
+    }
+
+    /// Begins or ends the announcement of appends. Earlier releases would not announce theirs, so they cannot change the stream.
+    pub(crate) fn toggle_followed(&mut self) {
+        self.is_followed = !self.is_followed;
+        self.min_writer = self.writer();
     }
 
     /// Incarnation from which the key of an encrypted stream is derived: its own, unless it comes from a backup.
@@ -356,6 +373,7 @@ impl DocumentHeader {
             state: self.state as i32,
             ring: self.ring.iter().flat_map(|id| id.as_bytes().iter().copied()).collect(),
             is_protected: self.is_protected,
+            is_followed: self.is_followed,
             feed_role: self.feed_role().map(FeedRole::to_proto),
             origin: self.origin.map(|origin| Bytes::copy_from_slice(origin.as_bytes())).unwrap_or_default(),
             event_index: self.event_index.map(EventIndex::to_proto),
@@ -373,6 +391,7 @@ impl DocumentHeader {
             state,
             ring,
             is_protected,
+            is_followed,
             origin,
             feed_role,
             lineage,
@@ -396,6 +415,7 @@ impl DocumentHeader {
             min_writer,
             ring,
             is_protected: *is_protected,
+            is_followed: *is_followed,
             origin: Incarnation::from_slice(origin),
             feed_role: feed_role.transpose()?.map(Arc::new),
             lineage: Lineage::from_slice(lineage),

@@ -4,15 +4,12 @@
 //! streams, and keeps the saved events as an ordinary stream.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::Bytes;
 
 use crate::service::{self, durable};
 use crate::storage::feed_role::{FeedLink, FeedRole, former_feed_name};
 use crate::storage::format::{backup::Row, manifest::Manifest};
-use crate::storage::subscriptions;
 use crate::tools::backup::restorer::{Job, Restorer};
+use crate::tools::backup::subscriptions::SavedSubscriptions;
 use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::tools::walk::Container;
 use crate::types::{feed::FeedState, name::ContainerName};
@@ -39,7 +36,7 @@ pub(super) struct SavedFeed {
     /// Whether the store gets a feed if it has none.
     pub(super) is_wanted: bool,
     has_events: bool,
-    subscriptions: BTreeMap<String, Vec<u8>>,
+    subscriptions: SavedSubscriptions,
 }
 
 impl SavedFeed {
@@ -55,7 +52,7 @@ impl SavedFeed {
             current,
             is_wanted: true,
             has_events: false,
-            subscriptions: row.subscriptions.clone(),
+            subscriptions: SavedSubscriptions::of_feed(name, row),
         }))
     }
 
@@ -104,52 +101,10 @@ impl SavedFeed {
         if !self.exists() {
             report.changed_feeds.add(self.describe(current.as_ref()));
         }
-        self.restore_subscriptions(restorer, current.as_ref(), report).await
-    }
-
-    /// Creates the subscriptions that the feed lacks, paused. In another feed than the saved one, they are at its start.
-    async fn restore_subscriptions(
-        &self,
-        restorer: &Restorer,
-        feed: Option<&FeedLink>,
-        report: &mut Restored,
-    ) -> Result<()> {
-        let (container, store) = (&self.link.feed.container, restorer.target.engine().store());
-        let mut existing = BTreeSet::new();
-        if let Some(link) = feed {
-            for entry in subscriptions::entries(&**store, container).await? {
-                let name = entry.name.to_string();
-                match subscriptions::load_listed(&**store, &entry, link.feed.id).await {
-                    Err(error) if error.is_damaged() => {
-                        report
-                            .problems
-                            .add(format!("{container}: subscription {name:?} is damaged in the store"));
-                        existing.insert(name);
-                    }
-                    found => existing.extend(found?.map(|_| name)),
-                }
-            }
-        }
-        let position = feed.filter(|link| link.feed != self.link.feed).map(|link| link.first_seq_num);
-        for (name, saved) in &self.subscriptions {
-            if existing.contains(name) {
-                continue;
-            }
-            let saved = Bytes::copy_from_slice(saved);
-            let created = Box::pin(
-                restorer.target.subscriptions().manage().restore_subscription(container, &saved, position),
-            );
-            if restorer.mode == Mode::DryRun
-                || created.await.map_err(|error| Error::Creation(error.into()))?
-            {
-                report.subscriptions += 1;
-            } else {
-                report
-                    .problems
-                    .add(format!("{container}: another bucket has the name of its subscription {name:?}"));
-            }
-        }
-        Ok(())
+        // In another feed than the saved one, they are at its start.
+        let position =
+            current.as_ref().filter(|link| link.feed != self.link.feed).map(|link| link.first_seq_num);
+        self.subscriptions.restore(restorer, current.map(|link| link.feed.id), position, report).await
     }
 
     fn describe(&self, current: Option<&FeedLink>) -> String {

@@ -29,6 +29,7 @@ mod run;
 mod save;
 mod schedule;
 mod selection;
+mod subscriptions;
 mod table;
 mod takeover;
 mod verify;

@@ -12,6 +12,7 @@ use crate::storage::format::durable_state::{Stage, StreamId};
 use crate::storage::format::identity::Identity;
 use crate::tools::backup::feed::SavedFeed;
 use crate::tools::backup::restorer::{Job, Outcome, Restorer};
+use crate::tools::backup::subscriptions::SavedSubscriptions;
 use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::tools::walk::{self, Container};
 use crate::types::{error::describe, id::Incarnation, name::ContainerName};
@@ -37,6 +38,9 @@ pub(super) struct Pass {
     deleted: Vec<(String, Identity)>,
     /// Feeds, which wait for all streams, so that they get the records in the order of their arrival.
     feeds: Vec<SavedFeed>,
+    /// Subscriptions that wait for the streams which they follow.
+    subscriptions: Vec<SavedSubscriptions>,
+    has_one_stream: bool,
 }
 
 impl Pass {
@@ -55,6 +59,8 @@ impl Pass {
             sources,
             deleted,
             feeds,
+            subscriptions: Vec::new(),
+            has_one_stream: false,
         }
     }
 
@@ -70,6 +76,9 @@ impl Pass {
         };
         if self.container.as_ref().is_none_or(|(open, _)| *open != container) {
             self.open(&container, None).await?;
+        }
+        if self.has_one_stream {
+            self.subscriptions.iter_mut().for_each(|saved| saved.keep_only(name.as_str()));
         }
         let saved = row.manifest().map_err(|why| Error::damaged(&row.key, why))?;
         let source =
@@ -106,6 +115,7 @@ impl Pass {
         saved: Option<Row>,
     ) -> Result<()> {
         self.open(name, saved).await?;
+        self.has_one_stream = true;
         self.feeds.iter_mut().for_each(|feed| feed.is_wanted = self.is_new_container);
         Ok(())
     }
@@ -148,6 +158,7 @@ impl Pass {
         };
         if let Some(row) = &row {
             self.feeds.extend(SavedFeed::of(name, row, record.as_ref())?);
+            self.subscriptions.push(SavedSubscriptions::of_streams(name, row));
         }
         self.container = Some((name.clone(), record));
         Ok(())
@@ -216,6 +227,9 @@ impl Pass {
                 }
                 for feed in &self.feeds {
                     feed.restore(&self.restorer, &mut self.report).await?;
+                }
+                for saved in &self.subscriptions {
+                    saved.restore(&self.restorer, None, None, &mut self.report).await?;
                 }
                 return Ok(self.report);
             }

@@ -114,7 +114,7 @@ impl Run {
     /// The row of a basin or bucket with its subscriptions. One that is damaged keeps its document of the parent.
     async fn container_row(&mut self, key: &str, container: &Container) -> Result<Row> {
         let mut row = Row::new(key.to_owned(), &container.encode());
-        let Some(feed) = container.header().feed_link().map(|link| link.feed.id) else { return Ok(row) };
+        let feed = container.header().feed_link().map(|link| link.feed.id);
         let store = self.source.store().clone();
         for entry in subscriptions::entries(&*store, &container.name()).await? {
             let name = entry.name.to_string();

@@ -24,9 +24,13 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
     let (container, mut documents) = (&lost.feed.container, Vec::new());
     work.does("build the feed again from the streams");
     work.loses("the positions of its readers, which must start over, and changes of its retention");
-    for entry in subscriptions::entries(work.store(), container).await? {
+    for entry in subscriptions::entries(work.store(), container)
+        .await?
+        .into_iter()
+        .filter(|entry| entry.stream.is_none())
+    {
         let name = entry.name.to_string();
-        match subscriptions::load_listed(work.store(), &entry, lost.feed.id).await {
+        match subscriptions::load_listed(work.store(), &entry, Some(lost.feed.id)).await {
             Ok(Some(found)) => {
                 work.does(format!(
                     "pause the subscription {name:?} at its start; if this step fails, create it again"
@@ -53,7 +57,7 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
             Some(rebuilt.first_seq_num),
         ))
         .await
-        .map_err(failed)?;
+        .map_err(|error| failed(error.into()))?;
     }
     Ok(())
 }

@@ -13,9 +13,12 @@ const MAILER = "/v1/basins/shop-orders/subscriptions/mailer"
 const fact = (name) => `dt:text-is("${name}") + dd`
 
 const accepted = []
+const refused = new Set(["refused", "first bad", "second bad"])
+let authorization
 const receiver = createServer(async (request, response) => {
   const bodies = (await json(request)).events.map(({ body }) => body)
-  if (bodies.includes("refused")) return response.writeHead(500).end()
+  authorization = request.headers.authorization
+  if (bodies.some((body) => refused.has(body))) return response.writeHead(500).end("<b>no such order</b>")
   accepted.push(...bodies)
   response.end()
 })
@@ -61,6 +64,56 @@ await step("it can be deleted", async () => {
   await dialog.getByLabel("to confirm").fill("mailer")
   await press("Delete", dialog)
   await seen("No subscriptions")
+})
+
+/** Loads the page when the subscription has reached a state. */
+async function showWhen(isReached) {
+  await until("the state of the subscription", async () => isReached(await ask("GET", MAILER)))
+  await page.reload()
+}
+
+await step("a new subscription names its failing event, and the page of the store leads there", async () => {
+  await ask("POST", "/v1/streams/order-2/records", { records: ["good", "first bad", "second bad"].map((body) => ({ body })) }, { "s2-basin": "shop-orders" })
+  await press("New subscription")
+  await dialog.getByLabel(/^Name/).fill("mailer")
+  await dialog.getByLabel(/^Receiver/).fill(`http://127.0.0.1:${receiver.address().port}/`)
+  await dialog.getByLabel(/^Stream/).fill("order-2")
+  await dialog.getByLabel("Authorization header").fill("Bearer of-the-shop")
+  await dialog.getByLabel("Begin with the oldest event").check()
+  await press("Create", dialog)
+  await seen("stream order-2")
+  await showWhen((shown) => shown.failing_position === 1)
+  assert.equal(authorization, "Bearer of-the-shop")
+  await go("#/store")
+  await shows(".tile .bad", ["1 failing"])
+  await page.getByRole("link", { name: "mailer of shop-orders" }).click()
+  await shows(fact("Failing event"), [1])
+  await seen("<b>no such order</b>")
+  await checkLayout()
+  await press("Show event")
+  await shows("dialog pre", ["first bad"])
+  await press("Close", dialog)
+})
+
+await step("a failing event can be retried, parked or skipped", async () => {
+  const [answer] = await Promise.all([page.waitForResponse((response) => response.request().method() === "PATCH"), press("Retry now")])
+  assert.ok(answer.ok())
+  await press("Park…")
+  await press("Park", dialog)
+  await showWhen((shown) => shown.failing_position === 2)
+  await press("Skip…")
+  await press("Skip", dialog)
+  await shows(`.badge, ${fact("Position")}, ${fact("Parked")}`, ["active", 3, 1])
+})
+
+await step("a parked event is listed with its reason, and can be sent again", async () => {
+  refused.clear()
+  await press("Parked events")
+  await shows("dialog pre", ["first bad"])
+  await seen(/status 500: <b>no such order/)
+  await press("Resend", dialog)
+  await showWhen((shown) => shown.parked_events === 0)
+  assert.deepEqual(accepted, ["paid", "good", "first bad"])
 })
 
 await step("the subscriptions of a bucket have pages", async () => {

@@ -35,6 +35,8 @@ ROOT = TEMPLATE.parent
 RELEASED = ROOT / "tests/compatibility/templates/67c712e.yaml"
 # Large enough for an object of its own.
 LARGE = "x" * 50_000
+# Queues that subscriptions may use.
+QUEUES = {name: f"arn:aws:sqs:us-east-1:000000000000:{name}" for name in ("jobs", "jobs.fifo")}
 
 running = ExitStack()
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -93,7 +95,7 @@ class Leat(Stack):
 
 @step("the template is deployed with subscriptions and backups")
 def deploy() -> None:
-    leat.deploy(load(), EVERYTHING)
+    leat.deploy(load(), EVERYTHING | {"SubscriptionQueues": ",".join(QUEUES.values())})
     assert "401" in failure_of(send, "GET", f"{leat.url}/v1/basins", None, {})
 
 
@@ -117,12 +119,13 @@ def order() -> None:
             service.kill()
 
 
+def is_queue_empty() -> bool:
+    found = aws.client("sqs").get_queue_attributes(QueueUrl=leat.resources()["DeliveryQueue"], AttributeNames=["All"])
+    return all(count == "0" for name, count in found["Attributes"].items() if name.startswith("ApproximateNumber"))
+
+
 @step("an append reaches the delivery function through the notification of the bucket")
 def deliver() -> None:
-    def is_queue_empty() -> bool:
-        found = aws.client("sqs").get_queue_attributes(QueueUrl=leat.resources()["DeliveryQueue"], AttributeNames=["All"])
-        return all(count == "0" for name, count in found["Attributes"].items() if name.startswith("ApproximateNumber"))
-
     for stream in ("wake", "1"):
         leat.call("PUT", f"/stream/chats/{stream}", [])
     leat.call("PUT", "/stream/__ds/subscriptions/agents", {"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wake"})
@@ -131,6 +134,45 @@ def deliver() -> None:
     assert leat.call("GET", "/stream/chats/wake") == []
     leat.call("POST", "/stream/chats/1", {"text": "hello"})
     wait_for("the wake", lambda: leat.call("GET", "/stream/chats/wake"))
+
+
+def receive(queue: str, count: int) -> list[Any]:
+    """Takes messages. Returns their events in the order of their arrival, each with the attributes of its message."""
+    sqs, events = aws.client("sqs"), []
+
+    def has_all() -> bool:
+        for message in sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10, AttributeNames=["All"]).get("Messages", []):
+            [event] = json.loads(message["Body"])["events"]
+            events.append(event | message["Attributes"])
+            sqs.delete_message(QueueUrl=queue, ReceiptHandle=message["ReceiptHandle"])
+        return len(events) >= count
+
+    wait_for(f"{count} messages", has_all)
+    return events
+
+
+@step("the events of a stream reach allowed queues, in groups, and a large one as a reference")
+def queues() -> None:
+    plain = aws.client("sqs").create_queue(QueueName="jobs")["QueueUrl"]
+    fifo = aws.client("sqs").create_queue(QueueName="jobs.fifo", Attributes={"FifoQueue": "true"})["QueueUrl"]
+    stream, path = leat.append("first"), "/basins/test-basin/subscriptions"
+    assert "SubscriptionQueues" in failure_of(leat.call, "PUT", f"{path}/other", {"stream": stream, "queue": "other"})
+    leat.call("PUT", f"{path}/plain", {"stream": stream, "queue": QUEUES["jobs"], "query": [{"types": ["paid"]}]})
+    leat.call("PUT", f"{path}/fifo", {"stream": stream, "queue": "jobs.fifo", "group_by_tag": "customer:"})
+    # So only the function that appends can cause the delivery.
+    wait_for("an empty queue", is_queue_empty)
+    paid = [{"type": "paid", "tags": ["eu", f"customer:{number % 2}"], "data": "\uffff"} for number in range(12)]
+    others = [{"type": "scanned", "data": LARGE * 6}, {"type": "moved", "tags": ["customer:café 7"]}]
+    leat.call("POST", f"/streams/{stream}/events", {"events": paid + others})
+    assert sorted(event["position"] for event in receive(plain, 12)) == list(range(1, 13))
+    events = {event["position"]: event for event in receive(fifo, 14)}
+    assert [position for position, event in events.items() if event["MessageGroupId"] == "customer:0"] == [1, 3, 5, 7, 9, 11]
+    assert all(event["MessageDeduplicationId"].endswith(f"-{position}") for position, event in events.items())
+    assert [events[13][field] for field in ("type", "headers", "MessageGroupId")] == ["reference", [["type", "scanned"]], stream]
+    assert re.fullmatch("[!-~]+", events[14]["MessageGroupId"]) and json.loads(events[1]["body"]) == "\uffff"
+    # These are no duplicates for the queue.
+    leat.call("PATCH", f"{path}/fifo", {"position": 14})
+    assert [event["position"] for event in receive(fifo, 1)] == [14]
 
 
 @step("events are appended on a condition, and found through the index")

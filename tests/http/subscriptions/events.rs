@@ -186,3 +186,15 @@ async fn slow_polls_of_a_function_do_not_postpone_a_retry() {
     leat.service.deliver(&basin, end).await.unwrap();
     assert_eq!(leat.calls("fails").await.len(), 2);
 }
+
+#[apply(simulated_test!)]
+async fn skipped_events_that_expire_before_the_next_sweep_are_not_reported() {
+    let leat = Setup::new().await;
+    leat.send("PUT", "/v1/basins/test-basin/feed", json!({"retention_policy": {"age": 300}})).await.is(200);
+    leat.of_basin("PUT", "s", json!({"url": "ok", "prefix": "z"})).await.is(201);
+    leat.client.append_bodies("a", &["1"]).await;
+    wait(480).await;
+    assert_eq!(leat.sweep().await, 0);
+    leat.client.stream("z").await;
+    assert_eq!(leat.positions("ok").await, json!([[2]]));
+}

@@ -1,12 +1,19 @@
 //! Creation, access, removal, damage and the stored format of subscriptions.
 
 use bytes::Bytes;
-use leat::{store::Store, types::id::Incarnation};
+use leat::api::{ApiOptions, Auth, RootToken, router};
+use leat::service::{Options, Service};
+use leat::types::time::Clock;
+use leat::{
+    store::{Operation, Store},
+    types::id::Incarnation,
+};
 use serde_json::{Value, json};
 
 use super::wakes::{claim, pull, with_work};
 use super::{DURABLE, OF_BASIN, Setup, assert_has, column, wait};
 use crate::bucket_policy::overwrite;
+use crate::{faulty::Fault, support::client::Client};
 
 #[apply(simulated_test!)]
 async fn subscriptions_are_created_once_and_listed_by_name() {
@@ -82,6 +89,7 @@ async fn a_token_needs_all_streams_and_the_operation() {
     let requests = [
         ("GET", OF_BASIN.to_owned(), json!({}), "read get-basin-config"),
         ("GET", format!("{OF_BASIN}/s"), json!({}), "read get-basin-config"),
+        ("GET", format!("{OF_BASIN}/s/parked"), json!({}), "read get-basin-config"),
         ("PUT", format!("{OF_BASIN}/s"), json!({"url": "ok"}), "read reconfigure-basin"),
         ("PATCH", format!("{OF_BASIN}/s"), json!({}), "read reconfigure-basin"),
         ("DELETE", format!("{OF_BASIN}/s"), json!({}), "read reconfigure-basin"),
@@ -225,4 +233,55 @@ async fn the_feed_that_a_subscription_creates_keeps_its_events_for_seven_days() 
         let feed = leat.send(method, "/v1/buckets/chats/feed", Value::Null).await.is(200).json();
         assert_has(&feed, json!({"bodies": false, "retention_policy": {"age": 604_800}}));
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_subscription_does_not_bring_back_the_settings_of_a_feed_that_is_being_removed() {
+    let (leat, feed) = (Setup::new().await, "/v1/buckets/chats/feed");
+    leat.send("PUT", "/v1/stream/chats/a", json!([1])).await.is(201);
+    leat.send("PUT", feed, json!({"history": true})).await.is(200);
+    leat.faults.inject(Operation::Replace, "manifest/", usize::MAX, Fault::Refused);
+    assert!(leat.send("DELETE", feed, Value::Null).await.status >= 500);
+    leat.faults.heal();
+    leat.durable("PUT", "p", pull()).await.is(201);
+    assert_has(&leat.send("GET", feed, Value::Null).await.json(), json!({"bodies": false, "history": false}));
+}
+
+#[apply(simulated_test!)]
+async fn a_token_does_not_learn_the_bucket_of_a_subscription_that_it_may_not_see() {
+    let leat = Setup::new().await;
+    // It fails, because its wake stream is missing.
+    leat.durable("PUT", "p", pull()).await.is(201);
+    leat.send("PUT", "/v1/stream/chats/a", json!([1])).await.is(201);
+    wait(5).await;
+    let scope = json!({"basins": {"exact": "other-basin"}, "streams": {"prefix": ""}, "ops": ["read", "list-basins", "get-basin-config"]});
+    let token =
+        leat.send("POST", "/v1/access-tokens", json!({"id": "t", "scope": scope})).await.is(201).json();
+    let (client, path, failing) = (
+        leat.client.with_token(token["access_token"].as_str().unwrap()),
+        format!("{DURABLE}/p"),
+        "/v1/subscriptions/failing",
+    );
+    assert!(leat.send("GET", failing, Value::Null).await.text().contains("chats"));
+    for (method, path, status) in [("GET", &*path, 403), ("DELETE", &path, 403), ("GET", failing, 200)] {
+        assert!(!client.root(method, path).send().await.is(status).text().contains("chats"));
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_former_signing_key_stays_published_for_ten_minutes() {
+    let leat = Setup::new().await;
+    let keys = async |root: &str| {
+        let service = Service::new(leat.store.clone(), Clock::system(), Options::default());
+        let options =
+            ApiOptions { auth: Auth::Token(RootToken::new(root).unwrap()), ..ApiOptions::default() };
+        let client = Client::of_router(router(service, options), "test-basin");
+        column(&client.root("GET", "/v1/stream/__ds/jwks.json").send().await.is(200).json()["keys"], "kid")
+    };
+    let (first, both) = (keys("the-first-root-token").await, keys("the-second-root-token").await);
+    assert_eq!(both[1], first[0]);
+    wait(590).await;
+    assert_eq!(keys("the-second-root-token").await, both);
+    wait(20).await;
+    assert_eq!(keys("the-second-root-token").await, json!([both[0]]));
 }

@@ -3,8 +3,10 @@
 mod blocked;
 mod commits;
 mod events;
+mod failures;
 mod lifecycle;
 mod queries;
+mod streams;
 mod wakes;
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +14,10 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use leat::api::{ApiOptions, Auth, RootToken, router};
-use leat::service::{Options, Service, subscriptions::Webhooks};
+use leat::service::{
+    Options, Service,
+    subscriptions::{self, Call, Webhooks},
+};
 use leat::store::{Metered, list_all};
 use leat::sweeper::{self, Sweeper};
 use leat::types::{secret::SigningKey, time::Clock};
@@ -51,6 +56,23 @@ impl Webhooks for Receivers {
             _ => {}
         }
         Ok(r#"{"done":true}"#.into())
+    }
+
+    /// A URL can also be a status, and the seconds of `retry-after`.
+    async fn call(&self, call: Call<'_>) -> Result<subscriptions::Answer, String> {
+        let done = self.post(call.url, &call.signature, call.body.clone()).await?;
+        let mut numbers = call.url.split(' ').map(|number| number.parse::<u16>().ok());
+        let (status, body) = match (call.url, numbers.next().flatten()) {
+            ("picky", _) if String::from_utf8_lossy(&call.body).contains("poison") => {
+                (500, "no such order".into())
+            }
+            ("small", _) if call.body.len() > 100_000 => (413, Bytes::new()),
+            (_, Some(status)) => (status, format!("{:?}{}", call.headers, "é".repeat(500)).into()),
+            _ => (200, done),
+        };
+        let mut answer = subscriptions::Answer::new(status, body);
+        answer.retry_after = numbers.next().flatten().map(|secs| Duration::from_secs(secs.into()));
+        Ok(answer)
     }
 }
 
@@ -98,6 +120,19 @@ impl Setup {
 
     async fn durable(&self, method: &str, path: &str, body: Value) -> Answer {
         self.send(method, &format!("{DURABLE}/{path}"), body).await
+    }
+
+    /// Creates the subscription `s`, which follows the stream `a` from its start.
+    async fn following(bodies: &[&str], mut settings: Value) -> Self {
+        let leat = Self::new().await;
+        leat.client.append_bodies("a", bodies).await;
+        (settings["stream"], settings["position"]) = (json!("a"), json!(0));
+        leat.of_basin("PUT", "s", settings).await.is(201);
+        leat
+    }
+
+    async fn change(&self, change: Value) -> Value {
+        self.of_basin("PATCH", "s", change).await.is(200).json()
     }
 
     async fn show(&self, name: &str) -> Value {

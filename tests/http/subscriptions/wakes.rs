@@ -210,3 +210,18 @@ async fn a_missing_wake_stream_is_reported_and_gets_its_event_later() {
     assert_eq!(leat.sweep().await, 0);
     assert_eq!(generations(&leat).await, json!([1, 1]), "no worker has claimed it");
 }
+
+#[apply(simulated_test!)]
+async fn patterns_match_a_wake_stream_again_when_no_subscription_uses_it() {
+    let leat = with_work().await;
+    wait(1).await;
+    leat.durable("PUT", "q", pull()).await.is(201);
+    leat.durable("PUT", "hook", json!({"type": "webhook", "pattern": "chats/*", "webhook": {"url": "ok"}}))
+        .await
+        .is(201);
+    for (deleted, calls) in [("p", 0), ("q", 1)] {
+        leat.durable("DELETE", deleted, Value::Null).await.is(204);
+        leat.send("POST", "/v1/stream/chats/wakes", json!([1])).await.is(204);
+        assert_eq!(leat.calls("ok").await.len(), calls);
+    }
+}

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::api::durable::subscriptions::refusal::Result;
 use crate::api::durable::subscriptions::requests::{Ack, AddStreams, Claim, Create, names_in};
+use crate::api::http::error::{Code, HttpError};
 use crate::api::http::subscriptions::{audit, authorize, authorize_wakes, describe};
 use crate::api::http::uri::{origin, path_segment, percent_decode};
 use crate::api::http::{access::Access, auth::bearer, body, respond};
@@ -63,7 +64,16 @@ async fn find<'a>(
 ) -> Result<(&'a Service, Subscription)> {
     let name = name(uri)?;
     let doc = api.service.durable_subscription(&name).await?.ok_or(Error::NotFound(name))?;
-    Ok((authorize(access, operation, &doc.container)?, doc))
+    Ok((authorize_found(access, operation, &doc)?, doc))
+}
+
+/// Checks the access to a subscription that a client has named. A refusal must not tell it the bucket.
+fn authorize_found<'a>(access: &'a Access, operation: Operation, doc: &Subscription) -> Result<&'a Service> {
+    authorize(access, operation, &doc.container).map_err(|_names_the_bucket| {
+        let (name, operation) = (&doc.name, operation.as_str());
+        let why = format!("this request needs `{operation}` for the bucket of subscription `{name}`, and the right to read all its streams");
+        HttpError::new(Code::PermissionDenied, why).into()
+    })
 }
 
 /// A subscription in a response, with the fields of the protocol.
@@ -111,11 +121,10 @@ async fn show(State(api): State<Api>, access: Access, uri: Uri, headers: HeaderM
 }
 
 async fn remove(State(api): State<Api>, access: Access, uri: Uri) -> Result<StatusCode> {
-    if let Some(Subscription { container, name, .. }) = api.service.durable_subscription(&name(&uri)?).await?
-    {
-        let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
-        audit(&access, "delete-subscription", &container, &name)
-            .run(service.subscriptions().manage().unsubscribe(&container, &name))
+    if let Some(doc) = api.service.durable_subscription(&name(&uri)?).await? {
+        let service = authorize_found(&access, Operation::ReconfigureBasin, &doc)?;
+        audit(&access, "delete-subscription", &doc.container, &doc.name)
+            .run(service.subscriptions().manage().unsubscribe(&doc.container, &doc.name))
             .await?;
     }
     Ok(StatusCode::NO_CONTENT)

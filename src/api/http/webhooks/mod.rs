@@ -10,18 +10,21 @@ use bytes::Bytes;
 use http::header;
 use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Client, redirect};
+use reqwest::{Client, Response, redirect};
 
 pub(crate) use address::{Loopback, Receivers};
 
 use crate::api::http::webhooks::address::Reach;
 use crate::api::http::{auth::Auth, root_token::TokenText};
 use crate::runtime::freeze::Renewed;
-use crate::service::subscriptions::Webhooks;
-use crate::types::{error::root_cause, secret::SigningKey, time::Clock};
+use crate::service::subscriptions::{Answer, Call, Webhooks};
+use crate::types::time::{Clock, http_date_ms};
+use crate::types::{error::root_cause, secret::SigningKey};
 
 /// Bytes of an answer that are read.
 const ANSWER_BYTES_MAX: usize = 64 * 1_024;
+/// Time for a body that decides nothing. It explains a failure, and only a connection that was read can be used again.
+const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Many servers close idle connections after 5 s, and a request that meets this fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -92,25 +95,50 @@ impl Webhooks for HttpWebhooks {
     }
 
     async fn post(&self, url: &str, signature: &str, body: Bytes) -> Result<Bytes, String> {
+        let call =
+            Call { url, signature: signature.to_owned(), headers: Vec::new(), body, needs_answer: true };
+        match self.call(call).await? {
+            Answer { status: 200..300, body, .. } => Ok(body),
+            Answer { status, .. } => Err(format!("the receiver answered with status {status}")),
+        }
+    }
+
+    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
+        let Call { url, signature, headers, body, needs_answer } = call;
         let (url, reach) =
             self.receivers.parse(url).map_err(|why| format!("the URL is not allowed: {why}"))?;
         // The URL may contain a secret.
         let failed = |error: reqwest::Error| format!("the call failed: {}", root_cause(&error.without_url()));
         let request =
             self.client(reach).map_err(failed)?.post(url).header(header::CONTENT_TYPE, "application/json");
+        let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
         let mut response =
             request.header("webhook-signature", signature).body(body).send().await.map_err(failed)?;
-        let status = response.status();
-        if !status.is_success() {
-            let note = if status.is_redirection() { "; Leat follows no redirects" } else { "" };
-            return Err(format!("the receiver answered with status {}{note}", status.as_u16()));
+        let (status, mut body) = (response.status(), Vec::new());
+        let read = read_start(&mut response, &mut body);
+        if needs_answer && status.is_success() {
+            read.await.map_err(failed)?;
+        } else {
+            drop(tokio::time::timeout(BODY_TIMEOUT, read).await);
         }
-        let mut answer = Vec::new();
-        while answer.len() < ANSWER_BYTES_MAX
-            && let Some(chunk) = response.chunk().await.map_err(failed)?
-        {
-            answer.extend(chunk.iter().take(ANSWER_BYTES_MAX - answer.len()));
-        }
-        Ok(answer.into())
+        Ok(Answer { status: status.as_u16(), body: body.into(), retry_after: retry_after(&response) })
+    }
+}
+
+async fn read_start(response: &mut Response, body: &mut Vec<u8>) -> reqwest::Result<()> {
+    while body.len() < ANSWER_BYTES_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend(chunk.iter().take(ANSWER_BYTES_MAX - body.len()));
+    }
+    Ok(())
+}
+
+/// The header has seconds or a date.
+fn retry_after(response: &Response) -> Option<Duration> {
+    let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?;
+    match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => Some(Duration::from_millis(http_date_ms(text)?.saturating_sub(Clock::system().local_ms()))),
     }
 }

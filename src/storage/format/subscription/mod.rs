@@ -4,14 +4,17 @@
 //! |---|---|
 //! | `documents/<basin>/<name>` | CAS document. All buckets share their names, under `_` |
 //! | `entries/<kind>-<container>/<name>!<incarnation>` | empty; lists a subscription |
+//! | `entries/<kind>-<container>/<stream hash>/<name>!<incarnation>` | empty; lists a subscription that follows one stream. Earlier releases ignore it |
 //! | `changed/<kind>-<container>` | random bytes; replaced when a subscription of the container was created, changed or deleted |
 //! | `revised/<kind>-<container>` | the same, but only when processes must load the documents that they know again |
-//! | `wake-streams/<incarnation>` | empty; this stream gets wake events |
+//! | `wake-streams/<incarnation>` | this stream gets wake events. It has the key of the entry of a subscription that sends them, or is empty |
+//! | `keys` | JSON: public signing keys, each with the time until which it stays published, or `null` while it signs |
 //!
 //! ```text
 //! subscription := frame( protobuf SubscriptionProto )      field 1 is its header
 //! ```
 
+mod batches;
 mod progress;
 mod settings;
 
@@ -19,12 +22,13 @@ use bytes::Bytes;
 use data_encoding::BASE32_DNSSEC;
 use prost::Message;
 
+pub(crate) use batches::{Cause, FailedBatch, PARKED_MAX, Parked};
 pub(crate) use progress::{Failure, Link, NAMED_STREAMS_MAX, Phase, Progress, retry_pause_ms};
 pub(crate) use settings::{Delivery, Settings};
 
 use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
 use crate::storage::frame::{self, Damaged};
-use crate::types::id::Incarnation;
+use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;
 use crate::types::subscription::SubscriptionName;
 
@@ -32,6 +36,8 @@ use crate::types::subscription::SubscriptionName;
 pub(crate) const ENTRIES: &str = "subscriptions/entries/";
 /// Key of the random seed of the signing keys.
 pub(crate) const SIGNING_SEED: &str = "meta/signing";
+/// Key of the list of the public signing keys.
+pub(crate) const PUBLIC_KEYS: &str = "subscriptions/keys";
 
 const KIND: u8 = b'w';
 const WHAT: &str = "subscription";
@@ -85,12 +91,32 @@ impl SubscriptionKey {
     }
 }
 
+/// What subscriptions follow: the feed of a container, or one of its streams.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Topic {
+    pub(crate) container: ContainerName,
+    pub(crate) stream: Option<StreamHash>,
+}
+
+impl Topic {
+    pub(crate) fn feed(container: ContainerName) -> Self {
+        Self { container, stream: None }
+    }
+
+    /// Folder of its entries.
+    pub(crate) fn prefix(&self) -> String {
+        Entry::prefix(&self.container) + &self.stream.map(|hash| format!("{hash}/")).unwrap_or_default()
+    }
+}
+
 /// Identifies one incarnation of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) container: ContainerName,
     pub(crate) name: SubscriptionName,
     pub(crate) incarnation: Incarnation,
+    /// The stream that it follows instead of the feed.
+    pub(crate) stream: Option<StreamHash>,
 }
 
 impl Entry {
@@ -98,18 +124,27 @@ impl Entry {
         format!("{ENTRIES}{}/", container_key(container))
     }
 
+    pub(crate) fn topic(&self) -> Topic {
+        Topic { container: self.container.clone(), stream: self.stream }
+    }
+
     pub(crate) fn key(&self) -> String {
-        format!("{}{}!{}", Self::prefix(&self.container), name_key(&self.name), self.incarnation)
+        format!("{}{}!{}", self.topic().prefix(), name_key(&self.name), self.incarnation)
     }
 
     pub(crate) fn parse(key: &str) -> Option<Self> {
         let (container, rest) = key.strip_prefix(ENTRIES)?.split_once('/')?;
+        let (stream, rest) = match rest.split_once('/') {
+            Some((hash, rest)) => (Some(StreamHash::parse(hash)?), rest),
+            None => (None, rest),
+        };
         let (name, incarnation) = rest.split_once('!')?;
         let name = BASE32_DNSSEC.decode(name.as_bytes()).ok()?;
         Some(Self {
             container: parse_container(container)?,
             name: std::str::from_utf8(&name).ok()?.try_into().ok()?,
             incarnation: Incarnation::parse(incarnation)?,
+            stream,
         })
     }
 
@@ -124,6 +159,7 @@ impl Entry {
             container: self.container.clone(),
             name: self.name.clone(),
             feed: Incarnation::from_bytes([0; Incarnation::BYTES]),
+            stream: None,
             created_at_ms: 0,
             settings: Settings::default(),
             progress: Progress::default(),
@@ -137,8 +173,10 @@ pub(crate) struct Subscription {
     pub(crate) header: DocumentHeader,
     pub(crate) container: ContainerName,
     pub(crate) name: SubscriptionName,
-    /// Incarnation of the feed. The subscription ends with it.
+    /// Incarnation of the feed, or of the followed stream. The subscription ends with it.
     pub(crate) feed: Incarnation,
+    /// Hash of the stream that the settings name.
+    pub(crate) stream: Option<StreamHash>,
     pub(crate) created_at_ms: u64,
     pub(crate) settings: Settings,
     pub(crate) progress: Progress,
@@ -160,6 +198,8 @@ struct SubscriptionProto {
     settings: Settings,
     #[prost(message, required, tag = "7")]
     progress: Progress,
+    #[prost(bytes = "vec", tag = "8")]
+    stream: Vec<u8>,
 }
 
 impl Subscription {
@@ -168,7 +208,12 @@ impl Subscription {
             container: self.container.clone(),
             name: self.name.clone(),
             incarnation: self.header.incarnation,
+            stream: self.stream,
         }
+    }
+
+    pub(crate) fn topic(&self) -> Topic {
+        self.entry().topic()
     }
 
     /// Whether this is a live version of that incarnation.
@@ -186,6 +231,7 @@ impl Subscription {
             container: parse_container(&proto.container).ok_or_else(|| damaged("invalid basin or bucket"))?,
             name: SubscriptionName::try_from(&*proto.name).map_err(|e| damaged(&e.0))?,
             feed: Incarnation::from_slice(&proto.feed).ok_or_else(|| damaged("invalid feed"))?,
+            stream: StreamHash::from_slice(&proto.stream),
             created_at_ms: proto.created_at_ms,
             settings: proto.settings,
             progress: proto.progress,
@@ -205,9 +251,10 @@ impl Document for Subscription {
         &self.header
     }
 
-    /// Every delivery begins with a commit. So a release that does not know queries cannot deliver a subscription with one.
+    /// Every delivery begins with a commit. So a release that does not know a setting cannot deliver without it.
     fn writer(&self) -> u8 {
-        if self.settings.query.is_empty() { self.header.writer() } else { frame::INDEXED_WRITER }
+        let is_plain = self.settings.is_known_to_all_releases() && self.progress.batches.parked.is_empty();
+        if is_plain { self.header.writer() } else { frame::INDEXED_WRITER }
     }
 
     fn encode(&self) -> Bytes {
@@ -216,6 +263,7 @@ impl Document for Subscription {
             container: container_key(&self.container),
             name: self.name.to_string(),
             feed: self.feed.as_bytes().to_vec(),
+            stream: self.stream.map(|hash| hash.as_bytes().to_vec()).unwrap_or_default(),
             created_at_ms: self.created_at_ms,
             settings: self.settings.clone(),
             progress: self.progress.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
+use crate::storage::format::subscription::batches::Batches;
 use crate::types::feed::FeedEvent;
 use crate::types::id::{random_below, random_hex};
 
@@ -38,7 +39,7 @@ pub(crate) struct Link {
     pub(crate) woken_tail: Option<u64>,
     /// Time since which a message waits.
     #[prost(uint64, tag = "6")]
-    since_ms: u64,
+    pub(crate) since_ms: u64,
 }
 
 impl Link {
@@ -123,6 +124,14 @@ pub(crate) struct Progress {
     pub(crate) last_error: Option<Failure>,
     #[prost(uint64, tag = "8")]
     pub(crate) expired_events: u64,
+    #[prost(message, required, tag = "9")]
+    pub(crate) batches: Batches,
+    /// History of the followed stream to which the position belongs.
+    #[prost(uint64, tag = "10")]
+    pub(crate) history: u64,
+    /// How often a client has set the position. A queue must not take the events after a move for duplicates.
+    #[prost(uint64, tag = "11")]
+    pub(crate) moves: u64,
 }
 
 impl Progress {
@@ -169,7 +178,7 @@ impl Progress {
     pub(crate) fn miss(&mut self, count: u64, now_ms: u64) {
         if count > 0 {
             self.expired_events += count;
-            let message = format!("{count} events of the feed expired before the subscription reached them");
+            let message = format!("{count} events expired before the subscription reached them");
             self.last_error = Some(Failure { at_ms: now_ms, message });
         }
     }
@@ -178,8 +187,17 @@ impl Progress {
     pub(crate) fn move_to(&mut self, position: u64) {
         self.end_wake();
         self.position = position;
+        self.moves += 1;
+        self.batches.end_search();
         self.links.retain(|_, link| link.is_named);
         self.links.values_mut().for_each(|link| *link = Link { is_named: true, ..Link::at(link.tail) });
+    }
+
+    /// Continues after the next event, which is skipped or parked.
+    pub(crate) fn pass(&mut self, position: u64) {
+        self.end_wake();
+        self.batches.end_search();
+        self.position = position + 1;
     }
 
     pub(crate) fn phase(&self) -> Option<Phase> {
@@ -221,7 +239,11 @@ impl Progress {
     pub(crate) fn fail(&mut self, message: &str, now_ms: u64) {
         self.failures = self.failures.saturating_add(1);
         self.last_error = Some(Failure { at_ms: now_ms, message: message.to_owned() });
-        let due_ms = now_ms + retry_pause_ms(self.failures);
+        self.retry_at(now_ms + retry_pause_ms(self.failures));
+    }
+
+    /// Schedules the attempt after a failed one.
+    pub(crate) fn retry_at(&mut self, due_ms: u64) {
         self.wake.iter_mut().for_each(|wake| (wake.due_ms, wake.has_failed) = (due_ms, true));
     }
 

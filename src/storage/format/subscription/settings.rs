@@ -1,5 +1,7 @@
 //! Settings of a subscription (*pure*).
 
+use std::collections::BTreeMap;
+
 use prost::{Enumeration, Message};
 
 use crate::types::query::{Query, QueryItem, Source};
@@ -9,7 +11,7 @@ use crate::types::{feed::FeedEvent, subscription::matches_pattern};
 /// What a subscription sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub(crate) enum Delivery {
-    /// Batches of events, to a URL.
+    /// Batches of events, to a URL or a queue.
     Events = 0,
     /// Wakes, to a URL.
     Webhook = 1,
@@ -65,6 +67,29 @@ pub(crate) struct Settings {
     /// Items of the query that the records of the events must match; empty for all.
     #[prost(message, repeated, tag = "14")]
     pub(crate) query: Vec<QueryItemProto>,
+    /// Stream that is followed instead of the feed.
+    #[prost(string, optional, tag = "15")]
+    pub(crate) stream: Option<String>,
+    /// Largest body of a call or message.
+    #[prost(uint64, optional, tag = "16")]
+    pub(crate) batch_bytes: Option<u64>,
+    /// Failed attempts with a single event after which it is parked.
+    #[prost(uint64, optional, tag = "17")]
+    pub(crate) park_after: Option<u64>,
+    #[prost(bool, tag = "18")]
+    pub(crate) pause_on_gone: bool,
+    /// Headers of each call, with encrypted values.
+    #[prost(btree_map = "string, bytes", tag = "19")]
+    pub(crate) headers: BTreeMap<String, Vec<u8>>,
+    /// Encrypted key for the signatures of Standard Webhooks.
+    #[prost(bytes = "vec", optional, tag = "20")]
+    pub(crate) secret: Option<Vec<u8>>,
+    /// URL of the queue that gets the events instead of `url`.
+    #[prost(string, optional, tag = "21")]
+    pub(crate) queue: Option<String>,
+    /// Begin of the tag that is the group of a message in a FIFO queue.
+    #[prost(string, optional, tag = "22")]
+    pub(crate) group_by_tag: Option<String>,
 }
 
 /// Stored form of an item of a query.
@@ -85,6 +110,17 @@ impl From<QueryItem> for QueryItemProto {
 }
 
 impl Settings {
+    /// Whether it has none of the fields of writer version 7.
+    pub(super) fn is_known_to_all_releases(&self) -> bool {
+        self.query.is_empty()
+            && self.headers.is_empty()
+            && self.secret.is_none()
+            && self.stream.is_none()
+            && self.queue.is_none()
+            && self.batch_bytes.or(self.park_after).is_none()
+            && !self.pause_on_gone
+    }
+
     /// Whether both come from the same request, which may have been sent to different servers.
     pub(crate) fn is_repeated_by(&self, other: &Self) -> bool {
         *self == Self { callback_url: self.callback_url.clone(), ..other.clone() }

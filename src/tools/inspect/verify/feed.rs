@@ -2,6 +2,7 @@
 
 use crate::storage::cas::{document::load, header::Document};
 use crate::storage::feed_role::FeedLink;
+use crate::storage::feed_role::is_parked;
 use crate::storage::format::{feed_checkpoint::Checkpoint, feed_marker::Marked};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::{Error, key};
@@ -56,6 +57,9 @@ impl FeedCheck {
         let feed = &self.link.feed;
         if live.is_feed() {
             return self.check_checkpoint(store, live).await;
+        }
+        if is_parked(&feed.container, &identity.name) {
+            return Ok(None);
         }
         let damage = Damage::Member(identity.clone(), feed.clone());
         let Some(member) = live.header.membership().filter(|member| member.feed == *feed) else {

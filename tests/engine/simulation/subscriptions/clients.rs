@@ -8,13 +8,17 @@ use async_trait::async_trait;
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use leat::api::{ApiOptions, router};
-use leat::service::{Service, subscriptions::Webhooks};
+use leat::service::{
+    Service,
+    subscriptions::{Answer, Call, Webhooks},
+};
 use leat::types::{name::ContainerName, secret::SigningKey, time::Deadline};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{sync::watch, time::sleep};
 use tower::ServiceExt;
 
+use super::single::{self, Single};
 use crate::simulation::plan::{Role, millis};
 use crate::simulation::{MINUTE, SECOND, one_in, pick, world::Process};
 
@@ -39,6 +43,7 @@ pub(super) struct Ledger {
     ended_wakes: BTreeSet<(&'static str, u64)>,
     /// Wake events after which a worker has claimed.
     wake_events: usize,
+    pub(super) single: Single,
 }
 
 /// The clients of one process. They crash with it.
@@ -47,13 +52,13 @@ pub(super) struct Node {
     role: Role,
     service: Service,
     router: Router,
-    ledger: Arc<Mutex<Ledger>>,
+    pub(super) ledger: Arc<Mutex<Ledger>>,
     /// Number of the last chain of invocations of a function.
     chains: AtomicU64,
     _stop: watch::Sender<bool>,
 }
 
-fn items(list: &Value) -> &[Value] {
+pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
@@ -61,7 +66,7 @@ fn text(value: &Value) -> &str {
     value.as_str().expect("text")
 }
 
-fn number(value: &Value) -> u64 {
+pub(super) fn number(value: &Value) -> u64 {
     value.as_u64().expect("a number")
 }
 
@@ -79,7 +84,7 @@ impl Node {
         })
     }
 
-    async fn send(&self, method: &str, path: &str, token: &str, body: Value) -> (u16, Value) {
+    pub(super) async fn send(&self, method: &str, path: &str, token: &str, body: Value) -> (u16, Value) {
         let request =
             http::Request::builder().method(method).uri(format!("/v1/{path}")).header("s2-basin", BASIN);
         let request = request
@@ -92,11 +97,11 @@ impl Node {
         (status, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
-    async fn get(&self, path: &str) -> (u16, Value) {
+    pub(super) async fn get(&self, path: &str) -> (u16, Value) {
         self.send("GET", path, "", Value::Null).await
     }
 
-    fn fails(&self, once_in: u32) -> bool {
+    pub(super) fn fails(&self, once_in: u32) -> bool {
         !self.ledger.lock().is_calm && one_in(once_in)
     }
 
@@ -268,7 +273,8 @@ impl Node {
             assert!(shown["lag_ms"] == 0 && shown["status"] == "active", "{shown}");
         }
         let (_, feed) = self.get("streams/$all/records?seq_num=0").await;
-        let selected = items(&feed["records"]).iter().filter(|event| event["headers"][1][1] != "b");
+        let selected =
+            items(&feed["records"]).iter().filter(|event| text(&event["headers"][1][1]).starts_with('a'));
         let expected: Vec<_> = selected
             .map(|event| (number(&event["seq_num"]), json!(event["body"].as_str().unwrap_or(""))))
             .collect();
@@ -300,5 +306,14 @@ impl Webhooks for Receiver {
         let answer =
             if url == "hook" { node.receive_wake(body).await } else { node.receive_events(&body).await };
         answer.ok_or_else(|| "injected".to_owned())
+    }
+
+    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
+        if call.url != "single" {
+            return Ok(Answer::new(200, self.post(call.url, &call.signature, call.body).await?));
+        }
+        let (node, batch) =
+            (self.0.upgrade().expect("the process runs"), serde_json::from_slice(&call.body).expect("JSON"));
+        Ok(Answer::new(single::receive(&node, &batch).await, Bytes::new()))
     }
 }

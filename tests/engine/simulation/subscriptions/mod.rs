@@ -1,6 +1,7 @@
 //! Subscriptions of all three types, with faults of the store, of processes and of receivers.
 
 mod clients;
+mod single;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -74,16 +75,21 @@ impl Scenario {
         let mut this = Self { world, plan: plan.clone(), nodes: Vec::new(), ledger: Arc::default() };
         plan.roles.iter().for_each(|role| this.start(*role));
         this.world.complete(0, this.nodes[0].clone().set_up());
+        this.world.complete(0, single::set_up(this.nodes[0].clone()));
         // If only receivers fail, nothing may wait for a sweep.
         let has_faults = !seed.is_multiple_of(4);
         this.world.network.has_faults.store(has_faults, Ordering::Relaxed);
-        for number in 0..60 {
+        for number in 0..90 {
             let index = fastrand::usize(..this.nodes.len());
-            match fastrand::u32(..12) {
+            match fastrand::u32(..20) {
                 0..3 => this.spawn(index, |node| node.append_record(number)),
                 3..7 => this.spawn(index, |node| node.append_message(number)),
                 7 => this.spawn(index, Node::delete_stream),
                 8 if has_faults => this.incident(index),
+                12..17 => this.spawn(index, |node| single::append(node, number)),
+                17 => this.spawn(index, |node| single::pause(node, number)),
+                18 => this.spawn(index, single::rewind),
+                19 => this.spawn(index, single::park_or_resend),
                 _ => this.spawn(index, Node::work),
             }
             this.world.run_for(fastrand::u64(..if one_in(10) { 8 * SECOND } else { 400 }));
@@ -98,7 +104,10 @@ impl Scenario {
             this.world.run_for(MINUTE);
             this.spawn(0, Node::work);
         }
+        this.world.complete(0, single::release(this.nodes[0].clone()));
+        this.spawn(0, |_| async {});
         this.world.run_for(MINUTE);
+        this.world.complete(0, single::check(this.nodes[0].clone()));
         let repeats = this.world.complete(0, this.nodes[0].clone().check());
         assert!(
             has_faults || repeats == 0,
@@ -113,5 +122,5 @@ fn every_change_reaches_its_subscribers_in_every_seed() {
     let trace = || if seeds.end - seeds.start == 1 { Trace::Printed } else { Trace::Off };
     let fails = |seed: &u64| std::panic::catch_unwind(|| Scenario::run(*seed, trace())).is_err();
     let failed: Vec<_> = seeds.clone().take(SEEDS_MAX).filter(fails).collect();
-    assert!(failed.is_empty(), "these seeds failed: {failed:?}; replay one with `LEAT_SEEDS`");
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}; replay one with `just simulate SEED`");
 }

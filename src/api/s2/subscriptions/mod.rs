@@ -1,22 +1,21 @@
 //! Handlers for the subscriptions of basins, and for the operators of those of buckets.
 
-use std::collections::BTreeSet;
+mod requests;
 
 use axum::{Router, response::Response, routing::get};
 use http::{StatusCode, Uri};
-use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::http::subscriptions::{audit, authorize, authorize_wakes, describe, within};
+use crate::api::http::subscriptions::{audit, authorize, authorize_wakes, describe};
 use crate::api::http::{access::Access, respond, uri::path_segment};
 use crate::api::s2::details::from_durable;
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::extract::{Json, Query};
+use crate::api::s2::subscriptions::requests::{Create, Update};
 use crate::api::state::Api;
-use crate::service::subscriptions::{self, Change, Delivery, Settings, TIMEOUT_MS_MAX};
-use crate::types::name::{ContainerName, NamePart, StreamNamePart};
-use crate::types::{access::Operation, error::Invalid, feed::EventKind, limits::BATCH_RECORDS_MAX};
-use crate::types::{query, stream::Provision, subscription::SubscriptionName};
+use crate::service::subscriptions;
+use crate::types::{access::Operation, error::Invalid, name::ContainerName};
+use crate::types::{stream::Provision, subscription::SubscriptionName};
 
 /// Subscriptions in a page of a listing.
 const PAGE_MAX: usize = 100;
@@ -24,61 +23,12 @@ const PAGE_MAX: usize = 100;
 pub(super) fn routes() -> Router<Api> {
     let one = || get(show).patch(change).delete(delete);
     Router::new()
+        .route("/v1/subscriptions/failing", get(list_failing))
         .route("/v1/basins/{basin}/subscriptions", get(list))
         .route("/v1/basins/{basin}/subscriptions/{name}", one().put(create))
+        .route("/v1/basins/{basin}/subscriptions/{name}/parked", get(list_parked))
         .route("/v1/buckets/{bucket}/subscriptions", get(list))
         .route("/v1/buckets/{bucket}/subscriptions/{name}", one())
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Create {
-    url: String,
-    prefix: Option<String>,
-    types: Option<BTreeSet<String>>,
-    query: Option<query::Query>,
-    position: Option<u64>,
-    batch_events: Option<u64>,
-    timeout_ms: Option<u64>,
-}
-
-impl Create {
-    fn settings(self) -> Result<Settings> {
-        let (prefix, types) = (self.prefix.unwrap_or_default(), self.types.unwrap_or_default());
-        StreamNamePart::parse(&prefix, "prefix").map_err(|Invalid(why)| Error::invalid(why))?;
-        for name in &types {
-            name.parse::<EventKind>().map_err(|why| Error::invalid(format!("`types`: {why}")))?;
-        }
-        let query = self.query.unwrap_or_default();
-        query.check().map_err(|Invalid(why)| Error::invalid(why))?;
-        check_limits(self.batch_events, self.timeout_ms)?;
-        Ok(Settings {
-            delivery: Delivery::Events.into(),
-            url: Some(self.url),
-            prefix,
-            types: types.into_iter().collect(),
-            query: query.items().iter().cloned().map(Into::into).collect(),
-            batch_events: self.batch_events.unwrap_or(BATCH_RECORDS_MAX as u64),
-            timeout_ms: self.timeout_ms.unwrap_or(TIMEOUT_MS_MAX),
-            ..Settings::default()
-        })
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Patch {
-    paused: Option<bool>,
-    position: Option<u64>,
-    url: Option<String>,
-    batch_events: Option<u64>,
-    timeout_ms: Option<u64>,
-}
-
-fn check_limits(batch_events: Option<u64>, timeout_ms: Option<u64>) -> Result<()> {
-    within("batch_events", batch_events.unwrap_or(1), 1..=BATCH_RECORDS_MAX as u64)?;
-    within("timeout_ms", timeout_ms.unwrap_or(TIMEOUT_MS_MAX), 1_000..=TIMEOUT_MS_MAX)?;
-    Ok(())
 }
 
 fn segment<T: for<'a> TryFrom<&'a str, Error = Invalid>>(uri: &Uri, index: usize) -> Result<T> {
@@ -98,11 +48,40 @@ fn names(uri: &Uri) -> Result<(ContainerName, SubscriptionName)> {
     Ok((container(uri)?, segment(uri, 4)?))
 }
 
+fn page_size(limit: Option<u64>) -> usize {
+    limit
+        .and_then(|limit| usize::try_from(limit).ok())
+        .filter(|limit| (1..=PAGE_MAX).contains(limit))
+        .unwrap_or(PAGE_MAX)
+}
+
+async fn list_failing(access: Access) -> Result<Response> {
+    let manage = access.account(Operation::ListBasins)?.subscriptions().manage();
+    let page = manage
+        .failing_subscriptions(|container| authorize(&access, Operation::GetBasinConfig, container).is_ok())
+        .await?;
+    let items: Vec<_> = page
+        .items
+        .iter()
+        .map(|entry| json!({entry.container.kind(): entry.container.as_str(), "name": entry.name.as_str()}))
+        .collect();
+    Ok(respond::json(StatusCode::OK, &json!({"subscriptions": items, "is_complete": !page.has_more})))
+}
+
+async fn list_parked(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {
+    let (container, name) = names(&uri)?;
+    let from = query.u64("start_after")?.map_or(0, |position| position.saturating_add(1));
+    let limit = page_size(query.u64("limit")?);
+    let subscriptions = authorize(&access, Operation::GetBasinConfig, &container)?.subscriptions();
+    let doc = subscriptions.manage().subscription(&container, &name).await?;
+    let page = subscriptions.parking().list(&doc, from, limit).await?;
+    Ok(respond::json(StatusCode::OK, &json!({"parked": page.items, "has_more": page.has_more})))
+}
+
 async fn list(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {
     let container = container(&uri)?;
     let after = query.text("start_after")?.unwrap_or_default();
-    let limit = query.u64("limit")?.and_then(|limit| usize::try_from(limit).ok());
-    let limit = limit.filter(|limit| (1..=PAGE_MAX).contains(limit)).unwrap_or(PAGE_MAX);
+    let limit = page_size(query.u64("limit")?);
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;
     let page = service.subscriptions().manage().list_subscriptions(&container, &after, limit).await?;
     let mut items: Vec<_> = page.items.iter().map(describe).collect();
@@ -114,7 +93,8 @@ async fn list(access: Access, uri: Uri, Query(query): Query) -> Result<Response>
 async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Response> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
-    let (position, settings) = (body.position, body.settings()?);
+    let (position, (mut settings, tuning)) = (body.position, body.check()?);
+    tuning.apply(service.subscriptions(), &mut settings).await?;
     let create = Box::pin(service.subscriptions().manage().subscribe(&container, &name, settings, position));
     let (status, provision) = audit(&access, "create-subscription", &container, &name).run(create).await?;
     let code = if provision == Provision::Created { StatusCode::CREATED } else { StatusCode::OK };
@@ -129,20 +109,13 @@ async fn show(access: Access, uri: Uri) -> Result<Response> {
     Ok(respond::json(StatusCode::OK, &describe(&status)))
 }
 
-async fn change(
-    access: Access,
-    uri: Uri,
-    Json(Patch { paused, position, url, batch_events, timeout_ms }): Json<Patch>,
-) -> Result<Response> {
+async fn change(access: Access, uri: Uri, Json(body): Json<Update>) -> Result<Response> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
     let doc = service.subscriptions().manage().subscription(&container, &name).await?;
     authorize_wakes(&access, &doc.settings)?;
-    let detail =
-        json!({"name": name.as_str(), "paused": paused, "position": position, "new_url": url.is_some()});
-    let audit = audit(&access, "change-subscription", &container, &name).detail(detail.to_string());
-    check_limits(batch_events, timeout_ms)?;
-    let change = Change { paused, position, url, batch_events, timeout_ms, ..Change::default() };
+    let audit = audit(&access, "change-subscription", &container, &name).detail(body.for_audit(&name));
+    let change = body.check()?;
     let status =
         audit.run(Box::pin(service.subscriptions().manage().change_subscription(&doc, &change))).await?;
     Ok(respond::json(StatusCode::OK, &describe(&status)))

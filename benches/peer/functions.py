@@ -1,0 +1,233 @@
+#!/usr/bin/env python3
+"""Measures the price of appends with one subscription on functions. S3, Lambda and SQS are simulated, and all three are billed.
+
+The functions are real processes. A function never calls a receiver on its own machine, so the subscriptions send to a queue,
+which is part of the bill. Each message to the delivery function is an invocation of its own, which is the most expensive case.
+"""
+
+import argparse
+import asyncio
+import json
+import math
+import statistics
+import subprocess
+import time
+import uuid
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from s3 import OPERATIONS, S3, Request, Response, encode_head, read_message
+from servers import BASIN, HEADERS, LoadError
+
+# US dollars for a million. The functions have 512 MB.
+PRICES = {name: operation.dollars_per_million for name, operation in OPERATIONS.items()} | {
+    "SQS": 0.4,
+    "invocations": 0.2,
+    "ms": 0.5 * 0.0166667,
+}
+SQS_SECONDS = 0.015
+# The default of DeliveryConcurrency in the template.
+ENVIRONMENTS = 5
+TOKEN = "root-token-of-the-benchmark"
+
+Connection = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[None, None, None]]
+Invocations = asyncio.Queue[tuple[object, asyncio.Future[bytes]]]
+
+
+@dataclass(frozen=True)
+class Load:
+    name: str
+    subscription: dict[str, str] | None
+    streams: int = 1
+    # Without it, an append waits until everything is quiet.
+    per_second: int | None = None
+
+
+LOADS = [
+    Load("no subscription, lone", None),
+    Load("one stream, lone", {"stream": "s0"}),
+    Load("one stream, 10/s", {"stream": "s0"}, per_second=10),
+    Load("feed, lone", {"prefix": "other"}),
+    Load("feed, 10/s to one stream", {"prefix": "other"}, per_second=10),
+    Load("feed, 10/s to 100 streams", {"prefix": "other"}, streams=100, per_second=10),
+]
+
+
+class Cloud(S3):
+    """A bucket, the queues and the functions of one stack."""
+
+    def __init__(self, cleanup: ExitStack) -> None:
+        super().__init__(latency_factor=1)
+        self.cleanup = cleanup
+        # As in AWS, the environment that was used last gets the next invocation.
+        self.idle: dict[str, asyncio.LifoQueue[Invocations]] = {"lambda": asyncio.LifoQueue(), "deliver": asyncio.LifoQueue()}
+        self.messages: list[asyncio.Task[None]] = []
+        self.delays: dict[int, float] = {}
+
+    async def listen(self, connection: Connection) -> str:
+        server = await asyncio.start_server(connection, "127.0.0.1", 0)
+        self.cleanup.callback(server.close)
+        return f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+    async def start(self, leat: Path) -> None:
+        url = f"http://{await self.listen(self.connection)}"
+        variables = {
+            "AWS_ENDPOINT_URL": url,
+            "AWS_ALLOW_HTTP": "true",
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "AWS_REGION": "us-east-1",
+            "AWS_ACCESS_KEY_ID": "bench",
+            "AWS_SECRET_ACCESS_KEY": "bench",
+            "AWS_LAMBDA_FUNCTION_NAME": "bench",
+            "AWS_LAMBDA_FUNCTION_MEMORY_SIZE": "512",
+            "AWS_LAMBDA_FUNCTION_VERSION": "1",
+            "LEAT_STORE": "s3://bench",
+            "LEAT_ROOT_TOKEN": TOKEN,
+            "LEAT_RESPONSES": "buffer",
+            "LEAT_LOG": "error",
+            "LEAT_DELIVERY_QUEUE": f"{url}/0/delivery",
+            "LEAT_SUBSCRIPTION_QUEUES": f"{url}/0/receiver",
+        }
+        for role, idle in self.idle.items():
+            for started in range(ENVIRONMENTS):
+                runtime = await self.listen(partial(self.runtime, role, asyncio.Queue(), {}))
+                process = self.spawn(leat, variables | {"LEAT_ROLE": role, "AWS_LAMBDA_RUNTIME_API": runtime})
+                while idle.qsize() == started:
+                    if process.poll() is not None:
+                        raise LoadError("a function has ended")
+                    await asyncio.sleep(0.05)
+
+    def spawn(self, leat: Path, variables: dict[str, str]) -> subprocess.Popen[bytes]:
+        process = self.cleanup.enter_context(subprocess.Popen([leat], env=variables, stdout=subprocess.DEVNULL))
+        self.cleanup.callback(process.kill)
+        return process
+
+    async def runtime(
+        self, role: str, waiting: Invocations, answers: dict[str, asyncio.Future[bytes]], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        """Serves a connection to the runtime API of one environment."""
+        with suppress(EOFError, ConnectionError, asyncio.CancelledError):
+            while True:
+                line, _, body = await read_message(reader)
+                *_, subject, action = line.split()[1].split("/")
+                status, headers, out = "200 OK", {}, b"{}"
+                if "/extension/" in line:
+                    status = "404 Not Found"
+                elif action == "next":
+                    self.idle[role].put_nowait(waiting)
+                    name = str(uuid.uuid4())
+                    event, answers[name] = await waiting.get()
+                    headers = {"lambda-runtime-aws-request-id": name, "lambda-runtime-deadline-ms": str(int(time.time() + 120) * 1000)}
+                    out = json.dumps(event).encode()
+                elif action == "response":
+                    answers.pop(subject).set_result(body)
+                else:
+                    answers.pop(subject).set_exception(LoadError(body.decode()))
+                writer.write(encode_head(f"HTTP/1.1 {status}", headers | {"content-length": str(len(out))}) + out)
+        writer.close()
+
+    async def invoke(self, role: str, event: object) -> Any:
+        answer: asyncio.Future[bytes] = asyncio.Future()
+        (await self.idle[role].get()).put_nowait((event, answer))
+        began = time.monotonic()
+        await answer
+        self.requests.update(invocations=1, ms=math.ceil((time.monotonic() - began) * 1000))
+        return json.loads(answer.result())
+
+    def enqueue(self, body: str, delay: float) -> None:
+        async def deliver() -> None:
+            await asyncio.sleep(delay + SQS_SECONDS)
+            await self.invoke("deliver", {"Records": [{"body": body}]})
+
+        # To send, receive and delete it.
+        self.requests["SQS"] += 3
+        self.messages.append(asyncio.create_task(deliver()))
+
+    async def respond(self, request: Request) -> Response:
+        if "x-amz-target" not in request.headers:
+            response = await super().respond(request)
+            if request.method == "PUT" and request.key.startswith("feed-markers/"):
+                self.enqueue(json.dumps({"Records": [{"s3": {"object": {"key": request.key}}}]}), 0)
+            return response
+        await asyncio.sleep(SQS_SECONDS)
+        sent = json.loads(request.body)
+        if "Entries" not in sent:
+            self.enqueue(sent["MessageBody"], sent["DelaySeconds"])
+            return Response(body=b"{}")
+        self.requests["SQS"] += 1
+        for entry in sent["Entries"]:
+            [event] = json.loads(entry["MessageBody"])["events"]
+            self.delays.setdefault(event["position"], time.monotonic() - float(event["body"]))
+        return Response(body=json.dumps({"Successful": [{"Id": entry["Id"]} for entry in sent["Entries"]]}).encode())
+
+    async def call(self, method: str, path: str, body: object) -> None:
+        context = {"domainName": "bench.lambda-url.us-east-1.on.aws", "timeEpoch": 0, "http": {"method": method, "path": path}}
+        headers = HEADERS | {"authorization": f"Bearer {TOKEN}"}
+        event = {"version": "2.0", "rawPath": path, "headers": headers, "requestContext": context, "body": json.dumps(body)}
+        answer = await self.invoke("lambda", event)
+        if answer["statusCode"] >= 300:
+            raise LoadError(f"{method} {path}: {answer['body']}")
+
+    async def settle(self) -> None:
+        """Waits until no message is left, and the last append is not recent any more."""
+        await asyncio.sleep(1.1)
+        while self.messages:
+            await self.messages.pop()
+
+    async def append(self, load: Load, count: int) -> None:
+        async with asyncio.TaskGroup() as group:
+            began = time.monotonic()
+            for number in range(count):
+                records = {"records": [{"body": str(time.monotonic())}]}
+                append = group.create_task(self.call("POST", f"/v1/streams/s{number % load.streams}/records", records))
+                if load.per_second:
+                    await asyncio.sleep(began + (number + 1) / load.per_second - time.monotonic())
+                else:
+                    await append
+                    await self.settle()
+        await self.settle()
+
+
+async def measure(leat: Path, load: Load, seconds: int) -> list[str]:
+    is_delivered = load.subscription is not None and "stream" in load.subscription
+    with ExitStack() as cleanup:
+        cloud = Cloud(cleanup)
+        await cloud.start(leat)
+        await cloud.call("PUT", f"/v1/basins/{BASIN}", {})
+        await asyncio.gather(*(cloud.call("PUT", f"/v1/streams/s{number}", {}) for number in range(load.streams)))
+        if load.subscription:
+            if not is_delivered:
+                await cloud.call("PUT", f"/v1/basins/{BASIN}/feed", {})
+            await cloud.call("PUT", f"/v1/basins/{BASIN}/subscriptions/bench", load.subscription | {"queue": "receiver"})
+        # The environments are warm after this.
+        await cloud.append(load, 100 if load.per_second else 3)
+        cloud.requests, cloud.delays = Counter(), {}
+        count = seconds * load.per_second if load.per_second else math.ceil(seconds / 3)
+        await cloud.append(load, count)
+    if len(cloud.delays) != (count if is_delivered else 0):
+        raise LoadError(f"{len(cloud.delays)} of {count} events have arrived")
+    dollars = sum(PRICES[name] * number for name, number in cloud.requests.items()) / count
+    delay = f"{statistics.median(cloud.delays.values()) * 1000:.0f} ms" if is_delivered else ""
+    return [load.name, *(f"{cloud.requests[name] / count:.1f}" for name in PRICES), f"${dollars:.2f}", delay]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--leat", type=Path, required=True)
+    parser.add_argument("--seconds", type=int, default=60, help="approximate length of each load")
+    parser.add_argument("--only", default="", help="part of the names of the loads to run")
+    arguments = parser.parse_args()
+    columns = ["For each append", *PRICES, "a million appends", "median delay"]
+    print("|", " | ".join(columns), "|\n" + "|---" * len(columns) + "|")
+    for load in LOADS:
+        if arguments.only in load.name:
+            print("|", " | ".join(asyncio.run(measure(arguments.leat.resolve(), load, arguments.seconds))), "|", flush=True)
+
+
+if __name__ == "__main__":
+    main()

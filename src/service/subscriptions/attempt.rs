@@ -1,0 +1,184 @@
+//! One attempt: reads the next events, and sends them or a wake.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::SemaphorePermit;
+
+use crate::service::durable::{Append, DurableRef};
+use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::outcome::{Refusal, Sent, Span};
+use crate::service::subscriptions::payload::{self, Batch};
+use crate::service::subscriptions::signing::sign_standard;
+use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::webhooks::Call;
+use crate::service::subscriptions::{OVERSIZED_BYTES_MAX, queues, wake_stream, wake_streams};
+use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription};
+use crate::types::{limits::BATCH_METERED_BYTES_MAX, time::Deadline};
+
+/// Size of a batch while the process holds many large ones.
+const SMALL_BATCH_BYTES: u64 = 64 * 1_024;
+/// Size of the JSON above which such a batch needs a share of the memory for oversized ones.
+const SMALL_BODY_BYTES: u64 = 2 * SMALL_BATCH_BYTES;
+
+/// The attempt that a version of a subscription has committed.
+pub(super) struct Attempt<'a> {
+    source: &'a Source,
+    doc: &'a Subscription,
+    /// Half of its time, which belongs to the receiver.
+    halfway: Deadline,
+    /// The events that are being sent.
+    span: Option<Span>,
+    /// What it means if the time ends now.
+    timeout_cause: Cause,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) async fn run(source: &'a Source, doc: &'a Subscription) -> Sent {
+        let timeout = Duration::from_millis(doc.settings.timeout_ms);
+        let mut attempt = Self {
+            source,
+            doc,
+            halfway: Deadline::after(timeout / 2),
+            span: None,
+            timeout_cause: Cause::Outage,
+        };
+        let sent = tokio::time::timeout(timeout, Box::pin(attempt.send())).await;
+        let late = |_| {
+            Err(Refusal::new(attempt.timeout_cause, format!("no answer within {} ms", timeout.as_millis())))
+        };
+        sent.unwrap_or_else(late).unwrap_or_else(|refusal| Sent::Failed(refusal, attempt.span))
+    }
+
+    async fn send(&mut self) -> std::result::Result<Sent, Refusal> {
+        let (doc, subscriptions) = (self.doc, &self.source.subscriptions);
+        if let Some(stream) = wake_stream(&doc.settings) {
+            let failed = |error| Error::invalid(format!("cannot append to the wake stream: {error}"));
+            self.append_wake_event(&stream).await.map_err(failed)?;
+            return Ok(Sent::Woken(Phase::Announced));
+        }
+        if doc.settings.delivery() != Delivery::Events {
+            let token = subscriptions.webhook_keys().await?.token(doc);
+            let answer = self.call(payload::wake(doc, &token)).await?;
+            return Ok(if payload::is_done(&answer) { Sent::Done } else { Sent::Woken(Phase::Leased) });
+        }
+        if let Some(queue) = &doc.settings.queue {
+            let url = queues::resolve(subscriptions, queue)?;
+            let (_memory, bytes_max) = self.reserve();
+            let batch = self.batch(bytes_max).await?;
+            self.span = Some(Span::of(&batch, 1));
+            let count = Box::pin(queues::send(url, doc, &batch, self.halfway)).await?;
+            return Ok(Sent::Batch(Span::of(&batch, count)));
+        }
+        let (body, span, _memory) = Box::pin(self.fitting_body()).await?;
+        self.span = Some(span);
+        self.call(body).await?;
+        Ok(Sent::Batch(span))
+    }
+
+    /// Signs and posts a body. Yields the body of a successful answer.
+    async fn call(&mut self, body: Bytes) -> std::result::Result<Bytes, Refusal> {
+        let (settings, subscriptions) = (&self.doc.settings, &self.source.subscriptions);
+        let (secrets, mut headers) = (subscriptions.secrets().await?, Vec::new());
+        let open = |field, sealed| {
+            secrets.open(sealed).ok_or_else(|| {
+                Error::invalid(format!(
+                    "not called: set `{field}` again, because another store has encrypted the value"
+                ))
+            })
+        };
+        for (name, sealed) in &settings.headers {
+            headers.push((name.clone(), String::from_utf8_lossy(&open("headers", sealed)?).into_owned()));
+        }
+        let hidden: Vec<_> = headers.iter().map(|(_, value)| value.clone()).collect();
+        let signature = match &settings.secret {
+            None => subscriptions.webhook_keys().await?.sign(&body, subscriptions.context.now_ms()),
+            Some(sealed) => {
+                let (signature, signed) =
+                    sign_standard(&open("secret", sealed)?, &body, subscriptions.context.now_ms());
+                headers.extend(signed);
+                signature
+            }
+        };
+        if !self.halfway.has_passed() {
+            self.timeout_cause = Cause::Content;
+        }
+        let call = Call { url: settings.url(), signature, headers, body, needs_answer: self.span.is_none() };
+        match subscriptions.webhooks()?.call(call).await {
+            Ok(answer) if (200..300).contains(&answer.status) => Ok(answer.body),
+            Ok(answer) => Err(Refusal::of_answer(answer, &hidden)),
+            Err(why) => Err(Refusal::new(Cause::Connection, why)),
+        }
+    }
+
+    /// The permit for a large batch, if there is one, and the size of the batch.
+    fn reserve(&self) -> (Option<SemaphorePermit<'a>>, u64) {
+        match self.source.subscriptions.shared.large_batches.try_acquire() {
+            Ok(permit) => (Some(permit), BATCH_METERED_BYTES_MAX),
+            Err(_) => (None, SMALL_BATCH_BYTES),
+        }
+    }
+
+    /// The next body for which the process has memory, and the permit to hold during its call.
+    async fn fitting_body(&self) -> Result<(Bytes, Span, Option<SemaphorePermit<'a>>)> {
+        let (shared, (large, bytes_max)) = (&self.source.subscriptions.shared, self.reserve());
+        let (body, span) = self.body(bytes_max).await?;
+        let bytes = body.len() as u64;
+        if large.is_some() || bytes <= SMALL_BODY_BYTES {
+            return Ok((body, span, large.filter(|_| bytes > SMALL_BATCH_BYTES)));
+        }
+        let permits = u32::try_from(bytes).unwrap_or(OVERSIZED_BYTES_MAX);
+        if let Ok(memory) = shared.oversized_bytes.try_acquire_many(permits) {
+            return Ok((body, span, Some(memory)));
+        }
+        drop(body);
+        let waited =
+            tokio::time::timeout(self.halfway.remaining(), shared.oversized_bytes.acquire_many(permits))
+                .await;
+        let Ok(Ok(memory)) = waited else {
+            return Err(Error::invalid("not called: slow receivers hold all memory for large events"));
+        };
+        self.source.refresh().await?;
+        let (body, span) = self.body(bytes_max).await?;
+        Ok((body, span, Some(memory)))
+    }
+
+    async fn body(&self, bytes_max: u64) -> Result<(Bytes, Span)> {
+        let batch = self.batch(bytes_max).await?;
+        let (body, count) =
+            batch.encode(self.doc, 0..batch.events.len(), self.doc.settings.batch_bytes.unwrap_or(u64::MAX));
+        Ok((body.into(), Span::of(&batch, count)))
+    }
+
+    /// A parked event that is due, or else the next events.
+    async fn batch(&self, bytes_max: u64) -> Result<Batch> {
+        let Subscription { settings, progress, container, .. } = self.doc;
+        if let Some((position, copy)) = progress.batches.to_resend() {
+            let event = Box::pin(self.source.subscriptions.parking().load(container, position, copy)).await?;
+            return Ok(Batch { events: vec![event], next: progress.position, is_resent: true });
+        }
+        let page = self.source.read(settings, progress.position, bytes_max).await?;
+        let mut batch = Batch {
+            next: page.next,
+            events: page.into_events(progress.position).collect(),
+            is_resent: false,
+        };
+        let count = usize::try_from(progress.batches.events_max(settings.batch_events)).unwrap_or(usize::MAX);
+        batch.next = batch.next_after(count);
+        batch.events.truncate(count);
+        Ok(batch)
+    }
+
+    async fn append_wake_event(&self, stream: &DurableRef) -> Result<()> {
+        let subscriptions = &self.source.subscriptions;
+        let properties = subscriptions.durable.durable_properties(stream).await?;
+        if !properties.content_type.is_json() {
+            return Err(Error::invalid("its content type must be `application/json`"));
+        }
+        wake_streams::mark(subscriptions.context.store(), properties.incarnation, &self.doc.entry()).await?;
+        let body = payload::wake_event(self.doc, subscriptions.context.now_ms());
+        let append = Append { content_type: Some(properties.content_type), body, ..Append::default() };
+        subscriptions.durable.append(stream, append).await?;
+        Ok(())
+    }
+}

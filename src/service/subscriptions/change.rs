@@ -1,0 +1,258 @@
+//! Changes that a client makes to a subscription.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt};
+
+use crate::service::durable;
+use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::{Subscriptions, durable_ref, queues};
+use crate::storage::format::subscription::{Delivery, NAMED_STREAMS_MAX, Settings, Subscription};
+use crate::types::config::Patch;
+
+/// Streams that a request loads at the same time.
+const LOADS_AT_ONCE: usize = 16;
+
+/// Changes to the settings that only subscriptions of basins have. It has no `Debug`, because of its secrets.
+#[derive(Default, PartialEq)]
+pub(crate) struct Tuning {
+    pub(crate) queue: Option<String>,
+    pub(crate) batch_events: Option<u64>,
+    pub(crate) batch_bytes: Patch<u64>,
+    pub(crate) timeout_ms: Option<u64>,
+    pub(crate) park_after: Patch<u64>,
+    pub(crate) pause_on_gone: Option<bool>,
+    /// Replaces all headers.
+    pub(crate) headers: Option<BTreeMap<String, String>>,
+    pub(crate) secret: Patch<Vec<u8>>,
+}
+
+impl Tuning {
+    /// Changes the settings, and checks that they fit together.
+    pub(crate) async fn apply(&self, subscriptions: &Subscriptions, settings: &mut Settings) -> Result<()> {
+        if let Some(queue) = &self.queue {
+            settings.queue = Some(queues::resolve(subscriptions, queue)?.to_owned());
+        }
+        settings.batch_events = self.batch_events.unwrap_or(settings.batch_events);
+        settings.batch_bytes = self.batch_bytes.apply(settings.batch_bytes);
+        settings.timeout_ms = self.timeout_ms.unwrap_or(settings.timeout_ms);
+        settings.park_after = self.park_after.apply(settings.park_after);
+        settings.pause_on_gone = self.pause_on_gone.unwrap_or(settings.pause_on_gone);
+        if let Some(headers) = &self.headers {
+            let secrets = subscriptions.secrets().await?;
+            settings.headers =
+                headers.iter().map(|(name, value)| (name.clone(), secrets.seal(value.as_bytes()))).collect();
+        }
+        match &self.secret {
+            Patch::Keep => {}
+            Patch::Clear => settings.secret = None,
+            Patch::Set(secret) => settings.secret = Some(subscriptions.secrets().await?.seal(secret)),
+        }
+        if settings.url.is_some() == settings.queue.is_some() {
+            return Err(Error::invalid("a subscription must have either a `url` or a `queue`"));
+        }
+        if settings.queue.is_some()
+            && (!settings.headers.is_empty() || settings.secret.is_some() || settings.pause_on_gone)
+        {
+            return Err(Error::invalid(
+                "only a subscription with a `url` has `headers`, `secret` and `pause_on_gone`",
+            ));
+        }
+        if settings.group_by_tag.is_some() && !queues::is_fifo(settings.queue()) {
+            return Err(Error::invalid("`group_by_tag` needs a `queue` whose name ends with `.fifo`"));
+        }
+        Ok(())
+    }
+}
+
+/// Some parked events.
+#[derive(Debug)]
+pub(crate) enum Chosen {
+    All,
+    Positions(BTreeSet<u64>),
+}
+
+impl Chosen {
+    /// Their positions. Fails if one is not parked.
+    fn among(&self, doc: &Subscription) -> Result<BTreeSet<u64>> {
+        let parked: BTreeSet<_> = doc.progress.batches.parked.keys().copied().collect();
+        let Self::Positions(positions) = self else { return Ok(parked) };
+        match positions.difference(&parked).next() {
+            Some(position) => Err(Error::invalid(format!("event {position} is not parked"))),
+            None => Ok(positions.clone()),
+        }
+    }
+}
+
+/// Changes to a subscription.
+#[derive(Default)]
+pub(crate) struct Change {
+    pub(crate) paused: Option<bool>,
+    pub(crate) position: Option<u64>,
+    pub(crate) url: Option<String>,
+    pub(crate) tuning: Tuning,
+    /// Position of the next event, which is dropped.
+    pub(crate) skip: Option<u64>,
+    /// Position of the next event, which is parked.
+    pub(crate) park: Option<u64>,
+    pub(crate) resend: Option<Chosen>,
+    pub(crate) discard: Option<Chosen>,
+    /// Streams to name.
+    pub(crate) add: Vec<String>,
+    /// Stream to name no longer.
+    pub(crate) remove: Option<String>,
+}
+
+impl Change {
+    pub(super) async fn apply(&self, source: &Source, mut doc: Subscription) -> Result<Subscription> {
+        if !self.add.is_empty() || self.remove.is_some() {
+            source.scan(&mut doc).await?;
+            add_streams(&source.subscriptions, &mut doc, &self.add).await?;
+        }
+        let Subscription { settings, progress, .. } = &mut doc;
+        if let Some(stream) = &self.remove {
+            match progress.links.get_mut(stream) {
+                Some(link) if settings.matches(stream) => link.is_named = false,
+                _ => drop(progress.links.remove(stream)),
+            }
+        }
+        if let Some(position) = self.position {
+            move_to(source, &mut doc, position).await?;
+        }
+        if let Some(url) = self.url.as_ref().filter(|url| doc.settings.url.as_ref() != Some(url)) {
+            // Otherwise a client could have the secrets of another one sent to itself.
+            if !doc.settings.headers.is_empty() && self.tuning.headers.is_none() {
+                return Err(Error::invalid("a new `url` needs the `headers` again, or `{}` to remove them"));
+            }
+            let refused =
+                || Error::invalid("a subscription of type `pull-wake`, or with a `queue`, has no `url`");
+            doc.settings.url.as_mut().ok_or_else(refused)?.clone_from(url);
+        }
+        if doc.settings.delivery() == Delivery::Events {
+            self.tuning.apply(&source.subscriptions, &mut doc.settings).await?;
+            Box::pin(self.apply_to_events(source, &mut doc)).await?;
+        } else if self.tuning != Tuning::default()
+            || self.skip.or(self.park).is_some()
+            || self.resend.is_some()
+            || self.discard.is_some()
+        {
+            return Err(Error::invalid(
+                "a subscription of a bucket can change only `paused`, `position` and `url`",
+            ));
+        }
+        let progress = &mut doc.progress;
+        progress.is_paused = self.paused.unwrap_or(progress.is_paused);
+        if let Some(wake) = progress.wake.as_mut().filter(|wake| wake.has_failed) {
+            wake.due_ms = source.subscriptions.context.now_ms();
+        }
+        Ok(doc)
+    }
+
+    /// Skips, parks, resends and discards.
+    async fn apply_to_events(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
+        if let Some(position) = self.skip.or(self.park) {
+            source.scan(doc).await?;
+            let next = source.next_event(doc).await?.map(|event| event.position());
+            if next != Some(position) {
+                let next =
+                    next.map_or_else(|| "no event waits".to_owned(), |next| format!("that is event {next}"));
+                return Err(Error::invalid(format!(
+                    "only the next event can be skipped or parked, and {next}; got {position}"
+                )));
+            }
+            if self.park.is_some() {
+                let copy = source.subscriptions.parking().copy(source, doc, position).await?;
+                doc.progress.batches.parked.insert(position, copy);
+            }
+            doc.progress.pass(position);
+        }
+        if let Some(chosen) = &self.discard {
+            let positions = chosen.among(doc)?;
+            doc.progress.batches.parked.retain(|position, _| !positions.contains(position));
+        }
+        if let Some(chosen) = &self.resend {
+            let positions = chosen.among(doc)?;
+            doc.progress
+                .batches
+                .parked
+                .iter_mut()
+                .for_each(|(position, copy)| copy.is_due |= positions.contains(position));
+        }
+        Ok(())
+    }
+}
+
+/// Continues at the position of a client. Everything before it counts as acknowledged.
+async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Result<()> {
+    doc.progress.move_to(resolve_position(source, position).await?);
+    doc.progress.history = source.history()?;
+    // The stored tails of the named streams lack the events that were skipped. So they begin at their ends again, and the
+    // first event from the position on lowers the offset of its stream.
+    let named: Vec<String> = std::mem::take(&mut doc.progress.links).into_keys().collect();
+    add_streams(&source.subscriptions, doc, &named).await
+}
+
+/// Checks the position of a client. 0 stands for the oldest event that is kept.
+pub(super) async fn resolve_position(source: &Source, position: u64) -> Result<u64> {
+    let tail = source.tail()?;
+    if position == 0 && tail > 0 {
+        return Ok(source.read(&Settings::default(), 0, 1).await?.expired);
+    }
+    if position > tail {
+        source.check_is_complete()?;
+        return Err(Error::invalid(format!(
+            "`position` must be at most {tail}, the end of the feed or stream, got {position}"
+        )));
+    }
+    Ok(position)
+}
+
+/// Checks streams that a client wants to name, besides this many others.
+pub(super) fn check_named(
+    bucket: &str,
+    settings: &Settings,
+    streams: &[String],
+    others: usize,
+) -> Result<()> {
+    let count = others + streams.len();
+    if count > NAMED_STREAMS_MAX {
+        return Err(Error::invalid(format!(
+            "a subscription can name {NAMED_STREAMS_MAX} streams, got {count}: use a pattern"
+        )));
+    }
+    if settings.wake_bucket == bucket
+        && settings.wake_stream.as_ref().is_some_and(|own| streams.contains(own))
+    {
+        return Err(Error::invalid(
+            "`streams` must not contain the `wake_stream`: each wake would cause another",
+        ));
+    }
+    Ok(())
+}
+
+/// Names streams. New ones begin at their tails.
+pub(super) async fn add_streams(
+    subscriptions: &Subscriptions,
+    doc: &mut Subscription,
+    streams: &[String],
+) -> Result<()> {
+    let bucket = doc.container.as_str();
+    let others = doc.progress.links.iter().filter(|(name, link)| link.is_named && !streams.contains(name));
+    check_named(bucket, &doc.settings, streams, others.count())?;
+    let targets: Vec<_> = streams.iter().filter_map(|name| durable_ref(bucket, name)).collect();
+    let loads = futures::stream::iter(targets).map(|target| async move {
+        match Box::pin(subscriptions.durable.durable_properties(&target)).await {
+            Err(durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_)) => {
+                Ok((target.name, 0))
+            }
+            properties => properties.map(|properties| (target.name, properties.tail)),
+        }
+    });
+    for (name, tail) in loads.buffered(LOADS_AT_ONCE).try_collect::<Vec<_>>().await? {
+        let full =
+            || Error::invalid("the subscription tracks too many streams with pending work: acknowledge some");
+        doc.progress.link(name.as_str(), tail).ok_or_else(full)?.is_named = true;
+    }
+    Ok(())
+}

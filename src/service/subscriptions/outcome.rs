@@ -1,0 +1,172 @@
+//! The outcome of an attempt, and what it changes in its subscription.
+
+use std::time::Duration;
+
+use crate::service::subscriptions::error::Error;
+use crate::service::subscriptions::payload::{Batch, Event};
+use crate::service::subscriptions::webhooks::Answer;
+use crate::storage::format::subscription::{
+    Cause, FailedBatch, Failure, Phase, Subscription, retry_pause_ms,
+};
+
+/// Longest pause for which a receiver can ask.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60 * 60);
+/// Part of a failed answer that the status shows.
+const ANSWER_BYTES_MAX: usize = 256;
+const GONE: u16 = 410;
+
+/// The events of an attempt, without their content.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Span {
+    first: u64,
+    last: u64,
+    events: u64,
+    expired: u64,
+    pub(super) next: u64,
+    pub(super) is_resent: bool,
+}
+
+impl Span {
+    /// The first events of a batch.
+    pub(super) fn of(batch: &Batch, count: usize) -> Self {
+        Self {
+            first: batch.next_after(0),
+            last: batch.next_after(count.saturating_sub(1)),
+            events: count as u64,
+            expired: match batch.events.first() {
+                Some(Event::Expired { count, .. }) => *count,
+                _ => 0,
+            },
+            next: batch.next_after(count),
+            is_resent: batch.is_resent,
+        }
+    }
+}
+
+/// Why an attempt has failed.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    /// It has nothing of the answer's body, so it can be logged.
+    pub(super) message: String,
+    pub(super) cause: Cause,
+    status: Option<u16>,
+    answer: String,
+    retry_after: Duration,
+}
+
+impl Refusal {
+    pub(super) fn new(cause: Cause, message: String) -> Self {
+        Self { message, cause, status: None, answer: String::new(), retry_after: Duration::ZERO }
+    }
+
+    /// An answer that is no success. It may quote the secret values of headers, which are removed.
+    pub(super) fn of_answer(Answer { status, body, retry_after }: Answer, secrets: &[String]) -> Self {
+        let cause = match status {
+            413 => Cause::Size,
+            ..=399 | 401..=405 | 407 | GONE | 429 | 503 => Cause::Outage,
+            _ if retry_after.is_some() => Cause::Outage,
+            _ => Cause::Content,
+        };
+        let mut answer = String::from_utf8_lossy(&body).trim().to_owned();
+        // Also a token without its scheme.
+        for secret in
+            secrets.iter().flat_map(|value| [value.as_str(), value.rsplit(' ').next().unwrap_or_default()])
+        {
+            if !secret.is_empty() {
+                answer = answer.replace(secret, "…");
+            }
+        }
+        answer.truncate(answer.floor_char_boundary(ANSWER_BYTES_MAX));
+        let note = if (300..400).contains(&status) { "; Leat follows no redirects" } else { "" };
+        let message = format!("the receiver answered with status {status}{note}");
+        Self {
+            message,
+            cause,
+            status: Some(status),
+            answer,
+            retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX),
+        }
+    }
+
+    fn record(&self, span: Option<Span>, doc: &mut Subscription, now_ms: u64) {
+        let progress = &mut doc.progress;
+        progress.fail(&self.message, now_ms);
+        let mut pause_ms = retry_pause_ms(progress.failures);
+        match span {
+            // It must not block the others a second time.
+            Some(Span { is_resent: true, first, .. }) if self.cause.may_be_event() => {
+                progress.batches.parked.entry(first).and_modify(|copy| copy.is_due = false);
+                let message = format!("event {first} stays parked: {}", self.message);
+                progress.last_error = Some(Failure { at_ms: now_ms, message });
+                progress.end_wake();
+            }
+            Some(Span { is_resent: false, first, last, events, .. }) => {
+                let (status, answer) = (self.status.map(u32::from), self.answer.clone());
+                let refusals = progress
+                    .batches
+                    .fail(FailedBatch { first, last, events, refusals: 0, status, answer }, self.cause);
+                if self.cause.may_be_event() {
+                    pause_ms =
+                        if self.cause == Cause::Size && events > 1 { 0 } else { retry_pause_ms(refusals) };
+                }
+            }
+            _ => {}
+        }
+        progress.retry_at(now_ms + pause_ms.max(u64::try_from(self.retry_after.as_millis()).unwrap_or(0)));
+        progress.is_paused |= doc.settings.pause_on_gone && self.status == Some(GONE);
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Self::new(Cause::Outage, error.to_string())
+    }
+}
+
+/// Outcome of an attempt.
+pub(super) enum Sent {
+    /// The receiver has these events.
+    Batch(Span),
+    /// The receiver has done the work of the wake.
+    Done,
+    /// The wake has arrived.
+    Woken(Phase),
+    Failed(Refusal, Option<Span>),
+}
+
+impl Sent {
+    /// Applies the outcome of the attempt in `sent` to the current version, unless its wake has ended.
+    pub(super) fn record(&self, sent: &Subscription, mut current: Subscription, now_ms: u64) -> Subscription {
+        let progress = &mut current.progress;
+        if !sent
+            .progress
+            .wake
+            .as_ref()
+            .is_some_and(|wake| progress.is_in_wake(sent.progress.generation, &wake.id))
+        {
+            return current;
+        }
+        match self {
+            Self::Batch(Span { is_resent: true, first, .. }) => {
+                progress.batches.parked.remove(first);
+                progress.end_wake();
+            }
+            Self::Batch(span) => {
+                progress.position = span.next;
+                progress.miss(span.expired, now_ms);
+                progress.batches.succeed(span.events);
+                progress.end_wake();
+            }
+            Self::Done => progress.complete_wake(),
+            Self::Woken(phase) if progress.phase() == Some(Phase::Sending) => {
+                progress.enter(*phase, now_ms + sent.settings.lease_ms);
+            }
+            Self::Failed(refusal, span) if progress.wake == sent.progress.wake => {
+                refusal.record(*span, &mut current, now_ms)
+            }
+            // A worker or a later attempt has taken over.
+            Self::Woken(_) | Self::Failed(..) => {}
+        }
+        current
+    }
+}

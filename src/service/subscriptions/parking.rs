@@ -1,0 +1,174 @@
+//! Stores and reads the copies of parked events.
+//!
+//! A copy is the record that a feed has of the event, with the reason as its last header. All copies of a basin are in one stream.
+//! An event is parked once the document of its subscription names its copy.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use crate::engine::{self, ManifestVersion, Stream};
+use crate::service::error::{Error as ServiceError, stream_error};
+use crate::service::lifecycle::{create::NewStream, live_version};
+use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::payload::Event;
+use crate::service::subscriptions::source::Source;
+use crate::storage::feed_role::parked_name;
+use crate::storage::format::subscription::{PARKED_MAX, Parked, Subscription};
+use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
+use crate::types::config::{RetentionPolicy, StorageClass, StreamConfigLayer};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
+use crate::types::record::{AppendInput, ReadLimits, Record, SequencedRecord};
+use crate::types::{feed::FeedEvent, name::ContainerName, stream::Page, time::rfc3339};
+
+const REASON: &str = "parked-reason";
+/// Attempts while other processes create or fence the stream.
+const ATTEMPTS_MAX: usize = 8;
+
+/// A parked event in a listing.
+#[derive(Debug, Serialize)]
+pub(crate) struct ParkedEvent {
+    event: Event,
+    parked_at: String,
+    /// `None` if the copy is erased or gone.
+    reason: Option<String>,
+    resending: bool,
+}
+
+/// The parked events of a store.
+#[derive(Clone, Copy)]
+pub(crate) struct Parking<'a>(pub(super) &'a Subscriptions);
+
+impl Parking<'_> {
+    /// Stores a copy of the next event of a subscription, which must have this position.
+    pub(super) async fn copy(self, source: &Source, doc: &Subscription, position: u64) -> Result<Parked> {
+        if doc.progress.batches.parked.len() >= PARKED_MAX {
+            return Err(Error::invalid(format!(
+                "the subscription has {PARKED_MAX} parked events: resend or discard some"
+            )));
+        }
+        let reason = Record::default().with_header(REASON, reason(doc, position));
+        let fits = |event: &Event| matches!(event, Event::Change(_, record) if record.metered_bytes() + reason.metered_bytes() <= RECORD_METERED_BYTES_MAX);
+        for _ in 0..ATTEMPTS_MAX {
+            // An erasure changes the fencing token after it has erased the source. So the token is loaded before the event.
+            let Some((stream, version)) = Box::pin(self.try_ensure_stream(&doc.container)).await? else {
+                continue;
+            };
+            source.refresh().await?;
+            let event = source.next_event(doc).await?.filter(|event| event.position() == position);
+            let Some(Event::Change(_, SequencedRecord { mut headers, body, .. })) =
+                event.map(|event| event.shrunk(fits))
+            else {
+                return Err(Error::invalid(format!(
+                    "event {position} has expired, so it cannot be parked: skip it"
+                )));
+            };
+            headers.extend(reason.headers.clone());
+            let mut input = AppendInput::internal(
+                Record { timestamp: Some(self.0.context.now_ms()), headers, body },
+                None,
+            );
+            input.fencing_token = Some(version.doc.log.fencing_token.clone());
+            match stream.append(Arc::new(input), Some(version.doc.header.incarnation)).await {
+                Ok(ack) => {
+                    return Ok(Parked {
+                        seq_num: ack.start.seq_num,
+                        at_ms: ack.start.timestamp,
+                        is_due: false,
+                    });
+                }
+                Err(engine::Error::Rejected(_) | engine::Error::NoStream) => {}
+                Err(error) => return Err(stream_error(&parked_name(), error).into()),
+            }
+        }
+        Err(ServiceError::TransactionConflict(parked_name().to_string()).into())
+    }
+
+    /// The stream for the copies, with its current version. `None` if it had to be created first.
+    async fn try_ensure_stream(
+        self,
+        container: &ContainerName,
+    ) -> Result<Option<(Arc<Stream>, Arc<ManifestVersion>)>> {
+        let ContainerName::Basin(basin) = container else {
+            return Err(Error::invalid("only a subscription of a basin parks events"));
+        };
+        let record = self.0.containers.open_container::<BasinRecord>(basin).await?;
+        let stream = self.0.containers.stream_in::<BasinRecord>(record.header.incarnation, &parked_name());
+        if let Some(version) = live_version(&stream).await? {
+            return Ok(Some((stream, version)));
+        }
+        let tombstone = stream.known().filter(|known| !known.doc.header.is_live());
+        // Events of encrypted streams are references.
+        let new = NewStream { cipher: None, ..NewStream::in_basin(&record, &stream, tombstone.as_deref()) };
+        let config = StreamConfigLayer {
+            retention_policy: Some(RetentionPolicy::Infinite),
+            ..StreamConfigLayer::default()
+        };
+        let fill = |first: &mut Manifest| first.config = config.resolve(StorageClass::Standard);
+        self.0.feeds.try_create::<BasinRecord>(basin, new, fill).await?;
+        Ok(None)
+    }
+
+    /// Reads a parked event from the current version of the stream.
+    pub(super) async fn load(self, container: &ContainerName, position: u64, copy: Parked) -> Result<Event> {
+        let stream = self.0.parked_streams(container).await?.pop();
+        Ok(read(stream.as_deref(), position, copy).await?.event)
+    }
+
+    /// Lists the parked events of a subscription from a position on.
+    pub(crate) async fn list(self, doc: &Subscription, from: u64, limit: usize) -> Result<Page<ParkedEvent>> {
+        self.0.source_of(doc).await?.ok_or_else(|| Error::NotFound(doc.name.clone()))?;
+        let stream = self.0.parked_streams(&doc.container).await?.pop();
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        for (position, copy) in doc.progress.batches.parked.range(from..) {
+            let item = read(stream.as_deref(), *position, *copy).await?;
+            if let Event::Change(_, record) = &item.event {
+                bytes += record.metered_bytes();
+            }
+            if items.len() >= limit || bytes > BATCH_METERED_BYTES_MAX {
+                return Ok(Page { items, has_more: true });
+            }
+            items.push(item);
+        }
+        Ok(Page { items, has_more: false })
+    }
+}
+
+fn reason(Subscription { progress, .. }: &Subscription, position: u64) -> String {
+    match progress
+        .batches
+        .failing_event()
+        .filter(|failed| failed.first == position)
+        .zip(progress.last_error.as_ref())
+    {
+        Some((failed, error)) if failed.answer.is_empty() => error.message.clone(),
+        Some((failed, error)) => format!("{}: {}", error.message, failed.answer),
+        None => "parked on request".to_owned(),
+    }
+}
+
+/// Reads a copy. One that a client has trimmed or deleted counts as an expired event.
+async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<ParkedEvent> {
+    let mut parked = ParkedEvent {
+        event: Event::Expired { position, count: 1 },
+        parked_at: rfc3339(copy.at_ms),
+        reason: None,
+        resending: copy.is_due,
+    };
+    let version = stream
+        .and_then(|stream| stream.known_live().ok())
+        .filter(|known| copy.seq_num < known.doc.log.next_seq_num);
+    let Some((stream, version)) = stream.zip(version) else { return Ok(parked) };
+    let batch = Box::pin(stream.read_batch(&version, copy.seq_num, ReadLimits::default(), 1)).await;
+    let records = batch.map_err(|error| stream_error(&parked_name(), error))?.records;
+    if let Some(mut record) =
+        records.into_iter().find(|record| (record.seq_num, record.timestamp) == (copy.seq_num, copy.at_ms))
+        && let Some(event) = FeedEvent::parse(&record)
+    {
+        let reason = record.headers.pop_if(|last| last.name == REASON);
+        parked.reason = reason.map(|header| String::from_utf8_lossy(&header.value).into_owned());
+        parked.event = Event::Change(event, SequencedRecord { seq_num: position, ..record });
+    }
+    Ok(parked)
+}

@@ -1,0 +1,109 @@
+//! Sends events to a queue of Amazon SQS, one in each message.
+
+use crate::service::subscriptions::Subscriptions;
+use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::outcome::Refusal;
+use crate::service::subscriptions::payload::{Batch, Event};
+use crate::service::subscriptions::signing::short_id;
+use crate::storage::format::subscription::{Cause, Subscription};
+use crate::store::{QueueClient, QueueMessage, queue_url};
+use crate::types::{error::describe, query::TAG, time::Deadline};
+
+/// Size of a message, and of all messages of a request, that a queue takes unless its owner has set a lower limit.
+const BYTES_MAX: u64 = 256 * 1_024;
+/// Limits of SQS.
+const MESSAGES_MAX: usize = 10;
+const GROUP_BYTES_MAX: usize = 128;
+
+/// The URL of an allowed queue that a client has given by its name, URL or ARN.
+pub(super) fn resolve<'a>(subscriptions: &'a Subscriptions, queue: &str) -> Result<&'a str> {
+    let (allowed, url) = (subscriptions.shared.allowed_queues.get().into_iter().flatten(), queue_url(queue));
+    let mut found =
+        allowed.filter(|allowed| url.as_ref() == Some(allowed) || allowed.rsplit('/').next() == Some(queue));
+    let refused = || {
+        Error::invalid(
+            "`queue` is not allowed; the operator can allow it with --subscription-queues, or SubscriptionQueues of the template",
+        )
+    };
+    let first = found.next().ok_or_else(refused)?;
+    if found.any(|other| other != first) {
+        return Err(Error::invalid(format!(
+            "several allowed queues have the name `{queue}`: give its URL or ARN"
+        )));
+    }
+    Ok(first)
+}
+
+pub(super) fn is_fifo(url: &str) -> bool {
+    url.ends_with(".fifo")
+}
+
+/// Sends the first events of a batch, and yields their number. It begins no further request after the deadline or a failure.
+pub(super) async fn send(
+    url: &str,
+    doc: &Subscription,
+    batch: &Batch,
+    deadline: Deadline,
+) -> std::result::Result<usize, Refusal> {
+    let failed = |cause, why| Refusal::new(cause, format!("cannot send to the queue: {why}"));
+    let client =
+        Box::pin(QueueClient::new(url)).await.map_err(|error| failed(Cause::Outage, describe(&*error)))?;
+    let mut sent = 0;
+    while sent < batch.events.len() && (sent == 0 || !deadline.has_passed()) {
+        let messages = next_request(doc, batch, sent);
+        let count = messages.len();
+        match client.send_batch(messages).await {
+            Ok(()) => sent += count,
+            Err(unsent) if sent + unsent.index > 0 => return Ok(sent + unsent.index),
+            Err(unsent) => {
+                return Err(failed(
+                    if unsent.is_invalid { Cause::Content } else { Cause::Outage },
+                    unsent.why,
+                ));
+            }
+        }
+    }
+    Ok(sent)
+}
+
+/// The messages for the events from an index on. SQS can fail a message and take the next, so no two have the same group.
+fn next_request(doc: &Subscription, batch: &Batch, from: usize) -> Vec<QueueMessage> {
+    let (is_fifo, bytes_max) = (is_fifo(doc.settings.queue()), doc.settings.batch_bytes.unwrap_or(BYTES_MAX));
+    let (mut messages, mut bytes) = (Vec::<QueueMessage>::new(), 0);
+    for (index, event) in batch.events.iter().enumerate().skip(from).take(MESSAGES_MAX) {
+        let group = is_fifo.then(|| group_of(doc, event));
+        if is_fifo && messages.iter().any(|earlier| earlier.group == group) {
+            break;
+        }
+        let (body, _) = batch.encode(doc, index..index + 1, bytes_max);
+        bytes += body.len() as u64;
+        if bytes > BYTES_MAX && !messages.is_empty() {
+            break;
+        }
+        let id = is_fifo
+            .then(|| format!("{}-{}-{}", doc.header.incarnation, doc.progress.moves, event.position()));
+        messages.push(QueueMessage { body, group, id });
+    }
+    messages
+}
+
+/// The chosen tag of an event or else its stream, as a hash if SQS would not take it.
+fn group_of(doc: &Subscription, event: &Event) -> String {
+    let group = match event {
+        Event::Expired { .. } => doc.settings.stream.as_deref().unwrap_or("expired").as_bytes(),
+        Event::Change(event, record) => {
+            let mut tags =
+                record.headers.iter().filter(|header| header.name == TAG).map(|header| &*header.value);
+            let chosen = doc
+                .settings
+                .group_by_tag
+                .as_ref()
+                .and_then(|start| tags.find(|tag| tag.starts_with(start.as_bytes())));
+            chosen.unwrap_or(event.stream.as_str().as_bytes())
+        }
+    };
+    match group.len() <= GROUP_BYTES_MAX && group.iter().all(u8::is_ascii_graphic) {
+        true => String::from_utf8_lossy(group).into_owned(),
+        false => short_id(group),
+    }
+}

@@ -1,0 +1,47 @@
+//! Marks the streams that get wake events.
+//!
+//! Subscriptions whose patterns matched them could wake each other forever. A mark counts while a subscription names its stream.
+
+use crate::service::subscriptions::error::Result;
+use crate::storage::cas::document::load;
+use crate::storage::format::subscription::{ENTRIES, Entry, Subscription, wake_stream_key};
+use crate::store::{Store, list_all};
+use crate::types::{id::Incarnation, name::StreamName};
+
+/// Marks a stream, before each wake event of this subscription.
+pub(super) async fn mark(store: &dyn Store, stream: Incarnation, sender: &Entry) -> Result<()> {
+    let key = wake_stream_key(stream);
+    if store.get(&key).await?.is_none() {
+        store.put(&key, sender.key().into()).await?;
+    }
+    Ok(())
+}
+
+/// Finds a subscription that sends wake events to a marked stream. Removes the mark if there is none any more.
+pub(super) async fn find_sender(
+    store: &dyn Store,
+    bucket: &str,
+    name: &StreamName,
+    stream: Incarnation,
+) -> Result<Option<Entry>> {
+    let key = wake_stream_key(stream);
+    let Some(mark) = store.get(&key).await? else { return Ok(None) };
+    if let Some(entry) = str::from_utf8(&mark.bytes).ok().and_then(Entry::parse)
+        && store.get(&entry.key()).await?.is_some()
+    {
+        return Ok(Some(entry));
+    }
+    for listed in list_all(store, ENTRIES.to_owned()).await? {
+        let Some(entry) = Entry::parse(&listed.key) else { continue };
+        let found = match load::<Subscription>(store, &entry.document()).await {
+            Err(error) if error.is_damaged() => None,
+            found => found?.filter(|found| found.doc.is_live_as(&entry)).map(|found| found.doc.settings),
+        };
+        if found.is_some_and(|found| found.wake_bucket == bucket && found.wake_stream() == name.as_str()) {
+            store.put(&key, listed.key.into()).await?;
+            return Ok(Some(entry));
+        }
+    }
+    store.delete(&key).await?;
+    Ok(None)
+}

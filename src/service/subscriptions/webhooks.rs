@@ -1,0 +1,64 @@
+//! How a process reaches the receivers of webhooks.
+
+use std::{fmt, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::types::secret::SigningKey;
+
+/// A POST to a receiver. It has no `Debug`, because its headers are secret.
+#[non_exhaustive]
+pub struct Call<'a> {
+    /// Address of the receiver.
+    pub url: &'a str,
+    /// Value of the header `webhook-signature`.
+    pub signature: String,
+    /// Names and values of further headers.
+    pub headers: Vec<(String, String)>,
+    /// JSON.
+    pub body: Bytes,
+    /// Whether the body of a successful answer matters.
+    pub needs_answer: bool,
+}
+
+/// What a receiver has answered.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Answer {
+    /// Status of HTTP.
+    pub status: u16,
+    /// The body, or its start.
+    pub body: Bytes,
+    /// Pause for which the header `retry-after` asks.
+    pub retry_after: Option<Duration>,
+}
+
+impl Answer {
+    /// An answer that asks for no pause.
+    #[must_use]
+    pub fn new(status: u16, body: Bytes) -> Self {
+        Self { status, body, retry_after: None }
+    }
+}
+
+/// How a process reaches the receivers of webhooks. Errors are texts for the operator.
+#[async_trait]
+pub trait Webhooks: fmt::Debug + Send + Sync {
+    /// Secret keys from which the signing keys are derived. The first signs; all are published.
+    async fn root_keys(&self) -> Vec<SigningKey>;
+
+    /// Checks that a URL may be called.
+    async fn check(&self, url: &str) -> Result<(), String>;
+
+    /// Sends JSON with the header `webhook-signature`. Yields the body of a successful answer. The caller limits the time.
+    async fn post(&self, url: &str, signature: &str, body: Bytes) -> Result<Bytes, String>;
+
+    /// Sends a call, and yields its answer with any status. The default uses [`Webhooks::post`], which has no further headers.
+    async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
+        if !call.headers.is_empty() {
+            return Err("this process cannot send headers".to_owned());
+        }
+        Ok(Answer::new(200, self.post(call.url, &call.signature, call.body).await?))
+    }
+}

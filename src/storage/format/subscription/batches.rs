@@ -1,0 +1,142 @@
+//! Size of the next batch, the failed one, and parked events (*pure*).
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+
+use crate::types::limits::BATCH_RECORDS_MAX;
+
+/// Events that a subscription can have parked. Every commit writes their list.
+pub(crate) const PARKED_MAX: usize = 1_000;
+
+/// What a failure says about its batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// It is too large.
+    Size,
+    /// The receiver has got it, so one of its events may be the cause.
+    Content,
+    /// The connection has failed. Some receivers close it if a body is too large.
+    Connection,
+    /// The receiver takes no batch at all.
+    Outage,
+}
+
+impl Cause {
+    /// Whether the attempt counts towards parking.
+    pub(crate) fn may_be_event(self) -> bool {
+        matches!(self, Self::Size | Self::Content)
+    }
+}
+
+/// The batch of the last attempt, if that has failed.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct FailedBatch {
+    /// Positions of its first and last event.
+    #[prost(uint64, tag = "1")]
+    pub(crate) first: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) last: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) events: u64,
+    /// Attempts with exactly these events that may have failed because of them.
+    #[prost(uint32, tag = "4")]
+    pub(crate) refusals: u32,
+    #[prost(uint32, optional, tag = "5")]
+    pub(crate) status: Option<u32>,
+    /// Start of the body of the answer.
+    #[prost(string, tag = "6")]
+    pub(crate) answer: String,
+}
+
+/// The copy of a parked event.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Parked {
+    #[prost(uint64, tag = "1")]
+    pub(crate) seq_num: u64,
+    /// Timestamp of the copy. It tells the copy from a record of a later stream of that name, and outlasts a restore.
+    #[prost(uint64, tag = "2")]
+    pub(crate) at_ms: u64,
+    /// Whether it waits to be sent again.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_due: bool,
+}
+
+/// What a subscription has learned from the answers to its batches. An earlier release may drop all but `parked`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Batches {
+    /// Events that the receiver seems to take at once.
+    #[prost(uint64, optional, tag = "1")]
+    limit: Option<u64>,
+    /// Next events among which a bad one is searched, by sending half of them.
+    #[prost(uint64, tag = "2")]
+    suspects: u64,
+    #[prost(message, optional, tag = "3")]
+    pub(crate) failed: Option<FailedBatch>,
+    /// By position.
+    #[prost(btree_map = "uint64, message", tag = "4")]
+    pub(crate) parked: BTreeMap<u64, Parked>,
+    /// Events that were parked since the last success.
+    #[prost(uint32, tag = "5")]
+    parked_in_a_row: u32,
+}
+
+impl Batches {
+    /// Most events in the next batch.
+    pub(crate) fn events_max(&self, batch_events: u64) -> u64 {
+        let half = (self.suspects > 0).then(|| self.suspects.div_ceil(2));
+        self.limit.into_iter().chain(half).fold(batch_events, u64::min).max(1)
+    }
+
+    /// Records that the receiver has taken this many events.
+    pub(crate) fn succeed(&mut self, events: u64) {
+        if self.suspects == 0 {
+            self.limit = self
+                .limit
+                .map(|limit| limit + limit.div_ceil(8))
+                .filter(|limit| *limit < BATCH_RECORDS_MAX as u64);
+        }
+        (self.suspects, self.failed, self.parked_in_a_row) = (self.suspects.saturating_sub(events), None, 0);
+    }
+
+    /// Records a failure. Yields how often this batch was refused.
+    pub(crate) fn fail(&mut self, batch: FailedBatch, cause: Cause) -> u32 {
+        // The small batches of a search say nothing about the size that the receiver takes.
+        if batch.events > 1 && (cause == Cause::Size || cause != Cause::Outage && self.suspects == 0) {
+            self.limit = Some(batch.events.div_ceil(2));
+        }
+        if matches!(cause, Cause::Content | Cause::Connection) || cause == Cause::Size && batch.events == 1 {
+            self.suspects = batch.events;
+        }
+        let same = self.failed.take().filter(|last| (last.first, last.last) == (batch.first, batch.last));
+        let refusals = same.map_or(0, |last| last.refusals).saturating_add(cause.may_be_event().into());
+        self.failed = Some(FailedBatch { refusals, ..batch });
+        refusals
+    }
+
+    pub(crate) fn end_search(&mut self) {
+        (self.suspects, self.failed) = (0, None);
+    }
+
+    /// The event that has failed on its own, unless the receiver was just unavailable.
+    pub(crate) fn failing_event(&self) -> Option<&FailedBatch> {
+        self.failed.as_ref().filter(|failed| failed.events == 1 && failed.refusals > 0)
+    }
+
+    /// Position of the event to park now. A broken receiver refuses all events, so each one in a row needs twice the attempts.
+    pub(crate) fn to_park(&self, park_after: u64) -> Option<u64> {
+        let needed = park_after << self.parked_in_a_row.min(32);
+        let failed = self.failing_event().filter(|failed| u64::from(failed.refusals) >= needed)?;
+        (self.parked.len() < PARKED_MAX).then_some(failed.first)
+    }
+
+    pub(crate) fn park(&mut self, position: u64, copy: Parked) {
+        self.parked.insert(position, copy);
+        self.parked_in_a_row = self.parked_in_a_row.saturating_add(1);
+    }
+
+    /// The first parked event that waits to be sent again.
+    pub(crate) fn to_resend(&self) -> Option<(u64, Parked)> {
+        self.parked.iter().find(|(_, copy)| copy.is_due).map(|(position, copy)| (*position, *copy))
+    }
+}
