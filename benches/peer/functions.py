@@ -15,7 +15,7 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -70,7 +70,11 @@ class Cloud(S3):
         self.delays: dict[int, float] = {}
 
     async def listen(self, connection: Connection) -> str:
-        server = await asyncio.start_server(connection, "127.0.0.1", 0)
+        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            with closing(writer), suppress(EOFError, ConnectionError, asyncio.CancelledError):
+                await connection(reader, writer)
+
+        server = await asyncio.start_server(serve, "127.0.0.1", 0)
         self.cleanup.callback(server.close)
         return f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
@@ -89,7 +93,7 @@ class Cloud(S3):
             "LEAT_STORE": "s3://bench",
             "LEAT_ROOT_TOKEN": TOKEN,
             "LEAT_RESPONSES": "buffer",
-            "LEAT_LOG": "error",
+            "LEAT_LOG": "error,leat::audit=off",
             "LEAT_DELIVERY_QUEUE": f"{url}/0/delivery",
             "LEAT_SUBSCRIPTION_QUEUES": f"{url}/0/receiver",
         }
@@ -111,25 +115,23 @@ class Cloud(S3):
         self, role: str, waiting: Invocations, answers: dict[str, asyncio.Future[bytes]], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         """Serves a connection to the runtime API of one environment."""
-        with suppress(EOFError, ConnectionError, asyncio.CancelledError):
-            while True:
-                line, _, body = await read_message(reader)
-                *_, subject, action = line.split()[1].split("/")
-                status, headers, out = "200 OK", {}, b"{}"
-                if "/extension/" in line:
-                    status = "404 Not Found"
-                elif action == "next":
-                    self.idle[role].put_nowait(waiting)
-                    name = str(uuid.uuid4())
-                    event, answers[name] = await waiting.get()
-                    headers = {"lambda-runtime-aws-request-id": name, "lambda-runtime-deadline-ms": str(int(time.time() + 120) * 1000)}
-                    out = json.dumps(event).encode()
-                elif action == "response":
-                    answers.pop(subject).set_result(body)
-                else:
-                    answers.pop(subject).set_exception(LoadError(body.decode()))
-                writer.write(encode_head(f"HTTP/1.1 {status}", headers | {"content-length": str(len(out))}) + out)
-        writer.close()
+        while True:
+            line, _, body = await read_message(reader)
+            *_, subject, action = line.split()[1].split("/")
+            status, headers, out = "200 OK", {}, b"{}"
+            if "/extension/" in line:
+                status = "404 Not Found"
+            elif action == "next":
+                self.idle[role].put_nowait(waiting)
+                name = str(uuid.uuid4())
+                event, answers[name] = await waiting.get()
+                headers = {"lambda-runtime-aws-request-id": name, "lambda-runtime-deadline-ms": str(int(time.time() + 120) * 1000)}
+                out = json.dumps(event).encode()
+            elif action == "response":
+                answers.pop(subject).set_result(body)
+            else:
+                answers.pop(subject).set_exception(LoadError(body.decode()))
+            writer.write(encode_head(f"HTTP/1.1 {status}", headers | {"content-length": str(len(out))}) + out)
 
     async def invoke(self, role: str, event: object) -> Any:
         answer: asyncio.Future[bytes] = asyncio.Future()

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::{ops::RangeInclusive, time::Duration};
 
-use crate::api::{Allowed, RootToken};
+use crate::api::{Allowed, Receivers, RootToken};
 use crate::config::args::{CommonArgs, ServiceArgs};
 use crate::config::root_token::AuthConfig;
-use crate::config::subscriptions::parse_receivers;
 use crate::config::{ExpressStore, LogConfig, Lookup, Responses, ServiceConfig, Stores, TlsFiles};
 use crate::engine::JournalOptions;
 use crate::runtime::memory;
 use crate::runtime::telemetry::{self, OutputFormat};
 use crate::store::StoreUrl;
+use crate::store::queue_url;
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 use crate::types::{config::StorageClass, error::Invalid, limits::LOCATION_BYTES_MAX};
 use crate::{engine, service};
@@ -468,4 +468,19 @@ impl<'a> Checker<'a> {
             }
         }
     }
+}
+
+/// Parses the lists of the allowed hosts and queues.
+fn parse_receivers(hosts: &str, queues: &str) -> Result<Vec<String>, String> {
+    let mut receivers =
+        Receivers::parse_hosts(hosts).map_err(|why| format!("--webhook-hosts (LEAT_WEBHOOK_HOSTS) {why}"))?;
+    for queue in queues.split(',').map(str::trim).filter(|queue| !queue.is_empty()) {
+        let refused = || {
+            format!(
+                "--subscription-queues (LEAT_SUBSCRIPTION_QUEUES) contains {queue:?}, which is not the URL or ARN of a queue"
+            )
+        };
+        receivers.push(queue_url(queue).ok_or_else(refused)?);
+    }
+    Ok(receivers)
 }

@@ -1,8 +1,6 @@
 //! Settings for subscriptions. They are apart from the other settings, whose types are public and cannot get more fields.
 
-use crate::api::Receivers;
 use crate::config::{Lookup, check::Checker};
-use crate::store::queue_url;
 
 /// How a process takes part in the delivery of subscriptions.
 #[derive(Debug, Default)]
@@ -27,19 +25,4 @@ impl SubscriptionConfig {
         }
         Self { webhook_hosts: std::mem::take(&mut checker.webhook_hosts), queue, is_delivery_function }
     }
-}
-
-/// Parses the lists of the allowed hosts and queues.
-pub(super) fn parse_receivers(hosts: &str, queues: &str) -> Result<Vec<String>, String> {
-    let mut receivers =
-        Receivers::parse_hosts(hosts).map_err(|why| format!("--webhook-hosts (LEAT_WEBHOOK_HOSTS) {why}"))?;
-    for queue in queues.split(',').map(str::trim).filter(|queue| !queue.is_empty()) {
-        let refused = || {
-            format!(
-                "--subscription-queues (LEAT_SUBSCRIPTION_QUEUES) contains {queue:?}, which is not the URL or ARN of a queue"
-            )
-        };
-        receivers.push(queue_url(queue).ok_or_else(refused)?);
-    }
-    Ok(receivers)
 }

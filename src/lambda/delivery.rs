@@ -4,14 +4,14 @@
 //! has changed a subscription or appended to a followed stream, from a sweep, or from this function while a marker, lease or retry
 //! remains. Messages may be repeated, and the next sweep makes up for a lost one.
 
-use std::{sync::LazyLock, time::Duration};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
 use lambda_runtime::{Diagnostic, LambdaEvent, service_fn};
 use parking_lot::Mutex;
 
-use crate::lambda::delivery_message::{Batch, Message, Polls, Reminders};
+use crate::lambda::delivery_message::{Batch, Message, Pace, Polls, Reminders};
 use crate::lambda::{EmbeddedMetrics, Error, runtime::diagnostic, scheduled::deadline};
 use crate::service::Service;
 use crate::service::subscriptions::{DeliveryQueue, Remaining, Topic, deliver_topic};
@@ -31,15 +31,13 @@ const LOADS_AT_ONCE: usize = 32;
 /// Longest delay of a message in SQS.
 const DELAY_SECS_MAX: u16 = 900;
 
-/// Time within which changes share one delivery.
-const SHARED_MS: u64 = 1_000;
 /// Time by which a reminder may be late. Delays are whole seconds, and are rounded up.
 const LATE_MS_MAX: u64 = 1_999;
 /// Time until the first poll after a marker, which that poll can then remove.
 const FIRST_POLL: Duration = Duration::from_secs(2);
 
 /// The messages by which this process has announced its appends.
-static ANNOUNCED: LazyLock<Mutex<Reminders>> = LazyLock::new(Mutex::default);
+static ANNOUNCED: Mutex<Pace> = Mutex::new(Pace::new());
 
 /// URL of the queue in Amazon SQS, if there is one.
 #[derive(Debug)]
@@ -51,16 +49,11 @@ impl DeliveryQueue for Queue {
         self.send(topic, 0).await;
     }
 
-    /// A lone append is announced at once. The next one gets a delayed message, which also stands for all until it is due.
     async fn request_after_append(&self, topic: &Topic) {
         let now_ms = Clock::system().local_ms();
-        let recent_ms = now_ms.saturating_sub(SHARED_MS);
-        if ANNOUNCED.lock().covers(topic, now_ms, now_ms + SHARED_MS) {
-            return;
-        }
-        let delay_secs = u16::from(ANNOUNCED.lock().covers(topic, recent_ms, now_ms));
+        let Some(delay_secs) = ANNOUNCED.lock().delay_secs(topic, now_ms) else { return };
         if self.send(topic, delay_secs).await.is_some() {
-            ANNOUNCED.lock().add(topic, recent_ms, now_ms + u64::from(delay_secs) * SHARED_MS);
+            ANNOUNCED.lock().add(topic, now_ms, delay_secs);
         }
     }
 }
@@ -94,7 +87,14 @@ pub(crate) async fn run_deliveries(
     clock: Clock,
     metrics: &EmbeddedMetrics,
 ) -> Result<(), Error> {
-    let function = &Delivery { service, queue, clock, reminders: Mutex::default(), polls: Mutex::default() };
+    let function = &Delivery {
+        service,
+        queue,
+        clock,
+        reminders: Mutex::default(),
+        polls: Mutex::default(),
+        markers: Mutex::new(Pace::new()),
+    };
     let handler = service_fn(|event| async move {
         let outcome = Box::pin(function.handle(event)).await;
         metrics.write_store_cost();
@@ -109,6 +109,7 @@ struct Delivery {
     clock: Clock,
     reminders: Mutex<Reminders>,
     polls: Mutex<Polls>,
+    markers: Mutex<Pace>,
 }
 
 impl Delivery {
@@ -136,19 +137,26 @@ impl Delivery {
         outcome.map_err(|error| diagnostic("DeliveryFailed", describe(&*error)))
     }
 
-    /// What to deliver for a message. A marker is left to a poll that follows soon, so that busy streams share collections.
+    /// What to deliver for a message. It is left to another message if that follows soon, so that busy streams share the work.
     async fn topic(&self, message: Message) -> Result<Option<Topic>, Source> {
-        Ok(match message {
-            Message::Marker(feed) => {
-                let (topic, now_ms) =
-                    (self.container_of(feed).await?.map(Topic::feed), self.clock.local_ms());
-                topic.filter(|topic| !self.reminders.lock().covers(topic, now_ms, now_ms + SHARED_MS))
-            }
+        let is_open = |topic: &Topic| !self.reminders.lock().is_near(topic, self.clock.local_ms());
+        let feed = match message {
+            Message::Marker(feed) => feed,
             Message::Request { topic, due_ms } => {
                 self.reminders.lock().remove(&topic, due_ms);
-                Some(topic)
+                return Ok(Some(topic).filter(is_open));
             }
-        })
+        };
+        let Some(topic) = self.container_of(feed).await?.map(Topic::feed).filter(is_open) else {
+            return Ok(None);
+        };
+        let now_ms = self.clock.local_ms();
+        let Some(delay_secs) = self.markers.lock().delay_secs(&topic, now_ms) else { return Ok(None) };
+        if delay_secs > 0 {
+            send_message(&self.queue, Message::encode(&topic, 0), delay_secs).await?;
+        }
+        self.markers.lock().add(&topic, now_ms, delay_secs);
+        Ok((delay_secs == 0).then_some(topic))
     }
 
     async fn container_of(&self, id: Incarnation) -> Result<Option<ContainerName>, Source> {

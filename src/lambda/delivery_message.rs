@@ -10,6 +10,9 @@ use crate::storage::key::FEED_MARKERS;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::{BasinName, BucketName, ContainerName};
 
+/// Time within which changes share one delivery.
+const SHARED_MS: u64 = 1_000;
+
 /// Event with messages from SQS.
 #[derive(Debug, Deserialize)]
 pub(super) struct Batch {
@@ -109,6 +112,11 @@ impl Reminders {
         self.0.iter().any(|(own, at_ms)| own == topic && (now_ms + 1..=due_ms).contains(at_ms))
     }
 
+    /// Whether a message becomes due so soon that work can wait for it.
+    pub(super) fn is_near(&self, topic: &Topic, now_ms: u64) -> bool {
+        self.covers(topic, now_ms, now_ms + SHARED_MS)
+    }
+
     pub(super) fn add(&mut self, topic: &Topic, now_ms: u64, due_ms: u64) {
         self.0.retain(|(_, at_ms)| *at_ms > now_ms);
         self.0.push((topic.clone(), due_ms));
@@ -117,5 +125,40 @@ impl Reminders {
     /// Forgets a message that has arrived. By the clock of this process, it may be early.
     pub(super) fn remove(&mut self, topic: &Topic, due_ms: u64) {
         self.0.retain(|(own, at_ms)| (own, *at_ms) != (topic, due_ms));
+    }
+}
+
+/// Lets the changes of a busy feed or stream share deliveries. A lone change is delivered at once. The next one gets a delayed
+/// message, which also stands for all changes until it is due.
+#[derive(Debug)]
+pub(super) struct Pace(Reminders);
+
+impl Pace {
+    pub(super) const fn new() -> Self {
+        Self(Reminders(Vec::new()))
+    }
+
+    /// Seconds until the delivery for a change. `None` if one follows anyway.
+    pub(super) fn delay_secs(&self, topic: &Topic, now_ms: u64) -> Option<u16> {
+        (!self.0.is_near(topic, now_ms))
+            .then(|| self.0.covers(topic, now_ms.saturating_sub(SHARED_MS), now_ms).into())
+    }
+
+    /// Records a delivery that is sure to begin, not before this delay.
+    pub(super) fn add(&mut self, topic: &Topic, now_ms: u64, delay_secs: u16) {
+        self.0.add(topic, now_ms.saturating_sub(SHARED_MS), now_ms + u64::from(delay_secs) * 1_000);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lone_change_is_delivered_at_once_and_busy_ones_share_a_later_delivery() {
+        let (mut pace, topic) = (Pace::new(), Topic::feed("test-basin".try_into().unwrap()));
+        let delays = [5_000, 5_100, 6_099, 6_100, 6_500, 8_100]
+            .map(|now_ms| pace.delay_secs(&topic, now_ms).inspect(|secs| pace.add(&topic, now_ms, *secs)));
+        assert_eq!(delays, [Some(0), Some(1), None, Some(1), None, Some(0)]);
     }
 }
