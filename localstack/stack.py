@@ -78,12 +78,19 @@ def write_out_concurrency(template: Template, parameters: dict[str, str]) -> Non
     trigger["ScalingConfig"]["MaximumConcurrency"] = int(value)
 
 
+def name_batch_action(template: Template, _: dict[str, str]) -> None:
+    for statement in objects_with("Effect", template["Resources"]["DeliveryRole"]):
+        if statement["Action"] == "sqs:SendMessage":
+            statement["Action"] = ["sqs:SendMessage", "sqs:SendMessageBatch"]
+
+
 # All differences between the template and what is deployed, with their reasons.
 EDITS: dict[str, Callable[[Template, dict[str, str]], None]] = {
     "There is no CostAlarm, because MiniStack has no metric math.": remove_cost_alarm,
     "Policies get the ARN of RootToken with GetAtt, because Ref yields its name.": name_secret_by_arn,
     "RootToken lists the characters that it excludes, because MiniStack ignores ExcludePunctuation.": write_out_punctuation,
     "MaximumConcurrency is a literal, because MiniStack passes parameters as text.": write_out_concurrency,
+    "DeliveryRole also names sqs:SendMessageBatch, which AWS includes in sqs:SendMessage.": name_batch_action,
 }
 
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{ops::RangeInclusive, time::Duration};
 
-use crate::api::{Allowed, Receivers, RootToken};
+use crate::api::{Allowed, RootToken};
 use crate::config::args::{CommonArgs, ServiceArgs};
 use crate::config::root_token::AuthConfig;
 use crate::config::{ExpressStore, LogConfig, Lookup, Responses, ServiceConfig, Stores, TlsFiles};
@@ -11,7 +11,6 @@ use crate::engine::JournalOptions;
 use crate::runtime::memory;
 use crate::runtime::telemetry::{self, OutputFormat};
 use crate::store::StoreUrl;
-use crate::store::queue_url;
 use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 use crate::types::{config::StorageClass, error::Invalid, limits::LOCATION_BYTES_MAX};
 use crate::{engine, service};
@@ -57,12 +56,13 @@ pub(crate) struct Checker<'a> {
     lookup: Lookup<'a>,
     problems: Vec<String>,
     /// Set by [`Checker::service`], whose result is public and cannot get another field.
-    pub(super) webhook_hosts: Vec<String>,
+    pub(super) webhook_hosts: Option<String>,
+    pub(super) subscription_queues: Option<String>,
 }
 
 impl<'a> Checker<'a> {
     pub(crate) fn new(folder: &'a Path, lookup: Lookup<'a>) -> Self {
-        Self { folder, lookup, problems: Vec::new(), webhook_hosts: Vec::new() }
+        Self { folder, lookup, problems: Vec::new(), webhook_hosts: None, subscription_queues: None }
     }
 
     /// Returns the configuration, or all errors.
@@ -113,13 +113,7 @@ impl<'a> Checker<'a> {
     /// Settings of the roles that answer requests. `default_auth` applies if neither a mode nor a token is set.
     pub(crate) fn service(&mut self, args: ServiceArgs, default_auth: Option<AuthConfig>) -> ServiceConfig {
         let token = self.token(args.root_token_file, args.root_token_secret);
-        match parse_receivers(
-            &args.webhook_hosts.unwrap_or_default(),
-            &args.subscription_queues.unwrap_or_default(),
-        ) {
-            Ok(receivers) => self.webhook_hosts = receivers,
-            Err(why) => self.problem(why),
-        }
+        (self.webhook_hosts, self.subscription_queues) = (args.webhook_hosts, args.subscription_queues);
         ServiceConfig {
             location: self.location(args.location),
             options: service::Options {
@@ -468,19 +462,4 @@ impl<'a> Checker<'a> {
             }
         }
     }
-}
-
-/// Parses the lists of the allowed hosts and queues.
-fn parse_receivers(hosts: &str, queues: &str) -> Result<Vec<String>, String> {
-    let mut receivers =
-        Receivers::parse_hosts(hosts).map_err(|why| format!("--webhook-hosts (LEAT_WEBHOOK_HOSTS) {why}"))?;
-    for queue in queues.split(',').map(str::trim).filter(|queue| !queue.is_empty()) {
-        let refused = || {
-            format!(
-                "--subscription-queues (LEAT_SUBSCRIPTION_QUEUES) contains {queue:?}, which is not the URL or ARN of a queue"
-            )
-        };
-        receivers.push(queue_url(queue).ok_or_else(refused)?);
-    }
-    Ok(receivers)
 }

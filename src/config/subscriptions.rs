@@ -1,6 +1,8 @@
 //! Settings for subscriptions. They are apart from the other settings, whose types are public and cannot get more fields.
 
+use crate::api::Receivers;
 use crate::config::{Lookup, check::Checker};
+use crate::store::queue_url;
 
 /// How a process takes part in the delivery of subscriptions.
 #[derive(Debug, Default)]
@@ -23,6 +25,25 @@ impl SubscriptionConfig {
             checker
                 .problem("LEAT_DELIVERY_QUEUE must be the URL of a queue of Amazon SQS, not its name or ARN");
         }
-        Self { webhook_hosts: std::mem::take(&mut checker.webhook_hosts), queue, is_delivery_function }
+        Self { webhook_hosts: check_receivers(checker), queue, is_delivery_function }
     }
+}
+
+/// Parses the lists of the allowed hosts and queues.
+fn check_receivers(checker: &mut Checker<'_>) -> Vec<String> {
+    let hosts = Receivers::parse_hosts(&checker.webhook_hosts.take().unwrap_or_default());
+    let mut receivers = hosts
+        .inspect_err(|why| checker.problem(format!("--webhook-hosts (LEAT_WEBHOOK_HOSTS) {why}")))
+        .unwrap_or_default();
+    let queues = checker.subscription_queues.take().unwrap_or_default();
+    for queue in queues.split(',').map(str::trim).filter(|queue| !queue.is_empty()) {
+        let why = "which is not the URL or ARN of a queue";
+        match queue_url(queue) {
+            Some(url) => receivers.push(url),
+            None => checker.problem(format!(
+                "--subscription-queues (LEAT_SUBSCRIPTION_QUEUES) contains {queue:?}, {why}"
+            )),
+        }
+    }
+    receivers
 }

@@ -285,3 +285,16 @@ async fn a_former_signing_key_stays_published_for_ten_minutes() {
     wait(20).await;
     assert_eq!(keys("the-second-root-token").await, json!([both[0]]));
 }
+
+#[apply(simulated_test!)]
+async fn documents_of_writer_version_7_can_be_read() {
+    let leat = Setup::new().await;
+    leat.of_basin("PUT", "s", json!({"url": "ok"})).await.is(201);
+    thaw(&leat, 0, "basins/test-basin", include_bytes!("../../fixtures/subscription-7-events.bin")).await;
+    let shown = leat.show("s").await;
+    assert_has(
+        &shown,
+        json!({"batch_bytes": 5_000, "park_after": 9, "pause_on_gone": true, "header_names": ["x-key"]}),
+    );
+    assert_has(&shown, json!({"signature": "standard-webhooks", "parked_events": 1, "failing_position": 2}));
+}

@@ -140,3 +140,26 @@ async fn a_warm_function_lists_nothing_for_a_stream_and_once_for_each_poll_of_a_
         assert_eq!((after.0 - before.0, after.1 - before.1), (lists, commits));
     }
 }
+
+#[apply(simulated_test!)]
+async fn records_of_an_encrypted_stream_are_sent_and_parked_as_references() {
+    let (leat, key) = (Setup::new().await, "A".repeat(43) + "=");
+    leat.send("PATCH", "/v1/basins/test-basin", json!({"stream_cipher": "aegis-256"})).await.is(200);
+    let records = json!({"records": [{"headers": [["type", "paid"]], "body": "secret"}]});
+    leat.client
+        .post("/streams/a/records")
+        .header("s2-encryption-key", &key)
+        .json(&records)
+        .send()
+        .await
+        .is(200);
+    leat.of_basin("PUT", "s", json!({"url": "ok", "stream": "a", "query": [{"types": ["paid"]}]}))
+        .await
+        .refused(422, "invalid", "encrypted");
+    leat.of_basin("PUT", "s", json!({"url": "500", "stream": "a", "position": 0, "park_after": 1}))
+        .await
+        .is(201);
+    let event = leat.calls("500").await[0]["events"][0].clone();
+    assert_has(&event, json!({"type": "reference", "headers": [], "body": ""}));
+    assert_eq!(leat.show("s/parked").await["parked"][0]["event"], event);
+}
