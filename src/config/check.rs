@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{ops::RangeInclusive, time::Duration};
 
-use crate::api::{Allowed, Receivers, RootToken};
+use crate::api::{Allowed, RootToken};
 use crate::config::args::{CommonArgs, ServiceArgs};
 use crate::config::root_token::AuthConfig;
 use crate::config::{ExpressStore, LogConfig, Lookup, Responses, ServiceConfig, Stores, TlsFiles};
@@ -56,12 +56,13 @@ pub(crate) struct Checker<'a> {
     lookup: Lookup<'a>,
     problems: Vec<String>,
     /// Set by [`Checker::service`], whose result is public and cannot get another field.
-    pub(super) webhook_hosts: Vec<String>,
+    pub(super) webhook_hosts: Option<String>,
+    pub(super) subscription_queues: Option<String>,
 }
 
 impl<'a> Checker<'a> {
     pub(crate) fn new(folder: &'a Path, lookup: Lookup<'a>) -> Self {
-        Self { folder, lookup, problems: Vec::new(), webhook_hosts: Vec::new() }
+        Self { folder, lookup, problems: Vec::new(), webhook_hosts: None, subscription_queues: None }
     }
 
     /// Returns the configuration, or all errors.
@@ -112,10 +113,7 @@ impl<'a> Checker<'a> {
     /// Settings of the roles that answer requests. `default_auth` applies if neither a mode nor a token is set.
     pub(crate) fn service(&mut self, args: ServiceArgs, default_auth: Option<AuthConfig>) -> ServiceConfig {
         let token = self.token(args.root_token_file, args.root_token_secret);
-        match Receivers::parse_hosts(&args.webhook_hosts.unwrap_or_default()) {
-            Ok(hosts) => self.webhook_hosts = hosts,
-            Err(why) => self.problem(format!("--webhook-hosts (LEAT_WEBHOOK_HOSTS) {why}")),
-        }
+        (self.webhook_hosts, self.subscription_queues) = (args.webhook_hosts, args.subscription_queues);
         ServiceConfig {
             location: self.location(args.location),
             options: service::Options {

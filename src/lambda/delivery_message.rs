@@ -5,9 +5,13 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::storage::format::subscription::Topic;
 use crate::storage::key::FEED_MARKERS;
-use crate::types::id::Incarnation;
+use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::{BasinName, BucketName, ContainerName};
+
+/// Time within which changes share one delivery.
+const SHARED_MS: u64 = 1_000;
 
 /// Event with messages from SQS.
 #[derive(Debug, Deserialize)]
@@ -27,7 +31,7 @@ pub(super) enum Message {
     /// S3 has stored a marker of this feed.
     Marker(Incarnation),
     /// Leat has sent it. `due_ms` is 0 if it had no delay.
-    Request { container: ContainerName, due_ms: u64 },
+    Request { topic: Topic, due_ms: u64 },
 }
 
 impl Batch {
@@ -50,8 +54,9 @@ impl Batch {
 
 impl Message {
     /// Body of a request.
-    pub(super) fn encode(container: &ContainerName, due_ms: u64) -> String {
-        json!({ container.kind(): container.as_str(), "due_ms": due_ms }).to_string()
+    pub(super) fn encode(Topic { container, stream }: &Topic, due_ms: u64) -> String {
+        let stream = stream.map(|hash| hash.to_string());
+        json!({ container.kind(): container.as_str(), "stream": stream, "due_ms": due_ms }).to_string()
     }
 
     fn request(body: &Value) -> Option<Self> {
@@ -59,7 +64,11 @@ impl Message {
             Some(name) => ContainerName::Basin(BasinName::try_from(name.as_str()?).ok()?),
             None => ContainerName::Bucket(BucketName::try_from(body.get("bucket")?.as_str()?).ok()?),
         };
-        Some(Self::Request { container, due_ms: body.get("due_ms").and_then(Value::as_u64).unwrap_or(0) })
+        let stream = body.get("stream").and_then(Value::as_str).and_then(StreamHash::parse);
+        Some(Self::Request {
+            topic: Topic { container, stream },
+            due_ms: body.get("due_ms").and_then(Value::as_u64).unwrap_or(0),
+        })
     }
 
     fn marker(notification: &Value) -> Option<Self> {
@@ -72,21 +81,21 @@ impl Message {
 
 /// Basins and buckets that are polled because they have markers: the end of each feed, and the polls since it has changed.
 #[derive(Debug, Default)]
-pub(super) struct Polls(Vec<(ContainerName, Option<u64>, u32)>);
+pub(super) struct Polls(Vec<(Topic, Option<u64>, u32)>);
 
 impl Polls {
     /// Time until the next poll. A marker goes a few seconds after its stream's last change. One of a damaged stream or of an
     /// idle journal stays, so the time then grows to half a minute.
-    pub(super) fn next_pause(&mut self, container: &ContainerName, tail: Option<u64>) -> Duration {
-        let same = self.0.iter().find(|(own, known, _)| (own, *known) == (container, tail));
+    pub(super) fn next_pause(&mut self, topic: &Topic, tail: Option<u64>) -> Duration {
+        let same = self.0.iter().find(|(own, known, _)| (own, *known) == (topic, tail));
         let quiet = same.map_or(0, |(.., quiet)| quiet.saturating_add(1));
-        self.end(container);
-        self.0.push((container.clone(), tail, quiet));
+        self.end(topic);
+        self.0.push((topic.clone(), tail, quiet));
         Duration::from_secs(1 << quiet.saturating_sub(5).min(5))
     }
 
-    pub(super) fn end(&mut self, container: &ContainerName) {
-        self.0.retain(|(own, ..)| own != container);
+    pub(super) fn end(&mut self, topic: &Topic) {
+        self.0.retain(|(own, ..)| own != topic);
     }
 }
 
@@ -95,21 +104,61 @@ impl Polls {
 /// While work remains, each message leads to another one. Without this list, every marker would add such a chain for good.
 /// With it, chains end when they meet in a process.
 #[derive(Debug, Default)]
-pub(super) struct Reminders(Vec<(ContainerName, u64)>);
+pub(super) struct Reminders(Vec<(Topic, u64)>);
 
 impl Reminders {
-    /// Whether a message will become due between these times. Delays are whole seconds and are rounded up, so it may be a little later.
-    pub(super) fn covers(&self, container: &ContainerName, now_ms: u64, due_ms: u64) -> bool {
-        self.0.iter().any(|(own, at_ms)| own == container && (now_ms + 1..due_ms + 2_000).contains(at_ms))
+    /// Whether a message becomes due after the first time, and at the latest at the second.
+    pub(super) fn covers(&self, topic: &Topic, now_ms: u64, due_ms: u64) -> bool {
+        self.0.iter().any(|(own, at_ms)| own == topic && (now_ms + 1..=due_ms).contains(at_ms))
     }
 
-    pub(super) fn add(&mut self, container: &ContainerName, now_ms: u64, due_ms: u64) {
+    /// Whether a message becomes due so soon that work can wait for it.
+    pub(super) fn is_near(&self, topic: &Topic, now_ms: u64) -> bool {
+        self.covers(topic, now_ms, now_ms + SHARED_MS)
+    }
+
+    pub(super) fn add(&mut self, topic: &Topic, now_ms: u64, due_ms: u64) {
         self.0.retain(|(_, at_ms)| *at_ms > now_ms);
-        self.0.push((container.clone(), due_ms));
+        self.0.push((topic.clone(), due_ms));
     }
 
     /// Forgets a message that has arrived. By the clock of this process, it may be early.
-    pub(super) fn remove(&mut self, container: &ContainerName, due_ms: u64) {
-        self.0.retain(|(own, at_ms)| (own, *at_ms) != (container, due_ms));
+    pub(super) fn remove(&mut self, topic: &Topic, due_ms: u64) {
+        self.0.retain(|(own, at_ms)| (own, *at_ms) != (topic, due_ms));
+    }
+}
+
+/// Lets the changes of a busy feed or stream share deliveries. A lone change is delivered at once. The next one gets a delayed
+/// message, which also stands for all changes until it is due.
+#[derive(Debug)]
+pub(super) struct Pace(Reminders);
+
+impl Pace {
+    pub(super) const fn new() -> Self {
+        Self(Reminders(Vec::new()))
+    }
+
+    /// Seconds until the delivery for a change. `None` if one follows anyway.
+    pub(super) fn delay_secs(&self, topic: &Topic, now_ms: u64) -> Option<u16> {
+        (!self.0.is_near(topic, now_ms))
+            .then(|| self.0.covers(topic, now_ms.saturating_sub(SHARED_MS), now_ms).into())
+    }
+
+    /// Records a delivery that is sure to begin, not before this delay.
+    pub(super) fn add(&mut self, topic: &Topic, now_ms: u64, delay_secs: u16) {
+        self.0.add(topic, now_ms.saturating_sub(SHARED_MS), now_ms + u64::from(delay_secs) * 1_000);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lone_change_is_delivered_at_once_and_busy_ones_share_a_later_delivery() {
+        let (mut pace, topic) = (Pace::new(), Topic::feed("test-basin".try_into().unwrap()));
+        let delays = [5_000, 5_100, 6_099, 6_100, 6_500, 8_100]
+            .map(|now_ms| pace.delay_secs(&topic, now_ms).inspect(|secs| pace.add(&topic, now_ms, *secs)));
+        assert_eq!(delays, [Some(0), Some(1), None, Some(1), None, Some(0)]);
     }
 }

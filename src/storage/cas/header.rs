@@ -85,6 +85,8 @@ pub struct DocumentHeader {
     ring: Vec<CommitId>,
     /// Protection of this incarnation of a basin or bucket.
     protection: Protection,
+    /// Whether a subscription follows this stream, so that its appends must be announced.
+    is_followed: bool,
     /// First incarnation of an encrypted stream that was restored from a backup.
     origin: Option<Incarnation>,
     /// Part of this incarnation in a feed.
@@ -113,6 +115,8 @@ pub struct DocumentHeaderProto {
     /// Earlier releases drop it, which only protects more.
     #[prost(bool, tag = "11")]
     allows_erasure: bool,
+    #[prost(bool, tag = "15")]
+    is_followed: bool,
     #[prost(bytes = "bytes", tag = "6")]
     origin: Bytes,
     #[prost(message, optional, tag = "7")]
@@ -136,6 +140,7 @@ impl DocumentHeader {
             min_writer: WRITER,
             ring: vec![CommitId::fresh()],
             protection: Protection::default(),
+            is_followed: false,
             origin: None,
             feed_role: None,
             lineage: None,
@@ -154,6 +159,7 @@ impl DocumentHeader {
         let event_index = self.event_index.filter(|_| state != State::Tombstone);
         let next = Self {
             version: self.version + 1,
+            is_followed: self.is_followed && state != State::Tombstone,
             incarnation,
             state,
             ring,
@@ -196,6 +202,7 @@ impl DocumentHeader {
     pub(crate) fn writer(&self) -> u8 {
         match self.event_index {
             Some(_) => INDEXED_WRITER,
+            None if self.is_followed => INDEXED_WRITER,
             None if self.is_protected() => WRITER.max(PROTECTED_WRITER),
             None => WRITER,
         }
@@ -252,6 +259,16 @@ impl DocumentHeader {
     /// Lets an event index begin again, because records have been replaced (I-34).
     pub(crate) fn renew_event_index(&mut self) {
         self.event_index = self.event_index.map(EventIndex::renewed);
+    }
+
+    pub(crate) fn is_followed(&self) -> bool {
+        self.is_followed
+    }
+
+    /// Begins or ends the announcement of appends. Earlier releases would not announce theirs, so they cannot change the stream.
+    pub(crate) fn toggle_followed(&mut self) {
+        self.is_followed = !self.is_followed;
+        self.min_writer = self.writer();
     }
 
     /// Incarnation from which the key of an encrypted stream is derived: its own, unless it comes from a backup.
@@ -368,6 +385,7 @@ impl DocumentHeader {
             ring: self.ring.iter().flat_map(|id| id.as_bytes().iter().copied()).collect(),
             is_protected: self.protection.protected,
             allows_erasure: self.protection.allows_erasure,
+            is_followed: self.is_followed,
             feed_role: self.feed_role().map(FeedRole::to_proto),
             origin: self.origin.map(|origin| Bytes::copy_from_slice(origin.as_bytes())).unwrap_or_default(),
             event_index: self.event_index.map(EventIndex::to_proto),
@@ -386,6 +404,7 @@ impl DocumentHeader {
             ring,
             is_protected,
             allows_erasure,
+            is_followed,
             origin,
             feed_role,
             lineage,
@@ -409,6 +428,7 @@ impl DocumentHeader {
             min_writer,
             ring,
             protection: Protection { protected: *is_protected, allows_erasure: *allows_erasure },
+            is_followed: *is_followed,
             origin: Incarnation::from_slice(origin),
             feed_role: feed_role.transpose()?.map(Arc::new),
             lineage: Lineage::from_slice(lineage),

@@ -31,6 +31,7 @@ mod run;
 mod save;
 mod schedule;
 mod selection;
+mod subscriptions;
 mod table;
 mod takeover;
 mod verify;

@@ -14,6 +14,7 @@ use crate::storage::format::identity::Identity;
 use crate::tools::backup::erasures::Erasures;
 use crate::tools::backup::feed::SavedFeed;
 use crate::tools::backup::restorer::{Job, Outcome, Restorer};
+use crate::tools::backup::subscriptions::SavedSubscriptions;
 use crate::tools::backup::{Error, Mode, Restored, Result};
 use crate::tools::walk::{self, Container};
 use crate::types::{error::describe, id::Incarnation, name::ContainerName};
@@ -41,6 +42,9 @@ pub(super) struct Pass {
     deleted: Vec<(String, Identity)>,
     /// Feeds, which wait for all streams, so that they get the records in the order of their arrival.
     feeds: Vec<SavedFeed>,
+    /// Subscriptions that wait for the streams which they follow.
+    subscriptions: Vec<SavedSubscriptions>,
+    has_one_stream: bool,
 }
 
 impl Pass {
@@ -60,6 +64,8 @@ impl Pass {
             sources,
             deleted,
             feeds,
+            subscriptions: Vec::new(),
+            has_one_stream: false,
         }
     }
 
@@ -75,6 +81,9 @@ impl Pass {
         };
         if self.container.as_ref().is_none_or(|(open, _)| *open != container) {
             self.open(&container, None).await?;
+        }
+        if self.has_one_stream {
+            self.subscriptions.iter_mut().for_each(|saved| saved.keep_only(name.as_str()));
         }
         let saved = row.manifest().map_err(|why| Error::damaged(&row.key, why))?;
         let source =
@@ -112,6 +121,7 @@ impl Pass {
         saved: Option<Row>,
     ) -> Result<()> {
         self.open(name, saved).await?;
+        self.has_one_stream = true;
         self.feeds.iter_mut().for_each(|feed| feed.is_wanted = self.is_new_container);
         Ok(())
     }
@@ -155,6 +165,7 @@ impl Pass {
         };
         if let Some(row) = &row {
             self.feeds.extend(SavedFeed::of(name, row, record.as_ref())?);
+            self.subscriptions.push(SavedSubscriptions::of_streams(name, row));
         }
         self.container = Some((name.clone(), record));
         Ok(())
@@ -243,6 +254,9 @@ impl Pass {
                 }
                 for feed in &self.feeds {
                     feed.restore(&self.restorer, &mut self.report).await?;
+                }
+                for saved in &self.subscriptions {
+                    saved.restore(&self.restorer, None, None, &mut self.report).await?;
                 }
                 return Ok(self.report);
             }

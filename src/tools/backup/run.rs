@@ -128,7 +128,7 @@ impl Run {
             .iter()
             .for_each(|damaged| self.note_damage(key, format!("the erasure `{damaged}` is damaged")));
         row.erasures = erasures.to_saved();
-        let Some(feed) = container.header().feed_link().map(|link| link.feed.id) else { return Ok(row) };
+        let feed = container.header().feed_link().map(|link| link.feed.id);
         let store = self.source.store().clone();
         for entry in subscriptions::entries(&*store, &container.name()).await? {
             let name = entry.name.to_string();
