@@ -25,7 +25,8 @@ pub(crate) async fn show(State(api): State<Api>, Parts { uri, headers, .. }: Par
         ),
     };
     let text = format!(
-        "Leat {version}, a durable stream store\n\
+        "Leat {version}\n\
+         A serverless event store and stream store on an object-store bucket\n\
          \n\
          Console           {origin}/ in a browser\n\
          \n\

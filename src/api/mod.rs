@@ -197,6 +197,12 @@ async fn metrics(State(api): State<Api>, access: Access) -> Result<Response, Htt
 fn unknown_path(uri: &Uri) -> HttpError {
     let segments: Vec<_> = uri.path().split('/').skip(1).collect();
     let advice = match segments.as_slice() {
+        ["v1", "basins", _, "streams"]
+        | ["v1", "basins", _, "streams", _, "records" | "events" | "index"]
+        | ["v1", "basins", _, "streams", _, "records", "tail"] => &format!(
+            "use `/v1/{}`, and name the basin in the header `s2-basin`",
+            echo(uri.path().splitn(5, '/').last().unwrap_or_default())
+        ),
         ["v1", "streams" | "access-tokens", _, _, ..]
         | ["v1", "metrics", _, _, _, ..]
         | ["v1", "basins" | "buckets", _, "streams", _, _, ..] => "write a `/` in a name as `%2F`",

@@ -6,6 +6,7 @@
 
 mod backup;
 mod repair;
+mod retention;
 mod transfer;
 
 use std::io::{self, Write};
@@ -19,8 +20,9 @@ use crate::config::root_token;
 use crate::config::stores::{self, Both, BoxError, check_is_lost, for_stores, open, open_both};
 use crate::config::{
     Command, InspectConfig, Invocation, LambdaConfig, LogConfig, RecoverConfig, Role, ServeConfig,
-    SetupConfig, Stores, SweepConfig, UsageError, environment, subscriptions::SubscriptionConfig,
-    tools::Tool,
+    SetupConfig, Stores, SweepConfig, UsageError, environment,
+    subscriptions::SubscriptionConfig,
+    tools::{Tool, advice},
 };
 use crate::lambda;
 use crate::library::{Leat, Process};
@@ -47,6 +49,11 @@ pub fn main() -> ExitCode {
     }
     let config = match Invocation::from_process() {
         Ok(config) => config,
+        Err(UsageError::CommandLine(error)) => {
+            return usage(
+                &advice(&error).map_or(UsageError::CommandLine(error), |line| UsageError::Values(vec![line])),
+            );
+        }
         Err(error) => return usage(&error),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -113,6 +120,7 @@ async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
         Tool::Completions(script) => Ok(Stdout.write_all(&script).map(|()| ExitCode::SUCCESS)?),
         Tool::Export(config) => Box::pin(transfer::export(config, stores)).await,
         Tool::Import(config) => Box::pin(transfer::import(config, stores)).await,
+        Tool::Retention(config) => Box::pin(retention::run(config, stores)).await.map(|()| ExitCode::SUCCESS),
         Tool::Repair(config) => Box::pin(repair::run(config, stores)).await.map(|()| ExitCode::SUCCESS),
     }
 }

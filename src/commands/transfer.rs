@@ -22,7 +22,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of each cache. It only has to hold what is read ahead.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 
-async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
+/// A service for a command that goes through many streams.
+pub(super) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
     let clock = Clock::system();
     let (store, opened) = Box::pin(open(stores, mode, &clock)).await?;
     if opened.is_new() {

@@ -61,7 +61,7 @@ Examples:
   source <(leat completions zsh)      in ~/.zshrc, after compinit
   leat completions fish | source      in ~/.config/fish/config.fish";
 
-/// A durable stream store that keeps its data in an S3 bucket or a local folder
+/// A serverless event store and stream store on an object-store bucket
 #[derive(Debug, Parser)]
 #[command(name = "leat", version, after_help = SERVE_EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct CommandLine {

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use crate::engine::{Events, Limit, ManifestVersion, Page, Reader, Stream};
+use crate::engine::{self, Events, Limit, ManifestVersion, Page, Reader, Stream, Wanted};
 use crate::service::context::Context;
 use crate::service::durable;
 use crate::service::error::durable::stream_error as durable_error;
@@ -12,7 +12,9 @@ use crate::service::lifecycle::container::ContainerRecord;
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::live_version;
 use crate::service::s2::{ReadSession, record_cipher};
-use crate::storage::format::{durable_state::DurableState, manifest::Manifest};
+use crate::storage::format::{
+    amount::Amount, durable_state::DurableState, identity::Identity, manifest::Manifest,
+};
 use crate::types::config::StreamConfigLayer;
 use crate::types::durable::{AppendConditions, ContentType, Lifetime, StateTag};
 use crate::types::encryption::{Cipher, EncryptionKey};
@@ -33,7 +35,7 @@ pub(crate) struct EmptyStream {
     pub(crate) content_type: Option<ContentType>,
 }
 
-/// Creates the streams of an import.
+/// Creates the streams of an import, and finds the order of an export.
 #[derive(Clone, Copy)]
 pub(crate) struct Transfer<'a> {
     pub(super) context: &'a Context,
@@ -41,6 +43,41 @@ pub(crate) struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
+    /// The times by which a feed orders these records of a version. Yields fewer if the next record was removed meanwhile.
+    pub(crate) async fn arrival_times(
+        self,
+        identity: &Identity,
+        mut version: Arc<ManifestVersion>,
+        records: &[SequencedRecord],
+    ) -> Result<Vec<u64>> {
+        let (stream, history) = (self.context.engine.stream(identity), version.doc.header.history());
+        let (mut times, mut missing) = (Vec::with_capacity(records.len()), None);
+        let failed = |error| stream_error(&identity.name, error);
+        while let Some(next) = records.get(times.len()).filter(|next| {
+            version.doc.header.history() == history && next.seq_num >= version.doc.first_held()
+        }) {
+            let wanted = Wanted { from: next.seq_num, until_ms: u64::MAX, amount: Amount::BATCH };
+            let held = match stream.read_held(&version.doc, wanted, missing).await {
+                // The sweeper has replaced a chunk.
+                Err(engine::Error::Missing(id)) if missing.replace(id) != Some(id) => {
+                    version = stream.reload().await.and_then(|_| stream.known_live()).map_err(failed)?;
+                    continue;
+                }
+                held => held.map_err(failed)?,
+            };
+            let before = times.len();
+            for arrived in held {
+                if records.get(times.len()).is_some_and(|next| next.seq_num == arrived.record.seq_num) {
+                    times.push(arrived.at_ms.max(version.doc.created_at_ms));
+                }
+            }
+            if times.len() == before {
+                break;
+            }
+        }
+        Ok(times)
+    }
+
     /// Creates a stream that was just found to be missing, unless another process comes first. Yields its version.
     pub(crate) async fn create_empty<C: ContainerRecord>(
         self,

@@ -7,6 +7,7 @@
 //! | `backup` | `leat backup` and `leat restore` |
 //! | `repair` | `leat repair` rebuilds what is damaged |
 //! | `recover` | `leat recover` continues after the loss of the express store |
+//! | `retention` | `leat retention` changes how long a whole basin keeps its records |
 //! | `transfer` | `leat export` and `leat import` |
 
 pub mod backup;
@@ -15,6 +16,7 @@ pub(crate) mod progress;
 pub(crate) mod question;
 pub mod recover;
 pub mod repair;
+pub(crate) mod retention;
 pub mod setup;
 pub(crate) mod transfer;
 mod walk;

@@ -1,5 +1,6 @@
 //! Shows the progress of a long command on the terminal.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -38,6 +39,12 @@ impl Progress {
         let bar = bar.with_style(style.expect("the template is valid")).with_finish(ProgressFinish::AndClear);
         bar.enable_steady_tick(TICK);
         Self(Some(Arc::new((bar, AtomicU64::new(0)))))
+    }
+
+    /// Writes a line to stderr, also if that is no terminal.
+    pub(crate) fn say(&self, line: &str) {
+        let write = || drop(writeln!(io::stderr(), "{line}"));
+        self.0.as_deref().map_or_else(write, |(bar, _)| bar.suspend(write));
     }
 
     /// Counts things that are done.

@@ -32,6 +32,11 @@ fn typos(name: &str, known: &str) -> Option<usize> {
     Some(strsim::osa_distance(&name, &known)).filter(|typos| *typos <= typos_max)
 }
 
+/// Whether a name is one of these, apart from capitals and the separators of its words.
+pub(crate) fn is_one_of(name: &str, names: &[&str]) -> bool {
+    names.iter().any(|other| letters(name).eq(letters(other)))
+}
+
 /// A name without the differences between `seq_num`, `seq-num` and `seqNum`.
 fn letters(name: &str) -> impl Iterator<Item = char> {
     name.chars().filter(|letter| !matches!(letter, '_' | '-' | ' ')).map(|letter| letter.to_ascii_lowercase())

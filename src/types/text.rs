@@ -1,8 +1,12 @@
-//! Text as editors and shells save it: byte order marks and other encodings.
+//! Text and JSON as people and programs write them.
 
+use std::borrow::Cow;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::types::error::Invalid;
+use crate::types::{error::Invalid, limits::JSON_DEPTH_MAX};
 
 /// Removes the byte order mark from a text in UTF-8. Refuses UTF-16 and UTF-32 by name. Without a mark, it recognizes them
 /// if the first character is ASCII, as in JSON and PEM.
@@ -20,9 +24,36 @@ pub(crate) fn without_bom(text: &[u8]) -> Result<&[u8], Invalid> {
 }
 
 /// Parses JSON, which may begin with a byte order mark.
-pub(crate) fn parse_json<'a, T: serde::Deserialize<'a>>(json: &'a [u8]) -> Result<T, Invalid> {
+pub(crate) fn parse_json<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, Invalid> {
     let json = without_bom(json)?;
     serde_json::from_slice(json).map_err(|error| explain_json(json, &error))
+}
+
+/// Reads `null` as a value, too.
+pub(crate) fn any_value<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<&'de RawValue>, D::Error> {
+    <&RawValue>::deserialize(deserializer).map(Some)
+}
+
+/// The body of an event that has these values as `data` and `data_base64`.
+pub(crate) fn event_data<'a>(
+    data: Option<&'a RawValue>,
+    base64: Option<&str>,
+) -> Result<Cow<'a, [u8]>, Invalid> {
+    match (data, base64) {
+        (Some(data), Some(_)) if data.get() != "null" => {
+            Err(Invalid("give either `data` or `data_base64`, not both".to_owned()))
+        }
+        (_, Some(text)) => STANDARD
+            .decode(text)
+            .map(Cow::Owned)
+            .map_err(|why| Invalid(format!("`data_base64` is not base64: {why}"))),
+        (Some(data), None) if json_depth(data) > JSON_DEPTH_MAX => Err(Invalid(format!(
+            "`data` may have at most {JSON_DEPTH_MAX} nested arrays and objects: send it as `data_base64`"
+        ))),
+        (data, None) => Ok(data.map_or("", RawValue::get).as_bytes().into()),
+    }
 }
 
 /// Number of nested arrays and objects in a valid JSON value.

@@ -12,8 +12,10 @@ mod support;
 
 mod backup;
 mod completions;
+mod migration;
 mod places;
 mod repair;
+mod retention;
 mod serve;
 mod settings;
 mod setup;

@@ -13,14 +13,14 @@ use crate::support::server::{Server, ServerOptions};
 use crate::{stderr, stdout};
 
 /// A working directory with the default store.
-struct Folder(tempfile::TempDir);
+pub(crate) struct Folder(pub(crate) tempfile::TempDir);
 
 impl Folder {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
-    fn run(&self, command: &str, input: &str) -> Output {
+    pub(crate) fn run(&self, command: &str, input: &str) -> Output {
         let path = self.0.path().join("input");
         fs::write(&path, input).unwrap();
         let mut leat = crate::support::server::leat();
@@ -31,13 +31,13 @@ impl Folder {
             .unwrap()
     }
 
-    fn ok(&self, command: &str, input: &str) -> String {
+    pub(crate) fn ok(&self, command: &str, input: &str) -> String {
         let output = self.run(command, input);
         assert!(output.status.success(), "{command}: {}", stderr(&output));
         stdout(&output)
     }
 
-    fn fails(&self, command: &str, input: &str, why: &str) -> String {
+    pub(crate) fn fails(&self, command: &str, input: &str, why: &str) -> String {
         let output = self.run(command, input);
         assert!(
             output.status.code() == Some(1) && stderr(&output).contains(why),
@@ -47,7 +47,7 @@ impl Folder {
         stdout(&output)
     }
 
-    fn column(&self, command: &str, field: &str) -> Value {
+    pub(crate) fn column(&self, command: &str, field: &str) -> Value {
         self.ok(command, "")
             .lines()
             .map(|line| serde_json::from_str::<Value>(line).unwrap()[field].take())
@@ -65,7 +65,7 @@ impl Folder {
         (leat, basin)
     }
 
-    fn serve(&self) -> Server {
+    pub(crate) fn serve(&self) -> Server {
         ServerOptions::on_folder(&self.0.path().join("leat-data")).start()
     }
 }

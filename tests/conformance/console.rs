@@ -9,7 +9,7 @@ use crate::support::tools;
 const FOLDER: &str = "tests/conformance/console";
 const ROOT_TOKEN: &str = "0123456789abcdef";
 /// Number of steps in the script, so that a missing step is noticed.
-const STEPS: usize = 28;
+const STEPS: usize = 29;
 
 /// A script that gets a server with a root token besides the open one.
 fn script(name: &str) -> (Command, Server) {

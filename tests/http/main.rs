@@ -38,6 +38,7 @@ mod durable_text;
 mod errors;
 mod events;
 mod feeds;
+mod habits;
 mod lifecycle;
 mod listing;
 mod metrics;

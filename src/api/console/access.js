@@ -2,7 +2,7 @@
 
 import { base, call, hasToken } from "./api.js"
 import { refused } from "./containers.js"
-import { badge, button, check, confirmName, copy, dialog, empty, field, h, select, since, time, toast } from "./dom.js"
+import { badge, button, check, confirmName, copy, dialog, empty, field, h, select, since, time, toast, visible } from "./dom.js"
 
 const DAY_MS = 86_400_000
 const GROUPS = [
@@ -47,7 +47,7 @@ async function list(place, show) {
   }
 }
 
-const names = (names, what) => (!names ? `no ${what}` : names.exact !== undefined ? names.exact : names.prefix === "" ? `all ${what}` : `${names.prefix}…`)
+const names = (names, what) => (!names ? `no ${what}` : names.exact !== undefined ? visible(names.exact) : names.prefix === "" ? `all ${what}` : `${visible(names.prefix)}…`)
 
 function row({ id, expires_at: expires, scope, auto_prefix_streams: isPrefixed }, show) {
   const groups = GROUPS.flatMap(([group, name]) => {
@@ -64,7 +64,7 @@ function row({ id, expires_at: expires, scope, auto_prefix_streams: isPrefixed }
   return h(
     "tr",
     {},
-    h("td", {}, id),
+    h("td", {}, visible(id)),
     h("td", {}, `${names(scope.basins, "basins")} / ${names(scope.streams, "streams")}`, isPrefixed && badge("own names", "", "The prefix is added to the names of streams and removed in answers.")),
     h("td", {}, groups, (scope.ops ?? []).map((name) => badge(name))),
     h("td", { class: "soft" }, expires ? since(expires) : "never"),

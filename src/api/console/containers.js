@@ -1,7 +1,7 @@
 // Pages: basins and buckets, and the streams of one of them.
 
 import { call, defaultRetention, details, inBasin, isDurable, own, protection } from "./api.js"
-import { ago, badge, button, bytes, confirmName, count, dialog, duration, empty, field, h, kept, since, toast } from "./dom.js"
+import { ago, badge, button, bytes, confirmName, count, dialog, duration, empty, field, h, kept, since, toast, visible } from "./dom.js"
 
 // Loaded when they are needed, so that the first page appears at once.
 const forms = () => import("./forms.js")
@@ -68,7 +68,7 @@ function listing({ noun, query, fixed = {}, load, columns, row, none, onshown = 
       first.disabled = !state.after
       previous.disabled = !state.after || !history.state?.page
       next.disabled = !more
-      const missing = state.prefix ? empty(`No ${noun} begin with “${state.prefix}”`) : none()
+      const missing = state.prefix ? empty(`No ${noun} begin with “${visible(state.prefix)}”`) : none()
       note.replaceChildren(...(items.length === 0 ? [missing] : []))
       onshown(items, body)
     } catch (error) {
@@ -178,7 +178,7 @@ export function container(kind, name, query) {
       h(
         "tr",
         { "data-name": item.name },
-        h("td", {}, h("a", { href: linkTo(streamOf(item)) }, item.name), h("span", { class: "states" })),
+        h("td", {}, h("a", { href: linkTo(streamOf(item)) }, visible(item.name)), h("span", { class: "states" })),
         h("td", { class: "number" }),
         h("td", { class: "number" }),
         h("td", { class: "soft" }),
@@ -203,6 +203,7 @@ export function container(kind, name, query) {
         guard.toggle,
         button("Delete", remove, "danger quiet"),
       ),
+      guard.warning,
       views(kind, name, ""),
       h("section", {}, h("header", { class: "bar" }, search, h("span", { class: "grow" }), button("Create a stream", create, "main")), element),
       usage(name),
@@ -215,10 +216,13 @@ function protectionControls(kind, name) {
   const one = KINDS[kind].one.toLowerCase()
   const refusals = `delete the ${one} or its streams, ${kind === "basins" ? "trim them, or shorten a retention" : "or replace messages by a snapshot"}`
   const state = h("span", { class: "states" })
+  const warning = h("p", { class: "notice", role: "alert", hidden: true })
   let isProtected = false
   const show = (answer) => {
     isProtected = answer.protected
     state.replaceChildren(...(isProtected ? [protectedBadge()] : []))
+    warning.hidden = !answer.warning
+    warning.replaceChildren(...(answer.warning ? `Warning: ${answer.warning}.`.split("`") : []).map((part, index) => (index % 2 ? h("code", {}, part) : part)))
     toggle.textContent = isProtected ? "Lift protection" : "Protect"
   }
   const submit = async () => show(await call("PUT", protection(kind, name), { json: { protected: !isProtected } }))
@@ -226,7 +230,7 @@ function protectionControls(kind, name) {
     dialog(`Protect the ${one}`, h("p", {}, `Until the protection is lifted, nobody can ${refusals}. Records still expire as they are configured.`), { label: "Protect", submit })
   const lift = () => confirmName("Lift the protection", `Clients can then ${refusals}.`, name, submit, "Lift it")
   const toggle = button("Protect", () => (isProtected ? lift() : protect()))
-  return { state, toggle, ready: call("GET", protection(kind, name)).then(show, () => (toggle.hidden = true)) }
+  return { state, toggle, warning, ready: call("GET", protection(kind, name)).then(show, () => (toggle.hidden = true)) }
 }
 
 /** Figures of a basin or bucket, which are loaded when they are opened. */
@@ -243,7 +247,7 @@ export const views = (kind, name, current) =>
   h("nav", { class: "views", "aria-label": KINDS[kind].one }, VIEWS.map(([label, view]) => h("a", { href: view ? link(kind, name, view) : link(kind, name), "aria-current": view === current && "page" }, label)))
 
 export const crumbs = (...links) =>
-  h("nav", { class: "crumbs", "aria-label": "Path" }, links.map(([label, href]) => h("a", { href }, label)))
+  h("nav", { class: "crumbs", "aria-label": "Path" }, links.map(([label, href]) => h("a", { href }, visible(label))))
 
 async function loadBasin(basin, { prefix, after }) {
   const query = { prefix, start_after: after, limit: PAGE_SIZE }
@@ -315,6 +319,6 @@ export function states({ durable, fencing_token, cipher }) {
 export const removeStream = (stream) =>
   confirmName("Delete the stream", "All its records are deleted. You cannot undo this.", stream.name, async () => {
     await call("DELETE", own(stream), { headers: isDurable(stream) ? {} : inBasin(stream) })
-    toast(`Deleted ${stream.name}`)
+    toast(`Deleted ${visible(stream.name)}`)
     location.hash = link(stream.kind, stream.container)
   })

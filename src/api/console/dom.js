@@ -115,11 +115,11 @@ export function dialog(title, content, { submit, label = "Save", kind = "main", 
 /** Asks for the name of what is deleted or revoked. */
 export function confirmName(title, warning, name, submit, label = "Delete") {
   const typed = h("input", { name: "typed", autocomplete: "off", spellcheck: "false", required: true })
-  const box = dialog(title, [h("p", {}, warning), field(["Type ", h("code", {}, name), " to confirm"], typed)], {
+  const box = dialog(title, [h("p", {}, warning), field(["Type ", h("code", {}, visible(name)), " to confirm"], typed)], {
     label,
     kind: "danger",
     submit: () => {
-      if (typed.value !== name) throw new Error("This is not the name.")
+      if (typed.value !== name && typed.value !== visible(name)) throw new Error("This is not the name.")
       return submit()
     },
   })
@@ -135,6 +135,13 @@ export const empty = (title, text, ...actions) =>
 export const badge = (text, kind = "", title) => h("span", { class: `badge ${kind}`, title }, text)
 
 // Formats.
+
+/** Spaces that a browser would hide, and characters without a shape. A whole emoji matches first, because it contains such characters. */
+const UNSEEN = /(\p{Extended_Pictographic}(?:\ufe0f|\p{Emoji_Modifier}|\u200d\p{Extended_Pictographic})*)|^ +| +$| {2,}|(?! )[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}]/gu
+
+/** A name with signs for what cannot be seen, so that two names do not look alike. */
+export const visible = (name) =>
+  name.replace(UNSEEN, (found, emoji) => emoji ?? (found[0] === " " ? "␣".repeat(found.length) : `⟨U+${found.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}⟩`))
 
 /** A number with a comma between thousands. */
 export const count = (number) => String(number).replace(/\B(?=(\d{3})+$)/g, ",")

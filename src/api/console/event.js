@@ -1,7 +1,7 @@
 // Decodes an event of a feed, and shows it as a row with a link to its stream.
 
 import { link, linkTo } from "./containers.js"
-import { h } from "./dom.js"
+import { h, visible } from "./dom.js"
 import { command, decode, row, textOf } from "./record.js"
 
 /**
@@ -79,6 +79,6 @@ export function eventRow(record, { feed, prefix, column, ontoggle }) {
   const linkToTag = (tag) => `${link(feed.kind, feed.container, "feed")}?${new URLSearchParams({ name: feed.name, ...(prefix ? { prefix } : {}), tag })}`
   const item = row(content, { format: "auto", ontoggle, linkToTag, column: column.add(content) })
   const place = ["created", "closed", "deleted"].includes(type) ? "" : `?from=seq&at=${at}`
-  item.prepend(h("a", { href: linkTo({ ...feed, name: stream }) + place, title: stream }, stream))
+  item.prepend(h("a", { href: linkTo({ ...feed, name: stream }) + place, title: stream }, visible(stream)))
   return item
 }

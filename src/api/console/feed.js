@@ -3,7 +3,7 @@
 import { call, defaultRetention, details } from "./api.js"
 import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, link, linkTo, reload, views } from "./containers.js"
-import { button, check, confirmName, dialog, empty, field, h, kept, select } from "./dom.js"
+import { button, check, confirmName, dialog, empty, field, h, kept, select, visible } from "./dom.js"
 import { TYPES } from "./event.js"
 import { EventList } from "./events.js"
 import { retentionFields, retentionPolicy } from "./forms.js"
@@ -62,7 +62,7 @@ const keptFor = (policy) => (policy && "infinite" in policy ? "for ever" : `for 
  */
 function describe(feed, { bodies, retention_policy }) {
   const rest = `. They are kept ${keptFor(retention_policy)}, ${bodies ? "with" : "without"} copies of the records.`
-  return h("p", { class: "soft" }, "Clients read these events as the stream ", h("a", { href: linkTo(feed) }, feed.name), rest)
+  return h("p", { class: "soft" }, "Clients read these events as the stream ", h("a", { href: linkTo(feed) }, visible(feed.name)), rest)
 }
 
 /**
@@ -143,7 +143,6 @@ function watchProblems(feed) {
 async function enable(feed) {
   const inherited = feed.kind === "basins" ? await defaultRetention(feed.container).then(keptFor, () => "as set for the basin") : "for ever"
   const content = [
-    h("p", { class: "notice" }, `Update all servers and functions first: releases without feeds cannot use ${feed.container} afterwards.`),
     field("Name", h("input", { name: "name", value: feed.name, required: true, autocomplete: "off" }), "Clients read the feed like a stream with this name."),
     check("Begin with the records that exist already", { name: "history" }),
     check("Copy the records into the feed. The copies stay when their stream is deleted.", { name: "bodies", checked: true }),

@@ -26,7 +26,7 @@ const CHOICES = {
 }
 
 /** Fields for a retention policy. With `inherits`, the default as text, it may be left unset. */
-export function retentionFields(retention, inherits, infinite = "until they are trimmed") {
+export function retentionFields(retention, inherits, infinite = "for ever, as an event store needs") {
   const kind = retention ? (retention.age === undefined ? "infinite" : "age") : ""
   const age = span("age", retention?.age ?? 604_800, "Delete records after")
   const kinds = select(
@@ -35,7 +35,7 @@ export function retentionFields(retention, inherits, infinite = "until they are 
   )
   const show = () => (age.hidden = kinds.value !== "age")
   show()
-  return [field("Keep records", kinds), age]
+  return [field("Keep records", kinds, "If this is a time, older records are deleted for good."), age]
 }
 
 /** The retention policy in a form, if it is set. */
@@ -47,10 +47,12 @@ export function retentionPolicy(data) {
 }
 
 /** Fields for the configuration of a stream. With `inherits`, the default retention as text, settings may be left unset. */
-function streamFields(config, inherits) {
+const streamFields = (config, inherits) => [retentionFields(config.retention_policy, inherits), otherFields(config, inherits)]
+
+/** Fields for all settings of a stream but its retention. */
+function otherFields(config, inherits) {
   const options = (name) => (inherits ? [["", "default"], ...CHOICES[name]] : CHOICES[name])
   return [
-    retentionFields(config.retention_policy, inherits),
     field("Storage class", select(options("storage"), { name: "storage", value: config.storage_class ?? "" })),
     h(
       "details",
@@ -90,8 +92,9 @@ export function createBasin(done) {
     "Create a basin",
     [
       field("Name", name, "8 to 48 lowercase letters, digits and hyphens"),
+      retentionFields(undefined, kept()),
       basinChecks({}),
-      h("details", {}, h("summary", {}, "Defaults for its streams"), streamFields({}, kept())),
+      h("details", {}, h("summary", {}, "Other defaults for its streams"), otherFields({}, kept())),
     ],
     {
       label: "Create",
@@ -128,7 +131,7 @@ export async function configureBasin(basin) {
       async submit(data) {
         const json = { ...basinFlags(data), default_stream_config: streamConfig(data, "defaults") }
         await call("PATCH", path, { json })
-        toast("Saved. Existing streams keep their configuration.")
+        toast("Saved. Existing streams keep their configuration; the command “leat retention” changes the retention of all.")
       },
     },
   )

@@ -2,7 +2,7 @@
 
 import { readEvents } from "./api.js"
 import { KINDS, crumbs, link, linkTo, refused } from "./containers.js"
-import { button, empty, h, plural } from "./dom.js"
+import { button, empty, h, plural, visible } from "./dom.js"
 import { decode, row, textOf } from "./record.js"
 
 /** @import { Stream } from "./scan.js" */
@@ -34,7 +34,7 @@ export function historyPage(stream, query, view) {
 
   function eventRow(event) {
     const item = row(toRecord(event), { format: "auto", ontoggle: () => {}, linkToTag: (other) => address([["tag", other]]) })
-    if (isFeed && event.stream) item.prepend(h("a", { href: linkTo({ ...stream, name: event.stream }), title: event.stream }, event.stream))
+    if (isFeed && event.stream) item.prepend(h("a", { href: linkTo({ ...stream, name: event.stream }), title: event.stream }, visible(event.stream)))
     return item
   }
 
@@ -67,7 +67,7 @@ export function historyPage(stream, query, view) {
     stop: () => running.abort(),
     content: [
       crumbs([KINDS[stream.kind].many, "#/"], [stream.container, link(stream.kind, stream.container)], [stream.name, address([])]),
-      h("header", { class: "bar" }, h("h1", { class: "name" }, tag)),
+      h("header", { class: "bar" }, h("h1", { class: "name" }, visible(tag))),
       h("section", { class: "card" }, h("div", { class: "bar tools" }, status, h("span", { class: "grow" }), back), list, note, more),
     ],
   }

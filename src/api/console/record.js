@@ -1,6 +1,6 @@
 // Shows a record: a line in the list, and its headers and body when it is open.
 
-import { badge, button, bytes, copy, h, select, time } from "./dom.js"
+import { badge, button, bytes, copy, h, select, time, visible } from "./dom.js"
 
 export const FORMATS = [["auto", "Automatic"], ["json", "JSON"], ["text", "Text"], ["hex", "Hex"]]
 
@@ -100,7 +100,7 @@ const terms = (headers, wanted) =>
 /** The tags of a record. They stand beside its line, because a button cannot contain links. */
 function tagList(headers, linkToTag) {
   const tags = [...new Set(terms(headers, "tag"))]
-  const one = (tag) => h(linkToTag ? "a" : "span", { class: "tag", href: linkToTag?.(tag), title: tag }, tag)
+  const one = (tag) => h(linkToTag ? "a" : "span", { class: "tag", href: linkToTag?.(tag), title: tag }, visible(tag))
   return tags.length > 0 && h("div", { class: "tags" }, tags.slice(0, TAGS_MAX).map(one), tags.length > TAGS_MAX && badge(`+${tags.length - TAGS_MAX}`))
 }
 
@@ -116,7 +116,7 @@ export function row(record, { format, ontoggle, column = undefined, linkToTag = 
     { type: "button", class: "line", "aria-expanded": "false" },
     h("span", { class: "seq" }, String(seqNum)),
     h("span", { class: "time" }, timeOf(timestamp)),
-    type && h("span", { class: "type", title: type }, type),
+    type && h("span", { class: "type", title: type }, visible(type)),
     column,
     command
       ? h("span", { class: "body" }, badge(command.name, "accent"), command.text)

@@ -4,7 +4,7 @@ import { Failure, call, details, follow, head, inBasin, isDurable, own, read } f
 import { appendTo, fence, trim } from "./append.js"
 import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, link, linkTo, refused, removeStream, states } from "./containers.js"
-import { badge, button, bytes, count, dialog, duration, empty, field, h, select, since, time, toast, usd } from "./dom.js"
+import { badge, button, bytes, count, dialog, duration, empty, field, h, select, since, time, toast, usd, visible } from "./dom.js"
 import { download } from "./download.js"
 import { configureStream } from "./forms.js"
 import { FORMATS, open, row } from "./record.js"
@@ -24,7 +24,7 @@ const GB_MONTH_USD = 0.023
 /** `#/{kind}/{container}/streams/{name}` */
 export function stream(target, query) {
   const page = new StreamPage(target, query)
-  return { title: target.name, content: page.element, ready: page.start(), stop: () => page.stop() }
+  return { title: visible(target.name), content: page.element, ready: page.start(), stop: () => page.stop() }
 }
 
 class StreamPage {
@@ -95,7 +95,7 @@ class StreamPage {
       "div",
       {},
       crumbs([KINDS[target.kind].many, "#/"], [target.container, link(target.kind, target.container)]),
-      h("header", { class: "bar" }, h("h1", { class: "name" }, target.name, this.states), h("span", { class: "grow" }), actions),
+      h("header", { class: "bar" }, h("h1", { class: "name" }, visible(target.name), this.states), h("span", { class: "grow" }), actions),
       this.facts,
       finder,
       h("section", { class: "card" }, bar, this.results, this.note, this.earlier, this.list, this.more),

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 
 use crate::api::durable::{header_names, position};
-use crate::api::http::error::{Code, HttpError, error_body, see_log};
+use crate::api::http::error::{Code, HttpError, advise_feed, error_body, see_log};
 use crate::api::http::{body::BodyError, respond::json_bytes, uri::BadQuery};
 use crate::service;
 use crate::service::durable;
@@ -48,6 +48,16 @@ impl Error {
     /// 409
     fn conflict(code: &'static str, message: String) -> Self {
         Self::new(StatusCode::CONFLICT, code, message)
+    }
+
+    /// The error for an append that has failed.
+    pub(crate) fn of_append(error: durable::Error) -> Self {
+        match error {
+            durable::Error::StreamNotFound(_) | durable::Error::BucketNotFound(_) => {
+                Self::not_found(format!("{error}: create it with `PUT` first"))
+            }
+            error => error.into(),
+        }
     }
 
     fn header(mut self, name: HeaderName, value: impl std::fmt::Display) -> Self {
@@ -133,7 +143,8 @@ impl From<durable::Error> for Error {
         use durable::Error as E;
         let message = error.to_string();
         match error {
-            E::BucketNotFound(_) | E::StreamNotFound(_) => Self::not_found(message),
+            E::BucketNotFound(_) => Self::not_found(message),
+            E::StreamNotFound(name) => Self::not_found(advise_feed(message, &name, "bucket")),
             E::BucketExists(_) => Self::conflict("bucket_exists", message),
             E::BucketNotEmpty(_) => Self::conflict("bucket_not_empty", message),
             E::DeletedWithForks(_) => Self::new(StatusCode::GONE, "deleted", message),

@@ -6,6 +6,7 @@ use axum::extract::FromRequestParts;
 use http::{Uri, request::Parts};
 
 use crate::api::durable::error::{Error, Result};
+use crate::api::http::foreign_names::{self, Write};
 use crate::api::http::uri::{echo, path_segment, percent_decode};
 use crate::api::http::{access::Access, header_spelling};
 use crate::api::{durable::header_names, durable::position, state::Api};
@@ -58,6 +59,9 @@ impl FromRequestParts<Api> for StreamInPath {
 
     async fn from_request_parts(parts: &mut Parts, _api: &Api) -> Result<Self> {
         header_spelling::check(&parts.headers, &header_names::OF_REQUESTS)?;
+        if !parts.method.is_safe() {
+            foreign_names::check_headers(&parts.headers, Write::Durable)?;
+        }
         parse(parts.uri.path()).map(Self)
     }
 }

@@ -130,7 +130,7 @@ pub(crate) async fn append(
     let only_closes = body.is_empty();
     let append = Append { content_type, body, producer: producer.clone(), writer_seq, closing, expected };
     let appended = service.append_durable(&stream, append).await;
-    let appended = appended.map_err(|error| Error::from(error).for_producer(producer.as_ref()))?;
+    let appended = appended.map_err(|error| Error::of_append(error).for_producer(producer.as_ref()))?;
     let is_new = appended.outcome == Outcome::Appended;
     let code = match &producer {
         Some(_) if is_new && !only_closes => StatusCode::OK,

@@ -154,6 +154,16 @@ impl HttpError {
     }
 }
 
+/// Adds the way out to the message about a missing stream, if that has the usual name of a feed. `kind` is `basin` or `bucket`.
+pub(crate) fn advise_feed(message: String, stream: &str, kind: &str) -> String {
+    match stream {
+        "$all" => format!(
+            r#"{message}: to read all streams in one order, enable the feed with `PUT /v1/{kind}s/{{{kind}}}/feed`; with `{{"history":true}}`, it begins with the existing records"#
+        ),
+        _ => message,
+    }
+}
+
 /// Adds to a message where the details are. Clients must not see them, because they name keys, files and addresses.
 pub(crate) fn see_log(message: &str) -> String {
     format!("{message} (the server log has the details under the `x-request-id` of this response)")

@@ -12,6 +12,7 @@ pub(crate) mod cors;
 pub(crate) mod drain_body;
 pub(crate) mod error;
 pub(crate) mod feed_filter;
+pub(crate) mod foreign_names;
 pub(crate) mod forward;
 pub(crate) mod gateway;
 pub(crate) mod header_spelling;

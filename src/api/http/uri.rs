@@ -149,7 +149,7 @@ impl Query {
     }
 
     /// Decoded keys with their raw values. A key that cannot be decoded stays as it is, so it is unknown.
-    fn pairs(&self) -> impl Iterator<Item = (String, &str)> {
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (String, &str)> {
         self.0.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
             let (raw_key, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
             let key = raw_key.replace('+', " ");

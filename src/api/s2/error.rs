@@ -8,8 +8,8 @@ use http::StatusCode;
 use serde::Serialize;
 
 use crate::api::http::body::BodyError;
-use crate::api::http::error::see_log;
 pub(crate) use crate::api::http::error::{Code, HttpError};
+use crate::api::http::error::{advise_feed, see_log};
 use crate::api::http::respond::{json_bytes, to_json};
 use crate::api::http::uri::BadQuery;
 use crate::service;
@@ -68,6 +68,17 @@ impl Error {
         Self::new(code, error.to_string())
     }
 
+    /// The error for an append that has failed.
+    pub(crate) fn of_append(error: service::Error) -> Self {
+        let advice = "create it with `PUT /v1/streams/{stream}`, or set `create_stream_on_append` with `PATCH /v1/basins/{basin}`";
+        match error {
+            service::Error::StreamNotFound(_) => {
+                Self::new(Code::StreamNotFound, format!("{error}: {advice}"))
+            }
+            error => error.into(),
+        }
+    }
+
     /// The error for a request that the object store did not fulfil. The log gets the details.
     fn of_store(code: Code, message: &str, source: &(dyn std::error::Error + 'static)) -> Self {
         tracing::error!(answer = message, error = source, "the object store failed");
@@ -112,7 +123,7 @@ impl From<service::Error> for Error {
         let message = error.to_string();
         match error {
             E::BasinNotFound(_) => Self::new(Code::BasinNotFound, message),
-            E::StreamNotFound(_) => Self::new(Code::StreamNotFound, message),
+            E::StreamNotFound(name) => Self::new(Code::StreamNotFound, advise_feed(message, &name, "basin")),
             E::BasinDeletionPending(_) => Self::new(Code::BasinDeletionPending, message),
             E::AlreadyExists { .. } => Self::new(Code::ResourceAlreadyExists, message),
             E::TransactionConflict(_) => Self::new(Code::TransactionConflict, message),

@@ -14,7 +14,7 @@ use crate::api::s2::extract::{InPath, OptionalJson};
 use crate::api::s2::wire::feed::{Feed, FeedSettings};
 use crate::api::state::Api;
 use crate::service::durable;
-use crate::types::feed::FeedState;
+use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::{access::Operation, error::Invalid, name::ContainerName};
 
 type Gateway = Option<Extension<GatewayLimits>>;
@@ -50,7 +50,13 @@ async fn enable(
     let service = access.check_feed(Operation::ReconfigureBasin, &name, "")?;
     let current = service.feed(&name).await.map_err(from_durable)?;
     let kept = current.clone().filter(|info| info.state != FeedState::Removing);
-    let config = settings.over(kept.map(|info| info.config).unwrap_or_default())?;
+    let kept = kept.map(|info| info.config);
+    let config = settings.over(kept.clone().unwrap_or_default())?;
+    if let Some(kept) =
+        kept.filter(|kept| *kept != FeedConfig { retention_policy: kept.retention_policy, ..config.clone() })
+    {
+        return Err(other_settings(&kept));
+    }
     let audit = Audit::container(&access, "configure-feed", name.clone());
     let call = audit.run_change(Box::pin(service.enable_feed(&name, &config)), |info| {
         (current.as_ref() != Some(info)).then(|| json_text(&Feed::from(info)))
@@ -85,6 +91,14 @@ async fn in_time<T>(
             Err(Error::new(Code::Unavailable, "the change of the feed is not finished; repeat the request to continue"))
         }
     }
+}
+
+fn other_settings(FeedConfig { name, bodies, history, .. }: &FeedConfig) -> Error {
+    let message = format!(
+        "the feed `{name}` already exists with `bodies` {bodies} and `history` {history}, and only its retention can change: \
+         `DELETE` on this path removes it with its events and subscriptions, and you can then enable it again"
+    );
+    Error::new(Code::ResourceAlreadyExists, message)
 }
 
 fn not_found(name: &ContainerName) -> Error {

@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::api::http::accept::{accepted_values, without_parameters};
 use crate::api::http::{
+    foreign_names::{self, Write},
     header_spelling,
     uri::{decimal, echo},
 };
@@ -72,6 +73,11 @@ pub(crate) fn check_spelling(headers: &HeaderMap) -> Result<()> {
     static KNOWN: [HeaderName; 6] =
         [BASIN, REQUEST_TOKEN, FORMAT, STREAM_CONFIG, ENCRYPTION_KEY, LAST_EVENT_ID];
     header_spelling::check(headers, &KNOWN).map_err(|why| Error::new(Code::BadHeader, why.to_string()))
+}
+
+/// Refuses a header by which other event stores take a condition or a type.
+pub(crate) fn check_foreign(headers: &HeaderMap, write: Write) -> Result<()> {
+    foreign_names::check_headers(headers, write).map_err(|why| Error::new(Code::BadHeader, why.to_string()))
 }
 
 /// `s2-basin`, which every request for streams and records needs.

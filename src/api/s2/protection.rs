@@ -4,13 +4,14 @@
 
 use axum::response::Response;
 use http::StatusCode;
+use serde::Serialize;
 
 use crate::api::http::{access::Access, audit::Audit, respond::json};
 use crate::api::s2::extract::{InPath, Json};
 use crate::api::s2::{details::from_durable, error::Result};
 use crate::service::Service;
 use crate::types::name::{BasinName, BucketName, ContainerName};
-use crate::types::{access::Operation, config::Protection};
+use crate::types::{access::Operation, config::Protection, display::duration};
 
 /// `GET /v1/basins/{basin}/protection`
 pub(crate) async fn of_basin(access: Access, InPath(name): InPath<BasinName>) -> Result<Response> {
@@ -35,7 +36,7 @@ pub(crate) async fn set_for_basin(
 ) -> Result<Response> {
     let (service, audit) = authorize(&access, (&name).into(), wanted)?;
     audit.run(service.basins().set_basin_protection(&name, wanted)).await?;
-    Ok(json(StatusCode::OK, &wanted))
+    Ok(answer(service, (&name).into(), wanted).await)
 }
 
 /// `PUT /v1/buckets/{bucket}/protection`
@@ -49,7 +50,43 @@ pub(crate) async fn set_for_bucket(
         .run(service.durable().buckets().set_bucket_protection(&name, wanted))
         .await
         .map_err(from_durable)?;
-    Ok(json(StatusCode::OK, &wanted))
+    Ok(answer(service, (&name).into(), wanted).await)
+}
+
+/// The response to a change that has succeeded.
+async fn answer(service: &Service, name: ContainerName, Protection { protected }: Protection) -> Response {
+    #[derive(Serialize)]
+    struct Body {
+        protected: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        warning: Option<String>,
+    }
+    let unknown =
+        |_| Some("a protection does not stop a retention, and that could not be checked".to_owned());
+    let warning =
+        if protected { Box::pin(warning(service, &name)).await.unwrap_or_else(unknown) } else { None };
+    json(StatusCode::OK, &Body { protected, warning })
+}
+
+/// Says what the default retention and that of the feed delete in spite of a protection.
+async fn warning(service: &Service, name: &ContainerName) -> Result<Option<String>> {
+    let (streams, remedy) = match name {
+        ContainerName::Basin(basin) => {
+            let default = service.basin_config(basin).await?.default_stream_config;
+            let retention = default.resolve(service.default_storage_class()).retention_policy;
+            (Some(retention), format!("run `leat retention {basin} infinite`"))
+        }
+        ContainerName::Bucket(_) => (None, "give the feed an infinite retention".to_owned()),
+    };
+    let feed = service.feed(name).await.map_err(from_durable)?.and_then(|feed| feed.config.retention_policy);
+    let losses =
+        [("streams delete their records by default", streams), ("the feed deletes its events", feed)];
+    let losses: Vec<_> = losses
+        .into_iter()
+        .filter_map(|(what, retention)| Some(format!("{what} after {}", duration(retention?.age_secs()?))))
+        .collect();
+    Ok((!losses.is_empty())
+        .then(|| format!("in spite of the protection, {}: to keep them, {remedy}", losses.join(", and "))))
 }
 
 /// Only a client that may delete a container may lift its protection.

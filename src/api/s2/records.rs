@@ -6,6 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, request::Par
 
 use crate::api::http::compression;
 use crate::api::http::error::HttpError;
+use crate::api::http::foreign_names::{Advice, Write};
 use crate::api::http::forward::{self, Transfer};
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
 use crate::api::http::respond::{JSON, json, json_bytes, to_json, with_type};
@@ -85,15 +86,17 @@ pub(crate) async fn append(
     if let Some(response) = forward(&api, &access, (&basin, &name), &mut request).await {
         return Ok(response);
     }
-    let (Parts { version, mut headers, extensions, .. }, body) = request.into_parts();
+    let (Parts { version, uri, mut headers, extensions, .. }, body) = request.into_parts();
     let (service, name) = access.stream(&[Operation::Append], &basin, &name)?;
     let stream = stream_ref(basin, name, &headers)?;
+    headers::check_foreign(&headers, Write::Records)?;
+    uri.query().map_or(Ok(()), check_no_condition)?;
     let trims = || Audit::stream(&access, Operation::Trim, &stream.basin, &stream.name);
     let input = match headers::body_kind(&headers) {
         BodyKind::Session if GatewayLimits::of(&extensions).is_some() => return Err(needs_server()),
         BodyKind::Session if version < Version::HTTP_2 => return Err(needs_http_2()),
         BodyKind::Session => {
-            let session = Box::pin(service.append_session(&stream)).await?;
+            let session = Box::pin(service.append_session(&stream)).await.map_err(Error::of_append)?;
             let coding = compression::accepted_coding(&headers);
             let trims = trims();
             return Ok(append_session::respond(&api, (session, access), trims, body, coding));
@@ -111,7 +114,7 @@ pub(crate) async fn append(
     };
     let response_kind = headers::response_kind(&headers);
     // Before the wait, so that the next request reuses memory that is still in the processor's cache. The response gets the table.
-    drop(extensions);
+    drop((uri, extensions));
     headers.clear();
     access.check_commands(&input)?;
     let audit = input.trim_point().map(|seq_num| trims().detail(seq_num.to_string()).begin());
@@ -119,10 +122,21 @@ pub(crate) async fn append(
     if let Some(audit) = audit {
         audit.end(&appended);
     }
-    let ack = appended?;
+    let ack = appended.map_err(Error::of_append)?;
     Ok(match response_kind {
         ResponseKind::Proto => with_type(headers, respond::PROTO, proto::encode_ack(ack)),
         ResponseKind::Json | ResponseKind::Events => with_type(headers, JSON, to_json(&ack)),
+    })
+}
+
+/// Refuses a condition in the query of an append.
+fn check_no_condition(query: &str) -> Result<()> {
+    Query::new(query).pairs().try_for_each(|(name, value)| {
+        let own = (name == "match_seq_num").then_some(Advice::Condition(Write::Records));
+        let checked = own
+            .or_else(|| Advice::in_append(&name))
+            .map(|advice| advice.check("query parameter", &name, value));
+        checked.unwrap_or(Ok(())).map_err(|why| Error::new(Code::BadQuery, why.to_string()))
     })
 }
 

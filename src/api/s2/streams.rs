@@ -1,11 +1,13 @@
 //! Handlers for streams.
 
 use axum::{Extension, response::Response};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 
+use crate::api::http::foreign_names::Write;
 use crate::api::http::respond::{json, json_text};
 use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
 use crate::api::s2::extract::{BasinHeader, InPath, Json, OptionalJson, Query, Token, list_request};
+use crate::api::s2::headers::check_foreign;
 use crate::api::s2::wire::config::{StreamConfig, StreamReconfiguration};
 use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
 use crate::api::s2::{error::Result, respond};
@@ -91,8 +93,10 @@ pub(crate) async fn delete(
     access: Access,
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
+    headers: HeaderMap,
 ) -> Result<Response> {
     let (service, name) = access.stream(&[Operation::DeleteStream], &basin, &name)?;
+    check_foreign(&headers, Write::Deletion)?;
     let audit = Audit::stream(&access, Operation::DeleteStream, &basin, &name);
     audit.run(service.delete_stream(&basin, &name)).await?;
     Ok(respond::accepted())

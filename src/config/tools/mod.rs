@@ -4,9 +4,10 @@
 
 pub(crate) mod backup;
 pub(crate) mod repair;
+pub(crate) mod retention;
 pub(crate) mod transfer;
 
-use clap::Subcommand;
+use clap::{Subcommand, error::ContextKind};
 
 use crate::config::{args::CommonArgs, check::Checker};
 
@@ -26,9 +27,12 @@ pub(crate) enum ToolArgs {
     /// Write records as JSON Lines
     #[command(after_help = transfer::EXPORT_EXAMPLES)]
     Export(transfer::ExportArgs),
-    /// Append records from JSON Lines, without duplicates
+    /// Append records or events from JSON Lines, without duplicates
     #[command(after_help = transfer::IMPORT_EXAMPLES)]
     Import(transfer::ImportArgs),
+    /// Change the retention of all streams of a basin, of its feed and of its new streams
+    #[command(after_help = retention::EXAMPLES)]
+    Retention(retention::RetentionArgs),
     /// Make a damaged store usable again
     #[command(after_help = repair::EXAMPLES)]
     Repair(repair::RepairArgs),
@@ -43,6 +47,7 @@ pub(crate) enum Tool {
     Export(transfer::ExportConfig),
     Import(transfer::ImportConfig),
     Repair(repair::RepairConfig),
+    Retention(retention::RetentionConfig),
 }
 
 impl ToolArgs {
@@ -55,7 +60,21 @@ impl ToolArgs {
             Self::BackupFunction(args) => args.check(checker),
             Self::Export(args) => args.check(checker),
             Self::Import(args) => args.check(checker),
+            Self::Retention(args) => args.split(),
             Self::Repair(args) => args.check(checker),
         }
     }
+}
+
+/// Names the command for a word that people try. The parser only knows spellings, and would suggest `repair` for `read`.
+pub(crate) fn advice(error: &clap::Error) -> Option<String> {
+    let word = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg))?.to_string();
+    let advice = match word.as_str() {
+        "read" | "get" | "cat" | "query" => "`leat export BASIN STREAM` prints records",
+        "tail" | "follow" => "`leat export BASIN STREAM --follow` prints records as they arrive",
+        "append" | "write" | "put" | "migrate" => "`leat import BASIN STREAM` appends records",
+        "list" | "ls" => "`leat inspect` lists basins, and `leat inspect BASIN` their streams",
+        _ => return None,
+    };
+    Some(format!("there is no command `{word}`: {advice}"))
 }

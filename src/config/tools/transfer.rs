@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
@@ -32,7 +32,10 @@ Examples:
   Import an export, or continue after an interruption:
     leat import copy-basin --input orders.jsonl
 
-  Store each line of a file of events as a record:
+  Put all streams of a basin into one, with their names as tags:
+    leat export demo-basin --ordered | leat import copy-basin events --stream-tag stream:
+
+  Store each line of a file as the body of a record:
     jq -cR '{body: .}' events.jsonl | leat import demo-basin events";
 
 #[derive(Debug, Args)]
@@ -71,6 +74,10 @@ pub(crate) struct ExportArgs {
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
 
+    /// Write the records of all streams in the order in which they arrived, as a feed has them
+    #[arg(long, conflicts_with = "stream")]
+    ordered: bool,
+
     /// Keep writing new records of one stream or feed, until Ctrl-C or SIGTERM
     #[arg(long)]
     follow: bool,
@@ -97,8 +104,29 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "SEQ_NUM")]
     start_at: Option<u64>,
 
+    /// Put all lines into the stream that the command names, and tag each with this prefix and the name of its former stream
+    #[arg(long, value_name = "PREFIX", requires = "stream", conflicts_with_all = ["bucket", "key_file"])]
+    stream_tag: Option<String>,
+
+    /// Unit of timestamps that are numbers: s, ms, us or ns [default: ms]
+    #[arg(long, value_name = "UNIT", hide_possible_values = true)]
+    time_unit: Option<TimeUnit>,
+
+    /// Write many streams at once; a feed then does not have the order of the lines
+    #[arg(long)]
+    unordered: bool,
+
     #[command(flatten)]
     common: CommonArgs,
+}
+
+/// A unit, and its nanoseconds.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum TimeUnit {
+    S = 1_000_000_000,
+    Ms = 1_000_000,
+    Us = 1_000,
+    Ns = 1,
 }
 
 /// Streams to read or write.
@@ -117,6 +145,8 @@ pub(crate) struct ExportConfig {
     pub(crate) query: Option<Query>,
     /// Whether the export waits for new records. Its scope then names a stream.
     pub(crate) follow: bool,
+    /// Whether lines are sorted by arrival instead of by stream.
+    pub(crate) is_ordered: bool,
     /// `None` for stdout.
     pub(crate) output: Option<PathBuf>,
 }
@@ -127,6 +157,11 @@ pub(crate) struct ImportConfig {
     /// `None` for stdin.
     pub(crate) input: Option<PathBuf>,
     pub(crate) start_at: Option<u64>,
+    /// Prefix of the tag that names the former stream of a line.
+    pub(crate) stream_tag: Option<String>,
+    pub(crate) time_unit_ns: Option<u64>,
+    /// Whether lines of different streams may overtake each other.
+    pub(crate) is_unordered: bool,
 }
 
 impl ScopeArgs {
@@ -173,6 +208,7 @@ impl ExportArgs {
             prefix,
             query,
             follow: self.follow,
+            is_ordered: self.ordered,
             output: file(self.output),
         };
         (Tool::Export(config), self.common)
@@ -189,7 +225,15 @@ impl ImportArgs {
                 "`{name}` is a file: import it with --input. If it is the stream, add `--input /dev/stdin`"
             ));
         }
-        (Tool::Import(ImportConfig { scope, input, start_at: self.start_at }), self.common)
+        let config = ImportConfig {
+            scope,
+            input,
+            start_at: self.start_at.or(self.stream_tag.is_some().then_some(0)),
+            stream_tag: self.stream_tag,
+            time_unit_ns: self.time_unit.map(|unit| unit as u64),
+            is_unordered: self.unordered,
+        };
+        (Tool::Import(config), self.common)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::storage::format::basin::BasinRecord;
 use crate::types::config::{RetentionPolicy, StreamConfigLayer};
 use crate::types::error::Invalid;
 use crate::types::event::{Appended, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent};
+use crate::types::feed::FeedConfig;
 use crate::types::name::StreamName;
 use crate::types::query::{Pattern, Query};
 use crate::types::record::{AppendInput, Record, Rejection, check_record_count};
@@ -126,6 +127,10 @@ impl Events {
         let (stream, version) =
             match self.0.containers.call_stream::<BasinRecord, _, _>(basin, name, load).await? {
                 Called::Done(found) => found,
+                // Its reader expects a feed, and would take an empty page for an empty basin.
+                Called::NoStream(_) if *name == FeedConfig::default().name => {
+                    return Err(Error::StreamNotFound(name.to_string()));
+                }
                 Called::NoStream(record) => return self.check_creatable(&record, name).map(|()| None),
             };
         let feed = FeedReading::open(&self.0.feeds, &version).await?;

@@ -1,4 +1,4 @@
-//! Exports records, by stream name and sequence number.
+//! Exports records, by stream name and sequence number or in the order of their arrival.
 
 use std::{fmt, io::Write, sync::Arc};
 
@@ -13,11 +13,11 @@ use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::lost_stream::LostStream;
 use crate::tools::inspect;
 use crate::tools::progress::Progress;
-use crate::tools::transfer::{BoxError, explain, line, printable};
+use crate::tools::transfer::{BoxError, explain, line, printable, sorter::Sorter};
 use crate::tools::walk::{self, Container, Found, FoundStream, Names};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::record::{BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord};
-use crate::types::{display::count, encryption::EncryptionKey, query::Query};
+use crate::types::{display::count, encryption::EncryptionKey, feed::FeedConfig, query::Query};
 
 /// Streams whose first batch is read ahead.
 const STREAMS_AHEAD: usize = 16;
@@ -131,7 +131,11 @@ impl<'a> Export<'a> {
         if let Some(stream) = &config.scope.stream {
             let found = walk::load_stream(engine, &container.identity(stream)).await?;
             if !found.is_some_and(|found| is_usable(service, &found)) {
-                return Err(inspect::Error::StreamNotFound(name.clone(), stream.clone()).into());
+                let error = inspect::Error::StreamNotFound(name.clone(), stream.clone());
+                let is_feed = *stream == FeedConfig::default().name;
+                let advice =
+                    if is_feed { "; without a feed, --ordered exports all streams in one order" } else { "" };
+                return Err(format!("{error}{advice}").into());
             }
         }
         Ok(Self { service, config, container })
@@ -164,6 +168,7 @@ impl<'a> Export<'a> {
         });
         let mut streams = found.map_ok(read_ahead).try_buffered(STREAMS_AHEAD);
         let mut summary = Summary::default();
+        let mut sorter = self.config.is_ordered.then(Sorter::new).transpose()?;
         while let Some(found) = streams.try_next().await? {
             let Listed { name, has_manifest, lost, begun } = match found {
                 Ok(listed) => listed,
@@ -174,8 +179,9 @@ impl<'a> Export<'a> {
             };
             let written = match begun {
                 Ok(Some(begun)) => {
+                    let (sorter, summary) = (sorter.as_mut(), &mut summary);
                     begun
-                        .write(&mut Lines { name: &name, out, summary: &mut summary, progress: &progress })
+                        .write(self, &mut Lines { name: &name, out, sorter, summary, progress: &progress })
                         .await
                 }
                 nothing => nothing.map(drop),
@@ -190,6 +196,7 @@ impl<'a> Export<'a> {
             }
         }
         drop(streams);
+        sorter.map(|sorter| sorter.write_sorted(out)).transpose()?;
         out.flush()?;
         Ok(Summary { feed, ..summary })
     }
@@ -203,7 +210,7 @@ impl<'a> Export<'a> {
         stop: impl Future,
     ) -> Result<Summary, BoxError> {
         let mut summary = Summary::default();
-        let mut lines = Lines { name, out, summary: &mut summary, progress: &progress };
+        let mut lines = Lines { name, out, sorter: None, summary: &mut summary, progress: &progress };
         let followed = tokio::select! {
             biased;
             _ = stop => Ok(()),
@@ -228,7 +235,7 @@ impl<'a> Export<'a> {
         let begun = begin(self.service, &identity, version, scope.key.clone(), query.clone()).await?;
         let begun = begun.ok_or_else(deleted)?;
         let (history, mut next) = (begun.version.doc.header.history(), begun.version.doc.log.next_seq_num);
-        begun.write(lines).await?;
+        begun.write(self, lines).await?;
         let mut session = Box::pin(self.open_session(&identity.name, next)).await?;
         loop {
             lines.out.flush().map_err(|error| Failure::Fatal(error.into()))?;
@@ -253,7 +260,7 @@ impl<'a> Export<'a> {
                     Header::terms(&of.headers, source).is_some_and(|terms| query.matches(&terms))
                 });
             }
-            lines.write(manifest, &mut records)?;
+            lines.write(manifest, &mut records, &[])?;
             let is_closed = manifest.log.durable.as_ref().is_some_and(|durable| durable.is_closed);
             if is_closed && next >= manifest.log.next_seq_num {
                 return Ok(());
@@ -347,14 +354,20 @@ async fn begin(
 }
 
 impl Begun {
-    async fn write(mut self, lines: &mut Lines<'_>) -> Result<(), Failure> {
+    async fn write(mut self, export: &Export<'_>, lines: &mut Lines<'_>) -> Result<(), Failure> {
         let log = &self.version.doc.log;
         lines.summary.streams += 1;
         lines.summary.snapshots +=
             u64::from(log.durable.as_ref().is_some_and(|durable| durable.snapshot_ref.is_some()));
         let mut gap = None;
         while let Some(next) = self.records.last().map(|last| last.seq_num + 1) {
-            lines.write(&self.version.doc, &mut self.records)?;
+            let mut times = Vec::new();
+            if lines.sorter.is_some() {
+                let (transfer, identity) = (export.service.transfer(), export.container.identity(lines.name));
+                times =
+                    Box::pin(transfer.arrival_times(&identity, self.version.clone(), &self.records)).await?;
+            }
+            lines.write(&self.version.doc, &mut self.records, &times)?;
             match &mut self.rest {
                 Rest::Matches(search) => self.records = search.next_batch().await?,
                 Rest::All(session) => {
@@ -380,22 +393,37 @@ fn removed(at: u64) -> Failure {
 struct Lines<'a> {
     name: &'a StreamName,
     out: &'a mut dyn Write,
+    /// If there is one, it gets the lines instead of `out`.
+    sorter: Option<&'a mut Sorter>,
     summary: &'a mut Summary,
     progress: &'a Progress,
 }
 
 impl Lines<'_> {
+    /// Only a sorter needs the arrival times.
     fn write(
         &mut self,
-        Manifest { log, .. }: &Manifest,
+        Manifest { log, hash, .. }: &Manifest,
         records: &mut [SequencedRecord],
+        times: &[u64],
     ) -> Result<(), Failure> {
         let (content_type, mut text) =
             (log.durable.as_ref().map(|durable| &durable.content_type), Vec::new());
-        records.iter_mut().for_each(|record| line::cancel_lost_trim(record, log.last_trim()));
-        records.iter().for_each(|record| line::write(&mut text, self.name, content_type, record));
-        self.out.write_all(&text).map_err(|error| Failure::Fatal(error.into()))?;
-        self.summary.records += records.len() as u64;
+        for (index, record) in records.iter_mut().enumerate() {
+            line::cancel_lost_trim(record, log.last_trim());
+            let start = text.len();
+            line::write(&mut text, self.name, content_type, record);
+            if let Some(sorter) = &mut self.sorter {
+                let at_ms = *times.get(index).ok_or_else(|| removed(record.seq_num))?;
+                sorter
+                    .add(at_ms, *hash, text.split_at(start).1)
+                    .map_err(|error| Failure::Fatal(error.into()))?;
+            }
+            self.summary.records += 1;
+        }
+        if self.sorter.is_none() {
+            self.out.write_all(&text).map_err(|error| Failure::Fatal(error.into()))?;
+        }
         self.progress.add(records.len() as u64);
         self.progress.add_bytes(text.len() as u64);
         Ok(())

@@ -2,38 +2,49 @@
 //!
 //! Every line has a place in its stream. A line before the tail is compared with the stored record, and a line at the tail is
 //! appended on the condition that it gets this place. So an import can be repeated, and needs no state of its own.
+//!
+//! A feed orders records by their arrival. So a line is sent only when all lines of other streams before it are stored. Commits
+//! that overlap would be faster, but an interruption could then leave a later line without an earlier one.
 
+use std::collections::BTreeSet;
 use std::io::BufRead;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 
-use futures::{StreamExt, future::ready};
+use futures::StreamExt;
 use parking_lot::Mutex;
 
 use crate::config::tools::transfer::ImportConfig;
 use crate::engine::{ManifestVersion, Stream};
-use crate::service::{EmptyStream, Service, durable, s2::StreamRef};
-use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord};
+use crate::service::{Service, durable, s2::StreamRef};
 use crate::tools::progress::Progress;
+use crate::tools::transfer::destination::{Destination, FUTURE_MS_MIN, open_container};
+use crate::tools::transfer::given::ERASED;
 use crate::tools::transfer::input::{Entry, Input, Part};
 use crate::tools::transfer::summary::{Note, Summary};
-use crate::tools::transfer::{BoxError, at_line, explain};
+use crate::tools::transfer::{BoxError, Failure, at_line, explain, printable};
 use crate::tools::walk::Container;
-use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer, TimestampingMode};
-use crate::types::durable::{ContentType, StateTag};
-use crate::types::encryption::Cipher;
+use crate::types::config::TimestampingMode;
+use crate::types::display::count;
+use crate::types::durable::StateTag;
 use crate::types::error::{Invalid, describe};
-use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::types::name::{ContainerName, StreamName};
+use crate::types::limits::{
+    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX, DURABLE_APPEND_RECORDS_MAX,
+};
+use crate::types::name::{BasinName, StreamName};
 use crate::types::record::{AppendInput, Command, Record, StreamPosition};
 
-/// Streams that are written at the same time.
+/// Streams that are opened or written at the same time.
 const STREAMS_AT_ONCE: usize = 32;
-/// A timestamp that is less far ahead comes from an inexact clock.
-const FUTURE_MS_MIN: u64 = 60_000;
+/// From this many runs on, their time is worth a notice even without a feed.
+const SLOW_RUNS_MIN: usize = 100;
+/// A query reads a shorter stream in one step, so it needs no index.
+const INDEXED_RECORDS_MIN: u64 = 1_000;
+/// Steps of some seconds each, after which the rest of an index is left to the sweeper.
+const INDEX_STEPS_MAX: usize = 1_000;
 
-/// Why a line cannot be imported.
-struct Failure(u64, String);
+/// Lines of one stream.
+type Run<'a> = (&'a StreamName, &'a [Entry]);
 
 /// Imports all lines, up to an error. The summary is valid in both cases.
 pub(crate) async fn run(
@@ -44,61 +55,29 @@ pub(crate) async fn run(
 ) -> (Summary, Result<(), BoxError>) {
     let summary = Mutex::default();
     let outcome = async {
-        let mut input = Input::new(reader, config);
+        let mut input = Input::new(reader, config, &summary);
         let mut part = input.next_part()?;
         if part.is_empty() {
             return Ok(());
         }
         let container = open_container(service, config, &summary).await?;
-        let import = Import { service, config, container, summary: &summary, progress };
+        let import = Import {
+            service,
+            config,
+            container,
+            summary: &summary,
+            progress,
+            notice: Once::new(),
+            to_index: Mutex::default(),
+        };
         while !part.is_empty() {
-            import.part(part).await?;
+            Box::pin(import.part(&part)).await?;
             part = input.next_part()?;
         }
-        Ok(())
+        Box::pin(import.index()).await
     };
     let outcome = outcome.await;
     (summary.into_inner(), outcome)
-}
-
-/// Loads the basin or bucket, and creates it if it is missing.
-async fn open_container(
-    service: &Service,
-    config: &ImportConfig,
-    summary: &Mutex<Summary>,
-) -> Result<Container, BoxError> {
-    let name = &config.scope.container;
-    if let Some(found) = Container::load(&**service.engine().store(), name).await?.filter(Container::is_open)
-    {
-        return Ok(found);
-    }
-    let created = match name {
-        ContainerName::Basin(basin) => {
-            let stream_cipher = config.scope.key.as_ref().map(|_| Cipher::Aegis256);
-            service
-                .create_basin(
-                    basin,
-                    BasinConfig {
-                        stream_cipher,
-                        default_stream_config: for_good(),
-                        ..BasinConfig::default()
-                    },
-                    None,
-                )
-                .await?;
-            Container::Basin(service.containers().open_container(basin).await?)
-        }
-        ContainerName::Bucket(bucket) => {
-            Container::Bucket(service.durable().buckets().ensure_bucket(bucket).await?)
-        }
-    };
-    summary.lock().new_container = Some(name.clone());
-    Ok(created)
-}
-
-/// With the built-in retention, imported history would be gone after a week.
-fn for_good() -> StreamConfigLayer {
-    StreamConfigLayer { retention_policy: Some(RetentionPolicy::Infinite), ..StreamConfigLayer::default() }
 }
 
 struct Import<'a> {
@@ -107,6 +86,9 @@ struct Import<'a> {
     container: Container,
     summary: &'a Mutex<Summary>,
     progress: Progress,
+    /// Says that keeping the order takes time.
+    notice: Once,
+    to_index: Mutex<BTreeSet<StreamName>>,
 }
 
 /// A stream that is being imported.
@@ -117,141 +99,122 @@ struct Target {
 }
 
 impl Import<'_> {
-    /// After a failure, no further stream is begun. The others are completed, so that the summary is exact.
-    async fn part(&self, part: Part) -> Result<(), Invalid> {
-        let has_failed = AtomicBool::new(false);
-        let streams = part.into_iter().take_while(|_| !has_failed.load(Ordering::Relaxed));
-        let imports = streams.map(async |(name, entries)| {
-            let Failure(line, why) = self.stream(&name, &entries).await.err()?;
-            has_failed.store(true, Ordering::Relaxed);
-            Some((line, format!("stream `{name}`: {why}")))
-        });
-        let failures: Vec<_> = futures::stream::iter(imports)
-            .buffer_unordered(STREAMS_AT_ONCE)
-            .filter_map(ready)
-            .collect()
-            .await;
-        failures.into_iter().min().map_or(Ok(()), |(line, why)| Err(at_line(line, why)))
+    async fn part(&self, part: &Part) -> Result<(), Invalid> {
+        let streams: Vec<Run<'_>> = part.iter().map(|(name, entries)| (name, entries.as_slice())).collect();
+        if !self.config.is_unordered {
+            self.announce(in_line_order(&streams).len());
+        }
+        let rest = for_each(streams, STREAMS_AT_ONCE, async |run| Box::pin(self.prepare(run)).await).await?;
+        let (runs, at_once) =
+            if self.config.is_unordered { (rest, STREAMS_AT_ONCE) } else { (in_line_order(&rest), 1) };
+        for_each(runs, at_once, async |run| Box::pin(self.write(run)).await).await.map(drop)
     }
 
-    async fn stream(&self, name: &StreamName, mut entries: &[Entry]) -> Result<(), Failure> {
-        let Some(first) = entries.first() else { return Ok(()) };
+    fn announce(&self, runs: usize) {
+        if runs >= SLOW_RUNS_MIN || runs > 1 && self.container.header().feed_link().is_some() {
+            self.notice.call_once(|| self.progress.say(&format!(
+                "To keep the order of the lines for a feed, the import waits for the store whenever the stream changes, which takes \
+                 about 50 ms on S3. The input has at least {}. --stream-tag and --unordered are much faster.",
+                count(runs as u64 - 1, "such change")
+            )));
+        }
+    }
+
+    /// Opens or creates a stream, and compares the lines that it has already. Yields the others.
+    async fn prepare<'r>(&self, (name, mut entries): Run<'r>) -> Result<Run<'r>, Failure> {
+        let Some(first) = entries.first() else { return Ok((name, entries)) };
         check_order(first, entries)?;
         let stream = self.service.engine().stream(&self.container.identity(name));
-        let version = Box::pin(self.open(&stream, first, entries)).await?;
+        let version = self.destination().open(&stream, first, entries).await?;
+        let target = Target { stream, tail: version.doc.tail_position(), version };
+        let needs_index = |entry: &Entry| entry.is_event && entry.seq_num + 1 >= INDEXED_RECORDS_MIN;
+        if target.version.doc.cipher.is_none() && entries.iter().any(needs_index) {
+            self.to_index.lock().insert(name.clone());
+        }
+        while let Some(first) = entries.first().filter(|first| first.seq_num != target.tail.seq_num) {
+            let span = self.take_span(&target, first, &mut entries)?;
+            self.compare(&target, span).await?;
+        }
+        Ok((name, entries))
+    }
+
+    /// Appends lines to a stream that was prepared. Those that the input repeats are compared.
+    async fn write(&self, (name, mut entries): Run<'_>) -> Result<(), Failure> {
+        let Some(first) = entries.first() else { return Ok(()) };
+        let stream = self.service.engine().stream(&self.container.identity(name));
+        let version = match stream.known_live() {
+            Ok(known) => known,
+            Err(_) => Box::pin(self.destination().open(&stream, first, entries)).await?,
+        };
         let mut target = Target { stream, tail: version.doc.tail_position(), version };
-        while let Some(&Entry { line, seq_num, .. }) = entries.first() {
-            let tail = target.tail.seq_num;
-            let (batch, rest) = entries.split_at(batch_length(entries, seq_num, tail));
-            if seq_num > tail {
-                let why =
-                    format!("`seq_num` is {seq_num}, but the next one must be {tail}{}", self.advice(tail));
-                return Err(Failure(line, why));
-            } else if seq_num < tail {
-                self.compare(&target, batch).await?;
-            } else {
-                let end = self.append(&target, batch).await.map_err(|why| Failure(line, why))?;
-                self.count(&target, batch, end);
-                target.tail = end;
+        while let Some(first) = entries.first() {
+            let span = self.take_span(&target, first, &mut entries)?;
+            if first.seq_num < target.tail.seq_num {
+                self.compare(&target, span).await?;
+                continue;
             }
-            self.progress.add(batch.len() as u64);
-            entries = rest;
+            let appended = match &self.container {
+                Container::Basin(basin) => {
+                    Box::pin(self.append_records(&basin.name, &mut target, span)).await
+                }
+                Container::Bucket(_) => self.append_messages(&mut target, span).await,
+            };
+            let failed = || span.iter().find(|entry| entry.seq_num == target.tail.seq_num).unwrap_or(first);
+            appended.map_err(|why| Failure(failed().line, why))?;
         }
         Ok(())
     }
 
-    /// Loads or creates a stream, and checks that it can take these records.
-    async fn open(
+    fn destination(&self) -> Destination<'_> {
+        Destination {
+            service: self.service,
+            config: self.config,
+            container: &self.container,
+            summary: self.summary,
+        }
+    }
+
+    /// Takes the lines from `first` on that are compared or appended together: they follow each other on one side of the tail.
+    /// A command is alone, so that its refusal names its line.
+    fn take_span<'e>(
         &self,
-        stream: &Stream,
+        target: &Target,
         first: &Entry,
-        entries: &[Entry],
-    ) -> Result<Arc<ManifestVersion>, Failure> {
-        let failed = |why| Failure(first.line, why);
-        let version =
-            match crate::service::live_version(stream).await.map_err(|error| failed(explain(&error)))? {
-                Some(version) => version,
-                None => self.create(stream, first, entries).await?,
+        entries: &mut &'e [Entry],
+    ) -> Result<&'e [Entry], Failure> {
+        let (seq_num, tail) = (first.seq_num, target.tail.seq_num);
+        if seq_num > tail {
+            let why = format!("`seq_num` is {seq_num}, but the next one must be {tail}{}", self.advice(tail));
+            return Err(Failure(first.line, why));
+        }
+        let adjacent = (seq_num..).zip(*entries).take_while(|(next, entry)| {
+            !is_command(&entry.record) && entry.seq_num == *next && (*next < tail) == (seq_num < tail)
+        });
+        let count = adjacent.take(DURABLE_APPEND_RECORDS_MAX).count();
+        Ok(take(entries, count, DURABLE_APPEND_BYTES_MAX as u64))
+    }
+
+    /// Builds the indexes of long streams of events, so that the first queries and conditions need not wait for them.
+    async fn index(&self) -> Result<(), BoxError> {
+        let Container::Basin(basin) = &self.container else { return Ok(()) };
+        let names = std::mem::take(&mut *self.to_index.lock());
+        for name in names {
+            let stream = StreamRef::new(basin.name.clone(), name);
+            let failed = |error| {
+                printable(&format!(
+                    "all lines are stored, but stream `{}` cannot be indexed: {}",
+                    stream.name,
+                    explain(&error)
+                ))
             };
-        if version.doc.is_feed() {
-            return Err(failed(
-                "it is a feed, which gets its events from the other streams: import those".to_owned(),
-            ));
-        }
-        let durable = version.doc.log.durable.as_deref();
-        if durable.is_some_and(|durable| durable.check_usable(self.now_ms()).is_err()) {
-            return Err(failed(
-                "its name is not free yet: it has expired, was deleted or is being created".to_owned(),
-            ));
-        }
-        self.check(version.doc.cipher, durable.map(|durable| &durable.content_type), entries)?;
-        Ok(version)
-    }
-
-    async fn create(
-        &self,
-        stream: &Stream,
-        first: &Entry,
-        entries: &[Entry],
-    ) -> Result<Arc<ManifestVersion>, Failure> {
-        let config = for_good();
-        let mut empty = EmptyStream { next_seq_num: first.seq_num, config, cipher: None, content_type: None };
-        let mut future = None;
-        let created = match &self.container {
-            Container::Basin(basin) => {
-                empty.config = basin.config.default_stream_config.merge(config);
-                empty.cipher = basin.config.stream_cipher;
-                if empty.config.timestamping_uncapped.is_none() {
-                    let present = Some(self.now_ms() + FUTURE_MS_MIN);
-                    future = entries.iter().find(|entry| entry.record.timestamp > present);
-                    empty.config.timestamping_uncapped = Some(future.is_some());
+            for _ in 0..INDEX_STEPS_MAX {
+                if self.service.events().index(&stream).await.map_err(failed)?.is_complete {
+                    self.summary.lock().indexed += 1;
+                    break;
                 }
-                self.check(empty.cipher, None, entries)?;
-                self.service
-                    .transfer()
-                    .create_empty::<BasinRecord>(&basin.name, stream, &empty)
-                    .await
-                    .map_err(|error| explain(&error))
             }
-            Container::Bucket(bucket) => {
-                empty.content_type =
-                    first.content_type.clone().or_else(|| ContentType::new("application/json").ok());
-                self.check(None, empty.content_type.as_ref(), entries)?;
-                self.service
-                    .transfer()
-                    .create_empty::<BucketRecord>(&bucket.name, stream, &empty)
-                    .await
-                    .map_err(|error| describe(&error))
-            }
-        };
-        let version = created.map_err(|why| Failure(first.line, why))?;
-        let mut summary = self.summary.lock();
-        summary.new_streams += 1;
-        if let Some(entry) = future {
-            summary.note(Note::Uncapped, entry.line);
         }
-        Ok(version)
-    }
-
-    /// Checks records for a stream with this cipher and content type.
-    fn check(
-        &self,
-        cipher: Option<Cipher>,
-        content_type: Option<&ContentType>,
-        entries: &[Entry],
-    ) -> Result<(), Failure> {
-        let check = |entry: &Entry| match (content_type, &entry.content_type) {
-            _ if cipher.is_none() && self.config.scope.key.is_some() => {
-                Err("it has no cipher, so that the records would not be encrypted: leave out --key-file"
-                    .to_owned())
-            }
-            (Some(own), Some(given)) if !own.matches(given) => {
-                Err(format!("its content type is `{}`, not `{}`", own.as_str(), given.as_str()))
-            }
-            (Some(own), _) => durable::check_message(own, &entry.record),
-            (None, _) => Ok(()),
-        };
-        entries.iter().try_for_each(|entry| check(entry).map_err(|why| Failure(entry.line, why)))
+        Ok(())
     }
 
     /// Checks that the stream has these records. Timestamps may differ, because the stream has adjusted them.
@@ -281,6 +244,11 @@ impl Import<'_> {
                         summary.note(Note::OtherTime, *line);
                     }
                 }
+                Some(stored)
+                    if stored.body.is_empty() && stored.headers.iter().any(|of| of.name == ERASED) =>
+                {
+                    self.summary.lock().note(Note::Erased, *line);
+                }
                 other => {
                     let has = if other.is_some() { "another record" } else { "no record any more" };
                     let why =
@@ -289,6 +257,7 @@ impl Import<'_> {
                 }
             }
         }
+        self.progress.add(batch.len() as u64);
         Ok(())
     }
 
@@ -304,41 +273,58 @@ impl Import<'_> {
         }
     }
 
-    /// Appends records at the tail, and yields the position after them.
-    async fn append(
+    /// Appends records at the tail. Several batches go through a session, so that they share their commits.
+    async fn append_records(
         &self,
-        Target { stream, version, tail }: &Target,
-        batch: &[Entry],
-    ) -> Result<StreamPosition, String> {
-        let records = batch.iter().map(|entry| entry.record.clone()).collect();
-        let appended = match &self.container {
-            Container::Basin(basin) => {
-                let input =
-                    AppendInput::new(records, Some(tail.seq_num), None).map_err(|Invalid(why)| why)?;
-                let key = self.config.scope.key.clone();
-                let target =
-                    StreamRef { key, ..StreamRef::new(basin.name.clone(), stream.identity.name.clone()) };
-                Box::pin(self.service.append(&target, input)).await.map_err(|error| explain(&error))
+        basin: &BasinName,
+        target: &mut Target,
+        mut span: &[Entry],
+    ) -> Result<(), String> {
+        let key = self.config.scope.key.clone();
+        let stream = StreamRef { key, ..StreamRef::new(basin.clone(), target.stream.identity.name.clone()) };
+        let mut batches = Vec::new();
+        while let Some(first) = span.first() {
+            let batch = take(&mut span, BATCH_RECORDS_MAX, BATCH_METERED_BYTES_MAX);
+            let input =
+                AppendInput::new(records(batch), Some(first.seq_num), None).map_err(|Invalid(why)| why)?;
+            if span.is_empty() && batches.is_empty() {
+                let ack =
+                    Box::pin(self.service.append(&stream, input)).await.map_err(|error| explain(&error))?;
+                self.advance(target, batch, ack.end);
+                return Ok(());
             }
-            Container::Bucket(_) => {
-                let state = StateTag {
-                    incarnation: version.doc.header.incarnation,
-                    tail: tail.seq_num,
-                    is_closed: false,
-                };
-                crate::service::append_messages(stream, state, records).await.map_err(|error| match error {
-                    durable::Error::StateMismatch => "another writer has changed it meanwhile".to_owned(),
-                    error => describe(&error),
-                })
-            }
-        };
-        Ok(appended?.end)
+            batches.push((batch, input));
+        }
+        let session =
+            Box::pin(self.service.append_session(&stream)).await.map_err(|error| explain(&error))?;
+        let mut queued = Vec::new();
+        for (batch, input) in batches {
+            queued.push((batch, session.append(session.prepare(input).await, None)));
+        }
+        for (batch, outcome) in queued {
+            self.advance(target, batch, outcome.await.map_err(|error| explain(&error))?.end);
+        }
+        Ok(())
     }
 
-    /// Counts appended records, and what the stream has made of their timestamps.
-    fn count(&self, target: &Target, batch: &[Entry], end: StreamPosition) {
-        let (config, now_ms) = (target.version.doc.config, self.now_ms());
-        let mut last = target.tail.timestamp;
+    /// Appends messages at the tail of a Durable Stream.
+    async fn append_messages(&self, target: &mut Target, span: &[Entry]) -> Result<(), String> {
+        let incarnation = target.version.doc.header.incarnation;
+        let state = StateTag { incarnation, tail: target.tail.seq_num, is_closed: false };
+        let appended = crate::service::append_messages(&target.stream, state, records(span)).await;
+        let ack = appended.map_err(|error| match error {
+            durable::Error::StateMismatch => "another writer has changed it meanwhile".to_owned(),
+            error => describe(&error),
+        })?;
+        self.advance(target, span, ack.end);
+        Ok(())
+    }
+
+    /// Moves the tail past appended records. Counts them, and what the stream has made of their timestamps.
+    fn advance(&self, target: &mut Target, batch: &[Entry], end: StreamPosition) {
+        let (config, now_ms) = (target.version.doc.config, self.service.engine().clock().now_ms());
+        let mut last = std::mem::replace(&mut target.tail, end).timestamp;
+        self.progress.add(batch.len() as u64);
         let mut summary = self.summary.lock();
         summary.imported += batch.len() as u64;
         for Entry { line, record, .. } in batch {
@@ -360,10 +346,6 @@ impl Import<'_> {
                 summary.note(Note::Expires(secs), *line);
             }
         }
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.service.engine().clock().now_ms()
     }
 }
 
@@ -387,16 +369,48 @@ fn is_command(record: &Record) -> bool {
     matches!(record.command(), Ok(Some(Command::Fence(_) | Command::Trim(1..))))
 }
 
-/// Number of entries, at least one, that follow each other from `first` on, fit into a batch and lie on one side of the tail.
-/// A command is alone, so that its refusal names its line.
-fn batch_length(entries: &[Entry], first: u64, tail: u64) -> usize {
+/// Takes as many of the first entries as the limits allow, but at least one.
+fn take<'e>(entries: &mut &'e [Entry], count_max: usize, bytes_max: u64) -> &'e [Entry] {
     let mut bytes = 0;
-    let fitting = (first..).zip(entries).take(BATCH_RECORDS_MAX).take_while(|(seq_num, entry)| {
+    let fitting = entries.iter().take(count_max).take_while(|entry| {
         bytes += entry.record.metered_bytes();
-        !is_command(&entry.record)
-            && entry.seq_num == *seq_num
-            && (*seq_num < tail) == (first < tail)
-            && bytes <= BATCH_METERED_BYTES_MAX
+        bytes <= bytes_max
     });
-    fitting.count().max(1)
+    let count = fitting.count().max(1);
+    entries.split_off(..count).unwrap_or_default()
+}
+
+fn records(entries: &[Entry]) -> Vec<Record> {
+    entries.iter().map(|entry| entry.record.clone()).collect()
+}
+
+/// Splits the lines of each stream wherever the input has another stream between them, and sorts these runs like the input.
+fn in_line_order<'r>(streams: &[Run<'r>]) -> Vec<Run<'r>> {
+    let split = |&(name, entries): &Run<'r>| {
+        entries.chunk_by(|_, next| next.continues_run).map(move |run| (name, run))
+    };
+    let mut runs: Vec<_> = streams.iter().flat_map(split).collect();
+    runs.sort_by_key(|(_, run)| run.first().map(|first| first.line));
+    runs
+}
+
+/// Works on runs in their order. After a failure, no further one is begun. The others are completed, so that the summary is exact.
+async fn for_each<'r, T>(
+    runs: Vec<Run<'r>>,
+    at_once: usize,
+    work: impl AsyncFn(Run<'r>) -> Result<T, Failure>,
+) -> Result<Vec<T>, Invalid> {
+    let has_failed = AtomicBool::new(false);
+    let runs = runs.into_iter().take_while(|_| !has_failed.load(Ordering::Relaxed));
+    let outcomes = runs.map(async |run| {
+        work(run).await.map_err(|Failure(line, why)| {
+            has_failed.store(true, Ordering::Relaxed);
+            (line, format!("stream `{}`: {why}", run.0))
+        })
+    });
+    let outcomes: Vec<_> = futures::stream::iter(outcomes).buffer_unordered(at_once).collect().await;
+    match outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).min() {
+        Some((line, why)) => Err(at_line(*line, why)),
+        None => Ok(outcomes.into_iter().flatten().collect()),
+    }
 }

@@ -3,14 +3,19 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io::{BufRead, Read};
 
+use parking_lot::Mutex;
+
 use crate::config::tools::transfer::ImportConfig;
-use crate::tools::transfer::{at_line, line::Line};
-use crate::types::limits::{DURABLE_APPEND_BYTES_MAX, RECORD_METERED_BYTES_MAX};
+use crate::tools::transfer::summary::{Note, Summary};
+use crate::tools::transfer::{at_line, given::Line};
+use crate::types::error::check_length;
+use crate::types::limits::{DURABLE_APPEND_BYTES_MAX, RECORD_METERED_BYTES_MAX, TERM_BYTES_MAX};
 use crate::types::name::{ContainerName, StreamName};
+use crate::types::query::TAG;
 use crate::types::record::{Command, Header, Record};
 use crate::types::{display::size, durable::ContentType, error::Invalid, text::without_bom};
 
-/// Memory for one part. In a larger one, streams whose lines alternate share more appends.
+/// Memory for one part.
 const PART_BYTES: usize = 16 * 1024 * 1024;
 /// Room for the largest message with every byte escaped.
 const LINE_BYTES_MAX: u64 = 7 * DURABLE_APPEND_BYTES_MAX as u64;
@@ -23,6 +28,10 @@ pub(super) struct Entry {
     pub(super) seq_num: u64,
     /// Whether the line names its sequence number. Otherwise nothing says that the stream ever had it.
     pub(super) is_place_given: bool,
+    /// Whether the entry before it in the input is for the same stream.
+    pub(super) continues_run: bool,
+    /// Whether queries are meant to find it.
+    pub(super) is_event: bool,
     pub(super) content_type: Option<ContentType>,
     pub(super) record: Record,
 }
@@ -33,18 +42,37 @@ pub(super) type Part = BTreeMap<StreamName, Vec<Entry>>;
 pub(super) struct Input<'a> {
     reader: &'a mut dyn BufRead,
     config: &'a ImportConfig,
+    summary: &'a Mutex<Summary>,
     /// Number of the last line.
     line: u64,
     has_ended: bool,
     /// Whether the first record has a sequence number, and the stream that it names.
     first: Option<(bool, Option<StreamName>)>,
+    /// Stream of the last entry.
+    last: Option<StreamName>,
     /// Next sequence numbers, unless the lines have their own.
     counted: HashMap<StreamName, u64>,
+    /// Last sequence numbers of lines that have got other ones, by the stream that they name.
+    replaced: HashMap<Option<StreamName>, u64>,
 }
 
 impl<'a> Input<'a> {
-    pub(super) fn new(reader: &'a mut dyn BufRead, config: &'a ImportConfig) -> Self {
-        Self { reader, config, line: 0, has_ended: false, first: None, counted: HashMap::new() }
+    pub(super) fn new(
+        reader: &'a mut dyn BufRead,
+        config: &'a ImportConfig,
+        summary: &'a Mutex<Summary>,
+    ) -> Self {
+        Self {
+            reader,
+            config,
+            summary,
+            line: 0,
+            has_ended: false,
+            first: None,
+            last: None,
+            counted: HashMap::new(),
+            replaced: HashMap::new(),
+        }
     }
 
     /// The next part, which is empty at the end.
@@ -63,7 +91,7 @@ impl<'a> Input<'a> {
         Ok(part)
     }
 
-    /// Reads a line; `None` if it is blank.
+    /// Reads a line; `None` if it is blank or left out.
     fn next_line(&mut self, text: &mut Vec<u8>) -> Result<Option<Line>, Invalid> {
         text.clear();
         self.line += 1;
@@ -75,16 +103,45 @@ impl<'a> Input<'a> {
         self.has_ended = !text.ends_with(b"\n");
         // Files that were joined have a byte order mark in the middle.
         let json = without_bom(text)?.trim_ascii_end();
-        (!json.is_empty()).then(|| Line::parse(json)).transpose()
+        if json.is_empty() {
+            return Ok(None);
+        }
+        let mut line = Line::parse(json, self.config.time_unit_ns)?;
+        if let Some(seq_num) = line.seq_num.filter(|_| self.config.start_at.is_some())
+            && self.replaced.insert(line.stream.clone(), seq_num) >= Some(seq_num)
+        {
+            line.notes.push(Note::Backwards);
+        }
+        line.notes.iter().for_each(|note| self.summary.lock().note(*note, self.line));
+        match &self.config.stream_tag {
+            Some(prefix) => self.tag(line, prefix),
+            None => Ok(Some(line)),
+        }
+    }
+
+    /// Tags a line with its former stream. A command is left out, because it would act on the records of all streams.
+    fn tag(&self, mut line: Line, prefix: &str) -> Result<Option<Line>, Invalid> {
+        if line.record.command()?.is_some() {
+            self.summary.lock().note(Note::CommandLeftOut, self.line);
+            return Ok(None);
+        }
+        let missing = || Invalid("`stream` is missing, and --stream-tag needs it".to_owned());
+        let tag = format!("{prefix}{}", line.stream.as_ref().ok_or_else(missing)?.as_str());
+        check_length("the tag for `stream`", tag.len(), 1..=TERM_BYTES_MAX)?;
+        let tag = Header { name: TAG.into(), value: tag.into() };
+        if !line.record.headers.contains(&tag) {
+            line.record.headers.push(tag);
+        }
+        Ok(Some(Line { is_event: true, ..line }))
     }
 
     /// Finds the stream and the sequence number of a line.
     fn place(
         &mut self,
-        Line { stream, seq_num, content_type, record }: Line,
+        Line { stream, seq_num, content_type, record, is_event, .. }: Line,
     ) -> Result<(StreamName, Entry), Invalid> {
         let refuse = |why: &str| Err(Invalid(why.to_owned()));
-        let ImportConfig { scope, start_at, .. } = self.config;
+        let ImportConfig { scope, start_at, stream_tag, .. } = self.config;
         let own = seq_num.filter(|_| start_at.is_none());
         let (is_numbered, first_stream) = self.first.get_or_insert_with(|| (own.is_some(), stream.clone()));
         if *is_numbered != own.is_some() {
@@ -92,8 +149,11 @@ impl<'a> Input<'a> {
         }
         if scope.stream.is_some() && own.is_some() && *first_stream != stream {
             return refuse(
-                "the input has several streams: name none in the command, or join them with --start-at",
+                "the input has several streams: name none in the command, or join them with --stream-tag or --start-at",
             );
+        }
+        if scope.stream.is_some() && stream_tag.is_none() && *first_stream != stream {
+            self.summary.lock().note(Note::Joined, self.line);
         }
         let Some(stream) = scope.stream.clone().or(stream) else {
             return refuse("`stream` is missing: add it, or name a stream in the command");
@@ -117,12 +177,29 @@ impl<'a> Input<'a> {
                 );
             }
             ContainerName::Basin(_) => (record.metered_bytes(), RECORD_METERED_BYTES_MAX),
+            ContainerName::Bucket(_) if is_event => {
+                return refuse(
+                    "Durable Streams have no `type` or `tags`: remove --bucket, or put the event into `body`",
+                );
+            }
             ContainerName::Bucket(_) => (record.body.len() as u64, DURABLE_APPEND_BYTES_MAX as u64),
         };
         if bytes > bytes_max {
             return refuse(&format!("a record must have at most {bytes_max} bytes, got {bytes}"));
         }
         let is_place_given = own.is_some();
-        Ok((stream, Entry { line: self.line, seq_num: place, is_place_given, content_type, record }))
+        let continues_run = self.last.replace(stream.clone()).is_some_and(|last| last == stream);
+        Ok((
+            stream,
+            Entry {
+                line: self.line,
+                seq_num: place,
+                is_place_given,
+                continues_run,
+                is_event,
+                content_type,
+                record,
+            },
+        ))
     }
 }

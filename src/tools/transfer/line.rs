@@ -1,20 +1,18 @@
-//! One record as a line of JSON (*pure*).
+//! Writes a record as a line of JSON (*pure*).
 
 use std::borrow::Cow;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
-use crate::types::record::{Header, Record, SequencedRecord};
-use crate::types::text::explain_json;
-use crate::types::{durable::ContentType, error::Invalid, name::StreamName, time::parse_rfc3339_ns};
+use crate::types::record::SequencedRecord;
+use crate::types::{durable::ContentType, error::Invalid, name::StreamName};
 
 /// How bytes are written as a string.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Encoding {
+pub(super) enum Encoding {
     #[default]
     Text,
     Base64,
@@ -34,7 +32,7 @@ impl Encoding {
         }
     }
 
-    fn decode(self, field: &str, text: String) -> Result<Bytes, Invalid> {
+    pub(super) fn decode(self, field: &str, text: String) -> Result<Bytes, Invalid> {
         match self {
             Self::Text => Ok(text.into()),
             Self::Base64 => STANDARD
@@ -90,96 +88,4 @@ pub(super) fn write(
     };
     serde_json::to_writer(&mut *out, &line).expect("strings and numbers can be written to memory");
     out.push(b'\n');
-}
-
-/// An unknown field is an error, because it would be lost.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Given<'a> {
-    stream: Option<String>,
-    #[serde(borrow)]
-    seq_num: Option<&'a RawValue>,
-    timestamp: Option<&'a RawValue>,
-    headers: Option<Vec<(String, String)>>,
-    body: Option<&'a RawValue>,
-    headers_encoding: Option<Encoding>,
-    body_encoding: Option<Encoding>,
-    content_type: Option<String>,
-}
-
-/// A line of the input.
-pub(super) struct Line {
-    pub(super) stream: Option<StreamName>,
-    pub(super) seq_num: Option<u64>,
-    pub(super) content_type: Option<ContentType>,
-    pub(super) record: Record,
-}
-
-impl Line {
-    pub(super) fn parse(json: &[u8]) -> Result<Self, Invalid> {
-        let given = parse_object(json)?;
-        let decode = |text| given.headers_encoding.unwrap_or_default().decode("headers", text);
-        let header = |(name, value)| Ok(Header { name: decode(name)?, value: decode(value)? });
-        let headers = given.headers.into_iter().flatten().map(header).collect::<Result<_, Invalid>>()?;
-        let body = given
-            .body
-            .ok_or_else(|| Invalid("`body` is missing or null; an empty body is \"\"".to_owned()))?
-            .get();
-        let body = match body.starts_with('"') {
-            true => serde_json::from_str(body)
-                .map_err(|_surrogate| Invalid("`body` contains half of a surrogate pair".to_owned()))?,
-            false => body.to_owned(),
-        };
-        let body = given.body_encoding.unwrap_or_default().decode("body", body)?;
-        Ok(Self {
-            stream: given.stream.as_deref().map(StreamName::try_from).transpose()?,
-            seq_num: given.seq_num.map(|raw| number("seq_num", raw)).transpose()?,
-            content_type: given.content_type.as_deref().map(ContentType::new).transpose()?,
-            record: Record { timestamp: given.timestamp.map(timestamp).transpose()?, headers, body },
-        })
-    }
-}
-
-fn parse_object(json: &[u8]) -> Result<Given<'_>, Invalid> {
-    let why = match json.trim_ascii() {
-        [b'[', ..] => "expected one JSON object per line, got an array; `jq -c '.[]'` converts it",
-        [b'{'] => "expected one JSON object per line, got its beginning; `jq -c .` converts it",
-        [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] | [b'P', b'K', 3, 4, ..] => {
-            "the input is compressed; unpack it"
-        }
-        [b'{', ..] => {
-            return serde_json::from_slice(json).map_err(|error| {
-                let why = explain_json(json, &error).0.replace(" at line 1 column", " at column");
-                let advice =
-                    if json.contains(&b'\r') { "; lines must end with LF or CR LF, not CR" } else { "" };
-                Invalid(why + advice)
-            });
-        }
-        _ => "expected a JSON object, such as {\"body\":\"text\"}",
-    };
-    Err(Invalid(why.to_owned()))
-}
-
-/// A number of 64 bits. Programs without such numbers write them as strings; one with an exponent was probably rounded.
-fn number(field: &str, raw: &RawValue) -> Result<u64, Invalid> {
-    let text = raw.get().trim_matches('"');
-    // Data frames write `7.0`, which is exact with so few digits.
-    let whole = text.strip_suffix(".0").filter(|digits| digits.len() <= f64::DIGITS as usize);
-    whole.unwrap_or(text).parse().map_err(|_syntax| {
-        Invalid(format!(
-            "`{field}` is {:.40}; it must be a whole number below 2^64, in digits only",
-            raw.get()
-        ))
-    })
-}
-
-fn timestamp(raw: &RawValue) -> Result<u64, Invalid> {
-    number("timestamp", raw).or_else(|Invalid(why)| {
-        let time = raw.get().trim_matches('"');
-        // The parser turns earlier times into 0.
-        let ms = parse_rfc3339_ns(time).filter(|_| time >= "1970").map(|ns| ns / 1_000_000);
-        ms.ok_or_else(|| {
-            Invalid(format!("{why}, or a time since 1970 with its zone, such as \"2026-01-31T12:00:00Z\""))
-        })
-    })
 }

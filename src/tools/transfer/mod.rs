@@ -1,11 +1,15 @@
 //! `leat export` and `leat import`: records as JSON Lines.
 
+mod destination;
 pub(crate) mod export;
+mod given;
 pub(crate) mod import;
 mod input;
 mod line;
 pub(crate) mod output;
+mod sorter;
 mod summary;
+mod value;
 
 use std::{error::Error, fmt::Display};
 
@@ -20,6 +24,9 @@ fn explain(error: &service::Error) -> String {
         error => describe(error),
     }
 }
+
+/// Why the line with this number cannot be imported.
+struct Failure(u64, String);
 
 /// An error about a line of the input.
 fn at_line(number: u64, why: impl Display) -> Invalid {

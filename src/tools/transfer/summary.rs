@@ -16,6 +16,14 @@ pub(super) enum Note {
     Gone,
     OtherTime,
     Command,
+    CommandLeftOut,
+    Erased,
+    OtherUnit,
+    Exponent,
+    FromOne,
+    Backwards,
+    Quoted,
+    Joined,
     /// With the retention in seconds.
     Expires(u64),
 }
@@ -26,6 +34,7 @@ pub(crate) struct Summary {
     pub(super) new_streams: u64,
     pub(super) imported: u64,
     pub(super) present: u64,
+    pub(super) indexed: u64,
     /// Number of lines, and the first of them.
     notes: BTreeMap<Note, (u64, u64)>,
 }
@@ -51,6 +60,9 @@ impl fmt::Display for Summary {
         if self.present > 0 {
             writeln!(f, "Skipped {} that the store already has.", count(self.present, "record"))?;
         }
+        if self.indexed > 0 {
+            writeln!(f, "Completed the event index of {}.", count(self.indexed, "stream"))?;
+        }
         for (note, (lines, first)) in &self.notes {
             let [records, timestamps, streams] =
                 ["record", "timestamp", "stream"].map(|noun| count(*lines, noun));
@@ -65,6 +77,34 @@ impl fmt::Display for Summary {
                 Note::Gone => write!(f, "Skipped {records} at sequence numbers that are trimmed or expired"),
                 Note::OtherTime => write!(f, "Took {records} for stored ones that have another timestamp"),
                 Note::Command => write!(f, "Executed {} to trim or fence", count(*lines, "command")),
+                Note::CommandLeftOut => {
+                    write!(f, "Left out {} to trim or fence a former stream", count(*lines, "command"))
+                }
+                Note::Erased => write!(f, "Skipped {records} that the store has erased"),
+                Note::OtherUnit => {
+                    write!(f, "warning: found {timestamps} before 1973 or after 2286; check --time-unit")
+                }
+                Note::Exponent => {
+                    write!(f, "warning: found {timestamps} with an exponent, which may be rounded")
+                }
+                Note::FromOne => write!(
+                    f,
+                    "warning: began {streams} at `seq_num` 1, as if record 0 were trimmed; if the numbers are versions \
+                     that count from 1, delete these streams and import with --start-at 0"
+                ),
+                Note::Backwards => write!(
+                    f,
+                    "warning: renumbered {records} whose `seq_num` repeats or goes back; check the order of the lines"
+                ),
+                Note::Quoted => write!(
+                    f,
+                    "warning: found {} whose `data` is a string with JSON in it, and stays a string",
+                    count(*lines, "event")
+                ),
+                Note::Joined => write!(
+                    f,
+                    "warning: joined {records} of other streams without their names; --stream-tag keeps them"
+                ),
                 Note::Expires(secs) => write!(f, "Retention will delete {records} in {}", duration(*secs)),
             }?;
             writeln!(f, " (first in line {first}).")?;

@@ -501,6 +501,22 @@ await step("lists and forms say how long records are kept", async () => {
   }
   await go("")
   await rowOf("kept-basin").getByText("30 days").waitFor()
+  await press("Create a basin")
+  await fill("Name", "event-basin")
+  assert.equal(await dialog.getByLabel("Keep records").locator("option:checked").textContent(), "7 days (default)")
+  await dialog.getByLabel("Keep records").selectOption({ label: "for ever, as an event store needs" })
+  await press("Create", dialog)
+  await seen("No streams yet")
+  assert.deepEqual((await ask("GET", "/v1/basins/event-basin")).default_stream_config.retention_policy, { infinite: {} })
+})
+
+await step("names that differ only in what cannot be seen look different", async () => {
+  const names = [["a b", "a b"], ["a  b", "a␣␣b"], [" a b ", "␣a b␣"], ["a\u00a0b", "a⟨U+00A0⟩b"], ["a b\u200b\n", "a b⟨U+200B⟩⟨U+000A⟩"], ["é👩‍💻", "é👩‍💻"]]
+  for (const [stream] of names) await ask("POST", "/v1/streams", { stream }, { "s2-basin": "event-basin" })
+  await page.reload()
+  for (const [, name] of names) await page.getByRole("link", { name, exact: true }).waitFor()
+  await page.getByRole("link", { name: "␣a b␣" }).click()
+  await page.getByRole("heading", { name: "␣a b␣" }).waitFor()
 })
 
 await step("a protected basin or bucket is marked, and cannot be deleted", async () => {
@@ -509,6 +525,7 @@ await step("a protected basin or bucket is marked, and cannot be deleted", async
     await press("Protect")
     await press("Protect", dialog)
     await dialog.waitFor({ state: "detached" })
+    assert.equal(await page.getByText("delete their records by default after 30 days").count(), kind === "basins" ? 1 : 0)
     await press("Delete")
     await fill("to confirm", name)
     await press("Delete", dialog)

@@ -1,10 +1,9 @@
 //! Events, conditions and queries in the JSON of requests (*pure*).
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::api::s2::error::{Code, Error, Result};
@@ -12,12 +11,10 @@ use crate::api::s2::wire::capped::Capped;
 use crate::api::s2::wire::object::{Object, parse};
 use crate::types::error::Invalid;
 use crate::types::event::{Condition, NewEvent};
-use crate::types::limits::{
-    BATCH_RECORDS_MAX, EVENT_TAGS_MAX, JSON_DEPTH_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX,
-};
+use crate::types::limits::{BATCH_RECORDS_MAX, EVENT_TAGS_MAX, QUERY_ITEMS_MAX, QUERY_TERMS_MAX};
 use crate::types::query::{Query, QueryItem};
 use crate::types::record::Header;
-use crate::types::text::{json_depth, parse_json};
+use crate::types::text::{any_value, event_data, parse_json};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -56,13 +53,6 @@ struct GivenItem {
     types: Option<Capped<String, QUERY_TERMS_MAX>>,
     tags: Option<Capped<String, QUERY_TERMS_MAX>>,
     stream: Option<String>,
-}
-
-/// Reads `null` as a value, too.
-fn any_value<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> std::result::Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(deserializer).map(Some)
 }
 
 /// The elements of a list, unless it has too many.
@@ -125,22 +115,10 @@ impl GivenEvent<'_> {
     /// `place` names the event in errors.
     fn decode(self, json: &Bytes, place: &str) -> Result<NewEvent> {
         let Self { event_type, tags, id, metadata, data, data_base64 } = self;
-        let invalid = |why: String| Error::invalid(format!("{place}: {why}"));
-        let data = match (data, data_base64) {
-            (Some(data), Some(_)) if data.get() != "null" => {
-                return Err(invalid("give either `data` or `data_base64`, not both".to_owned()));
-            }
-            (_, Some(text)) => STANDARD
-                .decode(text)
-                .map_err(|e| invalid(format!("`data_base64` is not base64: {e}")))?
-                .into(),
-            (Some(data), None) if json_depth(data) > JSON_DEPTH_MAX => {
-                return Err(invalid(format!(
-                    "`data` may have at most {JSON_DEPTH_MAX} nested arrays and objects: send it as `data_base64`"
-                )));
-            }
-            (Some(data), None) => json.slice_ref(data.get().as_bytes()),
-            (None, None) => Bytes::new(),
+        let data = match event_data(data, data_base64.as_deref()) {
+            Ok(Cow::Borrowed(data)) => json.slice_ref(data),
+            Ok(Cow::Owned(data)) => data.into(),
+            Err(why) => return Err(Error::invalid(format!("{place}: {why}"))),
         };
         let header = |(name, value): (String, String)| Header { name: name.into(), value: value.into() };
         let metadata = metadata.into_iter().flatten().map(header).collect();

@@ -12,10 +12,11 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use http::{StatusCode, request::Parts};
 
+use crate::api::http::foreign_names::Write;
 use crate::api::http::forward::{Transfer, forward};
 use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::{access::Access, audit::Audit, respond::json_bytes, uri::Query};
-use crate::api::s2::error::{Code, Result};
+use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::events::follow::Follow;
 use crate::api::s2::events::pages::PagesRequest;
 use crate::api::s2::events::params::{FEED_FILTER, Params};
@@ -46,6 +47,7 @@ pub(crate) async fn append(
     let (Parts { uri, headers, .. }, body) = request.into_parts();
     let (service, stored) = access.stream(&[Operation::Append], &basin, &name)?;
     let stream = stream_ref(basin, stored, &headers)?;
+    headers::check_foreign(&headers, Write::Events)?;
     params::check_none(&uri)?;
     headers::check_json_content_type(&headers)?;
     let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
@@ -54,10 +56,12 @@ pub(crate) async fn append(
         // Its outcome shows which events exist.
         access.stream(&[Operation::Read], &stream.basin, &name)?;
     }
-    Ok(match Box::pin(service.events().append(&stream, events, condition)).await? {
-        Ok(appended) => output::appended(appended),
-        Err(declined) => output::declined(declined),
-    })
+    Ok(
+        match Box::pin(service.events().append(&stream, events, condition)).await.map_err(Error::of_append)? {
+            Ok(appended) => output::appended(appended),
+            Err(declined) => output::declined(declined),
+        },
+    )
 }
 
 /// `GET /v1/streams/{stream}/events`

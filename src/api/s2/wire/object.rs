@@ -3,6 +3,7 @@
 //! Unknown fields are ignored, because newer clients may send them. Some mistakes are rejected instead:
 //! - a field whose name is a misspelling of a known one, or lacks its last words, like `retention`;
 //! - a setting beside the configuration that it belongs to, or a condition of an append inside a record;
+//! - a field by which other event stores take content or a condition;
 //! - an object that contains nothing but `config`, where the fields of the configuration are expected;
 //! - a [`Strict`] object without any known field.
 
@@ -10,10 +11,12 @@ use std::{fmt, marker::PhantomData};
 
 use serde::Serialize;
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, Error as _, IntoDeserializer, MapAccess, Visitor, value,
+    Deserialize, DeserializeSeed, Deserializer, Error as _, IgnoredAny, IntoDeserializer, MapAccess, Visitor,
+    value,
 };
+use serde_json::value::RawValue;
 
-use crate::api::http::uri::echo;
+use crate::api::http::{foreign_names::Advice, uri::echo};
 use crate::api::s2::error::{Code, Error, Result};
 use crate::types::spelling::correction;
 use crate::types::text::{explain_json, without_bom};
@@ -72,7 +75,14 @@ pub(crate) fn parse<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<T> {
         let path = path.trim_end_matches(['?', '.']);
         let why = explain_json(json, e.inner());
         let message = if path.is_empty() { format!("body: {why}") } else { format!("`{path}`: {why}") };
-        Error::new(Code::BadJson, message)
+        let advice = match path.rsplit('.').next().filter(|_| e.inner().is_data()) {
+            Some("body") => {
+                "; send JSON as a string, or as the `data` of an event at `/v1/streams/{stream}/events`"
+            }
+            Some("headers") => r#"; headers are pairs, such as `[["type","placed"]]`"#,
+            _ => "",
+        };
+        Error::new(Code::BadJson, message + advice)
     })?;
     deserializer.end().map_err(|e| Error::new(Code::BadJson, format!("body: {}", explain_json(json, &e))))?;
     Ok(value)
@@ -160,17 +170,31 @@ impl<'de, A: MapAccess<'de>> Deserializer<'de> for ObjectDeserializer<A> {
         visitor: V,
     ) -> std::result::Result<V::Value, A::Error> {
         let Self { map, unknown } = self;
-        visitor.visit_map(CheckedFields { map, unknown, known, has_known: false, unknown_names: Vec::new() })
+        visitor.visit_map(CheckedFields {
+            map,
+            unknown,
+            known,
+            has_known: false,
+            unknown_names: Vec::new(),
+            foreign: None,
+        })
     }
 
     /// An enum is an object whose only field is the variant.
     fn deserialize_enum<V: Visitor<'de>>(
-        self,
+        mut self,
         _name: &'static str,
-        _variants: &'static [&'static str],
+        variants: &'static [&'static str],
         visitor: V,
     ) -> std::result::Result<V::Value, A::Error> {
-        visitor.visit_enum(value::MapAccessDeserializer::new(self.map))
+        let variant = visitor.visit_enum(value::MapAccessDeserializer::new(&mut self.map))?;
+        match self.map.next_key::<IgnoredAny>()? {
+            Some(_) => Err(A::Error::custom(format_args!(
+                "give either `{}`, and no second field",
+                variants.join("` or `")
+            ))),
+            None => Ok(variant),
+        }
     }
 
     serde::forward_to_deserialize_any! {
@@ -186,6 +210,8 @@ struct CheckedFields<A> {
     has_known: bool,
     /// At most two are kept: enough for every rule.
     unknown_names: Vec<String>,
+    /// The current field, if it is one of another event store. Its value decides whether it is refused.
+    foreign: Option<(String, Advice)>,
 }
 
 impl<A> CheckedFields<A> {
@@ -211,6 +237,9 @@ impl<A> CheckedFields<A> {
         }
         if self.known.contains(&"body") {
             misplaced(&CONDITIONS, format_args!("beside `records`"))?;
+            self.foreign = Advice::in_record(name).map(|advice| (name.to_owned(), advice));
+        } else if self.known.contains(&"match_seq_num") {
+            self.foreign = Advice::in_append(name).map(|advice| (name.to_owned(), advice));
         }
         if self.unknown_names.len() < 2 {
             self.unknown_names.push(echo(name).into_owned());
@@ -251,7 +280,9 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for CheckedFields<A> {
         &mut self,
         seed: V,
     ) -> std::result::Result<V::Value, A::Error> {
-        self.map.next_value_seed(seed)
+        let Some((name, advice)) = self.foreign.take() else { return self.map.next_value_seed(seed) };
+        advice.check("field", &name, self.map.next_value::<&RawValue>()?.get()).map_err(A::Error::custom)?;
+        seed.deserialize(().into_deserializer())
     }
 }
 

@@ -1,0 +1,32 @@
+//! `leat retention`: shows what would change, asks if records would be deleted sooner, and changes it.
+
+use std::io::Write;
+
+use crate::commands::{Stdout, transfer::service};
+use crate::config::{Stores, stores::BoxError, tools::retention::RetentionConfig};
+use crate::storage::startup::OpenMode;
+use crate::tools::{question::confirm, retention::Plan};
+use crate::types::display::count;
+
+pub(super) async fn run(config: RetentionConfig, stores: &Stores) -> Result<(), BoxError> {
+    let service =
+        service(stores, if config.dry_run { OpenMode::ReadOnly } else { OpenMode::Existing }).await?;
+    let plan = Box::pin(Plan::new(&service, &config.basin, config.retention)).await?;
+    write!(Stdout, "{plan}")?;
+    plan.check_protection()?;
+    if config.dry_run {
+        return Ok(());
+    }
+    if plan.shortens() && !config.yes && !confirm(&mut Stdout, "Delete older records for good?")? {
+        return Err("nothing was changed".into());
+    }
+    let changed = Box::pin(plan.apply()).await?;
+    writeln!(Stdout, "Changed {}. The whole basin has this retention now.", count(changed, "stream"))?;
+    if plan.lengthens() && stores.main.bucket().is_some() {
+        writeln!(
+            Stdout,
+            "Sweeps now move older records out of reach of the bucket's lifecycle rules. If no server or function sweeps this store, run `leat sweep`."
+        )?;
+    }
+    Ok(())
+}

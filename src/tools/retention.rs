@@ -1,0 +1,174 @@
+//! Changes the retention of a whole basin: its default, its feed and all its streams.
+
+use std::{error::Error, fmt};
+
+use futures::TryStreamExt;
+
+use crate::service::{self, Service};
+use crate::storage::format::basin::BasinRecord;
+use crate::tools::progress::Progress;
+use crate::tools::walk::{self, Container, Found, FoundStream, Names, STREAMS_AT_ONCE};
+use crate::types::config::{BasinConfigPatch, Patch, RetentionPolicy, StreamConfigPatch};
+use crate::types::display::{count, duration};
+use crate::types::{
+    error::describe,
+    feed::{FeedConfig, FeedState},
+    name::BasinName,
+};
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+/// What a new retention changes. Its numbers of streams include the feed.
+pub(crate) struct Plan<'a> {
+    service: &'a Service,
+    name: &'a BasinName,
+    basin: Container,
+    wanted: RetentionPolicy,
+    /// The retention of new streams until now.
+    default: RetentionPolicy,
+    longer: u64,
+    shorter: u64,
+    unreadable: u64,
+}
+
+impl<'a> Plan<'a> {
+    /// Looks at every stream, and changes nothing.
+    pub(crate) async fn new(
+        service: &'a Service,
+        name: &'a BasinName,
+        wanted: RetentionPolicy,
+    ) -> Result<Self, BoxError> {
+        let record: BasinRecord = service.containers().open_container(name).await?;
+        let default =
+            record.config.default_stream_config.resolve(service.default_storage_class()).retention_policy;
+        let (basin, progress) = (Container::Basin(record), Progress::show("Checking", "streams"));
+        let mut plan = Self {
+            service,
+            name,
+            basin: basin.clone(),
+            wanted,
+            default,
+            longer: 0,
+            shorter: 0,
+            unreadable: 0,
+        };
+        let mut streams = walk::streams(service.engine(), &basin, Names::All);
+        while let Some(found) = streams.try_next().await? {
+            progress.add(1);
+            let Found::Stream(FoundStream { version: Ok(version), .. }) = found else {
+                plan.unreadable += 1;
+                continue;
+            };
+            if let Some(live) = version.filter(|version| version.doc.header.is_live()) {
+                plan.shorter += u64::from(is_shorter(wanted, live.doc.config.retention_policy));
+                plan.longer += u64::from(is_shorter(live.doc.config.retention_policy, wanted));
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Whether any record may be deleted sooner.
+    pub(crate) fn shortens(&self) -> bool {
+        self.shorter > 0
+            || is_shorter(self.wanted, self.default)
+            || self.unreadable > 0 && self.wanted != RetentionPolicy::Infinite
+    }
+
+    pub(crate) fn lengthens(&self) -> bool {
+        self.longer > 0
+    }
+
+    /// Fails before anything is changed. Each change checks the protection again.
+    pub(crate) fn check_protection(&self) -> service::Result<()> {
+        match self.basin.header().is_protected() && self.shortens() {
+            true => Err(service::Error::protected(&format!(
+                "basin `{}` is protected: a retention cannot be shortened",
+                self.name
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// Yields the number of changed streams. One that fails does not keep the others from their retention.
+    pub(crate) async fn apply(&self) -> Result<u64, BoxError> {
+        // The default comes first, so that streams get it which are created during the walk.
+        let patch = BasinConfigPatch { default_stream_config: self.patch(), ..BasinConfigPatch::default() };
+        self.service.reconfigure_basin(self.name, patch).await?;
+        let streams = walk::streams(self.service.engine(), &self.basin, Names::All);
+        let changes = streams.map_ok(async |found| Ok(Box::pin(self.change(found)).await));
+        let mut outcomes = changes.try_buffer_unordered(STREAMS_AT_ONCE);
+        let (mut changed, mut failed, progress) = (0, 0, Progress::show("Changing", "streams"));
+        while let Some(outcome) = outcomes.try_next().await? {
+            progress.add(1);
+            match outcome {
+                Ok(streams) => changed += streams,
+                Err(why) => {
+                    failed += 1;
+                    progress.say(&why);
+                }
+            }
+        }
+        if failed > 0 {
+            let [changed, failed] = [changed, failed].map(|number| count(number, "stream"));
+            return Err(format!(
+                "changed {changed}, but {failed} may still have another retention: repeat the command, after `leat repair` if data is damaged"
+            ).into());
+        }
+        Ok(changed)
+    }
+
+    /// Yields 1 if the stream had another retention, and otherwise 0.
+    async fn change(&self, found: Found) -> Result<u64, String> {
+        let FoundStream { identity, version, .. } = match found {
+            Found::Stream(stream) => stream,
+            Found::DamagedEntry(key) => return Err(format!("catalog entry {key:?} is damaged")),
+        };
+        let failed = |error: &(dyn Error + 'static)| {
+            format!("stream {:?}: {}", identity.name.as_str(), describe(error))
+        };
+        let live = version.map_err(|error| failed(&error))?.filter(|version| version.doc.header.is_live());
+        let Some(live) = live.filter(|live| live.doc.config.retention_policy != self.wanted) else {
+            return Ok(0);
+        };
+        if live.doc.is_feed() {
+            return Box::pin(self.change_feed()).await.map_err(|error| failed(&error));
+        }
+        match self.service.reconfigure_stream(self.name, &identity.name, self.patch()).await {
+            Ok(_) => Ok(1),
+            Err(service::Error::StreamNotFound(_)) => Ok(0),
+            Err(error) => Err(failed(&error)),
+        }
+    }
+
+    async fn change_feed(&self) -> service::durable::Result<u64> {
+        let basin = self.basin.name();
+        // A feed that is being removed must not be enabled again.
+        let feed = self.service.feed(&basin).await?.filter(|feed| feed.state != FeedState::Removing);
+        let Some(feed) = feed else { return Ok(0) };
+        let config = FeedConfig { retention_policy: Some(self.wanted), ..feed.config };
+        self.service.enable_feed(&basin, &config).await.map(|_| 1)
+    }
+
+    fn patch(&self) -> StreamConfigPatch {
+        StreamConfigPatch { retention_policy: Patch::Set(self.wanted), ..StreamConfigPatch::default() }
+    }
+}
+
+impl fmt::Display for Plan<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [wanted, default] = [self.wanted, self.default]
+            .map(|policy| policy.age_secs().map_or_else(|| "infinite".to_owned(), duration));
+        let [longer, shorter] = [self.longer, self.shorter].map(|number| count(number, "stream"));
+        let feed = if self.basin.header().feed_link().is_some() { ", counting the feed" } else { "" };
+        writeln!(f, "Default retention of basin `{}`: now {default}, afterwards {wanted}.", self.name)?;
+        writeln!(f, "The new retention is longer for {longer} and shorter for {shorter}{feed}.")?;
+        if self.unreadable > 0 {
+            writeln!(f, "{} cannot be read.", count(self.unreadable, "stream"))?;
+        }
+        Ok(())
+    }
+}
+
+fn is_shorter(policy: RetentionPolicy, than: RetentionPolicy) -> bool {
+    policy.age_secs().is_some_and(|secs| than.age_secs().is_none_or(|other| secs < other))
+}

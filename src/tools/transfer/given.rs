@@ -1,0 +1,227 @@
+//! Parses a line of an import, which is a record or an event (*pure*).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::value::RawValue;
+
+use crate::tools::transfer::line::Encoding;
+use crate::tools::transfer::summary::Note;
+use crate::tools::transfer::value::{self, Time};
+use crate::types::event::NewEvent;
+use crate::types::query::TYPE;
+use crate::types::record::{Header, Record};
+use crate::types::text::{any_value, event_data, explain_json};
+use crate::types::{durable::ContentType, error::Invalid, name::StreamName};
+
+/// Header of a record whose content was erased.
+pub(super) const ERASED: &str = "leat-erased";
+/// Header of the placeholder for a lost record.
+const LOST: &str = "leat-lost";
+
+/// An unknown field is an error, because it would be lost.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Given<'a> {
+    #[serde(borrow)]
+    stream: Option<&'a RawValue>,
+    seq_num: Option<&'a RawValue>,
+    position: Option<&'a RawValue>,
+    timestamp: Option<&'a RawValue>,
+    content_type: Option<String>,
+
+    headers: Option<Vec<(String, String)>>,
+    body: Option<&'a RawValue>,
+    headers_encoding: Option<Encoding>,
+    body_encoding: Option<Encoding>,
+
+    #[serde(rename = "type", default, deserialize_with = "any_value")]
+    event_type: Option<&'a RawValue>,
+    tags: Option<Vec<&'a RawValue>>,
+    id: Option<&'a RawValue>,
+    #[serde(default, deserialize_with = "any_value")]
+    data: Option<&'a RawValue>,
+    data_base64: Option<String>,
+    metadata: Option<BTreeMap<String, Option<&'a RawValue>>>,
+    metadata_base64: Option<Vec<(String, String)>>,
+    lost: Option<bool>,
+    erased: Option<bool>,
+}
+
+/// A line of the input.
+pub(super) struct Line {
+    pub(super) stream: Option<StreamName>,
+    pub(super) seq_num: Option<u64>,
+    pub(super) content_type: Option<ContentType>,
+    pub(super) record: Record,
+    /// Whether it has the fields of an event instead of those of a record.
+    pub(super) is_event: bool,
+    pub(super) notes: Vec<Note>,
+}
+
+impl Line {
+    /// `unit_ns` is the unit of a timestamp that is a number, if the command names one.
+    pub(super) fn parse(json: &[u8], unit_ns: Option<u64>) -> Result<Self, Invalid> {
+        let mut given = parse_object(json)?;
+        let is_event = given.is_event()?;
+        let mut record = if is_event { given.event()? } else { given.record()? };
+        let mut notes = Vec::from_iter(given.data.filter(|data| is_quoted_json(data)).map(|_| Note::Quoted));
+        if let Some(raw) = given.timestamp {
+            let Time { ms, doubt } = Time::parse(raw, unit_ns)?;
+            // The timestamp of a record can be any whole number, and every export must be accepted.
+            let may_be_exported = !is_event && value::whole_number("timestamp", raw).is_ok();
+            if doubt == Some(Note::OtherUnit) && unit_ns.is_none() && !may_be_exported {
+                return Err(Invalid(format!(
+                    "`timestamp` is {:.40}, which does not look like milliseconds since 1970: \
+                     name its unit with --time-unit s, ms, us or ns",
+                    raw.get()
+                )));
+            }
+            notes.extend(doubt);
+            record.timestamp = Some(ms);
+        }
+        let seq_num = match (given.seq_num, given.position) {
+            (Some(_), Some(_)) => {
+                return Err(Invalid("give either `seq_num` or `position`, not both".to_owned()));
+            }
+            (Some(raw), None) => Some(value::whole_number("seq_num", raw)?),
+            (None, raw) => raw.map(|raw| value::whole_number("position", raw)).transpose()?,
+        };
+        let in_field = |field| move |why| Invalid(format!("`{field}`: {why}"));
+        let stream = given.stream.map(|raw| value::name("stream", raw)).transpose()?;
+        let stream = stream.as_deref().map(StreamName::try_from).transpose().map_err(in_field("stream"))?;
+        let content_type = given.content_type.as_deref().map(ContentType::new).transpose();
+        let content_type = content_type.map_err(in_field("content_type"))?;
+        Ok(Self { stream, seq_num, content_type, record, is_event, notes })
+    }
+}
+
+impl Given<'_> {
+    /// A field that is `null` decides nothing, because data frames give every line all columns.
+    fn is_event(&self) -> Result<bool, Invalid> {
+        let first =
+            |fields: &[(&'static str, bool)]| fields.iter().find(|field| field.1).map(|field| field.0);
+        let of_record = first(&[
+            ("body", self.body.is_some()),
+            ("headers", self.headers.is_some()),
+            ("body_encoding", self.body_encoding.is_some()),
+            ("headers_encoding", self.headers_encoding.is_some()),
+        ]);
+        let of_event = first(&[
+            ("type", not_null(self.event_type).is_some()),
+            ("data", not_null(self.data).is_some()),
+            ("data_base64", self.data_base64.is_some()),
+            ("tags", self.tags.is_some()),
+            ("id", self.id.is_some()),
+            ("metadata", self.metadata.is_some()),
+            ("metadata_base64", self.metadata_base64.is_some()),
+            ("lost", self.lost.is_some()),
+            ("erased", self.erased.is_some()),
+        ]);
+        if let Some((of_record, of_event)) = of_record.zip(of_event) {
+            return Err(Invalid(format!(
+                "`{of_record}` does not go with `{of_event}`: a record has `headers` and `body`, \
+                 and an event has `type`, `tags`, `id`, `metadata` and `data`"
+            )));
+        }
+        Ok(of_event.is_some())
+    }
+
+    fn record(&mut self) -> Result<Record, Invalid> {
+        let headers = headers("headers", self.headers.take(), self.headers_encoding.unwrap_or_default())?;
+        let missing = || Invalid("`body` is missing or null; an empty body is \"\"".to_owned());
+        let body = value::text("body", self.body.ok_or_else(missing)?)?;
+        Ok(Record {
+            timestamp: None,
+            headers,
+            body: self.body_encoding.unwrap_or_default().decode("body", body)?,
+        })
+    }
+
+    /// Takes an event as it is appended, or as it is read.
+    fn event(&mut self) -> Result<Record, Invalid> {
+        let marks = [(LOST, self.lost), (ERASED, self.erased)];
+        let marks = || marks.into_iter().filter(|(_, is_set)| *is_set == Some(true)).map(|(name, _)| name);
+        let event_type = not_null(self.event_type).map(|raw| value::name("type", raw)).transpose()?;
+        let has_type = event_type.is_some();
+        // A read has `"type":null` for a record without that header.
+        let is_from_read = self.event_type.is_some() && self.position.is_some();
+        if !has_type && !is_from_read && marks().next().is_none() {
+            return Err(Invalid(
+                "`type` is missing or null; a line without a type has `body` instead of `data`".to_owned(),
+            ));
+        }
+        let data = if marks().next().is_some() { not_null(self.data) } else { self.data };
+        let data = event_data(data, self.data_base64.as_deref())?.into_owned();
+        if self.erased == Some(true) && !data.is_empty() {
+            return Err(Invalid("an event that is `erased` cannot have `data`".to_owned()));
+        }
+        let mut event = NewEvent::new(event_type.unwrap_or_else(|| "none".to_owned()), data);
+        event.tags =
+            self.tags.iter().flatten().map(|tag| value::name("tags", tag)).collect::<Result<_, _>>()?;
+        event.id = self.id.map(|id| value::name("id", id)).transpose()?;
+        for (name, raw) in self.metadata.take().into_iter().flatten() {
+            if let Some(raw) = raw.filter(|_| marks().all(|mark| mark != name)) {
+                event = event.with_metadata(name, value::text("metadata", raw)?);
+            }
+        }
+        event.metadata.extend(headers("metadata_base64", self.metadata_base64.take(), Encoding::Base64)?);
+        let mut record = Record::try_from(event)?;
+        record.headers.retain(|header| has_type || header.name != TYPE);
+        Ok(marks().fold(record, |record, mark| record.with_header(mark, "true")))
+    }
+}
+
+fn not_null(raw: Option<&RawValue>) -> Option<&RawValue> {
+    raw.filter(|raw| raw.get() != "null")
+}
+
+fn headers(
+    field: &str,
+    pairs: Option<Vec<(String, String)>>,
+    encoding: Encoding,
+) -> Result<Vec<Header>, Invalid> {
+    let decode = |text| encoding.decode(field, text);
+    pairs
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| Ok(Header { name: decode(name)?, value: decode(value)? }))
+        .collect()
+}
+
+/// Whether a value is a string with a JSON object in it, as a database makes of a column of text.
+fn is_quoted_json(raw: &RawValue) -> bool {
+    raw.get().starts_with("\"{")
+        && value::text("data", raw).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(&text).is_ok())
+}
+
+fn parse_object(json: &[u8]) -> Result<Given<'_>, Invalid> {
+    let why = match json.trim_ascii() {
+        [b'[', ..] => "expected one JSON object per line, got an array; `jq -c '.[]'` converts it",
+        [b'{'] => "expected one JSON object per line, got its beginning; `jq -c .` converts it",
+        [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] | [b'P', b'K', 3, 4, ..] => {
+            "the input is compressed; unpack it"
+        }
+        [b'{', ..] => {
+            return serde_json::from_slice(json).map_err(|error| {
+                let why = explain_json(json, &error).0.replace(" at line 1 column", " at column");
+                let advice =
+                    if json.contains(&b'\r') { "; lines must end with LF or CR LF, not CR" } else { "" };
+                Invalid(invalid_field(json).unwrap_or_default() + &why + advice)
+            });
+        }
+        _ => "expected a JSON object, such as {\"body\":\"text\"}",
+    };
+    Err(Invalid(why.to_owned()))
+}
+
+/// The beginning of an error, which names the field whose value is wrong. Parsing every line like this would be slower.
+fn invalid_field(json: &[u8]) -> Option<String> {
+    let error =
+        serde_path_to_error::deserialize::<_, Given<'_>>(&mut serde_json::Deserializer::from_slice(json))
+            .err()?;
+    let (path, why) = (error.path().to_string(), error.inner());
+    let is_useless =
+        why.is_eof() || path.ends_with(['.', '?']) || why.to_string().starts_with("unknown field");
+    (!is_useless).then(|| format!("`{path}`: "))
+}

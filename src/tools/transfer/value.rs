@@ -1,0 +1,109 @@
+//! Numbers, times and names as other programs write them (*pure*).
+
+use serde_json::value::RawValue;
+
+use crate::tools::transfer::summary::Note;
+use crate::types::{error::Invalid, time::parse_rfc3339_ns};
+
+const NS_PER_MS: u64 = 1_000_000;
+/// The years 1973 to 2286. No time of today lies there in seconds, microseconds or nanoseconds.
+const USUAL_MS: std::ops::Range<u64> = 100_000_000_000..10_000_000_000_000;
+/// Floating point cannot hold all whole numbers beyond this one.
+const EXACT_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
+
+/// The content of a string, or any other value as it is written.
+pub(super) fn text(field: &str, raw: &RawValue) -> Result<String, Invalid> {
+    match raw.get().starts_with('"') {
+        true => serde_json::from_str(raw.get())
+            .map_err(|_surrogate| Invalid(format!("`{field}` contains half of a surrogate pair"))),
+        false => Ok(raw.get().to_owned()),
+    }
+}
+
+/// A string, or a whole number such as the key of a table.
+pub(super) fn name(field: &str, raw: &RawValue) -> Result<String, Invalid> {
+    if raw.get().starts_with('"') {
+        return text(field, raw);
+    }
+    let invalid =
+        |_| Invalid(format!("`{field}` has {:.40}; it must be a string or a whole number", raw.get()));
+    whole_number(field, raw).map(|number| number.to_string()).map_err(invalid)
+}
+
+/// A number of 64 bits. Programs without such numbers write them as strings, and data frames write `7.0`.
+pub(super) fn whole_number(field: &str, raw: &RawValue) -> Result<u64, Invalid> {
+    match number(&text(field, raw)?) {
+        Some((whole, 0)) => Ok(whole),
+        _ => Err(Invalid(format!(
+            "`{field}` is {:.40}; it must be a whole number below 2^64, in digits only",
+            raw.get()
+        ))),
+    }
+}
+
+/// The whole part of a number and its billionths. `None` also if floating point may have changed the whole part.
+fn number(text: &str) -> Option<(u64, u64)> {
+    let text = text.trim();
+    if let Ok(whole) = text.parse() {
+        return Some((whole, 0));
+    }
+    let decimal = text.parse::<f64>().ok()?.to_string();
+    let (whole, fraction) = decimal.split_once('.').unwrap_or((&decimal, ""));
+    Some((whole.parse().ok().filter(|whole| *whole < EXACT_MAX)?, format!("{fraction:0<9.9}").parse().ok()?))
+}
+
+/// The timestamp of a line.
+pub(super) struct Time {
+    pub(super) ms: u64,
+    /// Why it looks like a mistake.
+    pub(super) doubt: Option<Note>,
+}
+
+impl Time {
+    /// Parses a date with a time, or a number in this unit. What is finer than a millisecond is cut off.
+    pub(super) fn parse(raw: &RawValue, unit_ns: Option<u64>) -> Result<Self, Invalid> {
+        let text = text("timestamp", raw)?;
+        let invalid = |why| Invalid(format!("`timestamp` is {:.60}; {why}", raw.get()));
+        if let Some((whole, billionths)) = number(&text) {
+            let unit_ns = unit_ns.unwrap_or(NS_PER_MS);
+            let ns =
+                u128::from(whole) * u128::from(unit_ns) + u128::from(billionths * unit_ns / 1_000_000_000);
+            let ms = u64::try_from(ns / u128::from(NS_PER_MS))
+                .map_err(|_size| invalid("that is too large for its --time-unit"))?;
+            let is_unusual = whole != 0 && !USUAL_MS.contains(&ms);
+            let doubt =
+                is_unusual.then_some(Note::OtherUnit).or(text.contains(['e', 'E']).then_some(Note::Exponent));
+            return Ok(Self { ms, doubt });
+        }
+        match date_ms(text.trim()) {
+            Some(ms) => Ok(Self { ms, doubt: None }),
+            None if date_ms(&format!("{}Z", text.trim())).is_some() => {
+                Err(invalid("it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`"))
+            }
+            None => Err(invalid(
+                "it must be a number below 2^64 with all its digits, \
+                 or a time since 1970 with its zone, such as \"2026-01-31T12:00:00Z\"",
+            )),
+        }
+    }
+}
+
+/// Parses RFC 3339, and what databases and languages make of it, such as `2026-01-31 13:00:00,5 +01`.
+fn date_ms(text: &str) -> Option<u64> {
+    // The parser turns earlier times into 0.
+    let (date, rest) = text.split_once(['T', 't', ' ']).filter(|(date, _)| *date >= "1970")?;
+    let (clock, zone) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);
+    let seconds = if clock.len() == "12:00".len() { ":00" } else { "" };
+    let offset = match zone.trim_start() {
+        "UTC" | "GMT" => "Z".to_owned(),
+        // Java and Go add the name of the zone to its offset.
+        zone => match zone.split(['[', ' ']).next()? {
+            hours if hours.len() == "+01".len() => format!("{hours}:00"),
+            both if both.len() == "+0100".len() => format!("{}:{}", both.get(..3)?, both.get(3..)?),
+            offset => offset.to_owned(),
+        },
+    };
+    let ns = parse_rfc3339_ns(&format!("{date}T{}{seconds}{offset}", clock.replace(',', ".")))?;
+    // PostgreSQL writes the era after the zone.
+    (!zone.ends_with(" BC")).then_some(ns / NS_PER_MS)
+}
