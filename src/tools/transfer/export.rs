@@ -9,6 +9,7 @@ use crate::engine::ManifestVersion;
 use crate::service::durable::{self, DurableRef};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{self, RecordSearch, Service};
+use crate::storage::feed_role::is_former_feed;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::lost_stream::LostStream;
 use crate::tools::inspect;
@@ -156,8 +157,7 @@ impl<'a> Export<'a> {
         let found = walk::streams(self.service.engine(), &self.container, names.unwrap_or(Names::All));
         let mut feed = None;
         let found = found.try_filter(|found| {
-            let is_feed =
-                matches!(found, Found::Stream(FoundStream { version: Ok(Some(of)), .. }) if of.doc.is_feed());
+            let is_feed = self.is_feed(found);
             if is_feed {
                 feed = Some(match scope.stream {
                     Some(_) => "The feed lacks the changes since it was last read or swept.",
@@ -199,6 +199,12 @@ impl<'a> Export<'a> {
         sorter.map(|sorter| sorter.write_sorted(out)).transpose()?;
         out.flush()?;
         Ok(Summary { feed, ..summary })
+    }
+
+    /// A restore keeps the former feed as a stream. In one order with the others, it would repeat their records, too.
+    fn is_feed(&self, found: &Found) -> bool {
+        let Found::Stream(FoundStream { identity, version: Ok(Some(of)), .. }) = found else { return false };
+        of.doc.is_feed() || self.config.is_ordered && is_former_feed(&identity.name)
     }
 
     /// Exports one stream, and then its new records until `stop` completes. The output ends with a whole line.

@@ -56,12 +56,8 @@ pub(crate) async fn append(
         // Its outcome shows which events exist.
         access.stream(&[Operation::Read], &stream.basin, &name)?;
     }
-    Ok(
-        match Box::pin(service.events().append(&stream, events, condition)).await.map_err(Error::of_append)? {
-            Ok(appended) => output::appended(appended),
-            Err(declined) => output::declined(declined),
-        },
-    )
+    let outcome = Box::pin(service.events().append(&stream, events, condition)).await;
+    Ok(outcome.map_err(Error::of_append)?.map_or_else(output::declined, output::appended))
 }
 
 /// `GET /v1/streams/{stream}/events`
