@@ -155,6 +155,16 @@ async fn many_streams_become_one_indexed_stream_with_their_names_as_tags() {
 }
 
 #[test]
+fn lines_for_many_batches_are_imported_whole_also_with_a_key_or_as_messages() {
+    let folder = Folder::new();
+    fs::write(folder.0.path().join("key"), format!("{}=", "A".repeat(43))).unwrap();
+    for scope in ["secret-basin s --key-file key", "--bucket chats s"] {
+        folder.ok(&format!("import {scope}"), &lines((0..2_100).map(|n| json!({"body": n}))));
+        assert_eq!(folder.column(&format!("export {scope}"), "body"), numbers(0..2_100));
+    }
+}
+
+#[test]
 fn times_are_read_as_other_tools_write_them() {
     let folder = Folder::new();
     let dates = [

@@ -35,7 +35,7 @@ export function retentionFields(retention, inherits, infinite = "for ever, as an
   )
   const show = () => (age.hidden = kinds.value !== "age")
   show()
-  return [field("Keep records", kinds, "If this is a time, older records are deleted for good."), age]
+  return [field("Keep records", kinds, "Records that outlive this time are deleted. For an event store, choose “for ever”."), age]
 }
 
 /** The retention policy in a form, if it is set. */

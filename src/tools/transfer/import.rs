@@ -29,7 +29,8 @@ use crate::types::display::count;
 use crate::types::durable::StateTag;
 use crate::types::error::{Invalid, describe};
 use crate::types::limits::{
-    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX, DURABLE_APPEND_RECORDS_MAX,
+    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, CHUNK_BYTES_MAX, DURABLE_APPEND_BYTES_MAX,
+    DURABLE_APPEND_RECORDS_MAX,
 };
 use crate::types::name::{BasinName, StreamName};
 use crate::types::record::{AppendInput, Command, Record, StreamPosition};
@@ -191,7 +192,11 @@ impl Import<'_> {
             !is_command(&entry.record) && entry.seq_num == *next && (*next < tail) == (seq_num < tail)
         });
         let count = adjacent.take(DURABLE_APPEND_RECORDS_MAX).count();
-        Ok(take(entries, count, DURABLE_APPEND_BYTES_MAX as u64))
+        let bytes_max = match self.container {
+            Container::Basin(_) => CHUNK_BYTES_MAX,
+            Container::Bucket(_) => DURABLE_APPEND_BYTES_MAX,
+        };
+        Ok(take(entries, count, bytes_max as u64))
     }
 
     /// Builds the indexes of long streams of events, so that the first queries and conditions need not wait for them.
