@@ -2628,6 +2628,9 @@ components:
           type: boolean
           description: Whether deletions, trims, snapshots and shorter retentions are refused with 403 `permission_denied`
         allows_erasure: { type: boolean, default: false, description: Whether records can be erased all the same }
+        warning:
+          type: string
+          description: Only in the answer to a request that protects, if the default retention or that of the feed deletes records
     BasinReconfiguration:
       type: object
       description: A field that is left out keeps its value. Null stands for the default

@@ -1,12 +1,14 @@
 //! Handlers for streams.
 
 use axum::{Extension, response::Response};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 
+use crate::api::http::foreign_names::Write;
 use crate::api::http::respond::{json, json_text};
 use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
 use crate::api::s2::events::erase;
 use crate::api::s2::extract::{BasinHeader, InPath, Json, OptionalJson, Query, Token, list_request};
+use crate::api::s2::headers::check_foreign;
 use crate::api::s2::wire::config::{StreamConfig, StreamReconfiguration};
 use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
 use crate::api::s2::{error::Result, respond};
@@ -93,7 +95,9 @@ pub(crate) async fn delete(
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
     Query(query): Query,
+    headers: HeaderMap,
 ) -> Result<Response> {
+    check_foreign(&headers, Write::Deletion)?;
     if query.bool("erase")? == Some(true) {
         return erase::with_deletion(&access, &basin, &name).await;
     }
