@@ -38,7 +38,7 @@ fn the_console_searches_and_downloads_records() {
     let (mut script, _closed) = script("records.mjs");
     let folder = tempfile::tempdir().expect("a temporary folder");
     script.env("LEAT_FOLDER", folder.path()).env("LEAT_PROGRAM", env!("CARGO_BIN_EXE_leat"));
-    ReplaceableServer::start(&ServerOptions::on_folder(folder.path()), Replacement::Never).run(script, 9);
+    ReplaceableServer::start(&ServerOptions::on_folder(folder.path()), Replacement::Never).run(script, 10);
 }
 
 #[test]

@@ -54,18 +54,22 @@ pub(crate) async fn set_for_bucket(
 }
 
 /// The response to a change that has succeeded.
-async fn answer(service: &Service, name: ContainerName, Protection { protected }: Protection) -> Response {
+async fn answer(service: &Service, name: ContainerName, protection: Protection) -> Response {
     #[derive(Serialize)]
     struct Body {
-        protected: bool,
+        #[serde(flatten)]
+        protection: Protection,
         #[serde(skip_serializing_if = "Option::is_none")]
         warning: Option<String>,
     }
     let unknown =
         |_| Some("a protection does not stop a retention, and that could not be checked".to_owned());
-    let warning =
-        if protected { Box::pin(warning(service, &name)).await.unwrap_or_else(unknown) } else { None };
-    json(StatusCode::OK, &Body { protected, warning })
+    let warning = if protection.protected {
+        Box::pin(warning(service, &name)).await.unwrap_or_else(unknown)
+    } else {
+        None
+    };
+    json(StatusCode::OK, &Body { protection, warning })
 }
 
 /// Says what the default retention and that of the feed delete in spite of a protection.

@@ -145,9 +145,10 @@ impl<'a> Eraser<'a> {
                 (found.records, found.rest.start)
             }
         };
-        let selected = records.iter().filter(|record| self.rule.apply(Form::of(manifest), record).is_some());
+        let form = Form::of(manifest);
+        let selected = records.iter().filter(|record| self.rule.apply(form, record).is_some());
         match &mut self.task {
-            Task::Fingerprint(all) => all.add(Form::of(manifest), &self.stream.identity.name, &records),
+            Task::Fingerprint(all) => all.add(form, &self.stream.identity.name, &records),
             Task::Count => self.part.erased += selected.count() as u64,
             Task::Erase | Task::DropRefused => self.found = selected.map(|record| record.seq_num).collect(),
         }

@@ -2,17 +2,17 @@
 //!
 //! A stream with copies is searched only when nothing can add a copy of the content any more (I-40).
 
-use crate::engine::{Eraser, Task};
+use crate::engine::{self, Eraser, Task};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::catalog::list_catalog;
 use crate::storage::cas::header::State;
 use crate::storage::erasures::StoredErasure;
-use crate::storage::feed_role::former_feeds;
+use crate::storage::feed_role::{former_feeds, parked_name};
 use crate::storage::format::erasure::{Current, Erasure, Part, Stage, shown_as};
-use crate::storage::format::{erased::Form, erasure_rule::Rule, identity::Identity};
-use crate::types::{stream::ListRequest, time::Deadline};
+use crate::storage::format::{erased::Form, erasure_rule::Rule, identity::Identity, manifest::Manifest};
+use crate::types::{id::ObjectId, record::FencingToken, stream::ListRequest, time::Deadline};
 
 /// Whether records are changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Stages<'_> {
             let next = match erasure.stage() {
                 Stage::Records if !erasure.origin.is_copied() => Stage::Parked,
                 Stage::Records => Box::pin(self.add_feeds(erasure)).await.map(|()| Stage::Feeds)?,
-                Stage::Feeds => Stage::Parked,
+                Stage::Feeds => Box::pin(self.add_parked(erasure)).await.map(|()| Stage::Parked)?,
                 Stage::Parked if erasure.is_cleaning => {
                     Box::pin(self.extend_parts(erasure)).await.map(|()| Stage::Chunks)?
                 }
@@ -95,6 +95,22 @@ impl Stages<'_> {
             self.add_copies(erasure, &Identity { name, ..origin.clone() }).await?;
         }
         Ok(())
+    }
+
+    /// Adds the stream with parked events. It gets another fencing token first, so that no event that was read earlier is parked.
+    async fn add_parked(self, erasure: &mut Erasure) -> Result<()> {
+        let parked = Identity { name: parked_name(), ..erasure.own().identity() };
+        let fence = |now: &Manifest| {
+            let mut next = (self.mode == Mode::Erase && Form::of(now).has_copies()).then(|| now.next())?;
+            next.log.fencing_token =
+                FencingToken::new(ObjectId::fresh().to_string()).expect("an id is short enough");
+            Some(next)
+        };
+        match self.context.engine.stream(&parked).update(fence).await {
+            Ok(_) => self.add_copies(erasure, &parked).await,
+            Err(engine::Error::NoStream) => Ok(()),
+            Err(error) => Err(stream_error(&parked.name, error)),
+        }
     }
 
     /// Adds the part for a stream that may have copies, or renews it.

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::storage::feed_role::is_former_feed;
+use crate::storage::feed_role::{is_former_feed, parked_name};
 use crate::storage::format::{encrypted_record, manifest::Manifest, placeholder::empty_trim};
-use crate::storage::key::short_hash;
+use crate::storage::key::{StreamKind, short_hash};
 use crate::types::erasure::ERASED;
 use crate::types::feed::{EventForm, EventKind, FeedEvent, OWN_HEADERS};
 use crate::types::name::StreamName;
@@ -28,8 +28,10 @@ pub(crate) enum Form {
 
 impl Form {
     pub(crate) fn of(stream: &Manifest) -> Self {
-        let has_copies =
-            stream.is_feed() || stream.identity.as_ref().is_some_and(|of| is_former_feed(&of.name));
+        let has_copies = stream.is_feed()
+            || stream.identity.as_ref().is_some_and(|of| {
+                is_former_feed(&of.name) || of.kind == StreamKind::S2 && of.name == parked_name()
+            });
         match (stream.cipher, has_copies, &stream.log.durable) {
             (Some(_), ..) => Self::Encrypted,
             (None, false, _) => Self::Plain,
@@ -64,9 +66,7 @@ impl Form {
                     FeedEvent { kind: EventKind::Reference, ..event }.encode(EventForm::Json, None).body,
                 )
             }
-            (_, Some(event)) if event.kind == EventKind::Record || is_placeholder(record) => {
-                with_terms(OWN_HEADERS)?
-            }
+            (_, Some(event)) if has_content(&event, record) => with_terms(OWN_HEADERS)?,
             (_, Some(_)) => return None,
             (_, None) => with_terms(0)?,
         };
@@ -114,6 +114,13 @@ impl Fingerprints {
             self.by_position.insert(record.seq_num, form.fingerprint(stream, record));
         }
     }
+}
+
+/// Whether a copy has more than terms. A reference can have the mark of a placeholder, or the reason why it was parked.
+fn has_content(event: &FeedEvent, copy: &SequencedRecord) -> bool {
+    event.kind == EventKind::Record
+        || event.kind == EventKind::Reference
+            && copy.headers.len() > OWN_HEADERS + terms(&copy.headers).count()
 }
 
 fn is_command(record: &SequencedRecord) -> bool {

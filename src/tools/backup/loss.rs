@@ -179,9 +179,10 @@ impl<'a> StreamState<'a> {
     /// One of its records; `None` if that is damaged, or beyond its tail.
     async fn record(&mut self, seq_num: u64) -> Result<Option<Summary>> {
         let Manifest { header, tail, log, .. } = &self.manifest;
+        let form = Form::of(&self.manifest);
         let summary = |arrival_ms, record: &StampedRecord| Summary {
             digest: digest(record),
-            erased: erased_digest(Form::of(&self.manifest), record),
+            erased: erased_digest(form, record),
             metered_bytes: metered_bytes(&self.manifest, record),
             arrival_ms,
         };

@@ -8,14 +8,13 @@ use serde_json::value::RawValue;
 use crate::tools::transfer::line::Encoding;
 use crate::tools::transfer::summary::Note;
 use crate::tools::transfer::value::{self, Time};
+use crate::types::erasure::ERASED;
 use crate::types::event::NewEvent;
 use crate::types::query::TYPE;
 use crate::types::record::{Header, Record};
 use crate::types::text::{any_value, event_data, explain_json};
 use crate::types::{durable::ContentType, error::Invalid, name::StreamName};
 
-/// Header of a record whose content was erased.
-pub(super) const ERASED: &str = "leat-erased";
 /// Header of the placeholder for a lost record.
 const LOST: &str = "leat-lost";
 

@@ -19,7 +19,6 @@ use crate::engine::{ManifestVersion, Stream};
 use crate::service::{Service, durable, s2::StreamRef};
 use crate::tools::progress::Progress;
 use crate::tools::transfer::destination::{Destination, FUTURE_MS_MIN, open_container};
-use crate::tools::transfer::given::ERASED;
 use crate::tools::transfer::input::{Entry, Input, Part};
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::{BoxError, Failure, at_line, explain, printable};
@@ -27,6 +26,7 @@ use crate::tools::walk::Container;
 use crate::types::config::TimestampingMode;
 use crate::types::display::count;
 use crate::types::durable::StateTag;
+use crate::types::erasure::ERASED;
 use crate::types::error::{Invalid, describe};
 use crate::types::limits::{
     BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, CHUNK_BYTES_MAX, DURABLE_APPEND_BYTES_MAX,

@@ -99,6 +99,12 @@ def deploy() -> None:
     assert "401" in failure_of(send, "GET", f"{leat.url}/v1/basins", None, {})
 
 
+@step("the example for courses keeps its rules, projects and reacts")
+def courses() -> None:
+    variables = os.environ | {"LEAT_TEST_URL": leat.url, "LEAT_TEST_TOKEN": leat.token()}
+    subprocess.run([ROOT / "integrations/test", "courses"], env=variables, check=True)
+
+
 @step("the example places, pays and ships an order")
 def order() -> None:
     port = free_port()

@@ -2,6 +2,7 @@
 
 mod blocked;
 mod commits;
+mod erasure;
 mod events;
 mod failures;
 mod lifecycle;
