@@ -143,6 +143,11 @@ bench-backup *streams:
     cargo build --release
     benches/peer/backup.py target/release/leat {{streams}}
 
+# Measure imports on a simulated S3; needs Python
+bench-import *args:
+    cargo build --release
+    benches/peer/imports.py "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+
 # Measure the peak memory under bulk loads, compared with the limit; needs Linux and Python
 bench-memory *args:
     cargo build --release

@@ -1,7 +1,7 @@
 # Leat on AWS Lambda: a function with a URL, a bucket and a root token. docs/deploy-aws.md describes the deployment.
 AWSTemplateFormatVersion: '2010-09-09'
 Transform: AWS::Serverless-2016-10-31
-Description: Leat, a durable stream store on a bucket
+Description: Leat, an event store and stream store on a bucket
 
 Parameters:
   Gateway:

@@ -2,7 +2,7 @@ openapi: 3.1.0
 info:
   title: Leat
   version: 0.1.0
-  summary: A serverless, durable stream store on an object-store bucket
+  summary: A serverless event store and stream store on an object-store bucket
   license:
     name: Apache-2.0
     identifier: Apache-2.0

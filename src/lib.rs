@@ -1,4 +1,4 @@
-//! Leat: a serverless, durable stream store on an object-store bucket.
+//! Leat: a serverless event store and stream store on an object-store bucket.
 //!
 //! With this library, a program uses a bucket or a folder directly, without a server. Start with [`Leat::open`].
 //!

@@ -265,6 +265,46 @@ async fn an_older_generation_is_erased_again_unless_the_operator_undoes_that() {
     assert_eq!(secrets(&process).await, [0, 2]);
 }
 
+#[apply(simulated_test!)]
+async fn the_kept_row_of_a_damaged_stream_keeps_records_that_are_newer_than_an_erasure() {
+    let process = keeping(&small()).await;
+    fill(&process, &[20]).await;
+    process.save().await;
+    process.service.erasures().delete_and_erase(&basin(), &name("s")).boxed().await.expect("erased");
+    let restore =
+        process.backup().restore(&process.service, Selection::Container((&basin()).into()), None).await;
+    restore.expect("found").run(Expired::Remove, Mode::Apply).await.expect("restored");
+    process.clock.advance_ms(1_000);
+    process.append("s", &["newer"]).await.expect("appended");
+    process.save().await;
+    process.faults.delete(&process.service_list("manifest/").await[0].key).await.expect("deleted");
+    assert_eq!(process.save().await.generation.damage.count, 1);
+    assert_eq!(process.copy(None).await.0.bodies("s").await, ["", "newer"]);
+}
+
+#[apply(simulated_test!)]
+async fn a_restored_store_erases_the_copies_of_a_stream_that_it_never_had() {
+    let (_, process) = with_feed().await;
+    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    process.save().await;
+    let (copy, _) = process.copy(None).await;
+    let erased =
+        copy.service.erasures().delete_and_erase(&basin(), &name("s")).boxed().await.expect("erased");
+    assert_eq!((erased.copies, secrets(&copy).await), (4, Vec::new()));
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_is_refused_while_a_lost_stream_of_its_name_waits_for_a_repair() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100; 2]).await;
+    cluster.store.delete(&process.service_list("manifest/").await[0].key).await.expect("deleted");
+    cluster.process().append("s", &["new"]).await.expect("created");
+    assert!(
+        erase(&cluster.process(), &odd()).await.expect_err("refused").to_string().contains("`leat repair`")
+    );
+}
+
 /// Another fingerprint or layout would make sweeps and restores miss the records of stored erasures.
 #[apply(simulated_test!)]
 async fn the_frozen_example_of_interrupted_erasures_is_finished() {

@@ -21,9 +21,11 @@ use crate::storage::format::erased::{Fingerprints, Form};
 use crate::storage::format::erasure::{Erasure, Origin, Part, shown_as};
 use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::Manifest};
 use crate::storage::{self, key};
+use crate::storage::{key::CatalogEntry, lost_stream::LostStream};
+use crate::store::list_all;
 use crate::types::erasure::{Erase, Erased, Selector};
 use crate::types::error::Invalid;
-use crate::types::id::ObjectId;
+use crate::types::id::{Incarnation, ObjectId};
 use crate::types::name::{BasinName, ContainerName, StreamName};
 use crate::types::time::Deadline;
 
@@ -54,9 +56,8 @@ impl<'a> Erasures<'a> {
     ) -> Result<Erased> {
         request.check().map_err(|Invalid(why)| Error::Invalid(why))?;
         let (stream, version) = self.open(container, name, request).await?;
-        if !version.doc.header.is_live() {
-            return Err(Error::StreamNotFound(name.to_string()));
-        }
+        let version = version.filter(|found| found.doc.header.is_live());
+        let version = version.ok_or_else(|| Error::StreamNotFound(name.to_string()))?;
         self.feeds.view().check(&version.doc)?;
         let version = Box::pin(self.feeds.caught_up(version)).await?;
         check_selector(&request.selector, name, &version.doc)?;
@@ -67,19 +68,34 @@ impl<'a> Erasures<'a> {
     /// Deletes a stream unless it is deleted already, and erases the copies of its records.
     pub async fn delete_and_erase(self, basin: &BasinName, name: &StreamName) -> Result<Erased> {
         let (container, request) = (basin.into(), Erase::everything());
-        let has_deleted = match Box::pin(self.streams.delete_stream(basin, name)).await {
-            Err(Error::StreamNotFound(_)) => false,
-            deleted => deleted.map(|()| true)?,
+        let deleted = Box::pin(self.streams.delete_stream(basin, name)).await;
+        let (has_deleted, refusal) = match deleted {
+            Err(Error::StreamNotFound(_)) => (false, None),
+            Err(error) if error.is_protected() => (false, Some(error)),
+            Err(error) => return Err(error),
+            Ok(()) => (true, None),
         };
         let erase = async {
             let (stream, version) = self.open(&container, name, &request).await?;
-            let mut erasure = self.plan(&container, &stream, &version.doc, &request.selector);
+            let version = version.map_or_else(|| self.stand_in(&stream.identity), |found| found.doc.clone());
+            if let Some(refusal) = refusal.filter(|_| version.header.is_live()) {
+                return Err(refusal);
+            }
+            let mut erasure = self.plan(&container, &stream, &version, &request.selector);
             // A stream that was created since keeps its records.
-            let end = if version.doc.header.is_live() { 0 } else { u64::MAX };
+            let end = if version.header.is_live() { 0 } else { u64::MAX };
             (erasure.origin.tail, erasure.origin.last_timestamp) = (end, end);
             Box::pin(self.run(erasure, &request)).await
         };
         erase.await.map_err(|error| if has_deleted { interrupted(error) } else { error })
+    }
+
+    /// A tombstone for a name without one. A restored store has no trace of deleted streams, apart from their copies.
+    fn stand_in(self, identity: &Identity) -> Manifest {
+        let mut entry =
+            CatalogEntry::unknown(identity.name.clone(), Incarnation::from_bytes([0; Incarnation::BYTES]));
+        entry.created_at_ms = self.context.now_ms();
+        Manifest::tombstone_of_creation(identity, None, &entry, String::new())
     }
 
     /// Checks the protection, and loads the manifest of a name. It may be a tombstone.
@@ -88,7 +104,7 @@ impl<'a> Erasures<'a> {
         container: &ContainerName,
         name: &StreamName,
         request: &Erase,
-    ) -> Result<(Arc<Stream>, Arc<ManifestVersion>)> {
+    ) -> Result<(Arc<Stream>, Option<Arc<ManifestVersion>>)> {
         let header = self.feeds.load_header(container).await?.filter(|header| header.is_live());
         let header = header.ok_or_else(|| Error::BasinNotFound(container.as_str().to_owned()))?;
         if !header.protection().allows_erasure && !request.is_dry_run {
@@ -96,8 +112,20 @@ impl<'a> Erasures<'a> {
         }
         let identity = Identity { kind: container.into(), container: header.incarnation, name: name.clone() };
         let stream = self.context.engine.stream(&identity);
+        let listed = list_all(self.context.store(), key::catalog_name(identity.container, name)).await?;
+        let entries: Vec<_> =
+            listed.iter().filter_map(|of| key::parse_catalog_entry(identity.container, &of.key)).collect();
         let version = stream.reload().await.map_err(|error| stream_error(name, error))?;
-        Ok((stream, version.ok_or_else(|| Error::StreamNotFound(name.to_string()))?))
+        // A repair would bring its records back under another name.
+        let current = version.as_ref().map(|found| &found.doc);
+        if let Some(lost) = LostStream::find_among(self.context.store(), &identity, &entries, current).await?
+        {
+            let message = format!(
+                "a stream named `{name}` has lost its manifest: run `leat repair`, and then erase in what it saves"
+            );
+            return Err(Error::Storage { message, source: Arc::new(lost) });
+        }
+        Ok((stream, version))
     }
 
     /// The erasure of what a version has, still without fingerprints.
@@ -235,7 +263,7 @@ fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) ->
 fn interrupted(error: Error) -> Error {
     let cause = match &error {
         Error::Indefinite { .. } => "the outcome of a change is unknown".to_owned(),
-        Error::Storage { message, .. } => format!("{message}; `leat repair` replaces damaged objects"),
+        Error::Storage { message, .. } => format!("{message}; run `leat repair` first"),
         other => other.to_string(),
     };
     let message = format!("the erasure may have begun, but is not complete ({cause}): repeat the request");

@@ -52,7 +52,11 @@ impl Rule {
     pub(crate) fn for_saved(erasure: &Erasure, saved: &Manifest) -> Option<Self> {
         let (identity, origin) = (saved.identity.as_ref()?, &erasure.origin);
         let has_name = identity.name == erasure.own().identity().name;
-        if has_name && saved.created_at_ms == origin.created_at_ms {
+        let is_origin = match erasure.positions.is_empty() {
+            true => saved.header.incarnation == erasure.own().incarnation(),
+            false => saved.created_at_ms == origin.created_at_ms,
+        };
+        if has_name && is_origin {
             return Some(Self::new(erasure, None));
         }
         if Form::of(saved).has_copies() {
@@ -60,8 +64,8 @@ impl Rule {
             part.current = erasure.parts.iter().find_map(|part| part.current.clone());
             return origin.is_copied().then(|| Self::new(erasure, Some(part)));
         }
-        // A query also covers the earlier streams of its name.
-        (has_name && saved.created_at_ms < origin.created_at_ms && erasure.positions.is_empty()).then(|| {
+        // A query also covers the earlier streams of its name, including the one from which the origin was restored.
+        (has_name && saved.created_at_ms <= origin.created_at_ms && erasure.positions.is_empty()).then(|| {
             Self {
                 origin: Origin { tail: u64::MAX, last_timestamp: u64::MAX, ..origin.clone() },
                 ..Self::new(erasure, None)

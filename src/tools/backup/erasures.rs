@@ -98,11 +98,12 @@ impl Erasures {
 
     /// The rules that a restore must apply to the stream in a row. One that was damaged may be older than its generation.
     pub(super) fn rules(&self, generation: &Generation, key: &str, saved: &Manifest) -> Vec<Rule> {
-        let rule = |erasure| Rule::for_saved(erasure, saved);
-        match generation.may_have_damage(key) {
-            true => self.all.values().filter_map(rule).collect(),
-            false => self.later().filter_map(rule).collect(),
-        }
+        let may_be_older = generation.may_have_damage(key);
+        let is_later = |(key, erasure): &(&String, &Erasure)| {
+            !self.finished.contains(*key)
+                || may_be_older && Some(saved.log.last_arrival_ms) <= erasure.finished_ms
+        };
+        self.all.iter().filter(is_later).filter_map(|(_, erasure)| Rule::for_saved(erasure, saved)).collect()
     }
 
     /// The field of a row.

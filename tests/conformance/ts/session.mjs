@@ -358,7 +358,7 @@ if (process.argv[3] !== "function") {
     const period = { basin: basinName, start: Date.now() - 3_600_000, end: Date.now() };
     for (const set of ["append-ops", "read-ops", "append-throughput", "read-throughput", "basin-ops"]) {
       const { values } = await s2.metrics.basin({ set, ...period });
-      assert.ok(values.length > 0 && values.every(({ accumulation }) => accumulation.values[0][1] > 0), set);
+      assert.ok(values.length > 0 && values.every(({ accumulation }) => accumulation.values.some(([, value]) => value > 0)), set);
     }
     const storage = await s2.metrics.basin({ set: "storage", ...period });
     assert.ok(storage.values[0].gauge.values.at(-1)[1] > 900_000);

@@ -129,6 +129,7 @@ async fn erasing_needs_its_own_permission_and_that_of_the_protection() {
     erase(&root, "s", first.clone()).await.refused(403, "permission_denied", "`allows_erasure`");
     protect(json!({"protected": true, "allows_erasure": true})).await;
     root.delete("/streams/s?erase=true").send().await.is(403);
+    root.delete("/streams/deleted-earlier?erase=true").send().await.is(200);
     assert_eq!(counts(erase(&eraser, "s", first).await)[0], 1);
 }
 
@@ -151,7 +152,7 @@ async fn the_copies_of_deleted_streams_are_erased() {
         counts(erase(&client, "$all", json!({"query": [{"stream": "by-query"}]})).await),
         json!([1, 0])
     );
-    client.delete("/streams/never?erase=true").send().await.is(404);
+    assert_eq!(counts(client.delete("/streams/never?erase=true").send().await), json!([0, 0]));
     client.append_bodies("now", &["again"]).await;
     assert_eq!(copies(&client).await, ["kept", "again"]);
 }
