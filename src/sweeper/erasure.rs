@@ -113,7 +113,8 @@ impl<'a> ErasureVisit<'a> {
         let (store, stream, now_ms) =
             (self.store(), self.service.engine().stream(&part.identity()), self.now_ms());
         let Some(found) = stream.reload().await.map_err(|error| failed(key, error))? else {
-            return Ok(false);
+            // A lost manifest waits for its repair.
+            return Ok(part.end == 0);
         };
         stream.remove_outdated_versions(&found.doc).await?;
         let mut listed = garbage::list_incarnation(store, &found.doc, part.incarnation()).await?;

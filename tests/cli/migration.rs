@@ -204,6 +204,11 @@ fn what_looks_like_a_mistake_is_reported_and_errors_name_their_field() {
         ("c", r#"{"type":"t","seq_num":1}"#, "began 1 stream at `seq_num` 1"),
         ("d", r#"{"type":"t","data":"{\"n\":1}"}"#, "found 1 event whose `data` is a string"),
         ("e --stream-tag=", &twice("a"), "renumbered 1 record whose `seq_num` repeats"),
+        (
+            "g --stream-tag=",
+            &twice("a").replacen('1', "0", 1).replace('1', "5"),
+            "renumbered 1 record after a gap",
+        ),
         ("f --start-at 0", &twice("b"), "joined 1 record of other streams without their names"),
     ] {
         let summary = folder.ok(&format!("import demo-basin {stream}"), input);
@@ -225,6 +230,11 @@ fn what_looks_like_a_mistake_is_reported_and_errors_name_their_field() {
     ] {
         folder.fails("import demo-basin new", line, why);
     }
+    folder.fails(
+        "import demo-basin new --time-unit s",
+        r#"{"body":"","timestamp":1772460000000}"#,
+        "too large",
+    );
     folder.fails("import --bucket chats s", r#"{"type":"t"}"#, "Durable Streams have no `type`");
 }
 

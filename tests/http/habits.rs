@@ -53,7 +53,7 @@ async fn the_headers_of_other_event_stores_are_refused_with_our_conditions() {
 #[tokio::test]
 async fn what_asks_for_nothing_is_still_ignored() {
     let client = Client::with_stream("s").await;
-    let append = json!({"records": [{"body": "x", "seq_num": 7, "data": null, "new": 1}], "expected_version": "any", "condition": null});
+    let append = json!({"records": [{"body": "x", "seq_num": 7, "data": null, "tags": [], "metadata": {}, "new": 1}], "expected_version": "any", "condition": null});
     client
         .post("/streams/s/records?trace=1")
         .header("ES-ExpectedVersion", "-2")

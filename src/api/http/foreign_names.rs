@@ -93,6 +93,9 @@ impl Advice {
     pub(crate) fn check(self, kind: &str, name: &str, value: &str) -> Result<(), Invalid> {
         let advice = match self {
             _ if value == "null" => return Ok(()),
+            Self::Content(_) if matches!(value, "[]" | "{}" | "\"\"") && !is_one_of(name, &BODIES) => {
+                return Ok(());
+            }
             // KurrentDB has these for any version.
             Self::Condition(_) if matches!(value.trim_matches('"'), "-2" | "any" | "Any") => return Ok(()),
             Self::Condition(write) => write.condition(),

@@ -33,7 +33,8 @@ Examples:
     leat import copy-basin --input orders.jsonl
 
   Put all streams of a basin into one, with their names as tags:
-    leat export demo-basin --ordered | leat import copy-basin events --stream-tag stream:
+    leat export demo-basin --ordered --output all.jsonl
+    leat import copy-basin events --stream-tag stream: --input all.jsonl
 
   Store each line of a file as the body of a record:
     jq -cR '{body: .}' events.jsonl | leat import demo-basin events";

@@ -20,9 +20,8 @@ use crate::storage::erasures::StoredErasure;
 use crate::storage::format::erased::{Fingerprints, Form};
 use crate::storage::format::erasure::{Erasure, Origin, Part, shown_as};
 use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::Manifest};
-use crate::storage::{self, key};
-use crate::storage::{key::CatalogEntry, lost_stream::LostStream};
-use crate::store::list_all;
+use crate::storage::lost_stream::{LostStream, catalog_entries};
+use crate::storage::{self, key, key::CatalogEntry};
 use crate::types::erasure::{Erase, Erased, Selector};
 use crate::types::error::Invalid;
 use crate::types::id::{Incarnation, ObjectId};
@@ -112,9 +111,7 @@ impl<'a> Erasures<'a> {
         }
         let identity = Identity { kind: container.into(), container: header.incarnation, name: name.clone() };
         let stream = self.context.engine.stream(&identity);
-        let listed = list_all(self.context.store(), key::catalog_name(identity.container, name)).await?;
-        let entries: Vec<_> =
-            listed.iter().filter_map(|of| key::parse_catalog_entry(identity.container, &of.key)).collect();
+        let entries = catalog_entries(self.context.store(), &identity).await?;
         let version = stream.reload().await.map_err(|error| stream_error(name, error))?;
         // A repair would bring its records back under another name.
         let current = version.as_ref().map(|found| &found.doc);

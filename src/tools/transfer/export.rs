@@ -9,7 +9,7 @@ use crate::engine::ManifestVersion;
 use crate::service::durable::{self, DurableRef};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::{self, RecordSearch, Service};
-use crate::storage::feed_role::is_former_feed;
+use crate::storage::format::erased::Form;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::lost_stream::LostStream;
 use crate::tools::inspect;
@@ -201,10 +201,10 @@ impl<'a> Export<'a> {
         Ok(Summary { feed, ..summary })
     }
 
-    /// A restore keeps the former feed as a stream. In one order with the others, it would repeat their records, too.
+    /// Former feeds and parked events are streams. In one order with the others, they would repeat their records, too.
     fn is_feed(&self, found: &Found) -> bool {
-        let Found::Stream(FoundStream { identity, version: Ok(Some(of)), .. }) = found else { return false };
-        of.doc.is_feed() || self.config.is_ordered && is_former_feed(&identity.name)
+        let Found::Stream(FoundStream { version: Ok(Some(of)), .. }) = found else { return false };
+        of.doc.is_feed() || self.config.is_ordered && Form::of(&of.doc).has_copies()
     }
 
     /// Exports one stream, and then its new records until `stop` completes. The output ends with a whole line.

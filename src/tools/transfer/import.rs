@@ -268,6 +268,11 @@ impl Import<'_> {
 
     /// What to do about a line without a place. New numbers for lines that are stored already would double them.
     fn advice(&self, tail: u64) -> String {
+        if self.config.stream_tag.is_some() {
+            return format!(
+                "; import a file whose earlier lines have changed into a new stream, or add a file with only new lines with --start-at {tail}"
+            );
+        }
         let summary = self.summary.lock();
         match self.config.scope.stream.is_some() && summary.imported + summary.present == 0 {
             true => format!("; to add all lines after its end, use --start-at {tail}"),

@@ -108,9 +108,10 @@ impl<'a> Input<'a> {
         }
         let mut line = Line::parse(json, self.config.time_unit_ns)?;
         if let Some(seq_num) = line.seq_num.filter(|_| self.config.start_at.is_some())
-            && self.replaced.insert(line.stream.clone(), seq_num) >= Some(seq_num)
+            && let Some(last) = self.replaced.insert(line.stream.clone(), seq_num)
+            && last.checked_add(1) != Some(seq_num)
         {
-            line.notes.push(Note::Backwards);
+            line.notes.push(if seq_num > last { Note::Gap } else { Note::Backwards });
         }
         line.notes.iter().for_each(|note| self.summary.lock().note(*note, self.line));
         match &self.config.stream_tag {

@@ -22,6 +22,7 @@ pub(super) enum Note {
     Exponent,
     FromOne,
     Backwards,
+    Gap,
     Quoted,
     Joined,
     /// With the retention in seconds.
@@ -95,6 +96,10 @@ impl fmt::Display for Summary {
                 Note::Backwards => write!(
                     f,
                     "warning: renumbered {records} whose `seq_num` repeats or goes back; check the order of the lines"
+                ),
+                Note::Gap => write!(
+                    f,
+                    "warning: renumbered {records} after a gap in `seq_num`; check that no line is missing"
                 ),
                 Note::Quoted => write!(
                     f,

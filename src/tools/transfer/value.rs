@@ -70,6 +70,10 @@ impl Time {
                 u128::from(whole) * u128::from(unit_ns) + u128::from(billionths * unit_ns / 1_000_000_000);
             let ms = u64::try_from(ns / u128::from(NS_PER_MS))
                 .map_err(|_size| invalid("that is too large for its --time-unit"))?;
+            // Timestamps never decrease, so all later records of the stream would get this one.
+            if unit_ns > NS_PER_MS && ms >= USUAL_MS.end {
+                return Err(invalid("that is too large for its --time-unit"));
+            }
             let is_unusual = whole != 0 && !USUAL_MS.contains(&ms);
             let doubt =
                 is_unusual.then_some(Note::OtherUnit).or(text.contains(['e', 'E']).then_some(Note::Exponent));
