@@ -76,7 +76,8 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
   projector(options: ProjectorOptions<EventType, LeatFeedMetadata, DefaultRecord, bigint> & InMemory): Processor<EventType> {
     if (!options.processorId && !options.projection.name) throw new TypeError("A projector needs a processorId, or a projection with a name.");
     if (options.truncateOnStart) throw new TypeError("truncateOnStart would keep the checkpoint. To rebuild, empty the read model and raise version.");
-    if (!options.connectionOptions) return this.#add(projector(options), options);
+    // `inMemoryProjector` would silently replace `checkpoints` and `processingScope`.
+    if (!options.connectionOptions?.database || options.checkpoints || options.processingScope) return this.#add(projector(options), options);
     // The checkpoint is in the database, so that both end with the process, and the next one builds the documents again.
     return this.#add(inMemoryProjector(options as InMemoryProjectorOptions<EventType>), { ...options, checkpoints: true });
   }

@@ -227,6 +227,22 @@ test("an in-memory projection continues in its database, and is built again in a
   assert.deepEqual([await project(database), await project(getInMemoryDatabase())], [7, 7]);
 });
 
+test("connectionOptions replace neither the processingScope of a projector nor its checkpoint", async () => {
+  const { store } = await setUp(1, 2);
+  const seen: unknown[] = [];
+  for (let run = 0; run < 2; run++) {
+    const consumer = store.consumer<Added>();
+    consumer.projector({
+      processorId: "own",
+      projection: { canHandle: ["Added"], handle: (events, { scope }) => void seen.push([scope, events[0]?.data.n]) },
+      processingScope: async (handler) => handler({ scope: "own" }),
+      connectionOptions: { database: getInMemoryDatabase() },
+    });
+    await consumer.catchUp();
+  }
+  assert.deepEqual(seen, [["own", 1], ["own", 2]]);
+});
+
 test("setUp warns about a feed that forgets", async (context) => {
   const { mock } = context.mock.method(process, "emitWarning", () => {});
   const { options, store } = await setUp();

@@ -35,6 +35,8 @@ class Request:
     """Parameters that are `None` are left out."""
     body: Json | None = None
     headers: Mapping[str, str] = field(default_factory=dict)
+    expects: str | None = None
+    """A field without which an answer is not from Leat."""
 
 
 class Client:
@@ -63,8 +65,8 @@ class Client:
         answer = parse(text)
         if status >= 300:
             raise RequestError(f"Leat at {self._url} has answered {status}: {(answer or {}).get('message', text[:200])}", status, answer)
-        if answer is None:
-            # A function that ends early can leave a part of its response.
+        if answer is None or (request.expects and request.expects not in answer):
+            # A function that ends early can leave a part of its response, or an error of its platform with the status 200.
             raise RequestError(f"The answer of {self._url} is incomplete, or not from Leat: {text[:200]!r}")
         return answer
 

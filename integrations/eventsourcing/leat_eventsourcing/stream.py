@@ -142,7 +142,7 @@ class Stream:
 
     def _append(self, position: int, records: list[Record]) -> None:
         body = {"records": [record.to_json() for record in records], "match_seq_num": position}
-        request = Request("POST", self._path, {"basin": self._basin}, body, HEADERS)
+        request = Request("POST", self._path, {"basin": self._basin}, body, HEADERS, expects="end")
         try:
             self._client.send(request)
         except RequestError as error:
@@ -155,7 +155,7 @@ class Stream:
         wait = self._client.wait_seconds if stop else None
         query = {"basin": self._basin, **start._asdict(), "count": min(count, RECORDS_MAX), "wait": wait}
         try:
-            batch = self._client.send(Request("GET", self._path, query, headers=HEADERS), stop)
+            batch = self._client.send(Request("GET", self._path, query, headers=HEADERS, expects="records"), stop)
         except RequestError as error:
             if error.status == 416:
                 return Page([], error.answer["tail"]["seq_num"])

@@ -51,6 +51,7 @@ class LeatCase(TestCase):
         """Starts a proxy, and returns its address.
 
         Each fault gets one append, as a function that sends it on and waits for the response. The client gets none.
+        A fault that is bytes is the body of a 200, which the client gets while Leat gets nothing.
         """
         server = self.proxy_server = self.enterContext(ThreadingTCPServer(("127.0.0.1", 0), Connection))
         server.daemon_threads, server.faults = True, list(faults)
@@ -72,7 +73,9 @@ class Connection(BaseRequestHandler):
                     self.server.swallowed.add(self)
                     continue
                 if source is self.request and APPEND.search(data) and self.server.faults:
-                    return self.server.faults.pop(0)(lambda: exchange(leat, data))
+                    if isinstance(fault := self.server.faults.pop(0), bytes):
+                        return self.request.sendall(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n" + fault)
+                    return fault(lambda: exchange(leat, data))
                 (self.request if source is leat else leat).sendall(data)
 
 

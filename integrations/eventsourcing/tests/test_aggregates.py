@@ -90,6 +90,10 @@ class BothModules:
         self.faulty(lambda _: None, lambda send: send()).insert_events(events(4))
         self.assertEqual(self.recorder.select_events("a"), events(1, 2, 3, 4))
 
+    def test_a_200_that_is_not_from_leat_is_no_acknowledgement(self):
+        self.faulty(b'{"errorMessage":"timed out"}').insert_events(events(1))
+        self.assertEqual(self.recorder.select_events("a"), events(1))
+
     def test_after_a_lost_request_an_equal_event_of_another_writer_is_a_conflict(self):
         faulty = self.faulty(lambda _: self.recorder.insert_events(events(1)))
         self.assertRaises(IntegrityError, faulty.insert_events, events(1))

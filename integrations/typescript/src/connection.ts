@@ -9,6 +9,8 @@ type Request = {
   parameters?: Record<string, string | number | null | undefined>;
   /** JSON to post. */
   body?: string;
+  /** A field without which an answer is not from Leat. */
+  expects?: string;
   /** Time for which Leat may hold the request. */
   waitMs?: number;
   signal?: AbortSignal;
@@ -64,8 +66,8 @@ export class Connection {
   async #send<Answer>(request: Request): Promise<Answer> {
     const [{ ok, status }, text] = await this.#exchange(request);
     const answer = parseObject(text);
-    if (ok && answer) return answer as Answer;
-    // A function that ends early can leave a part of its response.
+    if (ok && answer && (!request.expects || request.expects in answer)) return answer as Answer;
+    // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
     if (ok) throw new LeatError("no_answer", `The answer of ${this.#url} is incomplete, or not from Leat: ${text.slice(0, 200)}`);
     const { code = "gateway", message = text.slice(0, 200), position } = answer ?? {};
     throw new LeatError(code, `Leat at ${this.#url} has answered ${status}: ${message}`, { status, position });

@@ -83,7 +83,7 @@ export class EventStream<E extends AnyEvent = AnyEvent> {
     let mayBeStored = false;
     // Leat looks for the id before the condition, and an attempt that is still under way will meet the same match.
     const note = (error: unknown) => (mayBeStored = !hasCode(error, "condition_failed") && (mayBeStored || isIndefinite(error)));
-    const request = { path: `${this.#path}/events`, parameters: { basin: this.#options.basin }, body };
+    const request = { path: `${this.#path}/events`, parameters: { basin: this.#options.basin }, body, expects: "last" };
     const send = (): Promise<Appended> =>
       this.#connection.call<Appended>(request, note).catch((error: unknown) => {
         throw mayBeStored ? new UnknownOutcomeError(error, send) : error;
@@ -152,7 +152,8 @@ export class EventStream<E extends AnyEvent = AnyEvent> {
     // The first request does not wait, so that a wrong cursor is noticed at once.
     for (let wait: number | undefined; ; wait = waitSecs) {
       const parameters = { basin: this.#options.basin, query: JSON.stringify(query), after: cursor.position, wait };
-      const page = await this.#connection.call<Page<E>>({ path: `${this.#path}/events`, parameters, waitMs: 1_000 * (wait ?? 0), signal });
+      const request = { path: `${this.#path}/events`, parameters, expects: "events", waitMs: 1_000 * (wait ?? 0), signal };
+      const page = await this.#connection.call<Page<E>>(request);
       this.#checkContinues(page, cursor);
       cursor = { position: page.head, history: page.history };
       yield { events: page.events, cursor: { ...cursor } };

@@ -80,6 +80,7 @@ const FAULTS: Record<string, Fault[]> = {
   "its request is lost, and then a response": [lose, loseResponse],
   "it is stored, and a gateway answers 502": [(forward) => forward().then(() => new Response("<html>", { status: 502 }))],
   "its response is cut off": [(forward) => forward().then(() => new Response('{"first"'))],
+  "a gateway answers 200 with its own error": [async () => Response.json({ errorMessage: "timed out" })],
   "a proxy sends it twice": [(forward) => forward().then(forward)],
   "Leat is busy": [refuse(429, "rate_limited")],
 };

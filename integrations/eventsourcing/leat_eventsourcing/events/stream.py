@@ -49,7 +49,7 @@ class EventStream:
         }
         # Another thread may learn the history of a new stream while this request still finds none.
         known = self.history
-        page = self.client.call(Request("GET", self._path, parameters), stop)
+        page = self.client.call(Request("GET", self._path, parameters, expects="events"), stop)
         self._note_history(known, page["history"])
         return page
 
@@ -82,7 +82,7 @@ class EventStream:
         def attempt() -> Json:
             nonlocal may_be_stored
             try:
-                return self.client.send(Request("POST", self._path, {"basin": self._basin}, body))
+                return self.client.send(Request("POST", self._path, {"basin": self._basin}, body, expects="last"))
             except RequestError as error:
                 # Leat looks for the id first, and an attempt that is still under way will meet the same match.
                 may_be_stored = error.code != "condition_failed" and (may_be_stored or is_indefinite(error))
