@@ -282,7 +282,7 @@ mod tests {
     ) -> (watch::Sender<bool>, Frames) {
         let (sender, draining) = watch::channel(false);
         let frames = Frames {
-            events: events.map(|event| (event, None)).boxed(),
+            events: events.map(|event| (event, None, 0)).boxed(),
             writer: Writer::Events(EventWriter::new(Format::Raw, None)),
             shared: None,
             is_filtered: false,

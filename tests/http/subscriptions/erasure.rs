@@ -16,10 +16,10 @@ async fn erase(leat: &Setup, position: u64) {
 
 #[apply(simulated_test!)]
 async fn the_next_attempt_sends_the_erased_event() {
-    for source in [json!(null), json!("a")] {
+    for (field, value) in [("prefix", ""), ("stream", "a")] {
         let leat = Setup::new().await;
         leat.client.append_bodies("a", &["poison"]).await;
-        leat.of_basin("PUT", "s", json!({"url": "picky", "position": 0, "stream": source})).await.is(201);
+        leat.of_basin("PUT", "s", json!({"url": "picky", "position": 0, field: value})).await.is(201);
         wait(30).await;
         assert!(json!(leat.calls("picky").await).to_string().contains("poison"));
         erase(&leat, 0).await;
