@@ -875,11 +875,11 @@ paths:
   /v1/subscriptions/failing:
     get:
       operationId: listFailingSubscriptions
-      summary: Name the subscriptions that are damaged, or whose last attempt has failed
+      summary: Name the subscriptions of all basins and buckets whose status is `failed`
       tags: [Subscriptions]
       responses:
         '200':
-          description: Those that the token may show, without paused ones
+          description: Those that the token may show
           content:
             application/json:
               schema:

@@ -285,6 +285,12 @@ async fn a_subscription_of_one_stream_returns_at_its_position_with_its_parked_ev
     let shown = call(&copy, "GET", mailer, "").await;
     assert!(shown["status"] == "paused" && shown["position"] == position, "{shown}");
     assert_eq!(call(&copy, "GET", &format!("{mailer}/parked"), "").await, parked);
+    // The stream has another incarnation now, so its first event must not replace the parked one.
+    call(&copy, "PATCH", mailer, r#"{"position":0}"#).await;
+    let request = http::Request::patch(mailer).header("host", "localhost");
+    let (_, refusal) =
+        send(&api::router(copy.service.clone(), ApiOptions::default()), request, r#"{"park":0}"#).await;
+    assert!(refusal.contains("another event is parked"), "{refusal}");
     // The backup lacks the key of the header.
     call(&copy, "PATCH", mailer, r#"{"paused":false,"resend":"all"}"#).await;
     let deadline = leat::types::time::Deadline::after(std::time::Duration::from_secs(10));

@@ -129,7 +129,7 @@ export function store() {
     const now = samples.at(-1)
     const ok = isReady === "OK"
     const tiles = [["Store", ok ? "available" : isReady, ok ? "good" : isReady === "…" ? "" : "bad", "It can be read and written."]]
-    tiles.push(["Subscriptions", ...deliveries, "Those whose last attempt has failed, unless they are paused."])
+    tiles.push(["Subscriptions", ...deliveries, "Those whose receiver fails, or whose events cannot be read."])
     if (now) {
       const lag = sum(now, "leat_sweep_lag_seconds")
       const failures = sum(now, "leat_sweep_failures_total")

@@ -95,8 +95,8 @@ function create(path) {
     field("Name", input("name", { required: true })),
     field("Send to", select([["url", "A URL"], ["queue", "A queue of Amazon SQS"]], { name: "kind" })),
     field("Receiver", input("receiver", { required: true }), "The URL, or the name of a queue that the operator has allowed."),
-    field("Stream", input("stream"), "Leave it empty to follow the feed, which has all streams."),
-    field("Types of events", input("types"), "Separated by commas. Leave it empty for all."),
+    field("Stream", input("stream", { placeholder: "All streams, through the feed" })),
+    field("Types of events", input("types", { placeholder: "All, or a list such as paid, shipped" })),
     field("Authorization header", input("authorization", { type: "password", autocomplete: "new-password" }), "Optional. It is never shown again."),
     field("Park an event after", input("park_after", { type: "number", min: 1 }), "Failed attempts. Without it, a bad event blocks the later ones."),
     check("Begin with the oldest event", { name: "oldest" }),
@@ -148,9 +148,10 @@ class Card {
     this.details = h("div")
     this.pause = button("Pause", () => this.change({ paused: this.shown.status !== "paused" }).catch(report))
     this.retry = button("Retry now", () => this.change({}).catch(report))
-    this.ofEvent = [button("Show event", () => this.showEvent().catch(report)), button("Park…", () => this.pass("park")), button("Skip…", () => this.pass("skip"))]
+    this.ofEvent = [button("Show event", () => this.showEvent().catch(report)), button("Park…", () => this.pass("park"))]
+    this.skip = button("Skip…", () => this.pass("skip"))
     this.parked = button("Parked events", () => this.showParked().catch(report))
-    this.remedies = h("footer", { class: "bar" }, this.retry, this.ofEvent, this.parked)
+    this.remedies = h("footer", { class: "bar" }, this.retry, this.ofEvent, this.skip, this.parked)
     const remove = () => confirmName("Delete the subscription", "Its receiver gets no more calls, and its position is lost.", name, () => call("DELETE", path).then(reload))
     const actions = [this.pause, button("Move…", () => this.move()), button("Delete", remove, "danger quiet")]
     const head = h("header", { class: "bar" }, h("h2", { class: "name" }, name, this.state), h("span", { class: "grow" }), actions)
@@ -162,9 +163,11 @@ class Card {
     this.shown = shown
     const { status, last_error: error, next_attempt_at: next, failed_batch: batch, failing_position: failing = null } = shown
     this.retry.hidden = !next
-    for (const action of this.ofEvent) action.hidden = failing === null
+    for (const action of this.ofEvent) action.hidden = batch?.events !== 1
+    // Otherwise the receiver may just be down.
+    this.skip.hidden = failing === null
     this.parked.hidden = !shown.parked_events
-    this.remedies.hidden = !next && failing === null && !shown.parked_events
+    this.remedies.hidden = !next && batch?.events !== 1 && !shown.parked_events
     this.state.replaceChildren(badge(status, { active: "accent", paused: "warn", failed: "bad" }[status]))
     this.pause.textContent = status === "paused" ? "Resume" : "Pause"
     const filter = [shown.stream && `stream ${shown.stream}`, shown.prefix && `prefix ${shown.prefix}`, shown.pattern, shown.types?.join(", "), shown.query && JSON.stringify(shown.query)].filter(Boolean).join("; ")
@@ -173,7 +176,7 @@ class Card {
       [shown.stream ? "End of the stream" : "End of the feed", count(shown.tail)],
       ["Lag", lag(shown.lag_ms)],
       failing !== null && ["Failing event", count(failing)],
-      batch?.events > 1 && ["Failed batch", `${count(batch.first)} to ${count(batch.last)}`],
+      batch && failing === null && ["Failed batch", batch.events === 1 ? count(batch.first) : `${count(batch.first)} to ${count(batch.last)}`],
       shown.parked_events > 0 && ["Parked", count(shown.parked_events)],
       shown.failures > 0 && ["Failed attempts", count(shown.failures)],
       next && status === "failed" && ["Next attempt", time(next).split(" ")[1]],
@@ -195,7 +198,7 @@ class Card {
   }
 
   async showEvent() {
-    const { stream, failing_position: position } = this.shown
+    const { stream, failed_batch: { first: position } } = this.shown
     const name = stream ?? (await call("GET", `v1/basins/${encodeURIComponent(this.container)}/feed`)).name
     const options = { query: { seq_num: position, count: 1 }, headers: { "s2-basin": this.container } }
     const [record] = (await call("GET", `v1/streams/${encodeURIComponent(name)}/records`, options)).records
@@ -204,7 +207,7 @@ class Card {
 
   /** @param {"skip" | "park"} action */
   pass(action) {
-    const position = this.shown.failing_position
+    const position = this.shown.failed_batch.first
     const [label, kind, effect] = action === "skip" ? ["Skip", "danger", "The receiver will not get this event."] : ["Park", "main", "A copy is kept, which you can send again."]
     dialog(`${label} event ${position}`, h("p", {}, `${effect} Delivery continues with the next one.`), { label, kind, submit: () => this.change({ [action]: position }) })
   }

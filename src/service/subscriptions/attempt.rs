@@ -21,6 +21,9 @@ const SMALL_BATCH_BYTES: u64 = 64 * 1_024;
 /// Size of the JSON above which such a batch needs a share of the memory for oversized ones.
 const SMALL_BODY_BYTES: u64 = 2 * SMALL_BATCH_BYTES;
 
+/// Time for the answer to an empty batch.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The attempt that a version of a subscription has committed.
 pub(super) struct Attempt<'a> {
     source: &'a Source,
@@ -47,7 +50,26 @@ impl<'a> Attempt<'a> {
         let late = |_| {
             Err(Refusal::new(attempt.timeout_cause, format!("no answer within {} ms", timeout.as_millis())))
         };
-        sent.unwrap_or_else(late).unwrap_or_else(|refusal| Sent::Failed(refusal, attempt.span))
+        let mut refusal = match sent.unwrap_or_else(late) {
+            Ok(sent) => return sent,
+            Err(refusal) => refusal,
+        };
+        let may_park = doc.settings.park_after.is_some()
+            && attempt.span.is_some_and(|span| span.events == 1 && !span.is_resent);
+        if refusal.cause == Cause::Unclear && may_park {
+            refusal.cause = Box::pin(attempt.probe()).await;
+        }
+        Sent::Failed(refusal, attempt.span)
+    }
+
+    /// Sends an empty batch. A receiver that takes it is up, so the event before it was the cause of its failure.
+    async fn probe(&mut self) -> Cause {
+        let empty = Batch { events: Vec::new(), next: self.doc.progress.position, is_resent: false };
+        let (body, _) = empty.encode(self.doc, 0..0, u64::MAX);
+        match tokio::time::timeout(PROBE_TIMEOUT, self.call(body.into())).await {
+            Ok(Ok(_)) => Cause::Content,
+            _ => Cause::Unclear,
+        }
     }
 
     async fn send(&mut self) -> std::result::Result<Sent, Refusal> {
@@ -95,19 +117,19 @@ impl<'a> Attempt<'a> {
             None => subscriptions.webhook_keys().await?.sign(&body, subscriptions.context.now_ms()),
             Some(sealed) => {
                 let (signature, signed) =
-                    sign_standard(&open("secret", sealed)?, &body, subscriptions.context.now_ms());
+                    sign_standard(self.doc, &open("secret", sealed)?, &body, subscriptions.context.now_ms());
                 headers.extend(signed);
                 signature
             }
         };
         if !self.halfway.has_passed() {
-            self.timeout_cause = Cause::Content;
+            self.timeout_cause = Cause::Unclear;
         }
         let call = Call { url: settings.url(), signature, headers, body, needs_answer: self.span.is_none() };
         match subscriptions.webhooks()?.call(call).await {
             Ok(answer) if (200..300).contains(&answer.status) => Ok(answer.body),
             Ok(answer) => Err(Refusal::of_answer(answer, &hidden)),
-            Err(why) => Err(Refusal::new(Cause::Connection, why)),
+            Err(why) => Err(Refusal::new(Cause::Unclear, why)),
         }
     }
 

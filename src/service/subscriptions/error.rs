@@ -40,6 +40,12 @@ impl Error {
         matches!(self, Self::Other(durable::Error::Other(ServiceError::StreamNotFound(_))))
     }
 
+    pub(super) fn is_missing_container(&self) -> bool {
+        use ServiceError::{BasinDeletionPending, BasinNotFound};
+        use durable::Error::{BucketNotFound, Other};
+        matches!(self, Self::Other(BucketNotFound(_) | Other(BasinNotFound(_) | BasinDeletionPending(_))))
+    }
+
     /// Whether stored data cannot be used.
     pub(super) fn is_damage(&self) -> bool {
         matches!(self, Self::Other(durable::Error::Other(ServiceError::Storage { .. })))

@@ -226,28 +226,31 @@ impl Management<'_> {
         Status::new(&source, doc).await.map(Some)
     }
 
-    /// Finds the subscriptions of all visible containers that are damaged, or whose last attempt has failed. It collects no feed.
+    /// Finds the subscriptions of all visible containers that count as failed.
     pub(crate) async fn failing_subscriptions(
         self,
         is_visible: impl Fn(&ContainerName) -> bool,
     ) -> Result<Page<Entry>> {
         let listed = list_all(self.context.store(), ENTRIES.to_owned()).await?;
-        let entries: Vec<_> = listed
+        let mut entries: Vec<_> = listed
             .iter()
             .filter_map(|listed| Entry::parse(&listed.key))
             .filter(|entry| is_visible(&entry.container))
             .collect();
         let has_more = entries.len() > SEARCHED_MAX;
-        let loads = futures::stream::iter(entries).take(SEARCHED_MAX).map(|entry: Entry| async move {
-            let is_failing = async {
-                let doc = Documents(self.subscriptions).load_live(&entry).await?.doc;
-                Ok(doc.progress.failures > 0 && !doc.progress.is_paused && !self.has_ended(&doc).await?)
+        entries.truncate(SEARCHED_MAX);
+        entries.dedup_by(|a, b| a.container == b.container);
+        let loads = futures::stream::iter(entries).map(|first: Entry| async move {
+            let listed = match Box::pin(self.list_subscriptions(&first.container, "", SEARCHED_MAX)).await {
+                Err(error) if error.is_missing_container() => Vec::new(),
+                Err(error) if error.is_damage() => return Ok(vec![first]),
+                page => page?.items,
             };
-            match is_failing.await {
-                Err(Error::NotFound(_)) => Ok(None),
-                Err(error) if error.is_damage() => Ok(Some(entry)),
-                is_failing => is_failing.map(|is_failing| is_failing.then_some(entry)),
-            }
+            let failing = listed
+                .iter()
+                .map(|status| &status.doc)
+                .filter(|doc| doc.progress.failures > 0 && !doc.progress.is_paused);
+            Ok::<_, Error>(failing.map(Subscription::entry).collect())
         });
         let found: Vec<_> = loads.buffered(LOADS_AT_ONCE).try_collect().await?;
         Ok(Page { items: found.into_iter().flatten().collect(), has_more })

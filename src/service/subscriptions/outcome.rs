@@ -13,6 +13,7 @@ use crate::storage::format::subscription::{
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60 * 60);
 /// Part of a failed answer that the status shows.
 const ANSWER_BYTES_MAX: usize = 256;
+const SECRET_PART_BYTES_MIN: usize = 4;
 const GONE: u16 = 410;
 
 /// The events of an attempt, without their content.
@@ -20,7 +21,7 @@ const GONE: u16 = 410;
 pub(super) struct Span {
     first: u64,
     last: u64,
-    events: u64,
+    pub(super) events: u64,
     expired: u64,
     pub(super) next: u64,
     pub(super) is_resent: bool,
@@ -63,18 +64,22 @@ impl Refusal {
     pub(super) fn of_answer(Answer { status, body, retry_after }: Answer, secrets: &[String]) -> Self {
         let cause = match status {
             413 => Cause::Size,
-            ..=399 | 401..=405 | 407 | GONE | 429 | 503 => Cause::Outage,
+            ..=399 | 401 | 402 | 405 | 407 | GONE | 429 | 503 => Cause::Outage,
             _ if retry_after.is_some() => Cause::Outage,
+            403 | 404 | 408 | 502 | 504 | 520..=530 => Cause::Unclear,
             _ => Cause::Content,
         };
         let mut answer = String::from_utf8_lossy(&body).trim().to_owned();
-        // Also a token without its scheme.
-        for secret in
-            secrets.iter().flat_map(|value| [value.as_str(), value.rsplit(' ').next().unwrap_or_default()])
-        {
-            if !secret.is_empty() {
-                answer = answer.replace(secret, "…");
-            }
+        // Also their parts, because the answer may have escaped the characters between them.
+        let parts = secrets
+            .iter()
+            .flat_map(|value| value.split(|c: char| !c.is_ascii_alphanumeric()))
+            .filter(|part| part.len() >= SECRET_PART_BYTES_MIN);
+        for secret in secrets.iter().map(String::as_str).filter(|value| !value.is_empty()).chain(parts) {
+            answer = answer.replace(secret, "…");
+        }
+        if matches!(status, 401 | 403 | 407) && !secrets.is_empty() {
+            answer.clear();
         }
         answer.truncate(answer.floor_char_boundary(ANSWER_BYTES_MAX));
         let note = if (300..400).contains(&status) { "; Leat follows no redirects" } else { "" };
@@ -94,11 +99,13 @@ impl Refusal {
         let mut pause_ms = retry_pause_ms(progress.failures);
         match span {
             // It must not block the others a second time.
-            Some(Span { is_resent: true, first, .. }) if self.cause.may_be_event() => {
+            Some(Span { is_resent: true, first, .. }) if self.cause != Cause::Outage => {
                 progress.batches.parked.entry(first).and_modify(|copy| copy.is_due = false);
                 let message = format!("event {first} stays parked: {}", self.message);
                 progress.last_error = Some(Failure { at_ms: now_ms, message });
-                progress.end_wake();
+                if self.cause.may_be_event() {
+                    progress.end_wake();
+                }
             }
             Some(Span { is_resent: false, first, last, events, .. }) => {
                 let (status, answer) = (self.status.map(u32::from), self.answer.clone());
@@ -147,8 +154,9 @@ impl Sent {
             return current;
         }
         match self {
-            Self::Batch(Span { is_resent: true, first, .. }) => {
+            Self::Batch(Span { is_resent: true, first, expired, .. }) => {
                 progress.batches.parked.remove(first);
+                progress.miss(*expired, now_ms);
                 progress.end_wake();
             }
             Self::Batch(span) => {

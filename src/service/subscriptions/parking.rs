@@ -57,13 +57,22 @@ impl Parking<'_> {
             };
             source.refresh().await?;
             let event = source.next_event(doc).await?.filter(|event| event.position() == position);
-            let Some(Event::Change(_, SequencedRecord { mut headers, body, .. })) =
+            let Some(Event::Change(event, SequencedRecord { mut headers, body, .. })) =
                 event.map(|event| event.shrunk(fits))
             else {
                 return Err(Error::invalid(format!(
                     "event {position} has expired, so it cannot be parked: skip it"
                 )));
             };
+            // After a repair, the position can mean another event.
+            if let Some(copy) = doc.progress.batches.parked.get(&position)
+                && let Event::Change(other, _) = read(Some(&stream), position, *copy).await?.event
+                && other != event
+            {
+                return Err(Error::invalid(format!(
+                    "another event is parked as {position}: resend or discard it first"
+                )));
+            }
             headers.extend(reason.headers.clone());
             let mut input = AppendInput::internal(
                 Record { timestamp: Some(self.0.context.now_ms()), headers, body },
@@ -138,8 +147,9 @@ impl Parking<'_> {
 fn reason(Subscription { progress, .. }: &Subscription, position: u64) -> String {
     match progress
         .batches
-        .failing_event()
-        .filter(|failed| failed.first == position)
+        .failed
+        .as_ref()
+        .filter(|failed| failed.events == 1 && failed.first == position)
         .zip(progress.last_error.as_ref())
     {
         Some((failed, error)) if failed.answer.is_empty() => error.message.clone(),

@@ -68,7 +68,8 @@ pub(super) async fn send(
 
 /// The messages for the events from an index on. SQS can fail a message and take the next, so no two have the same group.
 fn next_request(doc: &Subscription, batch: &Batch, from: usize) -> Vec<QueueMessage> {
-    let (is_fifo, bytes_max) = (is_fifo(doc.settings.queue()), doc.settings.batch_bytes.unwrap_or(BYTES_MAX));
+    let (is_fifo, bytes_max) =
+        (is_fifo(doc.settings.queue()), doc.settings.batch_bytes.unwrap_or(BYTES_MAX).min(BYTES_MAX));
     let (mut messages, mut bytes) = (Vec::<QueueMessage>::new(), 0);
     for (index, event) in batch.events.iter().enumerate().skip(from).take(MESSAGES_MAX) {
         let group = is_fifo.then(|| group_of(doc, event));

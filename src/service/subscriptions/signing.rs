@@ -114,9 +114,16 @@ impl KeyList {
     }
 }
 
-/// The signature of Standard Webhooks, and the headers that it covers. Only calls with the same body have the same id.
-pub(super) fn sign_standard(secret: &[u8], body: &[u8], now_ms: u64) -> (String, [(String, String); 2]) {
-    let (id, seconds) = (format!("msg_{}", short_id(body)), now_ms / 1_000);
+/// The signature of Standard Webhooks, and the headers that it covers. Calls have the same id if they have the same body,
+/// and no client has asked for it again by a move.
+pub(super) fn sign_standard(
+    doc: &Subscription,
+    secret: &[u8],
+    body: &[u8],
+    now_ms: u64,
+) -> (String, [(String, String); 2]) {
+    let call = format!("{}-{}-{}", doc.header.incarnation, doc.progress.moves, short_id(body));
+    let (id, seconds) = (format!("msg_{}", short_id(call.as_bytes())), now_ms / 1_000);
     let mut signer = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
     signer.update(format!("{id}.{seconds}.").as_bytes());
     signer.update(body);

@@ -34,7 +34,7 @@ async function deliver(settings, answer, isReached = ({ position }) => position 
 await ask("PUT", "basins/test-basin", { config: { create_stream_on_append: true } })
 await ask("POST", "streams/orders/records", { records: [{ body: "café ☕" }] })
 
-await step("both libraries accept a call, and its repetition has the same id", async () => {
+await step("both libraries accept a call, whose id stays in a retry but not after a move", async () => {
   const [secret, other] = [32, 24].map((bytes) => `whsec_${randomBytes(bytes).toString("base64")}`)
   const { calls, shown } = await deliver({ secret, headers: { Authorization: "Bearer abc" } }, (response, count) => response.writeHead(count === 1 ? 500 : 204).end())
   const [first, { headers, body }] = calls
@@ -45,6 +45,9 @@ await step("both libraries accept a call, and its repetition has the same id", a
     assert.throws(() => verify(other), /No matching signature/)
   }
   assert.deepEqual([headers["webhook-id"], headers.authorization, shown.signature], [first.headers["webhook-id"], "Bearer abc", "standard-webhooks"])
+  await ask("PATCH", `basins/test-basin/subscriptions/${shown.name}`, { position: 0 })
+  await until("the replay", () => calls.length === 3)
+  assert.notEqual(calls[2].headers["webhook-id"], headers["webhook-id"])
 })
 
 await step("status 200 is a success, even if its body is cut or never ends", async () => {

@@ -24,6 +24,10 @@ async fn subscriptions_are_managed_and_get_stored_events_while_the_feed_is_block
     assert_has(&shown, json!({"status": "failed", "position": 2, "tail": 2}));
     assert!(shown["last_error"]["message"].as_str().unwrap().contains("stream `large`"), "{shown}");
     leat.send("GET", OF_BASIN, Value::Null).await.is(200);
+    assert_eq!(
+        leat.send("GET", "/v1/subscriptions/failing", Value::Null).await.json()["subscriptions"][0]["name"],
+        "old"
+    );
     leat.of_basin("PATCH", "old", json!({"position": 1})).await.is(200);
     leat.of_basin("PUT", "old", json!({"url": "old"})).await.is(200);
     leat.of_basin("PUT", "new", json!({"url": "new", "position": 0})).await.is(201);

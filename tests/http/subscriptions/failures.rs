@@ -101,7 +101,9 @@ async fn bad_events_are_parked_outside_the_feed_listed_and_sent_again() {
 
 #[apply(simulated_test!)]
 async fn an_outage_of_an_hour_parks_nothing_or_few_events() {
-    for (url, parked) in [("fails", 0), ("503", 0), ("401", 0), ("429", 0), ("500", 4)] {
+    for (url, parked) in
+        [("fails", 0), ("503", 0), ("502", 0), ("404", 0), ("401", 0), ("429", 0), ("500", 4)]
+    {
         let leat = Setup::following(&["good"; 100], json!({"url": url, "park_after": 3})).await;
         wait(3_600).await;
         assert_has(&leat.show("s").await, json!({"parked_events": parked, "status": "failed", "url": url}));
@@ -132,6 +134,7 @@ async fn an_event_is_not_passed_without_its_copy_and_a_deleted_copy_counts_as_ex
     );
     leat.change(json!({"url": "ok", "resend": "all"})).await;
     assert_eq!(leat.positions("ok").await, json!([[0], [1]]));
+    assert_eq!(leat.show("s").await["expired_events"], 1);
 }
 
 #[apply(simulated_test!)]
@@ -160,14 +163,14 @@ async fn status_410_pauses_only_a_subscription_that_asks_for_it() {
 #[apply(simulated_test!)]
 async fn a_header_is_neither_shown_nor_stored_as_text_nor_sent_to_another_url() {
     let settings =
-        json!({"url": "401", "stream": "a", "headers": {"Authorization": "Bearer hidden-value\n"}});
+        json!({"url": "400", "stream": "a", "headers": {"Authorization": "Bearer hidden\"value\n"}});
     let leat = Setup::following(&["1"], settings.clone()).await;
     wait(1).await;
     let shown = leat.of_basin("PUT", "s", settings).await.is(200).json();
     let answer = shown["failed_batch"]["answer"].as_str().unwrap();
-    assert!(answer.starts_with(r#"[("authorization", "…")]"#) && answer.len() <= 256, "{answer}");
+    assert!(answer.starts_with(r#"[("authorization", "… …\"…")]"#) && answer.len() <= 256, "{answer}");
     let stored = leat.store.get(&leat.keys("documents").await[0]).await.unwrap().unwrap().bytes;
-    assert!(!format!("{shown}{stored:?}").contains("hidden-value"));
+    assert!(!format!("{shown}{stored:?}").contains("hidden"));
     assert_eq!(shown["header_names"], json!(["authorization"]));
     leat.of_basin("PATCH", "s", json!({"url": "ok"})).await.refused(422, "invalid", "`headers` again");
     assert_eq!(leat.change(json!({"url": "ok", "headers": {}})).await["header_names"], json!([]));
@@ -190,5 +193,18 @@ async fn invalid_changes_are_refused_with_their_cause() {
     ];
     for (change, why) in table {
         leat.of_basin("PATCH", "s", change).await.refused(422, "invalid", why);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_event_whose_failure_looks_like_an_outage_is_parked_if_an_empty_batch_passes() {
+    for url in ["crashes", "filters"] {
+        let leat = Setup::following(&["good", "poison"], json!({"url": url, "park_after": 1})).await;
+        wait(10).await;
+        assert_eq!(leat.positions(url).await, json!([[0, 1], [0], [1], []]));
+        leat.change(json!({"resend": "all"})).await;
+        leat.client.append_bodies("a", &["good"]).await;
+        wait(10).await;
+        assert_eq!((leat.positions(url).await, parked(&leat).await), (json!([[1], [2]]), json!([1])));
     }
 }

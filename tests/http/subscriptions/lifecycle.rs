@@ -129,6 +129,10 @@ async fn subscriptions_end_with_their_feed_or_basin() {
         wait(5).await;
         assert!(leat.send("DELETE", path, Value::Null).await.status < 300);
         assert!(!leat.calls("fails").await.is_empty());
+        assert_eq!(
+            leat.send("GET", "/v1/subscriptions/failing", Value::Null).await.json()["subscriptions"],
+            json!([])
+        );
         leat.send("PUT", "/v1/basins/test-basin", json!({})).await;
         leat.of_basin("PUT", "a", json!({"url": "ok"})).await.refused(404, "feed_not_found", "test-basin");
         leat.send("PUT", "/v1/basins/test-basin/feed", json!({})).await.is(200);

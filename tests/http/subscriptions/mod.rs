@@ -61,11 +61,12 @@ impl Webhooks for Receivers {
     /// A URL can also be a status, and the seconds of `retry-after`.
     async fn call(&self, call: Call<'_>) -> Result<subscriptions::Answer, String> {
         let done = self.post(call.url, &call.signature, call.body.clone()).await?;
+        let is_bad = String::from_utf8_lossy(&call.body).contains("poison");
         let mut numbers = call.url.split(' ').map(|number| number.parse::<u16>().ok());
         let (status, body) = match (call.url, numbers.next().flatten()) {
-            ("picky", _) if String::from_utf8_lossy(&call.body).contains("poison") => {
-                (500, "no such order".into())
-            }
+            ("crashes", _) if is_bad => return Err("connection closed".to_owned()),
+            ("filters", _) if is_bad => (403, Bytes::new()),
+            ("picky", _) if is_bad => (500, "no such order".into()),
             ("small", _) if call.body.len() > 100_000 => (413, Bytes::new()),
             (_, Some(status)) => (status, format!("{:?}{}", call.headers, "é".repeat(500)).into()),
             _ => (200, done),

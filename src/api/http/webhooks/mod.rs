@@ -26,8 +26,6 @@ const ANSWER_BYTES_MAX: usize = 64 * 1_024;
 /// Time for a body that decides nothing. It explains a failure, and only a connection that was read can be used again.
 const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Shorter than the usual time of an attempt, so that a host which is down is told from an event that takes too long.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Many servers close idle connections after 5 s, and a request that meets this fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -53,7 +51,6 @@ impl HttpWebhooks {
                 Client::builder().dns_resolver(Arc::new(reach)).redirect(redirect::Policy::none()).no_proxy();
             builder
                 .pool_idle_timeout(IDLE_TIMEOUT)
-                .connect_timeout(CONNECT_TIMEOUT)
                 .user_agent(concat!("leat/", env!("CARGO_PKG_VERSION")))
                 .build()
         };

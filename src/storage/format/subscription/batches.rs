@@ -16,8 +16,8 @@ pub(crate) enum Cause {
     Size,
     /// The receiver has got it, so one of its events may be the cause.
     Content,
-    /// The connection has failed. Some receivers close it if a body is too large.
-    Connection,
+    /// Both an outage and a bad event can look like this, such as a closed connection or status 502.
+    Unclear,
     /// The receiver takes no batch at all.
     Outage,
 }
@@ -105,7 +105,7 @@ impl Batches {
         if batch.events > 1 && (cause == Cause::Size || cause != Cause::Outage && self.suspects == 0) {
             self.limit = Some(batch.events.div_ceil(2));
         }
-        if matches!(cause, Cause::Content | Cause::Connection) || cause == Cause::Size && batch.events == 1 {
+        if matches!(cause, Cause::Content | Cause::Unclear) || cause == Cause::Size && batch.events == 1 {
             self.suspects = batch.events;
         }
         let same = self.failed.take().filter(|last| (last.first, last.last) == (batch.first, batch.last));
@@ -118,7 +118,7 @@ impl Batches {
         (self.suspects, self.failed) = (0, None);
     }
 
-    /// The event that has failed on its own, unless the receiver was just unavailable.
+    /// The event that has failed on its own, unless the receiver may just be unavailable.
     pub(crate) fn failing_event(&self) -> Option<&FailedBatch> {
         self.failed.as_ref().filter(|failed| failed.events == 1 && failed.refusals > 0)
     }
