@@ -208,3 +208,18 @@ async fn an_event_whose_failure_looks_like_an_outage_is_parked_if_an_empty_batch
         assert_eq!((leat.positions(url).await, parked(&leat).await), (json!([[1], [2]]), json!([1])));
     }
 }
+
+#[apply(simulated_test!)]
+async fn batches_stay_small_only_if_their_size_makes_the_receiver_fail() {
+    for (url, is_limited) in [("flaky", false), ("weak", true)] {
+        let leat = Setup::following(&["1"; 100], json!({"url": url})).await;
+        for _ in 0..10 {
+            wait(15).await;
+            leat.client.append_bodies("a", &["1"; 100]).await;
+        }
+        wait(15).await;
+        assert_eq!(leat.show("s").await["position"], 1_100, "{url}");
+        let sizes = sizes(&leat.calls(url).await);
+        assert_eq!(sizes[sizes.len() / 2..].iter().all(|size| *size < 40), is_limited, "{sizes:?}");
+    }
+}

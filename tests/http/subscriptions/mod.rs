@@ -67,6 +67,8 @@ impl Webhooks for Receivers {
             ("crashes", _) if is_bad => return Err("connection closed".to_owned()),
             ("filters", _) if is_bad => (403, Bytes::new()),
             ("picky", _) if is_bad => (500, "no such order".into()),
+            ("flaky", _) if self.0.lock().len().is_multiple_of(3) => (500, Bytes::new()),
+            ("weak", _) if call.body.len() > 5_000 => (500, Bytes::new()),
             ("small", _) if call.body.len() > 100_000 => (413, Bytes::new()),
             (_, Some(status)) => (status, format!("{:?}{}", call.headers, "é".repeat(500)).into()),
             _ => (200, done),

@@ -79,6 +79,9 @@ pub(crate) struct Batches {
     /// Events that were parked since the last success.
     #[prost(uint32, tag = "5")]
     parked_in_a_row: u32,
+    /// Most events that the receiver has taken at once since the last failure of a larger batch.
+    #[prost(uint64, tag = "6")]
+    taken: u64,
 }
 
 impl Batches {
@@ -90,6 +93,7 @@ impl Batches {
 
     /// Records that the receiver has taken this many events.
     pub(crate) fn succeed(&mut self, events: u64) {
+        self.taken = self.taken.max(events);
         if self.suspects == 0 {
             self.limit = self
                 .limit
@@ -101,9 +105,13 @@ impl Batches {
 
     /// Records a failure. Yields how often this batch was refused.
     pub(crate) fn fail(&mut self, batch: FailedBatch, cause: Cause) -> u32 {
-        // The small batches of a search say nothing about the size that the receiver takes.
-        if batch.events > 1 && (cause == Cause::Size || cause != Cause::Outage && self.suspects == 0) {
-            self.limit = Some(batch.events.div_ceil(2));
+        // A receiver that has just taken as many events fails for another reason. If it does so often, a limit would sink to one.
+        let is_known_size =
+            cause != Cause::Size && batch.events <= self.taken && (self.limit.is_some() || self.suspects > 0);
+        match cause {
+            Cause::Outage => {}
+            _ if is_known_size || batch.events <= 1 => self.limit = None,
+            _ => (self.limit, self.taken) = (Some(batch.events.div_ceil(2)), 0),
         }
         if matches!(cause, Cause::Content | Cause::Unclear) || cause == Cause::Size && batch.events == 1 {
             self.suspects = batch.events;
