@@ -16,8 +16,8 @@ pub(crate) enum Cause {
     Size,
     /// The receiver has got it, so one of its events may be the cause.
     Content,
-    /// The connection has failed. Some receivers close it if a body is too large.
-    Connection,
+    /// Both an outage and a bad event can look like this, such as a closed connection or status 502.
+    Unclear,
     /// The receiver takes no batch at all.
     Outage,
 }
@@ -79,6 +79,9 @@ pub(crate) struct Batches {
     /// Events that were parked since the last success.
     #[prost(uint32, tag = "5")]
     parked_in_a_row: u32,
+    /// Most events that the receiver has taken at once since the last failure of a larger batch.
+    #[prost(uint64, tag = "6")]
+    taken: u64,
 }
 
 impl Batches {
@@ -90,6 +93,7 @@ impl Batches {
 
     /// Records that the receiver has taken this many events.
     pub(crate) fn succeed(&mut self, events: u64) {
+        self.taken = self.taken.max(events);
         if self.suspects == 0 {
             self.limit = self
                 .limit
@@ -101,11 +105,15 @@ impl Batches {
 
     /// Records a failure. Yields how often this batch was refused.
     pub(crate) fn fail(&mut self, batch: FailedBatch, cause: Cause) -> u32 {
-        // The small batches of a search say nothing about the size that the receiver takes.
-        if batch.events > 1 && (cause == Cause::Size || cause != Cause::Outage && self.suspects == 0) {
-            self.limit = Some(batch.events.div_ceil(2));
+        // A receiver that has just taken as many events fails for another reason. If it does so often, a limit would sink to one.
+        let is_known_size =
+            cause != Cause::Size && batch.events <= self.taken && (self.limit.is_some() || self.suspects > 0);
+        match cause {
+            Cause::Outage => {}
+            _ if is_known_size || batch.events <= 1 => self.limit = None,
+            _ => (self.limit, self.taken) = (Some(batch.events.div_ceil(2)), 0),
         }
-        if matches!(cause, Cause::Content | Cause::Connection) || cause == Cause::Size && batch.events == 1 {
+        if matches!(cause, Cause::Content | Cause::Unclear) || cause == Cause::Size && batch.events == 1 {
             self.suspects = batch.events;
         }
         let same = self.failed.take().filter(|last| (last.first, last.last) == (batch.first, batch.last));
@@ -118,7 +126,7 @@ impl Batches {
         (self.suspects, self.failed) = (0, None);
     }
 
-    /// The event that has failed on its own, unless the receiver was just unavailable.
+    /// The event that has failed on its own, unless the receiver may just be unavailable.
     pub(crate) fn failing_event(&self) -> Option<&FailedBatch> {
         self.failed.as_ref().filter(|failed| failed.events == 1 && failed.refusals > 0)
     }
