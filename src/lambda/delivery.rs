@@ -122,7 +122,7 @@ impl Delivery {
             let poll_min = if matches!(message, Message::Marker(_)) { FIRST_POLL } else { Duration::ZERO };
             match self.topic(message).await {
                 Ok(Some(topic)) if topics.iter().all(|(other, _)| *other != topic) => {
-                    topics.push((topic, poll_min))
+                    topics.push((topic, poll_min));
                 }
                 outcome => outcomes.push(outcome.map(drop)),
             }

@@ -55,6 +55,9 @@ async fn a_function_erases_events() {
     let append = call("POST", EVENTS).json(&json!({"events": [{"type": "a", "tags": ["x"], "data": 1}]}));
     function.call(Gateway::Url, append).await.is(200);
     let erase = call("POST", "/streams/s/erase").json(&json!({"query": [{"tags": ["x"]}]}));
-    eventually("the erasure", async || function.call(Gateway::Url, erase.clone()).await.json()["is_complete"] == true).await;
+    eventually("the erasure", async || {
+        function.call(Gateway::Url, erase.clone()).await.json()["is_complete"] == true
+    })
+    .await;
     assert_eq!(function.call(Gateway::Url, call("GET", EVENTS)).await.json()["events"][0]["erased"], true);
 }

@@ -68,7 +68,7 @@ impl<'a> Eraser<'a> {
             match Box::pin(self.step()).await {
                 Ok(()) => {}
                 Err(Error::Missing(id)) if self.missing != Some(id) => {
-                    (self.missing, loaded) = (Some(id), None)
+                    (self.missing, loaded) = (Some(id), None);
                 }
                 // No read finds the records of a stream that has ended, and the sweeper removes them.
                 Err(Error::NoStream) => (self.found, self.searched_to) = (Vec::new(), self.part.end),
@@ -165,7 +165,7 @@ impl<'a> Eraser<'a> {
         for (footer, r) in join_all(chunks.iter().map(ChunkReader::footer)).await.into_iter().zip(&refs) {
             match footer {
                 Ok(footer) => {
-                    self.found.extend((footer.count() > r.count).then_some(r.base_seq.max(range.start)))
+                    self.found.extend((footer.count() > r.count).then_some(r.base_seq.max(range.start)));
                 }
                 Err(error) => return reached.ok_or_else(|| loader.error(r.base_seq..r.end_seq(), error)),
             }

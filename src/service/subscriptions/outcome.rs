@@ -170,7 +170,7 @@ impl Sent {
                 progress.enter(*phase, now_ms + sent.settings.lease_ms);
             }
             Self::Failed(refusal, span) if progress.wake == sent.progress.wake => {
-                refusal.record(*span, &mut current, now_ms)
+                refusal.record(*span, &mut current, now_ms);
             }
             // A worker or a later attempt has taken over.
             Self::Woken(_) | Self::Failed(..) => {}
