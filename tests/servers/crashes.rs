@@ -134,33 +134,39 @@ async fn a_repeated_delete_finishes_a_basin_deletion_that_kills_interrupted() {
 }
 
 #[tokio::test]
-async fn the_readme_tour_works_and_its_records_survive_a_kill() {
+async fn the_readme_shows_the_answer_that_the_second_booking_gets() {
     const README: &str = include_str!("../../README.md");
+    let store = SharedStore::folder();
+    let (one, mut two) = (store.server().start(), store.server().start());
+    let (bob, ann) = (Client::on(&one, "demo-basin"), Client::on(&two, "demo-basin"));
+    bob.create_basin(json!({"create_stream_on_append": true})).await;
+    let booking = |guest: &str| -> Value {
+        let (_, rest) = README.split_once("book() {").expect("the README has the function");
+        let rest = rest.replace("'$2'", guest);
+        serde_json::from_str(rest.split('\'').nth(1).expect("a body in quotes")).expect("JSON")
+    };
+    ann.post("/streams/concert/events").json(&booking("ann")).send().await.is(200);
+    let refused = bob.post("/streams/concert/events").json(&booking("bob")).send().await.is(412);
+    assert!(README.contains(&format!("\n{}\n", refused.text())), "{}", refused.text());
+    two.kill_9();
+    let page = bob.get("/streams/concert/events?tag=seat:12").send().await.is(200).json();
+    assert_eq!(page["events"][0]["tags"], json!(["seat:12", "guest:ann"]));
+    assert_eq!(page["head"], 0);
+}
+
+#[tokio::test]
+async fn records_in_a_folder_survive_a_kill() {
     let store = SharedStore::folder();
     let mut server = store.server().start();
     let client = Client::on(&server, "demo-basin");
-    // Every request body here is one of the README.
     let send = async |path: &str, body: &str| {
-        assert!(README.contains(body), "the README lacks {body}");
         client.post(path).header("content-type", "application/json").body(body.to_owned()).send().await
     };
     send("/basins", r#"{"basin":"demo-basin"}"#).await.is(201);
     send("/streams", r#"{"stream":"order-42"}"#).await.is(201);
     let first = r#"{"match_seq_num":0,"records":[{"body":"created"},{"body":"paid"}]}"#;
-    let ack = send("/streams/order-42/records", first).await.is(200).json();
-    let shown: Value = {
-        let line = README.lines().find(|line| line.starts_with(r#"{"start""#)).expect("an acknowledgement");
-        serde_json::from_str(line).expect("JSON")
-    };
-    for (position, field) in [("start", "seq_num"), ("end", "seq_num"), ("tail", "seq_num")] {
-        assert_eq!(ack[position][field], shown[position][field]);
-    }
-    assert_eq!(
-        ack.as_object().unwrap().keys().collect::<Vec<_>>(),
-        shown.as_object().unwrap().keys().collect::<Vec<_>>()
-    );
-    let refused = send("/streams/order-42/records", first).await.is(412);
-    assert!(README.contains(&format!("\n{}\n", refused.text())), "{}", refused.text());
+    send("/streams/order-42/records", first).await.is(200);
+    send("/streams/order-42/records", first).await.is(412);
     assert_eq!(client.read("order-42", "seq_num=0").await.bodies(), ["created", "paid"]);
     let mut events = client.follow("order-42", "seq_num=0").await;
     assert_eq!(bodies(&events.next().await.unwrap().json()), ["created", "paid"]);
