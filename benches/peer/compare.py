@@ -33,7 +33,7 @@ PLOTTED = [
     ("Full load on S3", "full", "appends a second", "more"),
     ("A stream for each order", "orders", "first append, p50 ms", "less"),
     ("A stream for each order", "orders", "read, p50 ms", "less"),
-    ("A stream for each order", "orders", "$ per million orders", "less"),
+    ("200 appends a second on S3", "steady", "$ per million appends", "less"),
     ("Full load on S3", "full", "peak MiB", "less"),
 ]
 
