@@ -91,7 +91,7 @@ async fn run_role(
 ) -> Result<ExitCode, BoxError> {
     match role {
         Role::Serve(serve) => {
-            run_server(serve, stores, subscriptions.webhook_hosts).await.map(|ended| match ended {
+            run_server(serve, stores, subscriptions.receivers).await.map(|ended| match ended {
                 Ended::Drained => ExitCode::SUCCESS,
                 Ended::TimedOut(connections) => {
                     fail(&format!("the requests of {connections} connections did not finish in time"))
@@ -125,11 +125,7 @@ async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
     }
 }
 
-async fn run_server(
-    config: ServeConfig,
-    stores: &Stores,
-    webhook_hosts: Vec<String>,
-) -> Result<Ended, BoxError> {
+async fn run_server(config: ServeConfig, stores: &Stores, receivers: Vec<String>) -> Result<Ended, BoxError> {
     let mut limits = serve::Limits::of_process();
     let metrics = telemetry::start_metrics()?;
     let signals = serve::signals()?;
@@ -150,7 +146,7 @@ async fn run_server(
     }
     let leat = Leat::start(store, stores, clock, options, process);
     let is_local = matches!(auth, Auth::Open) && own_address.ip().is_loopback();
-    leat.allow_receivers(&auth, webhook_hosts, if is_local { Loopback::Allowed } else { Loopback::IfNamed });
+    leat.allow_receivers(&auth, receivers, if is_local { Loopback::Allowed } else { Loopback::IfNamed });
     let (service, engine) = (leat.service(), leat.service().engine().options());
     let address = engine.journal.as_ref().and_then(|journal| journal.address.clone());
     let forwarder = address
@@ -221,7 +217,7 @@ async fn run_lambda(
     let open = Box::pin(open(stores, Process::Function.open_mode(), &clock));
     let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
     let leat = Leat::start(store, stores, clock.clone(), config.service.options, Process::Function);
-    leat.allow_receivers(&auth, subscriptions.webhook_hosts, Loopback::Never);
+    leat.allow_receivers(&auth, subscriptions.receivers, Loopback::Never);
     let service = leat.service().clone();
     service.subscriptions().set_delivery_queue(Arc::new(lambda::Queue(subscriptions.queue.clone())));
     if let Some(queue) = subscriptions.queue.filter(|_| subscriptions.is_delivery_function) {

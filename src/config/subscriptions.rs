@@ -8,7 +8,7 @@ use crate::store::queue_url;
 #[derive(Debug, Default)]
 pub(crate) struct SubscriptionConfig {
     /// Private hosts that webhooks may call, and URLs of the queues to which subscriptions may send.
-    pub(crate) webhook_hosts: Vec<String>,
+    pub(crate) receivers: Vec<String>,
     /// `LEAT_DELIVERY_QUEUE`, for functions: URL of the queue of the delivery function.
     pub(crate) queue: Option<String>,
     /// Whether `LEAT_ROLE` is `deliver`: the function gets messages from the queue instead of requests.
@@ -25,7 +25,7 @@ impl SubscriptionConfig {
             checker
                 .problem("LEAT_DELIVERY_QUEUE must be the URL of a queue of Amazon SQS, not its name or ARN");
         }
-        Self { webhook_hosts: check_receivers(checker), queue, is_delivery_function }
+        Self { receivers: check_receivers(checker), queue, is_delivery_function }
     }
 }
 

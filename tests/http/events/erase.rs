@@ -123,7 +123,7 @@ async fn erasing_needs_its_own_permission_and_that_of_the_protection() {
         assert_eq!(
             root.put("/basins/test-basin/protection").json(&body).send().await.json()["protected"],
             true
-        )
+        );
     };
     protect(json!({"protected": true})).await;
     erase(&root, "s", first.clone()).await.refused(403, "permission_denied", "`allows_erasure`");
