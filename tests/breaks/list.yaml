@@ -280,7 +280,7 @@
   edits:
     - file: src/engine/contention/submission.rs
       old: Err(unknown("the stream was deleted before the append was seen to be committed"))
-      new: Ok(())
+      new: Ok(Waited::Passed)
 
 - name: batch-of-former-incarnation
   invariant: I-18
