@@ -141,7 +141,7 @@ pub(crate) struct ServiceArgs {
     #[arg(long, env = "LEAT_WEBHOOK_HOSTS", value_name = "HOSTS", help_heading = "Access")]
     pub(crate) webhook_hosts: Option<String>,
 
-    /// URLs or ARNs of queues in Amazon SQS, separated by commas, to which subscriptions may send
+    /// The URLs or ARNs of queues in Amazon SQS, separated by commas, to which subscriptions may send
     #[arg(long, env = "LEAT_SUBSCRIPTION_QUEUES", value_name = "QUEUES", help_heading = "Access")]
     pub(crate) subscription_queues: Option<String>,
 
