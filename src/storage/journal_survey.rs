@@ -2,7 +2,7 @@
 //!
 //! The engine stops at the first number that it cannot read. A survey lists the journal, and reads on.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -55,7 +55,7 @@ pub(crate) struct Survey {
     /// Entries that exist, but are not intact.
     pub(crate) damaged: Vec<u64>,
     /// Entry with the newest records of each stream, as far as known.
-    pub(crate) newest: HashMap<StreamHash, u64>,
+    pub(crate) newest: BTreeMap<StreamHash, u64>,
     /// Number after the last entry that was read, and the numbers that are missing since `reach`.
     next: u64,
     gaps: Vec<Range<u64>>,
@@ -85,7 +85,7 @@ impl Survey {
             end: None,
             lost,
             damaged,
-            newest,
+            newest: newest.into_iter().collect(),
             next,
             gaps,
         };

@@ -4,7 +4,7 @@
 //! a basin whose stream it finds. So it would go on acknowledging appends to the lost stream, which no reader sees after the
 //! restore (I-30).
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -23,7 +23,7 @@ use crate::tools::walk::{self, Container};
 use crate::types::id::{Incarnation, StreamHash};
 
 /// For each stream in a journal, the entry with its newest records.
-type Newest = HashMap<StreamHash, u64>;
+type Newest = BTreeMap<StreamHash, u64>;
 
 /// What one restore has found out about lost things in its store.
 #[derive(Default)]

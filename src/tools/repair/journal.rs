@@ -264,8 +264,11 @@ pub(super) async fn repair(work: &mut Work<'_>, id: Incarnation) -> Result<()> {
         }
     }
     if work.may_commit()? {
-        let index =
-            Index { next: survey.reach, newest: survey.newest, ..Index::first(id, work.now_ms(), None) };
+        let index = Index {
+            next: survey.reach,
+            newest: survey.newest.into_iter().collect(),
+            ..Index::first(id, work.now_ms(), None)
+        };
         journal_survey::replace_index(store, index).await?;
     }
     Ok(())
