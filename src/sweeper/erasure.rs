@@ -10,7 +10,7 @@ use crate::storage::format::erasure::{Erasure, Journals, Part, Stage};
 use crate::storage::{cas::header::State, key};
 use crate::store::{ListQuery, Listed, Pages, Store, list_all};
 use crate::sweeper::compaction::UnusedObject;
-use crate::sweeper::{Error, LIST_KEYS, Result, garbage, report::Report};
+use crate::sweeper::{Error, LIST_KEYS, Result, garbage, report::Report, visit::ATTEMPTS_MAX};
 use crate::types::{error::ErrorWithCause, time::Deadline};
 
 /// Time for which one visit rewrites chunks. The same sweep continues, if it has time left.
@@ -93,7 +93,15 @@ impl<'a> ErasureVisit<'a> {
     /// Removes the objects outside the streams of an erasure that may have their records. Returns whether none is left.
     async fn try_remove_objects(&mut self, StoredErasure { key, doc, .. }: &StoredErasure) -> Result<bool> {
         for part in &doc.parts {
-            if !self.try_remove_orphans(key, part).await? {
+            let mut attempts = 1;
+            let is_clean = loop {
+                match self.try_remove_orphans(key, part).await {
+                    // Another visit may have replaced an index page. Then the manifest no longer refers to it.
+                    Err(Error::Missing(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+                    removed => break removed?,
+                }
+            };
+            if !is_clean {
                 return Ok(false);
             }
         }

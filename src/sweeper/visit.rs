@@ -24,7 +24,7 @@ use crate::types::error::describe;
 use crate::types::{error::ErrorWithCause, id::Incarnation, limits::UPLOAD_AGE_MS_MAX};
 
 /// Attempts to visit a stream that other processes change at the same time.
-const ATTEMPTS_MAX: usize = 8;
+pub(super) const ATTEMPTS_MAX: usize = 8;
 /// Time between two searches for orphans in a stream without chunks.
 const COLLECT_WITHOUT_CHUNKS_MS: u64 = 180 * 24 * 60 * 60 * 1_000;
 

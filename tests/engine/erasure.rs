@@ -137,6 +137,40 @@ async fn a_repeated_request_covers_newer_events_but_a_sweep_does_not() {
 }
 
 #[apply(simulated_test!)]
+async fn a_repeated_request_covers_the_copy_of_a_newer_event_that_another_erasure_has_left() {
+    for requests in 0.. {
+        let (cluster, process) = with_feed().await;
+        process.faults.inject(Operation::Put, "data/", 1, Fault::Refused);
+        assert!(erase(&process, &odd()).await.expect_err("interrupted").is_indefinite());
+        process.append_input("s", batch(vec![note(5, 20)])).await.expect("appended");
+        process.clock.advance_ms(10);
+        assert_eq!(process.tail("$all").await.expect("collected"), 6);
+        let other = cluster.process();
+        other.faults.die_after(requests, Fault::DropAfterApply);
+        let outcome =
+            tokio::time::timeout(Duration::from_secs(60), erase(&other, &Erase::positions([4]))).await;
+        assert!(erase(&process, &odd()).await.expect("erased").is_complete);
+        let copies = process.service.read(&target("$all"), from_seq(5)).boxed().await.expect("read");
+        assert!(copies.records[0].body.is_empty(), "after {requests} requests");
+        if matches!(outcome, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_interrupted_erasure_spares_the_copies_of_a_later_stream_that_is_deleted_too() {
+    let (cluster, process) = with_feed().await;
+    process.faults.inject(Operation::Put, "data/", 1, Fault::Refused);
+    assert!(erase(&process, &odd()).await.expect_err("interrupted").is_indefinite());
+    process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+    process.append_input("s", batch(vec![note(5, 20)])).await.expect("appended");
+    process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2, 5]);
+}
+
+#[apply(simulated_test!)]
 async fn the_cleanup_removes_a_refused_repeat_from_the_chunk_of_other_records() {
     let cluster = small();
     let process = keeping(&cluster).await;

@@ -32,6 +32,8 @@ pub(crate) enum Task<'a> {
     Erase,
     /// Counts the records that it would erase.
     Count,
+    /// Also counts the selected records that are erased already.
+    CountSelected,
     /// Takes the fingerprint of each candidate, and changes nothing.
     Fingerprint(&'a mut Fingerprints),
     /// Rewrites the chunks that contain refused batches beside their records.
@@ -150,6 +152,10 @@ impl<'a> Eraser<'a> {
         match &mut self.task {
             Task::Fingerprint(all) => all.add(form, &self.stream.identity.name, &records),
             Task::Count => self.part.erased += selected.count() as u64,
+            Task::CountSelected => {
+                self.part.erased +=
+                    records.iter().filter(|record| self.rule.selects(form, record)).count() as u64;
+            }
             Task::Erase | Task::DropRefused => self.found = selected.map(|record| record.seq_num).collect(),
         }
         Ok(reached)

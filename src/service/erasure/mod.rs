@@ -172,6 +172,7 @@ impl<'a> Erasures<'a> {
             }
         }
         self.add_fingerprints(&mut erasure).await?;
+        Box::pin(stages.note_end_of_feed(&mut erasure)).await?;
         let mut stored =
             StoredErasure::new(format!("{}{}", erasure.key_prefix(), ObjectId::fresh()), erasure);
         // The marker and the record come before any change (I-38).
@@ -194,7 +195,8 @@ impl<'a> Erasures<'a> {
         // Records that have left the stream already may have copies.
         let has_gap = first.origin.tail < newer.start || repeated.origin.tail > newer.end;
         newer.next = first.origin.tail;
-        self.read(repeated, Task::Count, &mut newer).await?;
+        // Another erasure may have erased such a record, but not its copies yet.
+        self.read(repeated, Task::CountSelected, &mut newer).await?;
         Ok(has_gap || newer.erased > 0 || newer.next < newer.end)
     }
 

@@ -12,6 +12,7 @@ use crate::storage::erasures::StoredErasure;
 use crate::storage::feed_role::{former_feeds, parked_name};
 use crate::storage::format::erasure::{Current, Erasure, Part, Stage, shown_as};
 use crate::storage::format::{erased::Form, erasure_rule::Rule, identity::Identity, manifest::Manifest};
+use crate::types::name::{ContainerName, StreamName};
 use crate::types::{id::ObjectId, record::FencingToken, stream::ListRequest, time::Deadline};
 
 /// Whether records are changed.
@@ -30,6 +31,28 @@ pub(crate) struct Stages<'a> {
 }
 
 impl Stages<'_> {
+    /// Notes where the feed ends when an erasure begins. Earlier streams with its name have all their copies before that (I-27).
+    /// A later one keeps its copies, also if it is deleted before the erasure has ended.
+    pub(super) async fn note_end_of_feed(self, erasure: &mut Erasure) -> Result<()> {
+        if erasure.origin.has_copies {
+            return Ok(());
+        }
+        if let Some(name) = self.feed_name(&erasure.container()).await? {
+            let feed = Identity { name, ..erasure.own().identity() };
+            self.add_copies(erasure, &feed).await?;
+        }
+        // Its search must wait for the stage of the feeds.
+        for part in erasure.parts.iter_mut().skip(1) {
+            part.end = part.start;
+        }
+        Ok(())
+    }
+
+    async fn feed_name(self, container: &ContainerName) -> Result<Option<StreamName>> {
+        let header = self.feeds.load_header(container).await?;
+        Ok(header.and_then(|header| Some(header.feed_link()?.config.name.clone())))
+    }
+
     /// Advances an erasure and saves its progress, also after an error.
     pub(crate) async fn advance_stored(self, stored: &mut StoredErasure, deadline: Deadline) -> Result<()> {
         let advanced = Box::pin(self.advance(&mut stored.doc, deadline)).await;
@@ -88,8 +111,7 @@ impl Stages<'_> {
             let stream = self.context.engine.stream(&origin);
             stream.reload().await.map_err(|error| stream_error(&origin.name, error))?;
             self.feeds.settle_in_feed(&stream).await?;
-            let header = self.feeds.load_header(&container).await?;
-            names.extend(header.and_then(|header| Some(header.feed_link()?.config.name.clone())));
+            names.extend(self.feed_name(&container).await?);
         }
         for name in names {
             self.add_copies(erasure, &Identity { name, ..origin.clone() }).await?;
@@ -130,6 +152,8 @@ impl Stages<'_> {
         match erasure.parts.iter_mut().skip(1).find(|known| known.incarnation() == part.incarnation()) {
             Some(known) => {
                 (part.earlier_end, part.erased) = (known.earlier_end, known.erased);
+                // A later stream of this name may have copies before `earlier_end`, and keeps them after its deletion.
+                part.current = known.current.take().filter(|of| !of.is_origin).or(part.current);
                 *known = part;
             }
             None => {

@@ -95,12 +95,17 @@ impl Rule {
 
     /// The erased record, if the rule selects it and it is not erased yet.
     pub(crate) fn apply(&self, form: Form, record: &SequencedRecord) -> Option<SequencedRecord> {
+        self.selects(form, record).then(|| form.erase(record)).flatten()
+    }
+
+    /// Whether the rule selects a record, which may be erased already.
+    pub(crate) fn selects(&self, form: Form, record: &SequencedRecord) -> bool {
         let event = form.event_of(record);
         let matches = || match &self.query {
             Some(query) => matches(query, record, event.as_ref()),
             None => self.fingerprints.contains(&form.fingerprint(&self.name, record)),
         };
-        let is_selected = match (&self.copies, &event) {
+        match (&self.copies, &event) {
             (None, _) => {
                 self.is_within_origin(record.seq_num, record.timestamp)
                     && (self.positions.get(&record.seq_num) == Some(&0) || matches())
@@ -117,8 +122,7 @@ impl Rule {
                     None => record.seq_num < part.earlier_end && matches(),
                 }
             }
-        };
-        is_selected.then(|| form.erase(record)).flatten()
+        }
     }
 
     /// Whether the request may have meant this record of the origin. After a loss, its position can have a newer record.
