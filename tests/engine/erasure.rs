@@ -170,11 +170,8 @@ async fn an_interrupted_erasure_spares_the_copies_of_a_later_stream_that_is_dele
     assert_eq!(secrets(&process).await, [0, 2, 5]);
 }
 
-#[apply(simulated_test!)]
-async fn the_cleanup_removes_a_refused_repeat_from_the_chunk_of_other_records() {
-    let cluster = small();
-    let process = keeping(&cluster).await;
-    fill(&process, &[1_100, 1_100]).await;
+/// Stores the notes 2 and 4. The chunk of the second also has a refused repeat of note 1.
+async fn append_around_refused_repeat(process: &Process) {
     // The chunk of the next two batches is uploaded during this commit, before they are checked.
     process.faults.inject(Operation::Replace, "manifest/", 1, Fault::Delay(Duration::from_secs(1)));
     let append = async |after_ms, record, at| {
@@ -191,6 +188,28 @@ async fn the_cleanup_removes_a_refused_repeat_from_the_chunk_of_other_records() 
         append(200, note(4, 1_100), None)
     );
     assert_eq!(stored, (true, false, true));
+}
+
+#[apply(simulated_test!)]
+async fn the_cleanup_removes_a_refused_repeat_from_a_later_stream_of_the_name() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100, 1_100]).await;
+    process.service.erasures().delete_and_erase(&basin(), &name("s")).boxed().await.expect("erased");
+    for number in [6, 7] {
+        process.append_input("s", batch(vec![note(number, 1_100)])).await.expect("appended");
+    }
+    append_around_refused_repeat(&process).await;
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [2, 4, 6, 7]);
+}
+
+#[apply(simulated_test!)]
+async fn the_cleanup_removes_a_refused_repeat_from_the_chunk_of_other_records() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100, 1_100]).await;
+    append_around_refused_repeat(&process).await;
     erase(&process, &odd()).await.expect("erased");
     assert_eq!(secrets(&process).await, [0, 1, 2, 4]);
     clean_up(&cluster).await;

@@ -165,7 +165,8 @@ impl Stages<'_> {
         Ok(())
     }
 
-    /// Lets each part cover all that its stream has now. A refused repeat of an append lies behind the erased record.
+    /// Lets each part cover all that its stream has now. A refused repeat of an append lies behind the erased record,
+    /// or in a later stream of the same name. That stream gets a part, in which the rule selects no record.
     async fn extend_parts(self, erasure: &mut Erasure) -> Result<()> {
         let mut parts = erasure.parts.clone();
         for part in &mut parts {
@@ -175,6 +176,13 @@ impl Stages<'_> {
             (part.next, part.end) =
                 (part.start, part.end.max(version.map_or(0, |of| of.doc.log.next_seq_num)));
         }
+        let origin = self.context.engine.stream(&erasure.own().identity());
+        let current = origin.refresh().await.map_err(|error| stream_error(&origin.identity.name, error))?;
+        let later = current.filter(|of| {
+            let is_known = parts.iter().any(|part| part.incarnation() == of.doc.header.incarnation);
+            of.doc.header.is_live() && !is_known && !Form::of(&of.doc).has_copies()
+        });
+        parts.extend(later.map(|later| Part::new(&origin.identity, &later.doc)));
         erasure.parts = parts;
         Ok(())
     }
