@@ -112,7 +112,7 @@ async fn a_failed_upload_ends_only_its_own_session() {
 
 /// The stored inputs are a prefix of the session. They include all acknowledged inputs, and no others after a definite
 /// failure.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated_test!)]
 async fn a_failed_session_leaves_a_prefix_of_its_inputs() {
     let faults = [
         Fault::DropAfterApply,
