@@ -135,7 +135,8 @@ async fn delete_while_appending(processes: &[Process; 2], proxies: &[FaultProxy]
         deleting.stream("s").await;
         let stop = Arc::new(AtomicBool::new(false));
         let appenders: Vec<_> = (0..8).map(|n| append_until(&processes[n % 2], stop.clone())).collect();
-        while other.tail("s").await < 20 {}
+        // Each appender may still wait for one answer, which the deletion can leave unknown.
+        while other.tail("s").await < 28 {}
         if let Some(proxy) = proxies.get(round % 2) {
             // The tombstone competes with the appends of both servers and loses some of the races.
             proxy.inject("PUT", MANIFESTS, 6, Fault::Delay(Duration::from_millis(150)));
@@ -144,15 +145,16 @@ async fn delete_while_appending(processes: &[Process; 2], proxies: &[FaultProxy]
         let after = other.append("s", json!({"records": [{}]})).await;
         after.refused(404, "stream_not_found", "`s`");
         stop.store(true, Ordering::SeqCst);
-        let mut landed = 0;
+        let (mut landed, mut unknown) = (0, 0);
         for appender in appenders {
             let statuses = appender.await.unwrap();
             landed += statuses.iter().filter(|s| **s == 200).count();
+            unknown += statuses.iter().filter(|s| **s == 500).count();
             // No append succeeds after the first 404.
             let gone = statuses.iter().position(|s| *s == 404).unwrap_or(statuses.len());
             assert!(statuses[gone..].iter().all(|s| *s != 200), "{statuses:?}");
         }
-        assert!(landed >= 20, "{landed}");
+        assert!(landed >= 20 && landed + unknown >= 28, "{landed} acknowledged, {unknown} unknown");
         for process in processes {
             assert_eq!(process.get("/streams").send().await.json()["streams"], json!([]));
         }
