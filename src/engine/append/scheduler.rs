@@ -15,7 +15,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -151,7 +151,9 @@ impl Scheduler {
     async fn run_with_entries(self: Arc<Self>, journal: Arc<JournalWriter>, arrived: Arc<Notify>) {
         let (id, entries, mut committing) = (journal.log.id, journal.entries(), FuturesUnordered::new());
         let start = |committing: &mut FuturesUnordered<_>| {
-            committing.extend(self.take_waiting(id).into_iter().map(|writer| self.commit_once(writer)));
+            committing.extend(
+                self.take_waiting(id).into_iter().map(|writer| Some(self.commit_once(writer)).into()),
+            );
         };
         loop {
             // The writers of the last entry answer their callers, and may have further batches.
@@ -170,6 +172,7 @@ impl Scheduler {
             }
             beside(&mut committing, entries.collecting()).await;
             start(&mut committing);
+            advance(&mut committing).await;
             let mut written = pin!(entries.write_next());
             loop {
                 tokio::select! {
@@ -227,18 +230,19 @@ impl Scheduler {
 }
 
 /// Runs each of these futures until it waits.
-async fn advance(all: &mut FuturesUnordered<impl Future<Output = ()>>) {
-    beside(all, async {}).await;
+///
+/// `FuturesUnordered` stops early when two futures have woken themselves, as commits of a manifest do. The other writers would then
+/// miss their entry. So this polls up to an empty future at the end of the line.
+async fn advance(all: &mut FuturesUnordered<OptionFuture<impl Future<Output = ()>>>) {
+    all.push(None.into());
+    while futures::poll!(all.next()) != Poll::Ready(Some(None)) {}
 }
 
-/// Waits for `main`. Each time before it polls that, it polls all `others` that can go on.
-async fn beside<T>(
-    others: &mut FuturesUnordered<impl Future<Output = ()>>,
-    main: impl Future<Output = T>,
-) -> T {
+/// Waits for `main`, and runs the `others` meanwhile.
+async fn beside<T>(others: &mut FuturesUnordered<impl Future>, main: impl Future<Output = T>) -> T {
     let mut main = pin!(main);
     poll_fn(|context| {
-        while let Poll::Ready(Some(())) = others.poll_next_unpin(context) {}
+        while let Poll::Ready(Some(_)) = others.poll_next_unpin(context) {}
         main.as_mut().poll(context)
     })
     .await
@@ -290,6 +294,20 @@ mod tests {
         }
         assert!(stream.versions().own_journal().is_some());
         stream
+    }
+
+    #[tokio::test]
+    async fn futures_that_wake_themselves_do_not_keep_others_from_advancing() {
+        let polled: [AtomicBool; 10] = Default::default();
+        let restless = polled.iter().map(|flag| {
+            poll_fn(|context| {
+                flag.store(true, Ordering::SeqCst);
+                context.waker().wake_by_ref();
+                Poll::Pending
+            })
+        });
+        advance(&mut restless.map(|future| Some(future).into()).collect()).await;
+        assert!(polled.iter().all(|flag| flag.load(Ordering::SeqCst)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -68,7 +68,7 @@ impl Writer {
             memory,
             prepared: None,
         };
-        let journal = writer.journal_for(0);
+        let journal = writer.likely_journal(0);
         Some(writer.ready(journal))
     }
 
@@ -88,7 +88,7 @@ impl Writer {
             // A lone batch waits for no others.
             self = self.end_if_idle()?;
         }
-        let journal = self.journal_for(bytes);
+        let journal = self.likely_journal(bytes);
         if journal.is_none() && batches >= 2 {
             Box::pin(self.wait_for_more(batches, began)).await;
         }
@@ -102,7 +102,7 @@ impl Writer {
     }
 
     /// The journal that is likely to get the next group, if that has at least this size.
-    fn journal_for(&self, bytes: usize) -> Option<Arc<JournalWriter>> {
+    fn likely_journal(&self, bytes: usize) -> Option<Arc<JournalWriter>> {
         let stream = &self.lease.stream;
         Route::choose(stream.versions(), &self.memory.contention, 0)
             .into_journal(bytes.max(stream.queue().bytes()))
