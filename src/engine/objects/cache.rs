@@ -176,8 +176,12 @@ impl ObjectCache {
         }
     }
 
-    pub(crate) fn keep_segment(&self, id: ObjectId, segment: Arc<Segment>, filter: Filter) {
+    pub(crate) fn keep_segment(&self, id: ObjectId, segment: Arc<Segment>) {
         self.0.insert((id, WHOLE), Part::Segment(segment));
+    }
+
+    /// Keeps the filter of a segment that this process has built.
+    pub(crate) fn keep_filter(&self, id: ObjectId, filter: Filter) {
         self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
         self.0.remove(&(id, ABSENT));
     }

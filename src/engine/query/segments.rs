@@ -88,9 +88,18 @@ impl<'a> Segments<'a> {
         cache.load_segment(object_id, load).await
     }
 
-    /// Like [`Segments::load`], but asks the store even if the segment was absent a moment ago.
+    /// A merge reads and writes hundreds of shards. They bypass the cache, where they would displace what readers need.
+    fn is_shard(&self, id: SegmentId) -> bool {
+        id.span.level > self.index.whole_level
+    }
+
+    /// Loads a segment for a merge. It asks the store even if the segment was absent a moment ago.
     pub(super) async fn load_again(&self, id: SegmentId) -> Result<Option<Arc<Segment>>> {
-        match self.shared.objects.load_segment(self.object_id(id), self.fetch(id)).await {
+        let loaded = match self.is_shard(id) {
+            true => self.fetch(id).await.map(|(segment, _)| Arc::new(segment)),
+            false => self.shared.objects.load_segment(self.object_id(id), self.fetch(id)).await,
+        };
+        match loaded {
             Ok(segment) => Ok(Some(segment)),
             Err(NotLoaded::Absent | NotLoaded::Lost) => Ok(None),
             Err(NotLoaded::Failed(error)) => Err(error),
@@ -118,13 +127,16 @@ impl<'a> Segments<'a> {
         Ok(hedged(latency.hedge_after(), || store.get(key)).await?.map(|object| object.bytes))
     }
 
-    /// Writes a segment. This process uses it at once.
+    /// Writes a segment. This process uses its filter at once, and a whole segment, too.
     pub(super) async fn put(&self, id: SegmentId, bytes: Bytes) -> Result<Arc<Segment>> {
         let (index, stored) = (self.index, bytes.clone());
         let decoded = cpu::run(bytes.len(), move || Segment::decode(&bytes, index, id)).await;
         let (segment, filter) = decoded.map_err(|why| Error::invariant("segment", why.to_string()))?;
         let (segment, key) = (Arc::new(segment), self.keys().key(id));
-        self.shared.objects.keep_segment(self.object_id(id), segment.clone(), filter);
+        self.shared.objects.keep_filter(self.object_id(id), filter);
+        if !self.is_shard(id) {
+            self.shared.objects.keep_segment(self.object_id(id), segment.clone());
+        }
         in_time(self.shared.deadline(), async { Ok(self.shared.store.put(&key, stored).await?) }).await?;
         counter!(INDEX_SEGMENTS, "outcome" => "written").increment(1);
         Ok(segment)

@@ -8,6 +8,8 @@
 //! Numbers are protobuf varints, and positions count from `start`. A term is a type, tag, id or stream; terms are sorted by their
 //! hashes. `always` has the records that are a candidate for every query, and is repeated in each shard.
 
+use std::collections::BTreeMap;
+
 use bytes::{BufMut, Bytes};
 use prost::encoding::encode_varint;
 use roaring::RoaringBitmap;
@@ -50,17 +52,20 @@ pub(crate) struct Entries {
     span: Span,
     /// Hashes in the upper bits, positions in the lower ones.
     packed: Vec<u64>,
+    /// Further positions of some terms in `packed`, by hash. A type can have millions, which take a bit each here.
+    popular: BTreeMap<u64, RoaringBitmap>,
     always: RoaringBitmap,
 }
 
 impl Entries {
     pub(crate) fn new(span: Span) -> Self {
-        Self { span, packed: Vec::new(), always: RoaringBitmap::new() }
+        Self { span, packed: Vec::new(), popular: BTreeMap::new(), always: RoaringBitmap::new() }
     }
 
     /// Size in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.packed.len() * size_of::<u64>()
+            + self.popular.values().map(RoaringBitmap::serialized_size).sum::<usize>()
     }
 
     fn offset(&self, position: u64) -> u32 {
@@ -79,7 +84,15 @@ impl Entries {
     pub(crate) fn add_segment(&mut self, segment: &Segment) {
         let shift = self.offset(segment.id.span.start);
         self.always.extend(segment.always.iter().map(|offset| offset + shift));
-        segment.for_each(|hash, offset| self.packed.push(hash << POSITION_BITS | u64::from(offset + shift)));
+        let (mut last_hash, mut count) = (0, 0);
+        segment.for_each(|hash, offset| {
+            (last_hash, count) = (hash, if hash == last_hash { count + 1 } else { 1 });
+            if count > LISTED_MAX {
+                self.popular.entry(hash).or_default().insert(offset + shift);
+            } else {
+                self.packed.push(hash << POSITION_BITS | u64::from(offset + shift));
+            }
+        });
     }
 
     /// The stored form of these shards. They must have all terms that were added.
@@ -91,15 +104,21 @@ impl Entries {
         self.packed.sort_unstable();
         // An event may have a tag twice.
         self.packed.dedup();
-        let always: Vec<u64> = self.always.iter().map(u64::from).collect();
         let mut terms = self.packed.chunk_by(|a, b| a >> POSITION_BITS == b >> POSITION_BITS).peekable();
         let hash_of = |term: &[u64]| term.first().map_or(0, |packed| packed >> POSITION_BITS);
         let encode = |id: SegmentId| {
             let (mut out, mut last) = (head(index, id), 0);
-            put_positions(&mut out, &always);
+            put_positions(&mut out, self.always.iter());
             while let Some(term) = terms.next_if(|term| index.segment_of(id.span, hash_of(term)) == id) {
                 encode_varint(hash_of(term) - std::mem::replace(&mut last, hash_of(term)), &mut out);
-                put_positions(&mut out, term);
+                let offsets =
+                    term.iter().map(|packed| u32::try_from(packed & ((1 << POSITION_BITS) - 1)).unwrap_or(0));
+                match self.popular.remove(&hash_of(term)) {
+                    Some(further) => {
+                        put_positions(&mut out, (further | RoaringBitmap::from_iter(offsets)).iter())
+                    }
+                    None => put_positions(&mut out, offsets),
+                }
             }
             (id, frame::seal_as(KIND, &out))
         };
@@ -132,11 +151,10 @@ fn head(index: EventIndex, SegmentId { span, shard }: SegmentId) -> Vec<u8> {
     out
 }
 
-/// Writes the ascending positions in the lower bits of these numbers.
-fn put_positions(out: &mut Vec<u8>, packed: &[u64]) {
-    let offsets = packed.iter().map(|packed| u32::try_from(packed & ((1 << POSITION_BITS) - 1)).unwrap_or(0));
-    encode_varint(packed.len() as u64, out);
-    if packed.len() <= LISTED_MAX {
+/// Writes ascending positions.
+fn put_positions(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<Item = u32>) {
+    encode_varint(offsets.len() as u64, out);
+    if offsets.len() <= LISTED_MAX {
         let mut last = 0;
         return offsets
             .for_each(|offset| encode_varint((offset - std::mem::replace(&mut last, offset)).into(), out));
@@ -221,6 +239,7 @@ impl Segment {
             take_positions(&mut rest, |offset| highest = highest.max(offset))?;
             hashes.push(hash);
         }
+        marks.shrink_to_fit();
         let mut filter = Filter { words: vec![0; hashes.len() / TERMS_PER_WORD + 1], always: always.clone() };
         for hash in hashes {
             let (word, bits) = filter.bits(hash);
@@ -317,6 +336,32 @@ mod tests {
         }
         assert!((0..2_000).all(|other| segment.positions(hash(other)).is_empty()));
         assert!((0..2_000).filter(|other| filter.may_have(hash(*other))).count() < 40);
+    }
+
+    #[test]
+    fn a_merge_equals_a_segment_of_the_events_and_needs_little_memory_for_a_popular_term() {
+        let index = EventIndex::new(0);
+        let of_events = |span: Span| {
+            let mut entries = Entries::new(span);
+            for position in span.start..span.end {
+                // The first tag is popular in one child only, and the second in none, but in all together.
+                let tags = [(&b"early"[..], position < 4_100), (b"spread", position % 64 == 0)];
+                let tags = tags.into_iter().filter_map(|(tag, has_it)| has_it.then_some(tag)).collect();
+                entries.add_event(position, &Terms { event_type: Some(b"all"), tags, ..Terms::default() });
+            }
+            entries
+        };
+        let span = index.span(3, 0);
+        let mut merged = Entries::new(span);
+        for child in span.children() {
+            let (id, bytes) = of_events(child).encode(index, index.segments(child)).remove(0);
+            merged.add_segment(&Segment::decode(&bytes, index, id).unwrap().0);
+        }
+        assert!(merged.bytes() * 5 < of_events(span).bytes(), "{} bytes", merged.bytes());
+        assert_eq!(
+            merged.encode(index, index.segments(span)),
+            of_events(span).encode(index, index.segments(span))
+        );
     }
 
     #[test]
