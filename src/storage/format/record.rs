@@ -179,12 +179,17 @@ impl<'a> RawRecord<'a> {
     }
 }
 
-/// Reads a varint from a slice.
+/// Reads a varint from a slice. A search reads thousands, of which most have one byte.
+#[inline]
 pub(crate) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
-    decode_varint(rest).ok()
+    match *rest.first()? {
+        0..0x80 => rest.split_off_first().copied().map(u64::from),
+        _ => decode_varint(rest).ok(),
+    }
 }
 
 /// Reads a length and as many bytes.
+#[inline]
 pub(crate) fn take_field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_varint(rest)?).ok()?;
     rest.split_off(..length)
