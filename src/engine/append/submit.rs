@@ -121,8 +121,10 @@ fn is_open(versions: &Versions, epoch: u64) -> bool {
 async fn list(committer: &mut Committer<'_>, group: &BatchGroup) -> Vec<ListedSubmission> {
     let versions = committer.versions;
     let Ok(known) = versions.known_live() else { return Vec::new() };
-    // The tail will be too long for the submissions.
-    if known.doc.tail.bytes() * 4 > versions.shared.options.manifest_limits.inline_bytes_max * 3 {
+    // The tail is uploaded beside the listing if it will be too long. The submissions are about as large as the last commit.
+    let (tail, inline_max) = (&known.doc.tail, versions.shared.options.manifest_limits.inline_bytes_max);
+    let expected = tail.0.last().map_or(0, |last| last.run.len()).max(inline_max / 4);
+    if tail.bytes() + expected > inline_max {
         committer.memory.roller.start_tail(&versions.shared, &known.doc);
     }
     let inbox = InboxReader { versions, deadline: group.deadline() };
