@@ -2,7 +2,8 @@
 
 use futures::{StreamExt, stream};
 
-use crate::storage::format::{erasure::Erasure, salvage::Salvaged};
+use crate::storage::format::erasure::{Erasure, Stage};
+use crate::storage::format::salvage::Salvaged;
 use crate::storage::frame::Damaged;
 use crate::storage::{Error, key};
 use crate::store::{self, ETag, Store, list_all};
@@ -36,7 +37,7 @@ impl StoredErasure {
     pub(crate) async fn load(store: &dyn Store, key: &str) -> Result<Option<Self>, Error> {
         let Some(object) = store.get(key).await.map_err(Error::Store)? else { return Ok(None) };
         let destroyed =
-            || Damaged::new("erasure", "remove the object, and repeat the request that began the erasure");
+            || Damaged::new("erasure", "run `leat repair`, and repeat the request that began the erasure");
         let doc = Salvaged::read(&object.bytes, Erasure::from_stored)
             .and_then(|of| of.into_doc().ok_or_else(destroyed));
         let doc = doc.map_err(|why| Error::damaged(key, why))?;
@@ -55,6 +56,13 @@ impl StoredErasure {
                 loaded => listing.erasures.extend(loaded?),
             }
         }
+        Ok(listing)
+    }
+
+    /// Loads the erasures whose bytes may still be in the store.
+    pub(crate) async fn list_pending(store: &dyn Store) -> Result<Listing, Error> {
+        let mut listing = Self::list(store, key::ERASURES.to_owned()).await?;
+        listing.erasures.retain(|stored| stored.doc.stage() != Stage::Clean);
         Ok(listing)
     }
 

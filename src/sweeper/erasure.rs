@@ -40,6 +40,10 @@ impl<'a> ErasureVisit<'a> {
         let store = self.store();
         let Some(mut stored) = StoredErasure::load(store, key).await? else {
             if marker.last_modified_ms.saturating_add(LATE_MS_MAX) < self.now_ms() {
+                // Usually its request has stopped before the record. But it may also be the damaged marker of any erasure.
+                for pending in StoredErasure::list_pending(store).await?.erasures {
+                    pending.schedule(store, self.now_ms()).await?;
+                }
                 store.delete(&marker.key).await?;
             }
             return Ok(());

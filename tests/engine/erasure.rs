@@ -13,7 +13,7 @@ use leat::{BasinConfig, Cipher, Condition, Erase, Erased, FeedConfig, NewEvent, 
 
 use crate::backups::{DAY, keeping, small};
 use crate::cluster::{Cluster, Process, basin, batch, from_seq, name, target};
-use crate::{faulty::Fault, fixtures::frozen_store, journals, repair::repair};
+use crate::{faulty::Fault, feed_rules::manifest_key, fixtures::frozen_store, journals, repair::repair};
 
 /// Content that [`secrets_in`] finds.
 pub(crate) fn secret(number: usize) -> String {
@@ -356,6 +356,99 @@ async fn an_erasure_is_refused_while_a_lost_stream_of_its_name_waits_for_a_repai
     assert!(
         erase(&cluster.process(), &odd()).await.expect_err("refused").to_string().contains("`leat repair`")
     );
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_waits_for_the_repair_of_a_feed_with_a_lost_or_damaged_manifest() {
+    for is_lost in [true, false] {
+        let (cluster, process) = with_feed().await;
+        // The stream has then saved its position, and needs no collection.
+        clean_up(&cluster).await;
+        let key = manifest_key(&process, "$all").await;
+        match is_lost {
+            true => cluster.store.delete(&key).await.expect("deleted"),
+            false => drop(cluster.store.put(&key, "damaged".into()).await.expect("written")),
+        }
+        let error = erase(&cluster.process(), &odd()).await.expect_err("incomplete");
+        assert!(error.is_indefinite() && error.to_string().contains("`leat repair`"), "{error}");
+        assert_eq!(cluster.process().bodies("s").await[1], "");
+        repair(&cluster).await;
+        clean_up(&cluster).await;
+        assert_eq!(secrets(&process).await, [0, 2]);
+    }
+}
+
+/// An erasure that has changed nothing yet, and the key of its due marker.
+async fn with_interrupted_erasure() -> (Cluster, Process, String) {
+    let (cluster, process) = with_feed().await;
+    process.faults.inject(Operation::Put, "data/", 1, Fault::Refused);
+    assert!(erase(&process, &odd()).await.expect_err("interrupted").is_indefinite());
+    let marker = process.service_list("due/").await.into_iter().find(|of| of.key.contains("/erasure-"));
+    (cluster, process, marker.expect("scheduled").key)
+}
+
+#[apply(simulated_test!)]
+async fn sweeps_finish_an_erasure_with_a_damaged_marker() {
+    let (cluster, process, marker) = with_interrupted_erasure().await;
+    cluster.store.put(&marker, "damaged".into()).await.expect("written");
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2]);
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_continues_an_erasure_without_a_marker() {
+    let (cluster, process, marker) = with_interrupted_erasure().await;
+    assert_eq!(repair(&cluster).await, "");
+    cluster.store.delete(&marker).await.expect("deleted");
+    let plan = repair(&cluster).await;
+    assert!(plan.contains("has no due marker") && !plan.contains("LOST"), "{plan}");
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2]);
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_removes_a_destroyed_erasure_and_asks_for_its_request() {
+    let (cluster, process, _) = with_interrupted_erasure().await;
+    let record = process.service_list("meta/erasures/").await.remove(0);
+    cluster.store.put(&record.key, "damaged".into()).await.expect("written");
+    assert!(repair(&cluster).await.contains("send the request for this erasure again"));
+    assert!(erase(&process, &odd()).await.expect("erased").is_complete);
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2]);
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_says_that_an_erasure_does_not_follow_its_stream_to_a_new_name() {
+    let (cluster, process, _) = with_interrupted_erasure().await;
+    cluster.store.delete(&manifest_key(&process, "s").await).await.expect("deleted");
+    cluster.process().append("s", &["new"]).await.expect("created");
+    let plan = repair(&cluster).await;
+    assert!(plan.contains("to the stream lost-") && plan.contains("the effect of recent erasures"), "{plan}");
+}
+
+#[apply(simulated_test!)]
+async fn the_cleanup_starts_over_if_an_index_page_is_replaced_meanwhile() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100; 8]).await;
+    erase(&process, &odd()).await.expect("erased");
+    process.service.wait_until_idle().await;
+    // A visit to the stream would merge its chunks.
+    for marker in process.service_list("due/").await.iter().filter(|of| !of.key.contains("/erasure-")) {
+        cluster.store.delete(&marker.key).await.expect("deleted");
+    }
+    cluster.clock.advance_ms(DAY + DAY / 8);
+    // The cleanup lists the chunks after it has loaded the manifest, and before it reads the pages.
+    let sweeper = cluster.process();
+    sweeper.faults.hold(Operation::List, "data/");
+    let replace_page = async {
+        sweeper.faults.seen(1, Operation::List, "data/").await;
+        erase(&cluster.process(), &Erase::positions([0])).await.expect("erased");
+        sweeper.faults.release();
+    };
+    let (report, ()) = tokio::join!(Box::pin(sweeper.sweep_as(Default::default())), replace_page);
+    assert_eq!((report.expect("swept").failures, sweeper.faults.count(Operation::List, "data/")), (0, 2));
+    assert_eq!(secrets(&process).await, [2, 4, 6]);
 }
 
 /// Another fingerprint or layout would make sweeps and restores miss the records of stored erasures.

@@ -7,6 +7,7 @@ mod stages;
 use std::sync::Arc;
 use std::time::Duration;
 
+use stages::load_unless_lost;
 pub(crate) use stages::{Mode, Stages};
 
 use crate::engine::{Eraser, ManifestVersion, Stream, Task};
@@ -20,7 +21,7 @@ use crate::storage::erasures::StoredErasure;
 use crate::storage::format::erased::{Fingerprints, Form};
 use crate::storage::format::erasure::{Erasure, Origin, Part, shown_as};
 use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::Manifest};
-use crate::storage::lost_stream::{LostStream, catalog_entries};
+use crate::storage::lost_stream::LostStream;
 use crate::storage::{self, key, key::CatalogEntry};
 use crate::types::erasure::{Erase, Erased, Selector};
 use crate::types::error::Invalid;
@@ -111,17 +112,7 @@ impl<'a> Erasures<'a> {
         }
         let identity = Identity { kind: container.into(), container: header.incarnation, name: name.clone() };
         let stream = self.context.engine.stream(&identity);
-        let entries = catalog_entries(self.context.store(), &identity).await?;
-        let version = stream.reload().await.map_err(|error| stream_error(name, error))?;
-        // A repair would bring its records back under another name.
-        let current = version.as_ref().map(|found| &found.doc);
-        if let Some(lost) = LostStream::find_among(self.context.store(), &identity, &entries, current).await?
-        {
-            let message = format!(
-                "a stream named `{name}` has lost its manifest: run `leat repair`, and then erase in what it saves"
-            );
-            return Err(Error::Storage { message, source: Arc::new(lost) });
-        }
+        let version = load_unless_lost(self.context, &identity).await?;
         Ok((stream, version))
     }
 
@@ -262,6 +253,7 @@ fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) ->
 fn interrupted(error: Error) -> Error {
     let cause = match &error {
         Error::Indefinite { .. } => "the outcome of a change is unknown".to_owned(),
+        Error::Storage { message, source } if source.is::<LostStream>() => message.clone(),
         Error::Storage { message, .. } => format!("{message}; run `leat repair` first"),
         other => other.to_string(),
     };

@@ -2,7 +2,9 @@
 //!
 //! A stream with copies is searched only when nothing can add a copy of the content any more (I-40).
 
-use crate::engine::{self, Eraser, Task};
+use std::sync::Arc;
+
+use crate::engine::{self, Eraser, ManifestVersion, Task};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
@@ -12,6 +14,7 @@ use crate::storage::erasures::StoredErasure;
 use crate::storage::feed_role::{former_feeds, parked_name};
 use crate::storage::format::erasure::{Current, Erasure, Part, Stage, shown_as};
 use crate::storage::format::{erased::Form, erasure_rule::Rule, identity::Identity, manifest::Manifest};
+use crate::storage::lost_stream::{LostStream, catalog_entries};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{id::ObjectId, record::FencingToken, stream::ListRequest, time::Deadline};
 
@@ -39,7 +42,11 @@ impl Stages<'_> {
         }
         if let Some(name) = self.feed_name(&erasure.container()).await? {
             let feed = Identity { name, ..erasure.own().identity() };
-            self.add_copies(erasure, &feed).await?;
+            match self.add_copies(erasure, &feed).await {
+                // The erasure must be stored, so that the repair of the feed finishes it.
+                Err(Error::Storage { .. }) => {}
+                added => added?,
+            }
         }
         // Its search must wait for the stage of the feeds.
         for part in erasure.parts.iter_mut().skip(1) {
@@ -130,21 +137,20 @@ impl Stages<'_> {
         };
         match self.context.engine.stream(&parked).update(fence).await {
             Ok(_) => self.add_copies(erasure, &parked).await,
-            Err(engine::Error::NoStream) => Ok(()),
+            Err(engine::Error::NoStream) => load_unless_lost(self.context, &parked).await.map(drop),
             Err(error) => Err(stream_error(&parked.name, error)),
         }
     }
 
     /// Adds the part for a stream that may have copies, or renews it.
     async fn add_copies(self, erasure: &mut Erasure, identity: &Identity) -> Result<()> {
-        let load = async |of: &Identity| {
-            self.context.engine.stream(of).reload().await.map_err(|error| stream_error(&of.name, error))
-        };
-        let Some(copies) = load(identity).await?.filter(|of| Form::of(&of.doc).has_copies()) else {
+        let copies = load_unless_lost(self.context, identity).await?;
+        let Some(copies) = copies.filter(|of| Form::of(&of.doc).has_copies()) else {
             return Ok(());
         };
         let (mut part, own) = (Part::new(identity, &copies.doc), erasure.own());
-        let current = load(&own.identity()).await?.filter(|of| of.doc.header.state != State::Tombstone);
+        let current =
+            load(self.context, &own.identity()).await?.filter(|of| of.doc.header.state != State::Tombstone);
         part.current = current.map(|current| Current {
             shown_as: shown_as(&current.doc),
             is_origin: current.doc.header.incarnation == own.incarnation(),
@@ -186,4 +192,26 @@ impl Stages<'_> {
         erasure.parts = parts;
         Ok(())
     }
+}
+
+async fn load(context: &Context, stream: &Identity) -> Result<Option<Arc<ManifestVersion>>> {
+    context.engine.stream(stream).reload().await.map_err(|error| stream_error(&stream.name, error))
+}
+
+/// Loads the manifest of a name. Fails if a stream of this name has lost its own, because a repair would bring its records back.
+pub(super) async fn load_unless_lost(
+    context: &Context,
+    stream: &Identity,
+) -> Result<Option<Arc<ManifestVersion>>> {
+    let entries = catalog_entries(context.store(), stream).await?;
+    let version = load(context, stream).await?;
+    let current = version.as_ref().map(|found| &found.doc);
+    let Some(lost) = LostStream::find_among(context.store(), stream, &entries, current).await? else {
+        return Ok(version);
+    };
+    let name = &stream.name;
+    let message = format!(
+        "a stream named `{name}` has lost its manifest: run `leat repair`, and then erase in what it saves"
+    );
+    Err(Error::Storage { message, source: Arc::new(lost) })
 }

@@ -1,14 +1,44 @@
-//! Repeats erasures after a repair, which may have taken records from older objects.
+//! Repairs the records of erasures, and repeats erasures after a repair, which may have taken records from older objects.
 
 use crate::service::{self, Service, erasure::Mode};
-use crate::storage::{erasures::StoredErasure, format::erasure::Stage, key};
+use crate::storage::format::erasure::{Erasure, Stage};
+use crate::storage::format::{identity::Identity, salvage::Salvaged};
+use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name};
+use crate::tools::repair::work::{Error, Result, Work};
 use crate::types::{error::describe, time::Deadline};
+
+/// Removes the record of an erasure that is destroyed. Any other gets its marker from [`repeat_all`].
+pub(super) async fn repair(work: &mut Work<'_>, key: &str) -> Result<()> {
+    let object = work.store().get(key).await?.ok_or(Error::Changed)?;
+    let read = Salvaged::read(&object.bytes, Erasure::from_stored);
+    if read.map_err(|why| storage::Error::damaged(key, why))?.into_doc().is_some() {
+        work.does("continue the erasure, and write its marker again");
+        return Ok(());
+    }
+    work.does("remove the record of the erasure");
+    work.loses("which records it selects: send the request for this erasure again");
+    if work.may_commit()? {
+        work.set_aside(key).await?;
+        work.store().delete(key).await?;
+    }
+    Ok(())
+}
+
+/// Tells the operator if an erasure still has work in a stream that gets another name, because it does not follow there.
+pub(super) async fn warn_of_new_name(work: &mut Work<'_>, renamed: &Identity) -> Result<()> {
+    let erasures = StoredErasure::list_pending(work.store()).await?.erasures;
+    let mut origins = erasures.iter().map(|stored| stored.doc.own().identity());
+    if origins.any(|of| of.container == renamed.container && [of.name, parked_name()].contains(&renamed.name))
+    {
+        work.loses("the effect of recent erasures: send their requests again, for its new name");
+    }
+    Ok(())
+}
 
 /// Repeats every erasure whose bytes may still be in the store (I-38). If one fails, or the repair is interrupted, the sweeper
 /// continues it.
 pub(super) async fn repeat_all(service: &Service) -> service::Result<()> {
-    let erasures = StoredErasure::list(&**service.engine().store(), key::ERASURES.to_owned()).await?.erasures;
-    for mut stored in erasures.into_iter().filter(|stored| stored.doc.stage() != Stage::Clean) {
+    for mut stored in StoredErasure::list_pending(&**service.engine().store()).await?.erasures {
         // Damage that a later plan repairs may be in its way.
         if let Err(error) = Box::pin(repeat(service, &mut stored)).await {
             tracing::warn!(error = describe(&error), key = stored.key, "an erasure cannot be repeated yet");

@@ -19,6 +19,7 @@ use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
 use crate::storage::placement::{Pointer, is_lost};
 use crate::storage::{self, unusable_manifest::UnusableManifest};
 use crate::store::{self, Object, list_all};
+use crate::tools::repair::erasures::warn_of_new_name;
 use crate::tools::repair::journal::{Journals, Pending};
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{
@@ -180,6 +181,7 @@ pub(super) async fn replace_lost(
         Some((true, _)) => work.does("complete the deletion of the stream"),
         Some((false, _)) => {
             work.loses("its name: a newer stream has it, and uses its sequence numbers again");
+            warn_of_new_name(work, identity).await?;
             stop_appends(work, journals, identity, entry.incarnation).await?;
             copy_to_free_name(work, identity, entry, &format!("lost-{}", entry.incarnation)).await?;
         }

@@ -11,7 +11,7 @@
 //! | `feed` | feeds, their checkpoints and markers |
 //! | `journal` | journals and their streams |
 //! | `objects` | chunks, index pages, snapshots, producer pages and event indexes |
-//! | `erasures` | erases again what a repair may have brought back |
+//! | `erasures` | records of erasures; erases again what a repair may have brought back |
 //! | `loose` | finds the records in objects whose refs are lost |
 //! | `writer` | writes chunks and index pages, with placeholders for lost records |
 
@@ -113,6 +113,7 @@ impl Repairer {
             | Damage::Feed(_)
             | Damage::Checkpoint(..)
             | Damage::Member(..)
+            | Damage::Erasure(_)
             | Damage::UnlistedBasin(..)
             | Damage::LostManifest(..) => false,
             _ => true,
@@ -193,6 +194,7 @@ fn step<'a>(
         Damage::Feed(link) => feed::rebuild(work, link).boxed_local(),
         Damage::Checkpoint(events, link) => feed::replace_checkpoint(work, events, link).boxed_local(),
         Damage::Member(identity, of) => feed::add_member(work, identity, of).boxed_local(),
+        Damage::Erasure(key) => erasures::repair(work, key).boxed_local(),
         Damage::Inconsistent => {
             impossible("its checksums are valid; delete the stream, and restore it from a backup")
         }

@@ -195,6 +195,20 @@ def events() -> None:
     assert "condition_failed" in failure_of(leat.call, "POST", path, again)
 
 
+@step("an erasure rewrites a chunk, and leaves its record and its marker")
+def erase() -> None:
+    path = f"/streams/{leat.append('first')}"
+    moved = [{"type": "moved", "tags": [f"customer:{number}"], "data": LARGE} for number in (7, 8)]
+    leat.call("POST", f"{path}/events", {"events": moved})
+    before = set(leat.keys("BucketName", "leat/data/"))
+    wait_for("the erasure", lambda: leat.call("POST", f"{path}/erase", {"query": [{"tags": ["customer:7"]}]})["is_complete"])
+    erased, kept = leat.call("GET", f"{path}/events?type=moved")["events"]
+    assert erased["erased"] and not erased.get("data") and kept["data"] == LARGE, erased
+    assert before - set(leat.keys("BucketName", "leat/data/")), "the old chunk is left"
+    assert leat.keys("BucketName", "leat/meta/erasures/")
+    assert any("/erasure-" in key for key in leat.keys("BucketName", "leat/due/"))
+
+
 @step("the smoke test passes, and deletes its basin")
 def smoke() -> None:
     leat.assert_passes_smoke_test()

@@ -47,6 +47,8 @@ pub(crate) enum Damage {
     Checkpoint(Identity, Box<FeedLink>),
     /// A stream is not in its feed, or its feed marker is missing.
     Member(Identity, FeedRef),
+    /// The record of an erasure under this key cannot be read, or it has no due marker.
+    Erasure(String),
     /// Objects with valid checksums contradict each other.
     Inconsistent,
     /// A request has failed, so the state is unknown.

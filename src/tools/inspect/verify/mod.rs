@@ -8,8 +8,10 @@
 //! | `stream`, `objects` | one stream, and its chunks, index pages and event index |
 //! | `feed` | the feed of a basin or bucket |
 //! | `journals` | journals |
+//! | `erasures` | records of erasures, and their due markers |
 //! | `unlisted` | manifests to which no catalog entry leads |
 
+mod erasures;
 mod feed;
 mod finding;
 mod journals;
@@ -147,6 +149,7 @@ impl Run {
         }
         self.done
             .add(journals::check_all(shared.store(), has_read_catalogs.then_some(&self.manifests)).await?);
+        self.done.add(erasures::check_all(shared.store()).await?);
         Ok(())
     }
 
