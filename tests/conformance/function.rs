@@ -157,6 +157,17 @@ async fn the_emmett_integration_works_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_program_of_the_python_integration_works_with_it() {
+    let function = Function::deploy_with(TIMEOUT_SECS, "buffer", "BUFFERED").await;
+    let variables = [
+        ("LEAT_TEST_URL", function.client.url.as_str()),
+        ("LEAT_TEST_TOKEN", TOKEN),
+        ("LEAT_TEST_README_ONLY", "1"),
+    ];
+    tokio::task::block_in_place(|| crate::integrations::test("eventsourcing", &variables));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_live_read_ends_before_its_time_is_over_and_is_resumed() {
     let function = Function::deploy(SHORT_TIMEOUT_SECS).await;
     let basin = json!({"basin": "on-lambda", "config": {"create_stream_on_append": true}});

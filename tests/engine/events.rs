@@ -10,7 +10,7 @@ use leat::types::record::Record;
 use leat::{Condition, Declined, EventRead, FeedConfig, NewEvent, Query, QueryItem, StoredEvent};
 
 use crate::cluster::{Cluster, Process, SMALL, basin, batch, name, target};
-use crate::fixtures::frozen_store;
+use crate::{faulty::Fault, fixtures::frozen_store};
 
 const HOUR: u64 = 60 * 60 * 1_000;
 
@@ -171,6 +171,37 @@ async fn a_search_needs_few_requests_and_a_stream_without_an_index_none() {
         writer.service.events().append(&target("s"), vec![event("new").with_id("1")], condition).await;
     assert_eq!(appended.expect("appended").expect("accepted").first, 70_000);
     assert!(matches!(&requests_during(&writer, before)[..], [(Operation::Replace, _)]), "only the commit");
+}
+
+#[apply(simulated_test!)]
+async fn a_page_for_popular_tags_reads_a_small_part_of_the_stream() {
+    let cluster = Cluster::timed();
+    let writer = cluster.process_with_basin().await;
+    for _ in 0..40 {
+        let records =
+            (0..512).map(|n| Record::new("x".repeat(80)).with_header("tag", ["even", "odd"][n % 2]));
+        writer.append_input("s", batch(records.collect())).await.expect("appended");
+    }
+    // The events of the first page on a slow store, whether more follow, and the chunks that it has read.
+    let first_page = async |item: QueryItem| {
+        let process = cluster.process();
+        process.faults.inject(
+            Operation::GetRange,
+            "data/",
+            usize::MAX,
+            Fault::Delay(Duration::from_millis(600)),
+        );
+        let mut reader =
+            process.service.events().read(&target("s"), Query::from(item).into()).await.expect("opened");
+        let page = reader.next_page(100).await.expect("readable");
+        (page.events.len(), page.has_more, process.faults.count(Operation::GetRange, "data/"))
+    };
+    let (half, both) = (QueryItem::tag("odd"), QueryItem::tag("odd").with_tag("even"));
+    assert_eq!(first_page(half.clone()).await, (100, true, 2));
+    assert_eq!(first_page(both.clone()).await, (0, true, 6), "a scan ends its page after a second");
+    assert!(writer.service.events().index(&target("s")).await.expect("built").is_complete);
+    assert_eq!(first_page(half).await, (100, true, 1));
+    assert_eq!(first_page(both).await, (0, false, 0));
 }
 
 #[apply(simulated_test!)]

@@ -150,3 +150,21 @@ async fn metrics_count_the_outcomes_of_conditions() {
         );
     }
 }
+
+#[tokio::test]
+async fn metrics_count_the_segments_of_an_index() {
+    let server = ServerOptions::on("memory:").start();
+    let client = Client::with_basin_on(&server, "metrics-basin").await;
+    client.stream("s").await;
+    client
+        .post("/streams/s/events")
+        .json(&json!({"events": vec![json!({"type": "a"}); 256]}))
+        .send()
+        .await
+        .is(200);
+    crate::support::client::eventually("the segment", async || {
+        let metrics = client.root("GET", "/metrics").send().await.text();
+        metrics.contains("leat_index_segments_total{outcome=\"written\"} 1")
+    })
+    .await;
+}
