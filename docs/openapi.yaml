@@ -785,7 +785,6 @@ paths:
     put:
       operationId: indexEvents
       summary: Give a stream or feed an index for queries
-      description: Earlier releases cannot change an indexed stream.
       tags: [Events]
       responses:
         '200':
