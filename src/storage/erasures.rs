@@ -6,7 +6,8 @@ use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::salvage::Salvaged;
 use crate::storage::frame::Damaged;
 use crate::storage::{Error, key};
-use crate::store::{self, ETag, Store, list_all};
+use crate::store::{self, ETag, ListQuery, Pages, Store, list_all};
+use crate::types::limits::LIST_PAGE_NAMES_MAX;
 
 /// Records that are loaded at the same time.
 const LOADS_AT_ONCE: usize = 32;
@@ -36,8 +37,7 @@ impl StoredErasure {
     /// Loads an erasure, and corrects a flipped bit.
     pub(crate) async fn load(store: &dyn Store, key: &str) -> Result<Option<Self>, Error> {
         let Some(object) = store.get(key).await.map_err(Error::Store)? else { return Ok(None) };
-        let destroyed =
-            || Damaged::new("erasure", "run `leat repair`, and repeat the request that began the erasure");
+        let destroyed = || Damaged::new("erasure", "run `leat repair`");
         let doc = Salvaged::read(&object.bytes, Erasure::from_stored)
             .and_then(|of| of.into_doc().ok_or_else(destroyed));
         let doc = doc.map_err(|why| Error::damaged(key, why))?;
@@ -88,4 +88,25 @@ impl StoredErasure {
     pub(crate) async fn schedule(&self, store: &dyn Store, at_ms: u64) -> store::Result<()> {
         store.put(&key::due_erasure(at_ms), self.key.clone().into()).await.map(drop)
     }
+}
+
+/// Leaves only the erasures that no due marker names.
+pub(crate) async fn drop_scheduled(
+    store: &dyn Store,
+    erasures: &mut Vec<StoredErasure>,
+) -> store::Result<()> {
+    let mut pages =
+        Pages::new(ListQuery { prefix: key::DUE.to_owned(), start_after: None, limit: LIST_PAGE_NAMES_MAX });
+    while !erasures.is_empty()
+        && let Some(page) = pages.next(store).await?
+    {
+        for listed in page {
+            if key::is_due_erasure(&listed.key)
+                && let Some(marker) = store.get(&listed.key).await?
+            {
+                erasures.retain(|erasure| erasure.key != marker.bytes);
+            }
+        }
+    }
+    Ok(())
 }

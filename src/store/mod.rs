@@ -288,7 +288,7 @@ fn check_prefix(prefix: &str) -> Result<()> {
     Err(Error::Refused { operation: Operation::List, key: prefix.to_owned(), source: Box::new(InvalidKey) })
 }
 
-fn is_key(key: &str) -> bool {
+pub(crate) fn is_key(key: &str) -> bool {
     has_valid_bytes(key) && has_valid_parts(key)
 }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 use crate::engine::{self, Rewrite};
 use crate::service::{Service, erasure::Mode};
 use crate::storage::damaged::SET_ASIDE;
-use crate::storage::erasures::StoredErasure;
+use crate::storage::erasures::{StoredErasure, drop_scheduled};
 use crate::storage::format::erasure::{Erasure, Journals, Part, Stage};
 use crate::storage::{cas::header::State, key};
-use crate::store::{ListQuery, Listed, Pages, Store, list_all};
+use crate::store::{ListQuery, Listed, Pages, Store, is_key, list_all};
 use crate::sweeper::compaction::UnusedObject;
 use crate::sweeper::{Error, LIST_KEYS, Result, garbage, report::Report, visit::ATTEMPTS_MAX};
 use crate::types::{error::ErrorWithCause, time::Deadline};
@@ -38,16 +38,9 @@ impl<'a> ErasureVisit<'a> {
     /// Does what is due for the erasure with this key, and replaces its marker.
     pub(super) async fn run(mut self, marker: &Listed, key: &str) -> Result<()> {
         let store = self.store();
-        let Some(mut stored) = StoredErasure::load(store, key).await? else {
-            if marker.last_modified_ms.saturating_add(LATE_MS_MAX) < self.now_ms() {
-                // Usually its request has stopped before the record. But it may also be the damaged marker of any erasure.
-                for pending in StoredErasure::list_pending(store).await?.erasures {
-                    pending.schedule(store, self.now_ms()).await?;
-                }
-                store.delete(&marker.key).await?;
-            }
-            return Ok(());
-        };
+        let is_valid = key.starts_with(key::ERASURES) && is_key(key);
+        let stored = if is_valid { StoredErasure::load(store, key).await? } else { None };
+        let Some(mut stored) = stored else { return self.remove_stray(marker).await };
         if stored.doc.stage() == Stage::Waiting && self.try_end_wait(&mut stored.doc).await? {
             stored.doc.is_cleaning = true;
             stored.doc.restart();
@@ -70,6 +63,20 @@ impl<'a> ErasureVisit<'a> {
             _ => stored.schedule(store, self.now_ms()).await?,
         }
         Ok(store.delete(&marker.key).await?)
+    }
+
+    /// Removes an old marker that names no erasure. Either its request has stopped before the record, or it is damaged, and some
+    /// erasure needs a new one.
+    async fn remove_stray(&self, marker: &Listed) -> Result<()> {
+        if marker.last_modified_ms.saturating_add(LATE_MS_MAX) >= self.now_ms() {
+            return Ok(());
+        }
+        let mut erasures = StoredErasure::list_pending(self.store()).await?.erasures;
+        drop_scheduled(self.store(), &mut erasures).await?;
+        for erasure in erasures {
+            erasure.schedule(self.store(), self.now_ms()).await?;
+        }
+        Ok(self.store().delete(&marker.key).await?)
     }
 
     /// Notes which journals may still have the content. Returns whether the cleanup can begin.

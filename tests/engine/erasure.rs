@@ -389,8 +389,35 @@ async fn with_interrupted_erasure() -> (Cluster, Process, String) {
 
 #[apply(simulated_test!)]
 async fn sweeps_finish_an_erasure_with_a_damaged_marker() {
-    let (cluster, process, marker) = with_interrupted_erasure().await;
-    cluster.store.put(&marker, "damaged".into()).await.expect("written");
+    for content in [&b"meta/erasures/other"[..], b"meta/erasures/\0\xff", b""] {
+        let (cluster, process, marker) = with_interrupted_erasure().await;
+        cluster.store.put(&marker, content.into()).await.expect("written");
+        clean_up(&cluster).await;
+        assert_eq!(secrets(&process).await, [0, 2]);
+        assert!(cluster.store.get(&marker).await.expect("read").is_none());
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_in_a_feed_follows_it_when_a_repair_takes_its_old_chunks() {
+    let (cluster, process) = with_feed().await;
+    process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+    clean_up(&cluster).await;
+    let mut old = Vec::new();
+    for listed in process.service_list("data/").await {
+        old.push((cluster.store.get(&listed.key).await.expect("read").expect("listed").bytes, listed.key));
+    }
+    let erased = process.service.erasures().erase(&(&basin()).into(), &name("$all"), &odd()).boxed().await;
+    assert!(erased.expect("erased").is_complete);
+    process.service.wait_until_idle().await;
+    let new = process.service_list("data/").await.into_iter().map(|listed| listed.key);
+    for key in new.chain([manifest_key(&process, "$all").await]) {
+        cluster.store.delete(&key).await.expect("deleted");
+    }
+    for (bytes, key) in old {
+        cluster.store.put(&key, bytes).await.expect("written");
+    }
+    repair(&cluster).await;
     clean_up(&cluster).await;
     assert_eq!(secrets(&process).await, [0, 2]);
 }

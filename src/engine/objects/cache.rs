@@ -180,7 +180,7 @@ impl ObjectCache {
         self.0.insert((id, WHOLE), Part::Segment(segment));
     }
 
-    /// Keeps the filter of a segment that this process has built.
+    /// Keeps the filter of a segment that this process has written.
     pub(crate) fn keep_filter(&self, id: ObjectId, filter: Filter) {
         self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
         self.0.remove(&(id, ABSENT));

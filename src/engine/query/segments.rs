@@ -127,17 +127,17 @@ impl<'a> Segments<'a> {
         Ok(hedged(latency.hedge_after(), || store.get(key)).await?.map(|object| object.bytes))
     }
 
-    /// Writes a segment. This process uses its filter at once, and a whole segment, too.
+    /// Writes a segment. This process uses a whole one at once.
     pub(super) async fn put(&self, id: SegmentId, bytes: Bytes) -> Result<Arc<Segment>> {
         let (index, stored) = (self.index, bytes.clone());
         let decoded = cpu::run(bytes.len(), move || Segment::decode(&bytes, index, id)).await;
         let (segment, filter) = decoded.map_err(|why| Error::invariant("segment", why.to_string()))?;
         let (segment, key) = (Arc::new(segment), self.keys().key(id));
-        self.shared.objects.keep_filter(self.object_id(id), filter);
         if !self.is_shard(id) {
             self.shared.objects.keep_segment(self.object_id(id), segment.clone());
         }
         in_time(self.shared.deadline(), async { Ok(self.shared.store.put(&key, stored).await?) }).await?;
+        self.shared.objects.keep_filter(self.object_id(id), filter);
         counter!(INDEX_SEGMENTS, "outcome" => "written").increment(1);
         Ok(segment)
     }

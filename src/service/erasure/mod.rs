@@ -253,7 +253,9 @@ fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) ->
 fn interrupted(error: Error) -> Error {
     let cause = match &error {
         Error::Indefinite { .. } => "the outcome of a change is unknown".to_owned(),
-        Error::Storage { message, source } if source.is::<LostStream>() => message.clone(),
+        Error::Storage { source, .. } if source.is::<LostStream>() => {
+            "a stream with copies has lost its manifest; run `leat repair` first".to_owned()
+        }
         Error::Storage { message, .. } => format!("{message}; run `leat repair` first"),
         other => other.to_string(),
     };

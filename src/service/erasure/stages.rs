@@ -163,8 +163,13 @@ impl Stages<'_> {
                 *known = part;
             }
             None => {
-                // A feed that began after the erasure has no copies of earlier streams.
-                part.earlier_end = if erasure.finished_ms.is_some() { 0 } else { part.end };
+                part.earlier_end = match erasure.finished_ms {
+                    None => part.end,
+                    // The erasure was in a feed, which a repair has made a former feed.
+                    Some(_) if part.incarnation() == erasure.own().incarnation() => erasure.origin.tail,
+                    // A feed that began after the erasure has no copies of earlier streams.
+                    Some(_) => 0,
+                };
                 erasure.parts.push(part);
             }
         }

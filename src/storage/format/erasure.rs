@@ -1,7 +1,7 @@
 //! The stored record of an erasure: its selection and its progress (*pure*).
 //!
 //! ```text
-//! erasure := frame( protobuf Erasure )        changed by compare-and-swap, and never removed
+//! erasure := frame( protobuf Erasure )        changed by compare-and-swap, and kept unless it is destroyed
 //! ```
 //! It has no content of any record. Its due marker contains its key.
 

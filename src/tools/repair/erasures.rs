@@ -16,7 +16,7 @@ pub(super) async fn repair(work: &mut Work<'_>, key: &str) -> Result<()> {
         return Ok(());
     }
     work.does("remove the record of the erasure");
-    work.loses("which records it selects: send the request for this erasure again");
+    work.loses("which records it selects: send the request for this erasure again, unless newer events match it and must stay");
     if work.may_commit()? {
         work.set_aside(key).await?;
         work.store().delete(key).await?;
