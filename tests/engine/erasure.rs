@@ -159,6 +159,23 @@ async fn a_repeated_request_covers_the_copy_of_a_newer_event_that_another_erasur
 }
 
 #[apply(simulated_test!)]
+async fn a_repeated_request_covers_the_copy_of_a_newer_event_whose_stream_is_deleted_meanwhile() {
+    let (cluster, process, _) = with_interrupted_erasure().await;
+    process.append_input("s", batch(vec![note(5, 20)])).await.expect("appended");
+    let slow = cluster.process();
+    slow.faults.hold(Operation::Replace, "meta/erasures/");
+    let delete = async {
+        slow.faults.seen(1, Operation::Replace, "meta/erasures/").await;
+        process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+        slow.faults.release();
+    };
+    let request = odd();
+    assert!(tokio::join!(erase(&slow, &request), delete).0.expect("erased").is_complete);
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2]);
+}
+
+#[apply(simulated_test!)]
 async fn an_interrupted_erasure_spares_the_copies_of_a_later_stream_that_is_deleted_too() {
     let (cluster, process) = with_feed().await;
     process.faults.inject(Operation::Put, "data/", 1, Fault::Refused);
@@ -205,14 +222,18 @@ async fn the_cleanup_removes_a_refused_repeat_from_a_later_stream_of_the_name() 
 }
 
 #[apply(simulated_test!)]
-async fn the_cleanup_removes_a_refused_repeat_from_the_chunk_of_other_records() {
+async fn the_cleanup_and_a_restore_remove_a_refused_repeat_from_the_chunk_of_other_records() {
     let cluster = small();
     let process = keeping(&cluster).await;
     fill(&process, &[1_100, 1_100]).await;
     append_around_refused_repeat(&process).await;
     erase(&process, &odd()).await.expect("erased");
     assert_eq!(secrets(&process).await, [0, 1, 2, 4]);
+    process.save().await;
+    assert_eq!(secrets(&process.copy(None).await.0).await, [0, 2, 4]);
     clean_up(&cluster).await;
+    process.save().await;
+    process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned");
     assert_eq!(secrets(&process).await, [0, 2, 4]);
 }
 

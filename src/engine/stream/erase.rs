@@ -32,7 +32,7 @@ pub(crate) enum Task<'a> {
     Erase,
     /// Counts the records that it would erase.
     Count,
-    /// Also counts the selected records that are erased already.
+    /// Also counts the selected records that are erased already, and those that have left the stream. Both may have copies.
     CountSelected,
     /// Takes the fingerprint of each candidate, and changes nothing.
     Fingerprint(&'a mut Fingerprints),
@@ -73,7 +73,10 @@ impl<'a> Eraser<'a> {
                     (self.missing, loaded) = (Some(id), None);
                 }
                 // No read finds the records of a stream that has ended, and the sweeper removes them.
-                Err(Error::NoStream) => (self.found, self.searched_to) = (Vec::new(), self.part.end),
+                Err(Error::NoStream) => {
+                    self.found.clear();
+                    self.skip_to(self.part.end);
+                }
                 Err(error) => return Err(error),
             }
             let next = self.found.first().copied().unwrap_or(self.searched_to);
@@ -97,20 +100,29 @@ impl<'a> Eraser<'a> {
             Some(first) if *first < version.doc.tail_base() => self.rewrite_chunks(&version.doc).await,
             Some(_) => Box::pin(Rewrite::begin(self.stream, &version.doc).await?.roll_tail()).await,
             None => {
-                let range = self.searched_to.max(held.start)..self.part.end.min(held.end);
+                self.skip_to(held.start);
+                let range = self.searched_to..self.part.end.min(held.end);
                 let records = Records::of(&self.stream.versions);
-                self.searched_to = match Box::pin(self.search(&version, range)).await {
+                match Box::pin(self.search(&version, range)).await {
                     // A lifecycle rule can remove expired chunks before the sweeper does.
                     Err(Error::Unreadable { resume_at, .. })
                         if resume_at <= records.oldest(&version.doc, self.missing).await? =>
                     {
-                        resume_at
+                        self.skip_to(resume_at);
                     }
-                    searched => searched?,
+                    searched => self.searched_to = searched?.min(self.part.end),
                 }
-                .min(self.part.end);
                 Ok(())
             }
+        }
+    }
+
+    /// Passes over records that the stream does not have any more.
+    fn skip_to(&mut self, position: u64) {
+        let skipped = position.min(self.part.end).saturating_sub(self.searched_to);
+        self.searched_to += skipped;
+        if let Task::CountSelected = self.task {
+            self.part.erased += skipped;
         }
     }
 

@@ -183,12 +183,9 @@ impl<'a> Erasures<'a> {
             return Ok(false);
         }
         let mut newer = repeated.own().clone();
-        // Records that have left the stream already may have copies.
-        let has_gap = first.origin.tail < newer.start || repeated.origin.tail > newer.end;
-        newer.next = first.origin.tail;
-        // Another erasure may have erased such a record, but not its copies yet.
+        (newer.next, newer.end) = (first.origin.tail, repeated.origin.tail);
         self.read(repeated, Task::CountSelected, &mut newer).await?;
-        Ok(has_gap || newer.erased > 0 || newer.next < newer.end)
+        Ok(newer.erased > 0 || newer.next < newer.end)
     }
 
     /// Reads the records at the positions of an erasure, to recognise them and their copies later. Fails at a command.

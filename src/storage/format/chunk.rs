@@ -347,6 +347,14 @@ pub fn read_records(
     }
 }
 
+/// Whether an intact chunk has more records than its ref names, such as those of refused batches.
+pub(crate) fn has_unnamed_records(object: &Bytes, r: &Ref, incarnation: Incarnation) -> bool {
+    let Target::Chunk { footer_at, footer_crc, .. } = r.target else { return false };
+    let Some(at) = usize::try_from(footer_at).ok().filter(|at| *at <= object.len()) else { return false };
+    Footer::decode(&object.slice(at..), r.target.written_by(incarnation), footer_crc)
+        .is_ok_and(|footer| footer.count() > r.count)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

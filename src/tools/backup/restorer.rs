@@ -10,6 +10,7 @@ use crate::engine::{self, Stream};
 use crate::runtime::cpu;
 use crate::service::{Restoration, Service};
 use crate::storage::cas::header::State;
+use crate::storage::format::chunk::has_unnamed_records;
 use crate::storage::format::durable_state::{ForkSource, Stage, StreamId};
 use crate::storage::format::erased::Form;
 use crate::storage::format::erasure_rule::{ChunkEraser, Rewritten, Rule};
@@ -265,9 +266,10 @@ impl Restorer {
         (mut chunk, mut bytes): (Ref, Bytes),
         of: &Manifest,
     ) -> Result<Ref> {
-        if self.erases_in(job) {
-            let ((rules, form), new, of) =
-                (job.erasures.clone(), restoration.manifest(), of.header.incarnation);
+        let ((rules, form), new, of) = (&job.erasures, restoration.manifest(), of.header.incarnation);
+        // A refused repeat can have the content of a record that was erased before the generation.
+        if self.erases_in(job) || has_unnamed_records(&bytes, &chunk, of) {
+            let (rules, form) = (if self.undoes_erasures { Vec::new() } else { rules.clone() }, *form);
             let eraser = ChunkEraser { rules, form, into: (new.header.incarnation, new.data_class()) };
             let rewritten = cpu::run(bytes.len(), move || eraser.rewrite(&bytes, &chunk, of)).await;
             Rewritten { chunk, bytes, .. } = rewritten.map_err(|why| Error::damaged(&job.key, why))?;
