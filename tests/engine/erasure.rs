@@ -229,6 +229,8 @@ async fn the_cleanup_and_a_restore_remove_a_refused_repeat_from_the_chunk_of_oth
     append_around_refused_repeat(&process).await;
     erase(&process, &odd()).await.expect("erased");
     assert_eq!(secrets(&process).await, [0, 1, 2, 4]);
+    // So many unchanged rows that the next generation would use their pack again.
+    journals::append_to_all(&process, &journals::streams(30), "other").await;
     process.save().await;
     assert_eq!(secrets(&process.copy(None).await.0).await, [0, 2, 4]);
     clean_up(&cluster).await;

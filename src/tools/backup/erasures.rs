@@ -24,6 +24,8 @@ pub(super) struct Erasures {
     stored: BTreeSet<String>,
     /// Keys of those that had finished before the generation.
     finished: BTreeSet<String>,
+    /// Keys of those that were also cleaned up before it.
+    clean: BTreeSet<String>,
     /// Keys of the records that cannot be read.
     pub(super) damaged: Vec<String>,
 }
@@ -41,7 +43,9 @@ impl Erasures {
         let all: BTreeMap<_, _> = row.into_iter().flat_map(of_row).collect();
         let finished =
             all.iter().filter(|(_, of)| of.finished_ms.is_some()).map(|(key, _)| key.clone()).collect();
-        Self { all, finished, ..Self::default() }
+        let clean =
+            all.iter().filter(|(_, of)| of.stage() == Stage::Clean).map(|(key, _)| key.clone()).collect();
+        Self { all, finished, clean, ..Self::default() }
     }
 
     /// Adds those in the row of a later generation.
@@ -84,9 +88,9 @@ impl Erasures {
         self.all.iter().filter(|(key, _)| !self.finished.contains(*key)).map(|(_, erasure)| erasure)
     }
 
-    /// Keys of the rows that may have erased content in the generation.
+    /// Keys of the rows that may have erased content in the generation. Until the cleanup, a refused repeat can have it.
     pub(super) fn row_keys(&self) -> impl Iterator<Item = String> {
-        self.later().flat_map(|of| {
+        self.all.iter().filter(|(key, _)| !self.clean.contains(*key)).flat_map(|(_, of)| {
             of.parts.iter().map(|part| Subject::Stream(of.container(), part.identity().name).key())
         })
     }
