@@ -115,7 +115,7 @@ impl Entries {
                     term.iter().map(|packed| u32::try_from(packed & ((1 << POSITION_BITS) - 1)).unwrap_or(0));
                 match self.popular.remove(&hash_of(term)) {
                     Some(further) => {
-                        put_positions(&mut out, (further | RoaringBitmap::from_iter(offsets)).iter())
+                        put_positions(&mut out, (further | RoaringBitmap::from_iter(offsets)).iter());
                     }
                     None => put_positions(&mut out, offsets),
                 }
