@@ -127,14 +127,17 @@ impl<'a> Plan<'a> {
             format!("stream {:?}: {}", identity.name.as_str(), describe(error))
         };
         let live = version.map_err(|error| failed(&error))?.filter(|version| version.doc.header.is_live());
-        let Some(live) = live.filter(|live| live.doc.config.retention_policy != self.wanted) else {
+        let Some(live) = live else { return Ok(0) };
+        let differs = live.doc.config.retention_policy != self.wanted;
+        // The built-in retention must be noted as chosen, or the first event would make it infinite.
+        if !differs && !live.doc.header.has_default_retention() {
             return Ok(0);
-        };
+        }
         if live.doc.is_feed() {
             return Box::pin(self.change_feed()).await.map_err(|error| failed(&error));
         }
         match self.service.reconfigure_stream(self.name, &identity.name, self.patch()).await {
-            Ok(_) => Ok(1),
+            Ok(_) => Ok(u64::from(differs)),
             Err(service::Error::StreamNotFound(_)) => Ok(0),
             Err(error) => Err(failed(&error)),
         }

@@ -8,6 +8,7 @@ mod event_reader;
 mod events;
 mod read_session;
 mod records;
+mod settings;
 mod streams;
 
 pub(crate) use basins::Basins;

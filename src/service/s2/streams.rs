@@ -11,6 +11,7 @@ use crate::service::lifecycle::catalog::list_catalog;
 use crate::service::lifecycle::container::{Called, Containers};
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::{Removal, check_not_feed, check_stream_config};
+use crate::service::s2::settings::{Defaults, Settings};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::State;
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
@@ -86,10 +87,9 @@ impl Streams {
                 return Ok((info(name, &found), provision, found.config));
             }
             let record = self.containers.open_container::<BasinRecord>(basin).await?;
-            let default = record.config.default_stream_config;
-            let resolved = config.merge(default).resolve(self.context.default_storage_class);
-            match self.set_config(&record, name, |_| resolved).await {
-                Ok((manifest, provision)) => return Ok((info(name, &manifest), provision, resolved)),
+            let defaults = self.defaults(&record);
+            match self.set_config(&record, name, |now| defaults.replace(now, config)).await {
+                Ok((manifest, provision)) => return Ok((info(name, &manifest), provision, manifest.config)),
                 Err(Error::StreamNotFound(_)) if deadline.has_passed() => {
                     return Err(Error::TransactionConflict(name.to_string()));
                 }
@@ -114,11 +114,23 @@ impl Streams {
     ) -> Result<StreamConfig> {
         self.context.check_class(patch.storage_class.apply(None))?;
         let record = self.containers.open_container::<BasinRecord>(basin).await?;
-        let default = record.config.default_stream_config;
-        let storage_class = self.context.default_storage_class;
-        let apply = |current: StreamConfig| patch.apply(current.into()).merge(default).resolve(storage_class);
+        let defaults = self.defaults(&record);
+        let apply = |now: &Manifest| defaults.patch(now, patch);
         // A shorter retention frees space.
         Ok(Purpose::Reclaim.scope(self.set_config(&record, name, apply)).await?.0.config)
+    }
+
+    /// Makes the retention of a stream infinite, unless somebody has chosen the one that it has.
+    pub(super) async fn keep_events(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
+        let record = self.containers.open_container::<BasinRecord>(basin).await?;
+        self.set_config(&record, name, |now| Settings::of(now).for_events()).await.map(drop)
+    }
+
+    fn defaults(&self, basin: &BasinRecord) -> Defaults {
+        Defaults {
+            of_basin: basin.config.default_stream_config,
+            storage_class: self.context.default_storage_class,
+        }
     }
 
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
@@ -185,8 +197,7 @@ impl Streams {
         fill: impl FnOnce(&mut Manifest) + Send,
     ) -> Result<Option<Manifest>> {
         let fill = |manifest: &mut Manifest| {
-            manifest.config =
-                config.merge(basin.config.default_stream_config).resolve(self.context.default_storage_class);
+            self.defaults(basin).create(config).write_to(manifest);
             fill(manifest);
         };
         self.feeds.try_create::<BasinRecord>(&basin.name, new, fill).await
@@ -196,7 +207,7 @@ impl Streams {
         &self,
         basin: &BasinRecord,
         name: &StreamName,
-        apply: impl Fn(StreamConfig) -> StreamConfig,
+        apply: impl Fn(&Manifest) -> Settings,
     ) -> Result<(Manifest, Provision)> {
         let (stream, _) = self.live_stream(&basin.name, name).await?;
         let deadline = self.context.deadline();
@@ -206,8 +217,10 @@ impl Streams {
             let mut lacks_due = false;
             let mut replaced = String::new();
             let mut allowed = Ok(());
+            let mut provision = Provision::Noop;
             let change = |manifest: &Manifest| {
-                let config = apply(manifest.config);
+                let settings = apply(manifest);
+                let config = settings.config;
                 allowed = match manifest.is_feed() {
                     true => Err(Error::read_only(name)),
                     false => check_stream_config(basin, manifest.config, config),
@@ -215,12 +228,16 @@ impl Streams {
                 let needs_visit = !config.expires_like(&manifest.config);
                 let due = due.as_ref().filter(|(incarnation, _)| *incarnation == manifest.header.incarnation);
                 lacks_due = needs_visit && due.is_none();
-                if config == manifest.config || lacks_due || allowed.is_err() {
+                if settings == Settings::of(manifest) || lacks_due || allowed.is_err() {
                     return None;
                 }
                 let due = due.filter(|_| needs_visit).map(|(_, due)| due.clone());
                 replaced.clone_from(&manifest.due);
-                Some(manifest.reconfigured(config, due, self.context.now_ms()))
+                // A client sees no change if it only names the retention that the stream had by default.
+                provision = if config == manifest.config { Provision::Noop } else { Provision::Updated };
+                let mut next = manifest.reconfigured(config, due, self.context.now_ms());
+                settings.write_to(&mut next);
+                Some(next)
             };
             let updated = stream.update(change).await.map_err(|error| stream_error(name, error))?;
             allowed?;
@@ -229,7 +246,7 @@ impl Streams {
                     if manifest.due != replaced {
                         self.context.remove_unused(&replaced).await;
                     }
-                    return Ok((*manifest, Provision::Updated));
+                    return Ok((*manifest, provision));
                 }
                 Updated::Unchanged(_) if lacks_due && deadline.has_passed() => {
                     return Err(Error::TransactionConflict(name.to_string()));

@@ -97,6 +97,8 @@ pub struct DocumentHeader {
     event_index: Option<EventIndex>,
     /// Repairs after which positions may have got other records.
     shortenings: u32,
+    /// Whether a stream has the built-in retention, because neither a request nor its basin has named one.
+    has_default_retention: bool,
 }
 
 /// Stored form: field 1 of every document.
@@ -127,6 +129,9 @@ pub struct DocumentHeaderProto {
     event_index: Option<EventIndexProto>,
     #[prost(uint32, tag = "10")]
     shortenings: u32,
+    /// Earlier releases drop it. The retention then counts as chosen, and answers about events warn of it.
+    #[prost(bool, tag = "12")]
+    has_default_retention: bool,
 }
 
 impl DocumentHeader {
@@ -146,6 +151,7 @@ impl DocumentHeader {
             lineage: None,
             event_index: None,
             shortenings: 0,
+            has_default_retention: false,
         }
     }
 
@@ -160,6 +166,7 @@ impl DocumentHeader {
         let next = Self {
             version: self.version + 1,
             is_followed: self.is_followed && state != State::Tombstone,
+            has_default_retention: self.has_default_retention && state != State::Tombstone,
             incarnation,
             state,
             ring,
@@ -259,6 +266,15 @@ impl DocumentHeader {
     /// Lets an event index begin again, because records have been replaced (I-34).
     pub(crate) fn renew_event_index(&mut self) {
         self.event_index = self.event_index.map(EventIndex::renewed);
+    }
+
+    /// Whether nobody has chosen the retention of the stream. Its first event then makes the retention infinite.
+    pub(crate) fn has_default_retention(&self) -> bool {
+        self.has_default_retention
+    }
+
+    pub(crate) fn set_has_default_retention(&mut self, has_default_retention: bool) {
+        self.has_default_retention = has_default_retention;
     }
 
     pub(crate) fn is_followed(&self) -> bool {
@@ -390,6 +406,7 @@ impl DocumentHeader {
             origin: self.origin.map(|origin| Bytes::copy_from_slice(origin.as_bytes())).unwrap_or_default(),
             event_index: self.event_index.map(EventIndex::to_proto),
             shortenings: self.shortenings,
+            has_default_retention: self.has_default_retention,
             lineage: self.lineage.map(|id| Bytes::copy_from_slice(id.as_bytes())).unwrap_or_default(),
         }
     }
@@ -410,6 +427,7 @@ impl DocumentHeader {
             lineage,
             event_index,
             shortenings,
+            has_default_retention,
         } = proto.ok_or_else(|| damaged("missing"))?;
         let ring: Option<Vec<_>> = ring.chunks(CommitId::BYTES).map(CommitId::from_slice).collect();
         let ring = ring.filter(|ring| !ring.is_empty()).ok_or_else(|| damaged("invalid commit ids"))?;
@@ -421,6 +439,7 @@ impl DocumentHeader {
         Ok(Self {
             event_index: event_index.transpose()?,
             shortenings: *shortenings,
+            has_default_retention: *has_default_retention,
             version: *version,
             incarnation: Incarnation::from_slice(incarnation)
                 .ok_or_else(|| damaged("invalid incarnation"))?,
