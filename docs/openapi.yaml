@@ -631,11 +631,11 @@ paths:
       description: |
         A page has at most 1,000 events and 1 MiB. It can be empty although `has_more` is true. Unknown parameters are refused.
 
-        With `accept: text/event-stream`, the query is followed. An event `batch` contains a page, and its id is `head`. `ping`
+        With `accept: text/event-stream`, the query is followed. An event `batch` contains a page, and its id is `<head>:<history>`. `ping`
         keeps the connection open, and `error` says why it ends. `[DONE]` follows at `before`, or after `wait` without a match.
       tags: [Events]
       security: *reads
-      parameters:
+      parameters: &event_read_parameters
         - name: tag
           in: query
           description: Events must have all of these tags
@@ -664,7 +664,7 @@ paths:
           schema: { $ref: '#/components/schemas/OptionalPosition' }
         - name: history
           in: query
-          description: The `history` of an earlier page. The read gets 422 if the stream has another one
+          description: The `history` of an earlier page. The read gets 409 if the stream has another one
           schema: { type: string }
         - name: backwards
           in: query
@@ -680,12 +680,12 @@ paths:
           schema: { type: integer, minimum: 0, maximum: 4294967295 }
         - name: last-event-id
           in: header
-          description: For server-sent events, replaces `after`
-          schema: { $ref: '#/components/schemas/Number' }
+          description: For server-sent events, replaces `after` and `history`. A position alone replaces only `after`
+          schema: { type: string }
         - $ref: '#/components/parameters/MaxAge'
         - $ref: '#/components/parameters/FeedPrefix'
         - $ref: '#/components/parameters/FeedTypes'
-      responses:
+      responses: &event_read_responses
         '200':
           description: A page of events
           content:
@@ -695,7 +695,11 @@ paths:
               schema: { type: string }
         '400': { $ref: '#/components/responses/Malformed' }
         '404': { $ref: '#/components/responses/NotFound' }
-        '409': { $ref: '#/components/responses/Conflict' }
+        '409':
+          description: The read cannot continue without a gap, or the basin is being deleted
+          content:
+            application/json:
+              schema: { $ref: '#/components/schemas/EventsDeclined' }
         '422': { $ref: '#/components/responses/Invalid' }
         default: { $ref: '#/components/responses/Error' }
     post:
@@ -703,9 +707,10 @@ paths:
       summary: Append events, unless a condition fails
       description: |
         All events are stored, or none. If an event with the `id` of the first one lies in the range of the condition, or without
-        a condition in the stream, the answer has the earlier positions. Unknown fields and parameters are refused.
+        a condition in the stream, the request is a repeat and gets the earlier positions. All its events must then have the stored
+        ids, types, tags and data, or it gets 409. Unknown fields and parameters are refused.
 
-        The first append gives the stream an index. A condition needs the permission to read.
+        The first append gives the stream an index, and infinite retention unless somebody has chosen one. A condition needs the permission to read.
       tags: [Events]
       requestBody:
         required: true
@@ -720,6 +725,10 @@ paths:
       responses:
         '200':
           description: The events are stored, by this request or an earlier one
+          headers:
+            leat-repeat:
+              description: Is `true` if an earlier request has stored them
+              schema: { type: string }
           content:
             application/json:
               schema: { $ref: '#/components/schemas/EventsAppended' }
@@ -737,6 +746,30 @@ paths:
               schema: { $ref: '#/components/schemas/EventsDeclined' }
         '422': { $ref: '#/components/responses/Invalid' }
         default: { $ref: '#/components/responses/Error' }
+
+  /v1/streams/{stream}/events/query:
+    parameters:
+      - $ref: '#/components/parameters/StreamInPath'
+      - $ref: '#/components/parameters/Basin'
+      - $ref: '#/components/parameters/BasinInQuery'
+    post:
+      operationId: queryEvents
+      summary: Read or follow events, with a query that may be too long for a URL
+      description: The query in the body replaces the parameters `query`, `tag`, `type` and `stream`. All else is as in `GET …/events`.
+      tags: [Events]
+      security: *reads
+      parameters: *event_read_parameters
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [query]
+              properties:
+                query: { $ref: '#/components/schemas/EventQuery' }
+            example: { query: [{ tags: ['course:c1'] }] }
+      responses: *event_read_responses
 
   /v1/streams/{stream}/erase:
     parameters:
@@ -2840,6 +2873,7 @@ components:
       properties:
         first: { $ref: '#/components/schemas/Number' }
         last: { $ref: '#/components/schemas/Number' }
+        warning: { type: string, description: Present if the stream deletes events by age }
     EventsDeclined:
       type: object
       required: [code, message]
@@ -2860,7 +2894,7 @@ components:
         type: { type: [string, 'null'] }
         tags: { type: array, items: { type: string } }
         id: { type: string }
-        data: { description: A body that is JSON }
+        data: { description: A body that is JSON without white space around it }
         data_base64: { type: string, description: Any other body that is not empty }
         metadata: { type: object, additionalProperties: { type: string } }
         metadata_base64:
@@ -2883,6 +2917,7 @@ components:
         has_more: { type: boolean }
         oldest: { type: integer, description: First position that the stream keeps }
         history: { type: [string, 'null'], description: Changes whenever positions can get another meaning }
+        warning: { type: string, description: Present if the stream deletes events by age }
     IndexStatus:
       type: object
       required: [indexed_to, tail, is_complete, last_bare_reference]

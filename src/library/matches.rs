@@ -72,7 +72,8 @@ impl Matches {
 
     /// The next event, or `None` at the end. Dropping the future loses no event.
     ///
-    /// An error is final. To continue, read again after [`head`](Self::head).
+    /// An error is final. To continue, read again after [`head`](Self::head). [`Error::Invalid`] says that this is not possible,
+    /// because the next events have expired or the stream has another history.
     pub async fn next(&mut self) -> Result<Option<StoredEvent>> {
         loop {
             if let Some(event) = self.page.next() {
@@ -141,7 +142,8 @@ impl Matches {
         self.history
     }
 
-    /// The first position that the stream keeps. Earlier events were trimmed or have expired, and the read leaves them out.
+    /// The first position that the stream keeps. Earlier events were trimmed or have expired, and a read without `after` leaves
+    /// them out.
     #[must_use]
     pub fn oldest(&self) -> u64 {
         self.oldest

@@ -176,6 +176,9 @@ impl<'a> Restoration<'a> {
         if let Some(note) = self.note() {
             self.restore.context.remove_unused(&note).await;
         }
+        if self.pending.manifest.header.event_index().is_some() {
+            engine::StreamIndex(self.pending.stream).note_events(&self.pending.manifest).await;
+        }
         Ok(Some(self.pending.manifest))
     }
 
@@ -227,6 +230,7 @@ fn successor(saved: &Manifest, stream: &Stream, tombstone: Option<&Manifest>) ->
     let Manifest { config, creation_digest, log, tail, levels, .. } = saved.clone();
     let new = Manifest::new(&stream.identity, tombstone, &entry, String::new());
     let mut next = Manifest { config, creation_digest, log, tail, levels, ..new };
+    next.header.set_has_default_retention(saved.header.has_default_retention());
     // A backup has no segments.
     next.header.set_event_index(saved.header.event_index().map(EventIndex::renewed));
     if saved.cipher.is_some() {

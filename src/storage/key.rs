@@ -430,6 +430,11 @@ pub fn pages(hash: &StreamHash, incarnation: Incarnation) -> String {
     format!("index/{}/{incarnation}/", hash.partition())
 }
 
+/// Key of an empty object that shows that an incarnation has had a manifest, even if that had all its events.
+pub(crate) fn events_note(hash: &StreamHash, incarnation: Incarnation) -> String {
+    format!("{}has-events", pages(hash, incarnation))
+}
+
 /// Prefix of the inbox of an incarnation.
 #[must_use]
 pub fn inbox(hash: &StreamHash, incarnation: Incarnation) -> String {

@@ -2,7 +2,7 @@
 //!
 //! A catalog entry without its manifest usually remains of an interrupted creation, which has no chunks (I-5). A deleted
 //! stream has its tombstone for as long as it has its entry (I-20). So an incarnation with chunks and an entry, but with
-//! neither manifest nor tombstone, was not deleted by anybody.
+//! neither manifest nor tombstone, was not deleted by anybody. The note that a stream gets with its event index counts as a chunk.
 
 use futures::{StreamExt, TryStreamExt, stream};
 

@@ -220,9 +220,11 @@ pub struct Appended {
     pub last: u64,
     /// Whether an earlier append has stored them, and this one nothing.
     pub is_repeat: bool,
+    /// Age at which the stream deletes events; `None` if it keeps them.
+    pub retention_secs: Option<u64>,
 }
 
-/// Why events were not appended. Nothing was stored.
+/// Why events were not appended, or cannot be read. Nothing was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Declined {
@@ -236,7 +238,7 @@ pub enum Declined {
     },
     /// The id of the first event is in use by an append with other events.
     #[error(
-        "the event at position {position} has the `id` of the first event, but the events after it have other ids, types or tags: give new events new ids"
+        "the event at position {position} has the `id` of the first event, but its append had other ids, types, tags or data: give new events new ids"
     )]
     IdInUse {
         /// Position of the event with that id.
@@ -247,7 +249,7 @@ pub enum Declined {
         "`after` is {after}, but the stream has only {events} positions: use the `head` of a read of this stream"
     )]
     BeyondEnd {
-        /// The value in the condition.
+        /// The value in the condition or the read.
         after: u64,
         /// Number of positions of the stream.
         events: u64,
@@ -257,8 +259,8 @@ pub enum Declined {
         "the stream has another `history`, because it was deleted, restored or recovered: read the events again"
     )]
     OtherHistory,
-    /// Events that the condition would have to check are gone.
-    #[error("the events before position {oldest} were trimmed or have expired, so the condition cannot be checked: `after` must be at least {}", oldest.saturating_sub(1))]
+    /// Events that the condition must check, or that the read asks for, are gone.
+    #[error("the events before position {oldest} were trimmed or have expired, and any of them may have matched: to go on without them, `after` must be at least {}", oldest.saturating_sub(1))]
     EventsGone {
         /// First position that is kept.
         oldest: u64,
@@ -281,7 +283,7 @@ pub enum Direction {
 pub struct EventRead {
     /// The events to return.
     pub query: Query,
-    /// Only events after this position.
+    /// Only events after this position. The read fails if the stream lacks the position, or no longer has all events after it.
     pub after: Option<u64>,
     /// Only events before this position.
     pub before: Option<u64>,
@@ -310,6 +312,11 @@ impl EventRead {
     #[must_use]
     pub fn in_history(self, history: impl Into<Option<History>>) -> Self {
         Self { history: history.into(), ..self }
+    }
+
+    /// Position of the first event that the read asks for.
+    pub(crate) fn first_position(&self) -> u64 {
+        self.after.map_or(0, |after| after.saturating_add(1))
     }
 
     /// Reads the newest events first.
@@ -347,6 +354,8 @@ pub struct EventPage {
     pub oldest: u64,
     /// What the positions mean; `None` if the stream does not exist yet.
     pub history: Option<History>,
+    /// Age at which the stream deletes events; `None` if it keeps them.
+    pub retention_secs: Option<u64>,
 }
 
 /// State of the index of a stream.

@@ -56,6 +56,13 @@ pub(crate) fn event_data<'a>(
     }
 }
 
+/// The body of an event as `data`, unless it needs `data_base64`. White space around a value would be lost, and it may be a part of
+/// binary data that only looks like JSON.
+pub(crate) fn as_json(body: &[u8]) -> Option<&RawValue> {
+    let json = serde_json::from_slice::<&RawValue>(body).ok()?;
+    (json.get().len() == body.len() && json_depth(json) <= JSON_DEPTH_MAX).then_some(json)
+}
+
 /// Number of nested arrays and objects in a valid JSON value.
 pub(crate) fn json_depth(value: &RawValue) -> usize {
     let (mut depth, mut deepest) = (0, 0);

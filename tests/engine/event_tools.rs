@@ -1,11 +1,13 @@
 //! Verification, repair, backup and restore of streams with an event index.
 
 use leat::repair::Repairer;
-use leat::store::list_all;
+use leat::service::Error;
+use leat::store::{Store, list_all};
+use leat::types::config::RetentionPolicy;
 use leat::{Condition, Declined, NewEvent, Query};
 
 use crate::backups::{keeping, small};
-use crate::cluster::{Cluster, Process, target};
+use crate::cluster::{Cluster, Process, basin, name, target};
 use crate::repair::repair;
 
 /// A body that needs a chunk of its own.
@@ -98,6 +100,80 @@ async fn a_valid_segment_with_other_terms_is_found_and_repaired_without_loss() {
 }
 
 #[apply(simulated_test!)]
+async fn a_repair_finds_the_segments_of_events_that_an_earlier_copy_has_replaced() {
+    let (cluster, process) = with_events(7).await;
+    let earlier = small();
+    copy_keys(&cluster, &earlier, keys(&cluster, "").await).await;
+    assert_eq!(append(&process, "lost", None).await, Ok(7));
+    build_index(&process).await;
+    let mut reader = process.service.events().read(&target("s"), Query::all().into()).await.expect("open");
+    let history = reader.next_page(1).await.expect("read").history;
+    copy_keys(&earlier, &cluster, keys(&earlier, "").await).await;
+
+    let shown = repair(&cluster).await;
+    assert!(shown.contains("an earlier copy") && shown.contains("LOST:   records from 7 on"), "{shown}");
+    let process = cluster.process();
+    assert_eq!(append(&process, "new", None).await, Ok(7));
+    build_index(&process).await;
+    assert_eq!(find(&cluster.process(), "new").await, [7]);
+    let outdated = is_free("x").map(|condition| condition.after(7).in_history(history));
+    assert_eq!(append(&process, "x", outdated).await, Err(Declined::OtherHistory));
+    assert_eq!(repair(&cluster).await, "");
+}
+
+#[apply(simulated_test!)]
+async fn a_short_stream_that_has_lost_its_manifest_fails_until_its_repair() {
+    let cluster = small();
+    let saver = keeping(&cluster).await;
+    let append = async |process: &Process| {
+        process.service.events().append(&target("s"), vec![NewEvent::new("noted", "")], None).await
+    };
+    append(&saver).await.expect("answered").expect("stored");
+    saver.save().await;
+    let (copy, _) = saver.copy(None).await;
+    for process in [&saver, &copy] {
+        for manifest in process.service_list("manifest/").await {
+            process.faults.delete(&manifest.key).await.expect("deleted");
+        }
+        let read = process.service.events().read(&target("s"), Query::all().into()).await;
+        for failure in [read.map(drop), append(process).await.map(drop)] {
+            assert!(matches!(failure, Err(Error::Storage { .. })), "{failure:?}");
+        }
+    }
+    assert!(repair(&cluster).await.contains("LOST:   its records"));
+    assert_eq!(append(&cluster.process()).await.expect("answered").expect("stored").first, 0);
+}
+
+#[apply(simulated_test!)]
+async fn a_restored_stream_still_knows_that_nobody_has_chosen_its_retention() {
+    let process = small().process_with_basin().await;
+    process.append("s", &["plain"]).await.expect("appended");
+    process.save().await;
+    let (copy, _) = process.copy(None).await;
+    assert_eq!(append(&copy, "first", None).await, Ok(1));
+    let config = copy.service.stream_config(&basin(), &name("s")).await.expect("found");
+    assert_eq!(config.retention_policy, RetentionPolicy::Infinite);
+}
+
+#[apply(simulated_test!)]
+async fn a_search_without_segments_skips_no_part_of_a_long_scan() {
+    let cluster = Cluster::new();
+    let process = keeping(&cluster).await;
+    for first in (0..16_384).step_by(512) {
+        let events =
+            (first..first + 512).map(|n| NewEvent::new("noted", "").with_tag(format!("t{}", n % 2_000)));
+        let appended = process.service.events().append(&target("s"), events.collect(), None).await;
+        appended.expect("answered").expect("stored");
+    }
+    build_index(&process).await;
+    for key in segments(&cluster).await {
+        cluster.store.delete(&key).await.expect("deleted");
+    }
+    let expected: Vec<_> = (1_500..16_384).step_by(2_000).collect();
+    assert_eq!(find(&cluster.process(), "t1500").await, expected);
+}
+
+#[apply(simulated_test!)]
 async fn damaged_segments_need_no_repair() {
     let (cluster, _) = with_events(10).await;
     for key in segments(&cluster).await {
@@ -134,7 +210,7 @@ async fn the_placeholder_of_a_lost_chunk_matches_every_query_despite_earlier_seg
 async fn a_lost_index_page_is_rebuilt_beside_segments() {
     let (cluster, _) = with_events(10).await;
     let pages = keys(&cluster, "index/").await;
-    let page = pages.iter().find(|key| !key.contains("/events/")).expect("a page");
+    let page = pages.iter().find(|key| !key.contains("events")).expect("a page");
     cluster.store.delete(page).await.expect("deleted");
     let shown = repair(&cluster).await;
     assert!(!shown.is_empty() && !shown.contains("LOST"), "{shown}");

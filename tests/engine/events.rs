@@ -132,9 +132,12 @@ async fn searches_with_the_index_equal_a_scan() {
                 request = request.backwards();
                 expected.reverse();
             }
-            let found = read(&reader, "s", request.clone(), [count / 30, 1_000][random.usize(..2)])
-                .await
-                .expect("readable");
+            let found = read(&reader, "s", request.clone(), [count / 30, 1_000][random.usize(..2)]).await;
+            if after.is_some_and(|after| after >= all.len() as u64) {
+                assert!(matches!(found, Err(Error::Invalid(_))), "seed {seed}: {request:?}");
+                continue;
+            }
+            let found = found.expect("readable");
             assert!(
                 found.into_iter().map(|event| (event.position, event.data)).eq(expected),
                 "seed {seed}: {request:?}"
@@ -254,7 +257,9 @@ async fn a_search_has_damaged_and_missing_segments_built_again() {
     let cluster = small();
     let writer = cluster.process_with_basin().await;
     fill(&writer, 0..8).await;
-    let [listed] = &writer.service_list("index/").await[..] else { panic!("one segment") };
+    let mut listed = writer.service_list("index/").await;
+    listed.retain(|listed| listed.key.contains("/events/"));
+    let [listed] = &listed[..] else { panic!("one segment") };
     let stored = async || cluster.store.get(&listed.key).await.expect("readable").map(|object| object.bytes);
     let whole = stored().await;
     for is_missing in [false, true] {
@@ -408,7 +413,8 @@ async fn the_frozen_example_of_an_indexed_stream_is_searched_by_its_segments() {
     assert_eq!(process.faults.log().len(), 4, "the basin, the manifest and two segments, but no records");
     assert_eq!(positions(&process, QueryItem::tag("n77").with_type("changed")).await, [77]);
     assert_eq!(positions(&process, Query::tag("all")).await.len(), 130);
-    let repeated = process.service.events().append(&target("s"), vec![event("x").with_id("id9")], None).await;
+    let ninth = event("all").with_tag("n9").with_id("id9");
+    let repeated = process.service.events().append(&target("s"), vec![ninth], None).await;
     assert_eq!(
         repeated.expect("decided").map(|appended| (appended.first, appended.is_repeat)),
         Ok((9, true))

@@ -5,7 +5,7 @@ use std::{io, pin::Pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, header, request::Parts};
@@ -54,6 +54,7 @@ impl Auth {
 }
 
 /// The token that a client has sent, or that has signed its link.
+#[derive(Clone)]
 enum Credential {
     Root(TokenText),
     Issued(Arc<IssuedToken>),
@@ -107,25 +108,63 @@ pub(crate) fn authenticate(
     };
     let run = move |admitted| match admitted {
         Ok((request, credential, ends_at)) => {
-            let watch = move |response: Response| {
-                if response.body().size_hint().exact().is_some() {
-                    return response;
-                }
-                let (own, root) = (own.clone(), root.clone());
-                let ended = Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at).await });
-                response.map(|body| Body::new(Revocable { body, ended }))
-            };
-            next.run(request).map(watch).right_future()
+            let is_read = is_read(&request);
+            let response = next.run(request);
+            if is_read {
+                return Box::pin(own.watch_read(root, response, credential, ends_at))
+                    .left_future()
+                    .right_future();
+            }
+            let watch = move |response| own.watch_body(root, response, credential, ends_at);
+            response.map(watch).right_future().right_future()
         }
-        Err(error @ HttpError { code: Code::Authn, .. }) => {
-            answer(([(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))], error))
-        }
+        Err(error @ HttpError { code: Code::Authn, .. }) => answer(challenge(error)),
         Err(error) => answer(error),
     };
     Box::pin(own.admit(root, request)).then(run).right_future()
 }
 
+/// Whether a request changes nothing, so that it may be refused after it has begun.
+fn is_read(request: &Request) -> bool {
+    let path = request.uri().path();
+    request.method().is_safe() || path.starts_with("/v1/streams/") && path.ends_with("/events/query")
+}
+
 impl Authentication {
+    /// Refuses a read whose credential becomes invalid while it waits for records.
+    async fn watch_read(
+        self: &Arc<Self>,
+        root: &RootToken,
+        response: impl Future<Output = Response>,
+        credential: Credential,
+        ends_at: Option<u64>,
+    ) -> Response {
+        tokio::select! {
+            biased;
+            response = response => self.watch_body(root, response, credential.clone(), ends_at),
+            () = self.wait_until_invalid(root, credential.clone(), ends_at) => {
+                challenge(refused("the token or link has expired or was revoked while the request was waiting"))
+            }
+        }
+    }
+
+    /// Lets a streamed response fail when its credential becomes invalid.
+    fn watch_body(
+        self: &Arc<Self>,
+        root: &RootToken,
+        response: Response,
+        credential: Credential,
+        ends_at: Option<u64>,
+    ) -> Response {
+        if response.body().size_hint().exact().is_some() {
+            return response;
+        }
+        let own = self.clone();
+        let root = root.clone();
+        let ended = Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at).await });
+        response.map(|body| Body::new(Revocable { body, ended }))
+    }
+
     /// Adds the rights of its sender to a request. Also yields the sender's credential, and the end of its link.
     async fn admit(
         &self,
@@ -220,6 +259,11 @@ impl Authentication {
             }
         }
     }
+}
+
+/// The response to a request without a valid token.
+fn challenge(error: HttpError) -> Response {
+    ([(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))], error).into_response()
 }
 
 fn refused(why: &'static str) -> HttpError {

@@ -3,6 +3,8 @@
 //! Clients rely on the codes: a code that promises "no side effects" is used only if nothing was or will be stored.
 //! Errors are JSON, whatever format the client accepts.
 
+use std::collections::BTreeMap;
+
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde::Serialize;
@@ -13,6 +15,7 @@ use crate::api::http::error::{advise_feed, see_log};
 use crate::api::http::respond::{json_bytes, to_json};
 use crate::api::http::uri::BadQuery;
 use crate::service;
+use crate::types::event::Declined;
 use crate::types::record::StreamPosition;
 
 /// Result of a handler.
@@ -29,6 +32,8 @@ pub(crate) enum Error {
     SeqNumMismatch(u64),
     /// 416: the read starts at or after this tail.
     BeyondTail(StreamPosition),
+    /// 409 or 412: events cannot be appended or read for this reason.
+    Declined(Declined),
 }
 
 /// The response to a request for the tail, and the body of a 416.
@@ -42,6 +47,29 @@ pub(crate) struct TailResponse {
 enum ConditionBody<'a> {
     FencingTokenMismatch(&'a str),
     SeqNumMismatch(u64),
+}
+
+#[derive(Serialize)]
+struct DeclinedBody {
+    code: &'static str,
+    message: String,
+    #[serde(flatten)]
+    numbers: BTreeMap<&'static str, u64>,
+}
+
+impl From<Declined> for DeclinedBody {
+    fn from(declined: Declined) -> Self {
+        let (code, numbers) = match declined {
+            Declined::ConditionFailed { position } => ("condition_failed", [("position", position)].into()),
+            Declined::IdInUse { position } => ("id_in_use", [("position", position)].into()),
+            Declined::BeyondEnd { after, events } => {
+                ("beyond_end", [("after", after), ("events", events)].into())
+            }
+            Declined::OtherHistory => ("other_history", BTreeMap::new()),
+            Declined::EventsGone { oldest } => ("events_gone", [("oldest", oldest)].into()),
+        };
+        Self { code, message: declined.to_string(), numbers }
+    }
 }
 
 impl Error {
@@ -91,6 +119,8 @@ impl Error {
             Self::Coded(error) => error.code.status(),
             Self::FencingTokenMismatch(_) | Self::SeqNumMismatch(_) => StatusCode::PRECONDITION_FAILED,
             Self::BeyondTail(_) => StatusCode::RANGE_NOT_SATISFIABLE,
+            Self::Declined(Declined::ConditionFailed { .. }) => StatusCode::PRECONDITION_FAILED,
+            Self::Declined(_) => StatusCode::CONFLICT,
         }
     }
 
@@ -101,6 +131,7 @@ impl Error {
             Self::FencingTokenMismatch(current) => to_json(&ConditionBody::FencingTokenMismatch(current)),
             Self::SeqNumMismatch(next) => to_json(&ConditionBody::SeqNumMismatch(*next)),
             Self::BeyondTail(tail) => to_json(&TailResponse { tail: *tail }),
+            Self::Declined(declined) => to_json(&DeclinedBody::from(*declined)),
         }
     }
 }
@@ -108,6 +139,12 @@ impl Error {
 impl From<HttpError> for Error {
     fn from(error: HttpError) -> Self {
         Self::Coded(error)
+    }
+}
+
+impl From<Declined> for Error {
+    fn from(declined: Declined) -> Self {
+        Self::Declined(declined)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::api::s2::error::{Code, Error, HttpError, Result};
 use crate::api::s2::wire::{Format, config::StreamConfig, events::EventId, object::parse};
 use crate::types::config::StreamConfigLayer;
 use crate::types::encryption::EncryptionKey;
+use crate::types::event::History;
 use crate::types::name::{BasinName, RequestToken};
 
 /// Header with the name of the basin.
@@ -128,11 +129,15 @@ pub(crate) fn last_event_id(headers: &HeaderMap) -> Result<Option<EventId>> {
     })
 }
 
-/// `last-event-id` in a read of events, where it is a position.
-pub(crate) fn last_position(headers: &HeaderMap) -> Result<Option<u64>> {
-    let text = text(headers, &LAST_EVENT_ID)?.filter(|text| !text.is_empty());
-    let invalid = |text| bad(&LAST_EVENT_ID, format!("must be a position, got `{}`", echo(text)));
-    text.map(|text| decimal(text).ok_or_else(|| invalid(text))).transpose()
+/// `last-event-id` in a read of events: a position, and its history unless an earlier release has sent the id.
+pub(crate) fn last_position(headers: &HeaderMap) -> Result<Option<(u64, Option<History>)>> {
+    let Some(id) = text(headers, &LAST_EVENT_ID)?.filter(|id| !id.is_empty()) else { return Ok(None) };
+    let parsed = match id.split_once(':') {
+        Some((position, history)) => decimal(position).zip(history.parse().ok().map(Some)),
+        None => decimal(id).map(|position| (position, None)),
+    };
+    let why = || format!("must be the id of a server-sent event, or a position, got `{}`", echo(id));
+    parsed.map(Some).ok_or_else(|| bad(&LAST_EVENT_ID, why()))
 }
 
 fn content_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {

@@ -32,7 +32,8 @@ use crate::api::state::Api;
 use crate::types::name::{BasinName, BucketName};
 
 /// Response headers that scripts in a browser may read.
-pub(crate) const EXPOSED_HEADERS: [HeaderName; 2] = [respond::PROVISION_RESULT, records::HINT];
+pub(crate) const EXPOSED_HEADERS: [HeaderName; 3] =
+    [respond::PROVISION_RESULT, records::HINT, events::REPEAT];
 
 /// Routes of the S2 API.
 pub(crate) fn routes() -> Router<Api> {
@@ -65,6 +66,7 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/streams/{stream}/records", get(records::read).post(records::append))
         .route("/v1/streams/{stream}/records/tail", get(records::check_tail))
         .route("/v1/streams/{stream}/events", get(events::read).post(events::append))
+        .route("/v1/streams/{stream}/events/query", post(events::query))
         .route("/v1/streams/{stream}/index", put(events::index))
         .route("/v1/streams/{stream}/erase", post(events::erase::in_basin))
         .route("/v1/buckets/{bucket}/streams/{stream}/erase", post(events::erase::in_bucket))

@@ -34,7 +34,7 @@ const TERMS_AT_ONCE: usize = 8;
 const STEPS_MAX: u32 = 32;
 /// Time after which a search that has made progress begins no further step.
 const TIME_MAX: Duration = Duration::from_secs(1);
-/// Records that the first step reads where there is no segment. Each further step reads twice as many.
+/// Records that the first step reads where there is no segment, unless the index is tiny. Each further step reads twice as many.
 const SCAN_FIRST: u64 = 1_024;
 
 /// The most that a search returns.
@@ -155,7 +155,7 @@ impl Search<'_> {
             let mut outcome = self.look_up(&mut parts, &hashes).await;
             self.drop_done(&mut parts, &mut found.rest);
             if outcome.is_ok() {
-                outcome = self.check_candidates(&parts, &mut found, limit, SCAN_FIRST << step).await;
+                outcome = self.check_candidates(&parts, &mut found, limit, step).await;
                 self.drop_done(&mut parts, &mut found.rest);
             }
             match outcome {
@@ -165,6 +165,12 @@ impl Search<'_> {
             }
         }
         Ok(found)
+    }
+
+    /// Records that the first step scans: a sixteenth of a whole segment, so that tests with a tiny index need several steps, too.
+    fn scan_first(&self) -> u64 {
+        let Some(index) = self.version.doc.header.event_index() else { return SCAN_FIRST };
+        (index.span(index.whole_level, 0).end / 16).clamp(1, SCAN_FIRST)
     }
 
     fn segments(&self) -> Option<Segments<'_>> {
@@ -282,11 +288,14 @@ impl Search<'_> {
         parts: &VecDeque<Part>,
         found: &mut Found,
         limit: Limit,
-        scanned: u64,
+        step: u32,
     ) -> Result<()> {
         let needed = limit.count - found.records.len();
-        let scanned =
-            if self.pattern.is_unrestricted() { (needed as u64).max(scanned / SCAN_FIRST) } else { scanned };
+        let scanned = if self.pattern.is_unrestricted() {
+            (needed as u64).max(1 << step)
+        } else {
+            self.scan_first() << step
+        };
         let mut wanted = Vec::new();
         for part in parts {
             let Some(next) = part.next_candidates(self.direction, needed - wanted.len(), scanned) else {

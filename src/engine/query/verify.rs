@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::engine::error::Result;
+use crate::engine::error::{Error, Result};
 use crate::engine::query::segments::Segments;
 use crate::engine::read::runs::RunLoader;
 use crate::storage::event_index::{LEVEL_MAX, SegmentId, Span};
@@ -22,6 +22,8 @@ pub(crate) enum SegmentFault {
     Damaged { key: String },
     /// It does not have exactly the terms of its records, so searches may miss events.
     Wrong { key: String },
+    /// It covers positions up to `end`, which the version does not have. Unless the stream has grown since, their events are lost.
+    BeyondTail { key: String, end: u64 },
 }
 
 /// Sum of the digests of entries. It does not depend on their order.
@@ -36,19 +38,20 @@ impl Sum {
     }
 }
 
-/// Reads all segments and all records. Segments beyond the version are left out.
+/// Reads all segments and all records.
 pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> {
     let (keys, manifest) = (segments.keys(), segments.manifest);
     let held = manifest.first_held()..manifest.log.next_seq_num;
     let listed = segments.list_all().await?.1.into_iter().filter_map(|listed| keys.parse(&listed.key));
-    let listed = listed.filter(|id| id.span.end <= held.end && id.span.end > held.start);
+    let (beyond, listed): (Vec<_>, Vec<_>) = listed.partition(|id| id.span.end > held.end);
+    let listed = listed.into_iter().filter(|id| id.span.end > held.start);
     let mut expected: BTreeMap<_, _> = listed.map(|id| (id, Sum::default())).collect();
     add_records(segments, &mut expected).await?;
     let check = |(id, expected): (SegmentId, Sum)| {
         let (key, first_held) = (keys.key(id), held.start);
         async move {
             // The sweeper may have removed it.
-            let Some(bytes) = segments.get(&key).await? else { return Ok(None) };
+            let Some(bytes) = segments.get(&key).await? else { return Ok::<_, Error>(None) };
             let Ok((segment, _)) = Segment::decode(&bytes, segments.index, id) else {
                 return Ok(Some(SegmentFault::Damaged { key }));
             };
@@ -64,12 +67,16 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
             Ok((sum != expected).then_some(SegmentFault::Wrong { key }))
         }
     };
-    stream::iter(expected)
+    let mut faults: Vec<_> = stream::iter(expected)
         .map(check)
         .buffered(LOADS_AT_ONCE)
         .try_filter_map(|fault| std::future::ready(Ok(fault)))
         .try_collect()
-        .await
+        .await?;
+    if let Some(last) = beyond.into_iter().max_by_key(|id| id.span.end) {
+        faults.push(SegmentFault::BeyondTail { key: keys.key(last), end: last.span.end });
+    }
+    Ok(faults)
 }
 
 /// Adds the terms of all records to the sums of the segments that should have them.

@@ -7,15 +7,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures::future::OptionFuture;
-
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
 use crate::engine::query::{Found, Limit, Search};
 use crate::engine::read::records::Records;
 use crate::engine::stream::Stream;
-use crate::engine::stream::index::StreamIndex;
+use crate::engine::stream::repeat::is_same_event;
 use crate::engine::versions::ManifestVersion;
 use crate::types::event::{Appended, Condition, Declined, Direction};
 use crate::types::id::ObjectId;
@@ -84,42 +82,40 @@ impl Events<'_> {
         Err(Error::Overloaded("the stream is being rewritten faster than it can be read"))
     }
 
-    /// Appends a batch unless it is a repeat, or its condition fails. Gives the stream an index if it has none.
+    /// Appends a batch unless it is a repeat, or its condition fails. Yields `None` if the stream is not ready for events, because
+    /// it has no index or nobody has chosen its retention.
     pub(crate) async fn append(
         self,
         input: &AppendInput,
         condition: Option<&Condition>,
         deadline: Deadline,
-    ) -> Result<Outcome> {
-        let (versions, arrived, mut missing) = (&self.0.versions, Ticket::take(), None);
+    ) -> Result<Option<Outcome>> {
+        let versions = &self.0.versions;
+        let arrived = Ticket::take();
+        let mut missing = None;
         while !deadline.has_passed() {
             let is_current = versions.is_known_since(arrived);
             let checked = match versions.known_live() {
                 Ok(version) => {
-                    in_time(
-                        deadline,
-                        Check { stream: self.0, version: &version, input, condition, missing }.run(),
-                    )
-                    .await
+                    let check = Check { stream: self.0, version: &version, input, condition, missing };
+                    in_time(deadline, check.run()).await
                 }
                 Err(error) => Err(error),
             };
             match checked {
-                Ok(Checked::Passed(guard)) => {
+                Ok(Checked::Passed { guard, retention_secs }) => {
                     let guarded = Arc::new(input.with_guard(guard));
                     match self.0.append_until(deadline, guarded, None).await {
                         Ok(ack) => {
-                            return Ok(Ok(Appended {
-                                first: ack.start.seq_num,
-                                last: ack.end.seq_num - 1,
-                                is_repeat: false,
-                            }));
+                            let first = ack.start.seq_num;
+                            let last = ack.end.seq_num - 1;
+                            return Ok(Some(Ok(Appended { first, last, is_repeat: false, retention_secs })));
                         }
                         Err(Error::Rejected(Rejection::SeqNumMismatch { .. })) => {}
                         Err(error) => return Err(error),
                     }
                 }
-                Ok(Checked::NeedsIndex) => Box::pin(StreamIndex(self.0).start()).await?,
+                Ok(Checked::NotReady) => return Ok(None),
                 Err(Error::Missing(id)) if missing != Some(id) => {
                     missing = Some(id);
                     in_time(deadline, versions.reload()).await?;
@@ -127,7 +123,7 @@ impl Events<'_> {
                 Err(error @ Error::Overloaded(_)) => return Err(error),
                 // Only a version that is current can refuse the batch (I-7).
                 _ if !is_current => drop(in_time(deadline, versions.refresh()).await?),
-                Ok(Checked::Decided(outcome)) => return Ok(outcome),
+                Ok(Checked::Decided(outcome)) => return Ok(Some(outcome)),
                 Err(error) => return Err(error),
             }
         }
@@ -138,8 +134,11 @@ impl Events<'_> {
 /// What a search says about a batch.
 enum Checked {
     /// Nothing speaks against it so far. It needs a guard if it has a condition or an id.
-    Passed(Option<Guard>),
-    NeedsIndex,
+    Passed {
+        guard: Option<Guard>,
+        retention_secs: Option<u64>,
+    },
+    NotReady,
     Decided(Outcome),
 }
 
@@ -177,34 +176,44 @@ impl Check<'_> {
                 events: tail,
             });
         }
-        let Some(index) = manifest.header.event_index() else { return Ok(Checked::NeedsIndex) };
+        let Some(index) = manifest.header.event_index() else { return Ok(Checked::NotReady) };
+        if manifest.header.has_default_retention() {
+            return Ok(Checked::NotReady);
+        }
+        let retention_secs = self.retention_secs();
         let query = self.condition.map(|condition| &condition.fail_if_events_match);
         if query.is_none() && id.is_none() {
-            return Ok(Checked::Passed(None));
+            return Ok(Checked::Passed { guard: None, retention_secs });
         }
         let oldest = Records::of(&self.stream.versions).oldest(manifest, self.missing).await?;
         let range = from.max(oldest)..tail;
-        let repeat = OptionFuture::from(id.map(|id| self.first_match(Pattern::Id(id), range.clone())));
-        let matched = OptionFuture::from(
-            query
-                .filter(|_| from >= oldest)
-                .map(|query| self.first_match(Pattern::Query(query), range.clone())),
+        let has_all_events = from >= oldest;
+        let judged = if has_all_events { query } else { None };
+        let (repeat, matched) = tokio::join!(
+            self.first_match(id.map(Pattern::Id), range.clone()),
+            self.first_match(judged.map(Pattern::Query), range.clone())
         );
-        let (repeat, matched) = tokio::join!(repeat, matched);
-        if let Some(first) = repeat.transpose()?.flatten() {
+        if let Some(first) = repeat? {
             return Box::pin(self.compare_repeat(first)).await.map(Checked::Decided);
         }
-        match matched.transpose()? {
-            None if query.is_some() => declined(Declined::EventsGone { oldest }),
-            Some(Some(position)) => declined(Declined::ConditionFailed { position }),
-            Some(None) | None => Ok(Checked::Passed(Some(Guard {
-                index: index.id,
-                searched_from: from,
-                searched_to: tail,
-                query: query.cloned(),
-                id: id.map(str::to_owned),
-            }))),
+        if query.is_some() && !has_all_events {
+            return declined(Declined::EventsGone { oldest });
         }
+        if let Some(position) = matched? {
+            return declined(Declined::ConditionFailed { position });
+        }
+        let guard = Guard {
+            index: index.id,
+            searched_from: from,
+            searched_to: tail,
+            query: query.cloned(),
+            id: id.map(str::to_owned),
+        };
+        Ok(Checked::Passed { guard: Some(guard), retention_secs })
+    }
+
+    fn retention_secs(&self) -> Option<u64> {
+        self.version.doc.config.retention_policy.age_secs()
     }
 
     fn search<'b>(&'b self, pattern: Pattern<'b>) -> Search<'b> {
@@ -212,7 +221,9 @@ impl Check<'_> {
         Search { shared: &stream.versions.shared, version, pattern, direction: Direction::Forwards, missing }
     }
 
-    async fn first_match(&self, pattern: Pattern<'_>, mut rest: Range<u64>) -> Result<Option<u64>> {
+    /// Position of the first match, if there is a pattern.
+    async fn first_match(&self, pattern: Option<Pattern<'_>>, mut rest: Range<u64>) -> Result<Option<u64>> {
+        let Some(pattern) = pattern else { return Ok(None) };
         while !rest.is_empty() {
             let found = Box::pin(self.search(pattern).run(rest, Limit { count: 1, bytes: 0 })).await?;
             if let Some(first) = found.records.first() {
@@ -225,35 +236,32 @@ impl Check<'_> {
 
     /// Compares the batch with the events from `first` on.
     async fn compare_repeat(&self, first: u64) -> Result<Outcome> {
-        let (all, count) = (Query::all(), self.input.records().len());
-        let (last, mut sent) = (first + count as u64 - 1, (first..).zip(self.input.records()));
+        let in_use = Ok(Err(Declined::IdInUse { position: first }));
+        let all = Query::all();
+        let count = self.input.records().len();
+        let last = first + count as u64 - 1;
+        let mut unmatched = (first..).zip(self.input.records());
+        let mut timestamp = None;
         let mut rest = first..self.version.doc.log.next_seq_num.min(last + 1);
         while !rest.is_empty() {
-            let found = self
-                .search(Pattern::Query(&all))
-                .run(rest, Limit { count, bytes: BATCH_METERED_BYTES_MAX })
-                .await?;
-            if !found.records.iter().all(|stored| {
-                sent.next().is_some_and(|(at, sent)| {
-                    at == stored.seq_num && is_same_event(&sent.headers, &stored.headers)
-                })
-            }) {
-                return Ok(Err(Declined::IdInUse { position: first }));
+            let limit = Limit { count, bytes: BATCH_METERED_BYTES_MAX };
+            let found = self.search(Pattern::Query(&all)).run(rest, limit).await?;
+            for stored in found.records {
+                let Some((position, sent)) = unmatched.next() else { return in_use };
+                // The events of one append have one timestamp. Without this check, a writer that may not read could test
+                // guesses of the events that others have appended after its own.
+                let has_same_time = *timestamp.get_or_insert(stored.timestamp) == stored.timestamp;
+                if position != stored.seq_num || !has_same_time || !is_same_event(sent, stored) {
+                    return in_use;
+                }
             }
             rest = found.rest;
         }
-        Ok(sent.next().map_or(Ok(Appended { first, last, is_repeat: true }), |_| {
-            Err(Declined::IdInUse { position: first })
-        }))
+        if unmatched.next().is_some() {
+            return in_use;
+        }
+        Ok(Ok(Appended { first, last, is_repeat: true, retention_secs: self.retention_secs() }))
     }
-}
-
-/// Events are the same if their ids are. Without ids, their type and tags decide, which also outlast an erasure.
-fn is_same_event(sent: &[Header], stored: &[Header]) -> bool {
-    let both = Header::terms(sent, Source::Stream).zip(Header::terms(stored, Source::Stream));
-    both.is_some_and(|(a, b)| {
-        a.id == b.id && (a.id.is_some() || (a.event_type, a.tags) == (b.event_type, b.tags))
-    })
 }
 
 fn id_of(headers: &[Header]) -> Option<&str> {

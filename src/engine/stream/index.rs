@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
+use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::query::{Builder, SegmentFault, Segments, verify};
 use crate::engine::stream::Stream;
-use crate::engine::versions::ManifestVersion;
+use crate::engine::versions::{ManifestVersion, Updated};
 use crate::runtime::freeze::Stopwatch;
 use crate::storage::event_index::EventIndex;
 use crate::storage::format::manifest::Manifest;
+use crate::storage::key;
 use crate::store::Listed;
+use crate::types::error::describe;
 use crate::types::limits::INLINE_BYTES_MAX;
 use crate::types::time::Deadline;
 
@@ -48,7 +53,21 @@ impl StreamIndex<'_> {
             Some(next)
         };
         // Many appends can find at once that there is no index. Each load would hold the lock of the stream for a request.
-        self.0.update_known(start).await.map(drop)
+        if let Updated::Changed(indexed) = self.0.update_known(start).await? {
+            self.note_events(&indexed).await;
+        }
+        Ok(())
+    }
+
+    /// Notes that a committed version has an index. Without the note, a short stream that has lost its manifest looks like an
+    /// interrupted creation, and counts as empty.
+    pub(crate) async fn note_events(self, indexed: &Manifest) {
+        let shared = self.0.shared();
+        let note = key::events_note(&indexed.hash, indexed.header.incarnation);
+        let put = async { Ok(shared.store.put(&note, Bytes::new()).await?) };
+        if let Err(error) = in_time(shared.deadline(), put).await {
+            tracing::warn!(error = describe(&error), "cannot note that a stream has events");
+        }
     }
 
     /// Builds the segments that are missing, until the deadline. `None` if the stream has no index.

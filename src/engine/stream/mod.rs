@@ -8,6 +8,7 @@ mod follow;
 pub(super) mod index;
 pub(crate) mod reader;
 pub(crate) mod registry;
+mod repeat;
 pub(super) mod rewrite;
 pub(super) mod settle;
 

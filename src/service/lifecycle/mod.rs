@@ -6,6 +6,7 @@
 //! | `create` | the steps of a creation: marker, catalog entry, container, manifest |
 //! | `container`, `records` | basins and buckets: load, change, find their streams |
 //! | `catalog` | pages of stream names |
+//! | `absence` | checks that a stream without events has not lost them |
 //! | `protection` | refuses removals in protected basins and buckets |
 //!
 //! A stream exists once its manifest is committed. An interrupted creation can leave behind what it wrote before. The due
@@ -14,6 +15,7 @@
 //! A stream ends with its tombstone. Then its catalog entry is removed, and the sweeper is told to remove its objects. In a
 //! feed, the state `Deleting` takes the place of the tombstone until the last change is collected.
 
+pub(super) mod absence;
 pub(crate) mod catalog;
 pub(crate) mod container;
 pub(crate) mod create;

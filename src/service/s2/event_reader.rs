@@ -6,8 +6,9 @@ use std::time::Duration;
 use crate::engine::{self, Limit, Page, Reader};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::FeedReading;
+use crate::service::lifecycle::container::Called;
 use crate::service::s2::{Events, StreamRef};
-use crate::types::event::{Direction, EventPage, EventRead, StoredEvent};
+use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::query::{Pattern, Query, Source};
 use crate::types::record::{Header, ReadLimits, SequencedRecord};
@@ -60,18 +61,51 @@ impl EventReader {
 
     /// The next page, with at most `limit` and at most 1,000 events. It takes about a second at most, so it may have fewer
     /// although more follow. At the end it is empty, until [`wait`](Self::wait) has found new events.
+    ///
+    /// A read that cannot continue without a gap fails with [`Error::Invalid`], and the message of its [`Declined`].
     pub async fn next_page(&mut self, limit: usize) -> Result<EventPage> {
-        let Self { target, read, opened, .. } = self;
-        let Some(opened) = opened else {
-            let empty = EventPage { next: read.after, ..EventPage::default() };
-            return if read.history.is_none() { Ok(empty) } else { Err(other_history(target)) };
-        };
+        let page = self.try_next_page(limit).await?;
+        page.map_err(|declined| Error::Invalid(declined.to_string()))
+    }
+
+    /// Checks that the stream has the history and the position at which the read continues.
+    pub(crate) fn check_position(&self) -> std::result::Result<(), Declined> {
+        let manifest = self.opened.as_ref().map(|opened| opened.reader.manifest());
+        let history = manifest.map(|manifest| manifest.header.history());
+        if self.read.history.is_some() && self.read.history != history {
+            return Err(Declined::OtherHistory);
+        }
+        let tail = manifest.map_or(0, |manifest| manifest.log.next_seq_num);
+        match self.read.after {
+            Some(after) if after >= tail => Err(Declined::BeyondEnd { after, events: tail }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`EventReader::next_page`]. The inner error says why the read cannot continue without a gap.
+    pub(crate) async fn try_next_page(
+        &mut self,
+        limit: usize,
+    ) -> Result<std::result::Result<EventPage, Declined>> {
+        if let Err(declined) = self.check_position() {
+            return Ok(Err(declined));
+        }
+        let Self { read, opened, .. } = self;
+        let Some(opened) = opened else { return Ok(Ok(EventPage::default())) };
+        let history = opened.reader.manifest().header.history();
+        read.history = Some(history);
         let limit = Limit { count: limit.min(BATCH_RECORDS_MAX), bytes: self.page_bytes_max };
-        let range = read.after.map_or(0, |after| after.saturating_add(1))..read.before.unwrap_or(u64::MAX);
+        let range = read.first_position()..read.before.unwrap_or(u64::MAX);
         let (Page { records, rest, oldest }, is_behind) = opened.search(read, &range, limit).await?;
         let manifest = opened.reader.manifest();
-        if *read.history.get_or_insert(manifest.header.history()) != manifest.header.history() {
-            return Err(other_history(target));
+        // The search of a feed may have moved on to another version.
+        if manifest.header.history() != history {
+            return Ok(Err(Declined::OtherHistory));
+        }
+        let asks_for_removed = read.after.is_some() && range.start < oldest.min(range.end);
+        let has_reached_them = read.direction == Direction::Forwards || rest.is_empty();
+        if asks_for_removed && has_reached_them {
+            return Ok(Err(Declined::EventsGone { oldest }));
         }
         let end = range.end.min(manifest.log.next_seq_num);
         let (head, next) = match read.direction {
@@ -86,20 +120,21 @@ impl EventReader {
             }
         };
         let events = records.into_iter().map(|record| StoredEvent::new(record, manifest.source())).collect();
-        Ok(EventPage {
+        Ok(Ok(EventPage {
             events,
             head,
             next,
             has_more: !rest.is_empty() || is_behind,
             oldest,
             history: read.history,
-        })
+            retention_secs: manifest.config.retention_policy.age_secs(),
+        }))
     }
 
     /// Whether no event can follow the last page, because the read has reached its bound or goes backwards.
     #[must_use]
     pub fn has_reached_bound(&self) -> bool {
-        let next = self.read.after.map_or(0, |after| after.saturating_add(1));
+        let next = self.read.first_position();
         self.read.direction == Direction::Backwards || self.read.before.is_some_and(|before| next >= before)
     }
 
@@ -109,7 +144,12 @@ impl EventReader {
         let Some(Opened { reader, feed, .. }) = &mut self.opened else {
             while self.opened.is_none() && !deadline.has_passed() {
                 tokio::time::sleep(CREATION_POLL.min(deadline.remaining())).await;
-                self.opened = self.events.open(&self.target, &self.read).await?;
+                match self.events.open(&self.target, &self.read).await? {
+                    Called::Done(opened) => self.opened = Some(opened),
+                    Called::NoStream(basin) => {
+                        self.events.check_counts_as_empty(&basin, &self.target.name, &self.read)?;
+                    }
+                }
             }
             return Ok(self.opened.is_some());
         };
@@ -196,11 +236,4 @@ impl Opened {
         }
         Ok(page)
     }
-}
-
-fn other_history(target: &StreamRef) -> Error {
-    Error::Invalid(format!(
-        "stream `{}` has another `history`, because it was deleted, restored or recovered: read it again from the start",
-        target.name
-    ))
 }

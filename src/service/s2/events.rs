@@ -8,6 +8,7 @@ use crate::engine::{self, Limit, ManifestVersion, Reader, Stream, StreamIndex};
 use crate::runtime::telemetry::EVENT_APPENDS;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::FeedReading;
+use crate::service::lifecycle::absence::check_nothing_lost;
 use crate::service::lifecycle::container::Called;
 use crate::service::s2::event_reader::{EventReader, Opened};
 use crate::service::s2::{StreamRef, Streams};
@@ -16,7 +17,7 @@ use crate::types::config::{RetentionPolicy, StreamConfigLayer};
 use crate::types::error::Invalid;
 use crate::types::event::{Appended, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent};
 use crate::types::feed::FeedConfig;
-use crate::types::name::StreamName;
+use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Pattern, Query};
 use crate::types::record::{AppendInput, Record, Rejection, check_record_count};
 use crate::types::time::Deadline;
@@ -31,7 +32,7 @@ pub struct Events(pub(crate) Streams);
 impl Events {
     /// Appends events, all or none, unless they are a repeat or the condition fails. The inner error says why nothing was stored.
     ///
-    /// The first append gives the stream its index. If the basin creates streams on append, a new one keeps its events for ever.
+    /// The first append gives the stream its index, and infinite retention unless somebody has chosen another one.
     pub async fn append(
         &self,
         target: &StreamRef,
@@ -70,9 +71,18 @@ impl Events {
             };
             let record = match self.0.containers.call_stream::<BasinRecord, _, _>(basin, name, append).await?
             {
-                Called::Done(outcome) => return outcome,
+                Called::Done(outcome) => {
+                    if let Some(outcome) = outcome? {
+                        return Ok(outcome);
+                    }
+                    match Box::pin(self.prepare(basin, name)).await {
+                        Ok(()) | Err(Error::StreamNotFound(_)) => continue,
+                        Err(error) => return Err(error),
+                    }
+                }
                 Called::NoStream(record) => record,
             };
+            Box::pin(self.check_never_stored(&record, name)).await?;
             self.check_creatable(&record, name)?;
             match condition {
                 Some(Condition { history: Some(_), .. }) => return Ok(Err(Declined::OtherHistory)),
@@ -90,6 +100,23 @@ impl Events {
         Err(Error::TransactionConflict(name.to_string()))
     }
 
+    /// Prepares a stream for its first event: it gets an index, and infinite retention unless somebody has chosen another one.
+    async fn prepare(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
+        let (stream, version) = self.0.live_stream(basin, name).await?;
+        check_nothing_lost(&self.0.context, &stream.identity, Some(&version.doc)).await?;
+        if version.doc.header.has_default_retention() {
+            self.0.keep_events(basin, name).await?;
+        }
+        StreamIndex(&stream).start().await.map_err(|error| stream_error(name, error))
+    }
+
+    /// Fails unless a stream that was not found has no events anywhere.
+    async fn check_never_stored(&self, basin: &BasinRecord, name: &StreamName) -> Result<()> {
+        let stream = self.0.containers.stream_in::<BasinRecord>(basin.header.incarnation, name);
+        let known = stream.known();
+        check_nothing_lost(&self.0.context, &stream.identity, known.as_ref().map(|known| &known.doc)).await
+    }
+
     /// Fails unless an append of events would create this stream.
     fn check_creatable(&self, basin: &BasinRecord, name: &StreamName) -> Result<()> {
         if !basin.config.create_stream_on_append || !self.0.feeds.view().has_streams() {
@@ -101,25 +128,52 @@ impl Events {
     /// Begins a read. A stream that the first append would create counts as empty until then.
     pub async fn read(&self, target: &StreamRef, mut read: EventRead) -> Result<EventReader> {
         read.query.check().map_err(|Invalid(why)| Error::Invalid(why))?;
-        let opened = self.open(target, &read).await?;
+        let opened = match self.open(target, &read).await? {
+            Called::Done(opened) => {
+                let manifest = opened.reader.manifest();
+                // An application may have created the stream again when it started.
+                if manifest.log.next_seq_num == 0 && manifest.header.event_index().is_none() {
+                    let identity = &opened.reader.stream().identity;
+                    Box::pin(check_nothing_lost(&self.0.context, identity, Some(manifest))).await?;
+                }
+                Some(opened)
+            }
+            Called::NoStream(basin) => {
+                Box::pin(self.check_never_stored(&basin, &target.name)).await?;
+                self.check_counts_as_empty(&basin, &target.name, &read)?;
+                None
+            }
+        };
         if let Some(selection) = self.0.feeds.view().selection() {
             read.query.prefix_streams(selection.hidden_prefix());
         }
         Ok(EventReader::new(self.clone(), target.clone(), read, opened))
     }
 
-    /// The stream of a read, or `None` if it does not exist yet.
+    /// Fails unless a read may take a stream that does not exist for an empty one.
+    pub(super) fn check_counts_as_empty(
+        &self,
+        basin: &BasinRecord,
+        name: &StreamName,
+        read: &EventRead,
+    ) -> Result<()> {
+        let is_feed = basin.header.feed_link().is_some_and(|link| link.config.name == *name);
+        // The reader of a feed would take an empty page for an empty basin.
+        if is_feed || *name == FeedConfig::default().name || read.query.names_stream() {
+            return Err(Error::StreamNotFound(name.to_string()));
+        }
+        self.check_creatable(basin, name)
+    }
+
+    /// The stream of a read, or its basin if it does not exist.
     pub(super) async fn open(
         &self,
         StreamRef { basin, name, .. }: &StreamRef,
         read: &EventRead,
-    ) -> Result<Option<Opened>> {
+    ) -> Result<Called<Opened, BasinRecord>> {
         let load = |stream: Arc<Stream>| async move {
             let mut version = stream.live_within(read.max_age).await?;
-            // The caller knows a later version.
-            let is_outdated = read.after.is_some_and(|after| after >= version.doc.log.next_seq_num)
-                || read.history.is_some_and(|history| history != version.doc.header.history());
-            if !read.max_age.is_zero() && is_outdated {
+            if !read.max_age.is_zero() && knows_later_version(read, &version) {
                 version = stream.refresh_live().await?;
             }
             Ok((stream, version))
@@ -127,18 +181,14 @@ impl Events {
         let (stream, version) =
             match self.0.containers.call_stream::<BasinRecord, _, _>(basin, name, load).await? {
                 Called::Done(found) => found,
-                // Its reader expects a feed, and would take an empty page for an empty basin.
-                Called::NoStream(_) if *name == FeedConfig::default().name => {
-                    return Err(Error::StreamNotFound(name.to_string()));
-                }
-                Called::NoStream(record) => return self.check_creatable(&record, name).map(|()| None),
+                Called::NoStream(record) => return Ok(Called::NoStream(record)),
             };
         let feed = FeedReading::open(&self.0.feeds, &version).await?;
         check_queryable(&version, name)?;
         if feed.is_none() {
             check_no_stream(&read.query).map_err(|Invalid(why)| Error::Invalid(why))?;
         }
-        Ok(Some(Opened {
+        Ok(Called::Done(Opened {
             reader: Reader::new(stream, version, 0),
             feed,
             sees_all: self.0.feeds.view().has_streams(),
@@ -181,6 +231,14 @@ impl Events {
         };
         Box::pin(work).await.map_err(|error| stream_error(name, error))
     }
+}
+
+/// Whether the bounds or the history of a read come from a later version than this one.
+fn knows_later_version(read: &EventRead, version: &ManifestVersion) -> bool {
+    let tail = version.doc.log.next_seq_num;
+    let has_later_end = read.before.is_some_and(|before| before > tail);
+    let has_other_history = read.history.is_some_and(|history| history != version.doc.header.history());
+    read.first_position() > tail || has_later_end || has_other_history
 }
 
 async fn last_bare_reference(

@@ -109,6 +109,7 @@ impl Repairer {
             Damage::Attached(..) => done.is_err(),
             Damage::Objects(..)
             | Damage::EventIndex(..)
+            | Damage::LostEvents(..)
             | Damage::Marker(_)
             | Damage::Feed(_)
             | Damage::Checkpoint(..)
@@ -191,6 +192,7 @@ fn step<'a>(
         Damage::Journal(id) => journal::repair(work, *id).boxed_local(),
         Damage::Objects(identity, ids) => objects::replace(work, identity, ids).boxed_local(),
         Damage::EventIndex(identity, id) => objects::renew_event_index(work, identity, *id).boxed_local(),
+        Damage::LostEvents(identity, id) => objects::begin_history(work, identity, *id).boxed_local(),
         Damage::Feed(link) => feed::rebuild(work, link).boxed_local(),
         Damage::Checkpoint(events, link) => feed::replace_checkpoint(work, events, link).boxed_local(),
         Damage::Member(identity, of) => feed::add_member(work, identity, of).boxed_local(),

@@ -3,10 +3,11 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::engine::Updated;
+use crate::storage::cas::{commit::check_writer, header::DocumentHeader};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{identity::Identity, manifest::Manifest, placeholder::replace_objects};
-use crate::storage::{cas::commit::check_writer, index_page::StoredPage};
+use crate::storage::index_page::StoredPage;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{loose::Loose, writer::Writer};
 use crate::types::{display::count, id::ObjectId};
@@ -52,12 +53,28 @@ pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &
 
 /// Replaces the event index with this id by one without segments. Queries and the sweeper build them from the records.
 pub(super) async fn renew_event_index(work: &mut Work<'_>, identity: &Identity, id: ObjectId) -> Result<()> {
+    replace_event_index(work, identity, id, DocumentHeader::renew_event_index).await
+}
+
+/// Gives a stream whose newest events are lost another history and another index, because their positions are used again (I-34).
+pub(super) async fn begin_history(work: &mut Work<'_>, identity: &Identity, id: ObjectId) -> Result<()> {
+    let tail = work.engine.stream(identity).refresh_live().await?.doc.log.next_seq_num;
+    work.loses_from(tail);
+    replace_event_index(work, identity, id, DocumentHeader::begin_history).await
+}
+
+async fn replace_event_index(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    id: ObjectId,
+    replace: fn(&mut DocumentHeader),
+) -> Result<()> {
     let stream = work.engine.stream(identity);
     check_writer(&stream.refresh_live().await?.doc, identity)?;
     work.does("start a new event index; queries are slower until a sweep has built it");
     let renew = |now: &Manifest| {
         let mut next = now.header.event_index().filter(|index| index.id == id).map(|_| now.next())?;
-        next.header.renew_event_index();
+        replace(&mut next.header);
         Some(next)
     };
     if work.may_commit()? && matches!(stream.update(renew).await?, Updated::Unchanged(_)) {

@@ -1,9 +1,13 @@
 //! Tokens, links and feeds.
 
+use std::time::Duration;
+
+use futures::future::join_all;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::{EVENTS, add, event, get, page, positions, post, server};
-use crate::support::client::{Client, unique};
+use crate::support::client::{Call, Client, unique};
 
 /// A token for the streams with a prefix, which it adds to names.
 async fn token(root: &Client, id: &str, prefix: &str, ops: &[&str]) -> Client {
@@ -43,6 +47,12 @@ async fn a_link_reads_its_stream_only() {
         (root.without_token(), format!("basin=test-basin&link={}", link["link"].as_str().unwrap()));
     let read = client.root("GET", &format!("/v1{EVENTS}?type=a&{query}")).send().await.is(200);
     assert_eq!(positions(&read.json()), [0]);
+    client
+        .root("POST", &format!("/v1{EVENTS}/query?{query}"))
+        .json(&json!({"query": []}))
+        .send()
+        .await
+        .is(200);
     client.root("GET", &format!("/v1/streams/other/events?{query}")).send().await.is(403);
     let append = client.root("POST", &format!("/v1{EVENTS}?{query}"));
     append.json(&json!({"events": [event("a", &[])]})).send().await.is(403);
@@ -61,6 +71,28 @@ async fn a_follower_is_cut_off_when_its_token_is_revoked() {
         }
     }
     panic!("the response continues");
+}
+
+#[apply(simulated_test!)]
+async fn a_waiting_read_is_refused_when_its_token_is_revoked() {
+    let root = server().await;
+    add(&root, "a", &[]).await;
+    let reader = token(&root, "reader", "", &["read"]).await;
+    let reads = [
+        reader.get(&format!("{EVENTS}?after=0&wait=30")),
+        reader.post(&format!("{EVENTS}/query?after=0&wait=30")).json(&json!({"query": []})),
+        reader.get("/streams/s/records?seq_num=1&wait=30"),
+    ];
+    let revoke = async {
+        sleep(Duration::from_secs(1)).await;
+        root.delete("/access-tokens/reader").send().await.is(204);
+        sleep(Duration::from_secs(7)).await;
+        add(&root, "late", &[]).await;
+    };
+    let (answers, ()) = tokio::join!(join_all(reads.map(Call::send)), revoke);
+    for answer in answers {
+        answer.refused(401, "authn", "revoked");
+    }
 }
 
 #[apply(simulated_test!)]

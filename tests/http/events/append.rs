@@ -29,11 +29,74 @@ async fn a_condition_fails_with_the_first_match_after_its_position() {
 async fn a_repeat_gets_the_earlier_positions() {
     let (_, [one, other]) = servers().await;
     let body = |second: &str| json!({"events": [{"type": "a", "id": "one"}, {"type": "a", "id": second}], "condition": {}});
-    for client in [&one, &other, &one] {
-        assert_eq!(post(client, body("two")).await.is(200).json(), json!({"first": 0, "last": 1}));
+    for (client, is_repeat) in [(&one, false), (&other, true), (&one, true)] {
+        let answer = post(client, body("two")).await.is(200);
+        assert_eq!(answer.json(), json!({"first": 0, "last": 1}));
+        assert_eq!(answer.headers.contains_key("leat-repeat"), is_repeat);
     }
     assert_eq!(post(&one, body("three")).await.refused(409, "id_in_use", "other ids").json()["position"], 0);
     assert_eq!(one.tail("s").await, 2);
+}
+
+#[apply(simulated_test!)]
+async fn only_the_same_event_is_a_repeat() {
+    let client = server().await;
+    let send = async |fields: &str| {
+        let body = format!(r#"{{"events":[{{"id":"one",{fields}}}]}}"#);
+        client.post(EVENTS).header("content-type", "application/json").body(body).send().await
+    };
+    let stored = r#""type":"a","tags":["x","y"],"data":{"n":[18446744073709551617],"s":"A"}"#;
+    send(stored).await.is(200);
+    for (part, other, status) in [
+        (r#""type""#, r#""metadata":{"trace":"2"},"type""#, 200),
+        (r#"["x","y"]"#, r#"["y","x","y"]"#, 200),
+        (
+            r#"{"n":[18446744073709551617],"s":"A"}"#,
+            r#"{ "s": "\u0041", "n": [ 18446744073709551617 ] }"#,
+            200,
+        ),
+        (r#""a""#, r#""b""#, 409),
+        (r#"["x","y"]"#, r#"["x"]"#, 409),
+        ("617]", "618]", 409),
+        ("617]", "617,1]", 409),
+        (r#""A""#, r#""B""#, 409),
+        (r#""s""#, r#""t""#, 409),
+    ] {
+        assert_eq!(send(&stored.replace(part, other)).await.status, status, "{other}");
+    }
+    send(r#""type":"a","tags":["x","y"]"#).await.refused(409, "id_in_use", "data");
+
+    client.post("/streams/s/erase").json(&json!({"positions": [0]})).send().await.is(200);
+    send(stored).await.is(200);
+    send(r#""type":"b","tags":["x","y"]"#).await.refused(409, "id_in_use", "types");
+    assert_eq!(client.tail("s").await, 1);
+}
+
+#[apply(simulated_test!)]
+async fn a_repeat_does_not_confirm_a_guess_of_a_later_append() {
+    let client = server().await;
+    let own = json!({"type": "measured", "id": "own"});
+    post(&client, json!({"events": [own]})).await.is(200);
+    tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    add(&client, "blocked", &["customer:7"]).await;
+    for guess in ["customer:7", "customer:8"] {
+        post(&client, json!({"events": [own, event("blocked", &[guess])]})).await.refused(
+            409,
+            "id_in_use",
+            "",
+        );
+    }
+}
+
+#[apply(simulated_test!)]
+async fn binary_data_that_looks_like_json_keeps_all_its_bytes() {
+    let client = server().await;
+    // These messages of protobuf are numbers after white space.
+    for data in ["CgoxMjM0NTY3ODkw", "IDE="] {
+        post(&client, json!({"events": [{"type": "a", "data_base64": data}]})).await.is(200);
+        let last = page(&client, "backwards=true&limit=1").await["events"][0].take();
+        assert_eq!((last.get("data"), &last["data_base64"]), (None, &json!(data)));
+    }
 }
 
 #[apply(simulated_test!)]

@@ -36,11 +36,12 @@ async fn a_follower_gets_matches_progress_and_heartbeats() {
     add(&writer, "a", &["x"]).await;
     let mut events = follow(&reader, "tag=x").events().await;
     let first = events.next().await.unwrap();
-    assert_eq!((&*first.name, &*first.id, positions(&first.json())), ("batch", "0", vec![0]));
-    for (tag, id, expected) in [("other", "1", vec![]), ("x", "2", vec![2])] {
+    let id = |position: u64| format!("{position}:{}", first.json()["history"].as_str().unwrap());
+    assert_eq!((&*first.name, &*first.id, positions(&first.json())), ("batch", &*id(0), vec![0]));
+    for (tag, position, expected) in [("other", 1, vec![]), ("x", 2, vec![2])] {
         add(&writer, "a", &[tag]).await;
         let next = events.next_but_pings().await.unwrap();
-        assert_eq!((&*next.id, positions(&next.json())), (id, expected));
+        assert_eq!((&next.id, positions(&next.json())), (&id(position), expected));
     }
     assert_eq!(events.next().await.unwrap().name, "ping");
     writer.delete("/streams/s").send().await.is(202);
@@ -60,7 +61,7 @@ async fn progress_is_reported_for_many_appends_at_once() {
     };
     let (all, ()) = tokio::join!(events.rest(), write);
     let [.., last, done] = &all[..] else { panic!("{all:?}") };
-    assert_eq!((&*last.id, &*done.data), ("20", "[DONE]"));
+    assert!(last.id.starts_with("20:") && done.data == "[DONE]", "{all:?}");
     assert!(all.len() < 10, "{all:?}");
 }
 
@@ -73,6 +74,8 @@ async fn a_follower_resumes_after_its_last_id() {
     let [batch, done] = &all[..] else { panic!("{all:?}") };
     assert_eq!((positions(&batch.json()), &*done.data), (vec![2], "[DONE]"));
     assert_eq!(batch.json()["events"][0]["data"], json!([1, 2]));
+    let resumed = follow(&client, "wait=0").header("last-event-id", &batch.id).events().await.rest().await;
+    assert_eq!(positions(&resumed[0].json()), [0; 0]);
     let streamed = |query| follow(&client, query).header("accept", "text/event-stream");
     streamed("").header("last-event-id", "1,2,3").send().await.refused(400, "bad_header", "position");
     streamed("backwards=true").send().await.refused(422, "invalid", "`backwards`");
@@ -85,7 +88,7 @@ async fn a_follower_that_connects_during_an_outage_gets_its_events() {
     store.inject(Operation::Get, "manifest/", usize::MAX, Fault::Unavailable);
     let mut events = follow(&reader, "wait=0").events().await;
     store.heal();
-    assert!(events.rest().await.iter().any(|event| event.id == "0"));
+    assert!(events.rest().await.iter().any(|event| event.id.starts_with("0:")));
 }
 
 #[apply(simulated_test!)]

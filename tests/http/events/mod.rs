@@ -4,7 +4,9 @@ mod access;
 mod append;
 mod erase;
 mod follow;
+mod losses;
 mod read;
+mod retention;
 
 use std::sync::Arc;
 

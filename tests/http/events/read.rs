@@ -34,6 +34,26 @@ async fn parameters_select_events() {
 }
 
 #[apply(simulated_test!)]
+async fn a_query_of_the_largest_size_is_read_from_the_body() {
+    let client = server().await;
+    let tag = |n: usize| format!("{n:064}");
+    let item = |n: usize| json!({"tags": (4 * n..4 * n + 4).map(tag).collect::<Vec<_>>()});
+    let query: Vec<_> = (0..256).map(item).collect();
+    let events: Vec<_> = [3, 256, 255].map(|n| json!({"type": "a", "tags": item(n)["tags"]})).into();
+    post(&client, json!({"events": events})).await.is(200);
+    let read =
+        |parameters: &str, body| client.post(&format!("/streams/s/events/query?{parameters}")).json(body);
+    let body = json!({"query": query});
+    assert_eq!(positions(&read("backwards=true", &body).send().await.is(200).json()), [2, 0]);
+    let followed = read("after=0", &body).events().await.next().await.unwrap();
+    assert_eq!(positions(&followed.json()), [2]);
+    read("tag=x", &body).send().await.refused(422, "invalid", "cannot be combined");
+    let (bounded, empty) = (json!({"query": [], "after": 0}), json!({}));
+    read("", &bounded).send().await.refused(400, "bad_json", "`after`");
+    read("", &empty).send().await.refused(400, "bad_json", "`query`");
+}
+
+#[apply(simulated_test!)]
 async fn no_parameter_is_ignored() {
     let client = server().await;
     add(&client, "created", &[]).await;

@@ -1,8 +1,8 @@
 //! Follows a query with server-sent events.
 //!
 //! ```text
-//! event: batch     event: ping                event: error     data: [DONE]
-//! id: <head>       data: {"timestamp": ms}    data: <error>
+//! event: batch            event: ping                event: error     data: [DONE]
+//! id: <head>:<history>    data: {"timestamp": ms}    data: <error>
 //! data: <page>
 //! ```
 
@@ -58,7 +58,11 @@ impl Follow {
     /// Begins the read, and responds with its events. If the object store does not answer, they begin when it does.
     pub(super) async fn start(api: Api, request: PagesRequest) -> Result<Response> {
         let error = match request.open().await {
-            Ok(pages) => return Ok(Self::new(&api, &request, pages).respond("text/event-stream")),
+            Ok(pages) => {
+                // A browser reconnects after an event `error`, but not after such a status.
+                pages.check_position()?;
+                return Ok(Self::new(&api, &request, pages).respond("text/event-stream"));
+            }
             Err(error) if error.is_outage() => error,
             Err(error) => return Err(error.into()),
         };

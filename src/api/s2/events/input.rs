@@ -97,6 +97,18 @@ pub(super) fn parse_query(json: &str) -> Result<Query> {
     to_query(given)
 }
 
+/// Parses the body of a read.
+pub(super) fn parse_read(json: &[u8]) -> Result<Query> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct GivenRead {
+        query: GivenQuery,
+    }
+
+    let GivenRead { query } = parse(json)?;
+    to_query(Some(query))
+}
+
 /// Checks the body of a request for an index, which is empty or `{}`.
 pub(super) fn check_no_settings(json: &[u8]) -> Result<()> {
     #[derive(Deserialize)]

@@ -7,11 +7,13 @@ mod output;
 mod pages;
 mod params;
 
+pub(super) use output::REPEAT;
+
 use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use http::{StatusCode, request::Parts};
+use http::{HeaderMap, StatusCode, request::Parts};
 
 use crate::api::http::foreign_names::Write;
 use crate::api::http::forward::{Transfer, forward};
@@ -29,7 +31,7 @@ use crate::runtime::cpu;
 use crate::service::s2::StreamRef;
 use crate::types::access::Operation;
 use crate::types::limits::{REQUEST_BODY_BYTES_MAX, UNARY_WAIT_SECS_MAX};
-use crate::types::name::StreamName;
+use crate::types::name::{BasinName, StreamName};
 use crate::types::time::Deadline;
 
 /// `POST /v1/streams/{stream}/events`
@@ -58,7 +60,7 @@ pub(crate) async fn append(
         access.stream(&[Operation::Read], &stream.basin, &name)?;
     }
     let outcome = Box::pin(service.events().append(&stream, events, condition)).await;
-    Ok(outcome.map_err(Error::of_append)?.map_or_else(output::declined, output::appended))
+    Ok(output::appended(outcome.map_err(Error::of_append)??))
 }
 
 /// `GET /v1/streams/{stream}/events`
@@ -67,31 +69,62 @@ pub(crate) async fn read(
     access: Access,
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
-    Parts { uri, headers, extensions, .. }: Parts,
+    parts: Parts,
 ) -> Result<Response> {
+    let request = pages_request(&access, basin, &name, &parts).await?;
+    respond(api, request, &parts.headers).await
+}
+
+/// `POST /v1/streams/{stream}/events/query`: a read whose query may be too long for a URL.
+pub(crate) async fn query(
+    State(api): State<Api>,
+    access: Access,
+    BasinHeader(basin): BasinHeader,
+    InPath(name): InPath<StreamName>,
+    request: Request,
+) -> Result<Response> {
+    let (parts, body) = request.into_parts();
+    let mut request = pages_request(&access, basin, &name, &parts).await?;
+    headers::check_json_content_type(&parts.headers)?;
+    let body = body_bytes(&api, &parts.headers, body, Code::BadJson).await?;
+    request.params.select(cpu::run(body.len(), move || input::parse_read(&body)).await?)?;
+    respond(api, request, &parts.headers).await
+}
+
+/// Checks the access and the parameters of a read.
+async fn pages_request(
+    access: &Access,
+    basin: BasinName,
+    name: &StreamName,
+    Parts { uri, headers, extensions, .. }: &Parts,
+) -> Result<PagesRequest> {
     let query = Query::new(uri.query().unwrap_or_default());
     // The filter would take `type` for a misspelling of its `types`.
     let filter = query.only(&FEED_FILTER);
-    let (service, name) = access.filtered_reader(Operation::Read, (&basin).into(), &name, &filter).await?;
-    let (stream, mut params) = (stream_ref(basin, name, &headers)?, Params::parse(&query)?);
-    let is_streamed = headers::response_kind(&headers) == ResponseKind::Events;
-    if is_streamed {
-        params.follow(headers::last_position(&headers)?)?;
-    }
-    let (gateway, wait) = (GatewayLimits::of(&extensions), params.wait);
-    let memory = extensions.get().cloned().unwrap_or_else(|| service.memory().share());
-    let request = PagesRequest { events: service.events().clone(), stream, params, gateway, memory };
-    if is_streamed {
+    let (service, name) = access.filtered_reader(Operation::Read, (&basin).into(), name, &filter).await?;
+    Ok(PagesRequest {
+        events: service.events().clone(),
+        stream: stream_ref(basin, name, headers)?,
+        params: Params::parse(&query)?,
+        gateway: GatewayLimits::of(extensions),
+        memory: extensions.get().cloned().unwrap_or_else(|| service.memory().share()),
+    })
+}
+
+/// Responds with one page, or with server-sent events.
+async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Result<Response> {
+    if headers::response_kind(headers) == ResponseKind::Events {
+        request.params.follow(headers::last_position(headers)?)?;
         return Follow::start(api, request).await;
     }
     let mut pages = request.open().await?;
-    let until =
-        Deadline::after(wait.unwrap_or_default().min(Duration::from_secs(UNARY_WAIT_SECS_MAX.into())));
+    let wait_max = Duration::from_secs(UNARY_WAIT_SECS_MAX.into());
+    let until = Deadline::after(request.params.wait.unwrap_or_default().min(wait_max));
     let mut page = pages.next().await?;
     while page.events.is_empty() && !until.has_passed() {
         let later = tokio::select! {
             biased;
-            () = api.end_of_wait(gateway) => None,
+            () = api.end_of_wait(request.gateway) => None,
             later = pages.next_until(until) => later?,
         };
         let Some(later) = later else { break };

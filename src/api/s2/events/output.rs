@@ -4,15 +4,18 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use http::StatusCode;
+use http::{HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::api::http::respond::{json, to_json, write_json};
-use crate::types::event::{Appended, Declined, EventPage, IndexStatus, StoredEvent};
-use crate::types::limits::JSON_DEPTH_MAX;
+use crate::types::display::duration;
+use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
 use crate::types::record::Header;
-use crate::types::text::json_depth;
+use crate::types::text::as_json;
+
+/// Header of the response to an append that an earlier request has stored.
+pub(crate) const REPEAT: HeaderName = HeaderName::from_static("leat-repeat");
 
 #[derive(Serialize)]
 struct Page<'a> {
@@ -22,6 +25,8 @@ struct Page<'a> {
     has_more: bool,
     oldest: u64,
     history: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -51,7 +56,9 @@ struct Event<'a> {
 }
 
 impl<'a> From<&'a EventPage> for Page<'a> {
-    fn from(EventPage { events, head, next, has_more, oldest, history }: &'a EventPage) -> Self {
+    fn from(
+        EventPage { events, head, next, has_more, oldest, history, retention_secs }: &'a EventPage,
+    ) -> Self {
         Self {
             events: events.iter().map(Event::from).collect(),
             head: *head,
@@ -59,6 +66,7 @@ impl<'a> From<&'a EventPage> for Page<'a> {
             has_more: *has_more,
             oldest: *oldest,
             history: history.map(|history| history.to_string()),
+            warning: retention_secs.map(expiry_warning),
         }
     }
 }
@@ -74,8 +82,7 @@ impl<'a> From<&'a StoredEvent> for Event<'a> {
                 _ => metadata_base64.push([STANDARD.encode(name), STANDARD.encode(value)]),
             }
         }
-        let data = serde_json::from_slice::<&RawValue>(&event.data).ok();
-        let data = data.filter(|data| json_depth(data) <= JSON_DEPTH_MAX);
+        let data = as_json(&event.data);
         Self {
             position: event.position,
             timestamp: event.timestamp,
@@ -98,9 +105,12 @@ pub(super) fn page_json(page: &EventPage) -> Vec<u8> {
     to_json(&Page::from(page))
 }
 
-/// A page as a server-sent event. Its id is `next`, which is `head` unless the read began beyond the end.
+/// A page as a server-sent event. Its id has the position and the history in which the read continues.
 pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
-    let id = page.next.map(|next| format!("id: {next}\n")).unwrap_or_default();
+    let id = match (page.next, page.history) {
+        (Some(next), Some(history)) => format!("id: {next}:{history}\n"),
+        _ => String::new(),
+    };
     let mut event = format!("event: batch\n{id}data: ").into_bytes();
     let start = event.len();
     write_json(&Page::from(page), &mut event);
@@ -110,39 +120,28 @@ pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
     event
 }
 
-/// The response to an append that was stored, now or earlier.
-pub(super) fn appended(Appended { first, last, .. }: Appended) -> Response {
+/// The response to an append that was stored, now or earlier. A repeat gets the same body.
+pub(super) fn appended(Appended { first, last, is_repeat, retention_secs }: Appended) -> Response {
     #[derive(Serialize)]
     struct Body {
         first: u64,
         last: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        warning: Option<String>,
     }
-    json(StatusCode::OK, &Body { first, last })
+    let mut response =
+        json(StatusCode::OK, &Body { first, last, warning: retention_secs.map(expiry_warning) });
+    if is_repeat {
+        response.headers_mut().insert(REPEAT, HeaderValue::from_static("true"));
+    }
+    response
 }
 
-/// The response to an append that was declined.
-pub(super) fn declined(declined: Declined) -> Response {
-    #[derive(Serialize)]
-    struct Body {
-        code: &'static str,
-        message: String,
-        #[serde(flatten)]
-        numbers: BTreeMap<&'static str, u64>,
-    }
-    let (status, code, numbers) = match declined {
-        Declined::ConditionFailed { position } => {
-            (StatusCode::PRECONDITION_FAILED, "condition_failed", [("position", position)].into())
-        }
-        Declined::IdInUse { position } => {
-            (StatusCode::CONFLICT, "id_in_use", [("position", position)].into())
-        }
-        Declined::BeyondEnd { after, events } => {
-            (StatusCode::CONFLICT, "beyond_end", [("after", after), ("events", events)].into())
-        }
-        Declined::OtherHistory => (StatusCode::CONFLICT, "other_history", BTreeMap::new()),
-        Declined::EventsGone { oldest } => (StatusCode::CONFLICT, "events_gone", [("oldest", oldest)].into()),
-    };
-    json(status, &Body { code, message: declined.to_string(), numbers })
+fn expiry_warning(retention_secs: u64) -> String {
+    let age = duration(retention_secs);
+    format!(
+        r#"this stream deletes events after {age}: to keep them, set its `retention_policy` to `{{"infinite":{{}}}}`"#
+    )
 }
 
 /// The response to a request for an index.

@@ -5,11 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::api::http::gateway::GatewayLimits;
+use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::events::params::Params;
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
+use crate::service;
 use crate::service::s2::{EventReader, Events, StreamRef};
-use crate::service::{Error, Result};
 use crate::types::event::{EventPage, StoredEvent};
 use crate::types::time::Deadline;
 
@@ -40,10 +41,10 @@ pub(super) struct Pages {
 }
 
 impl PagesRequest {
-    pub(super) async fn open(&self) -> Result<Pages> {
+    pub(super) async fn open(&self) -> service::Result<Pages> {
         let mut reader = Box::pin(self.events.read(&self.stream, self.params.read.clone())).await?;
         if self.params.needs_feed && !reader.is_feed() {
-            return Err(Error::Invalid(
+            return Err(service::Error::Invalid(
                 "`prefix` and `types` filter a feed, and this stream is none: select events with `type` and `tag`".to_owned(),
             ));
         }
@@ -55,11 +56,16 @@ impl PagesRequest {
 }
 
 impl Pages {
+    /// Checks that the stream has the history and the position at which the read continues.
+    pub(super) fn check_position(&self) -> Result<()> {
+        Ok(self.reader.check_position()?)
+    }
+
     /// The next page, which is empty at the end of the stream.
     pub(super) async fn next(&mut self) -> Result<EventPage> {
         // Readers wait here, while they hold nothing. They cannot keep this memory, because the search takes its own.
         drop(self.take(PAGE_BYTES).await?);
-        let page = Box::pin(self.reader.next_page(self.limit)).await?;
+        let page = Box::pin(self.reader.try_next_page(self.limit)).await??;
         self.has_more = page.has_more;
         Ok(page)
     }
@@ -92,7 +98,7 @@ impl Pages {
         self.memory
             .take_within(bytes, MEMORY_TIMEOUT)
             .await
-            .map_err(|error| Error::RateLimited(error.to_string()))
+            .map_err(|error| Error::new(Code::RateLimited, error.to_string()))
     }
 }
 

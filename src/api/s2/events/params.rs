@@ -78,11 +78,25 @@ impl Params {
     }
 
     /// Adapts them to server-sent events, which continue after the id of the last one.
-    pub(super) fn follow(&mut self, last_id: Option<u64>) -> Result<()> {
+    pub(super) fn follow(&mut self, last_id: Option<(u64, Option<History>)>) -> Result<()> {
         if self.read.direction == Direction::Backwards {
             return Err(Error::invalid("server-sent events cannot go `backwards`: read pages instead"));
         }
-        self.read.after = last_id.or(self.read.after);
+        if let Some((position, history)) = last_id {
+            self.read.after = Some(position);
+            self.read.history = history.or(self.read.history);
+        }
+        Ok(())
+    }
+
+    /// Takes the query from the body of the request.
+    pub(super) fn select(&mut self, query: query::Query) -> Result<()> {
+        if self.read.query != query::Query::all() {
+            return Err(Error::invalid(
+                "a query in the body cannot be combined with the parameters `query`, `tag`, `type` or `stream`",
+            ));
+        }
+        self.read.query = query;
         Ok(())
     }
 }

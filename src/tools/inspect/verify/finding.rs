@@ -37,6 +37,8 @@ pub(crate) enum Damage {
     Objects(Identity, Vec<ObjectId>),
     /// Segments of the event index with this id do not have the terms of their records.
     EventIndex(Identity, ObjectId),
+    /// The event index with this id has segments beyond the end of its stream.
+    LostEvents(Identity, ObjectId),
     /// The due marker of a stream is missing.
     Marker(Identity),
     /// Entries or the index of a journal are damaged or missing.

@@ -187,6 +187,21 @@ impl StreamCheck<'_> {
                 SegmentFault::Wrong { key } => wrong.push(format!(
                     "segment `{key}` does not agree with the records, so queries and conditions may miss events"
                 )),
+                SegmentFault::BeyondTail { key, end } => {
+                    // A segment is written after its records were committed (I-33), and this version is newer than the listing.
+                    let Some(current) = self.reload().await? else { continue };
+                    let has_index = current.doc.header.event_index().is_some_and(|now| now.id == index.id);
+                    let tail = current.doc.log.next_seq_num;
+                    if has_index && tail < end {
+                        let message = format!(
+                            "segment `{key}` has the positions before {end}, but the stream has only {tail}: \
+                             an earlier copy has replaced its manifest"
+                        );
+                        self.report(Damage::LostEvents(identity.clone(), index.id), [message]);
+                        // Its repair renews the index, too.
+                        return Ok(Some(()));
+                    }
+                }
             }
         }
         self.report(Damage::EventIndex(identity.clone(), index.id), wrong);
