@@ -603,6 +603,57 @@
       old: 'Part { candidates: Candidates::All, ..part }'
       new: 'Part { candidates: Candidates::Listed(span.start, RoaringBitmap::new()), ..part }'
 
+- name: search-skips-rest-of-scan
+  invariant: I-35
+  description: A search goes on to the next range before it has scanned all records of one without a segment.
+  test: *events
+  edits:
+    - file: src/engine/query/search.rs
+      old: 'matches!(part.candidates, Candidates::All) && next.first() != Some(&part.range)'
+      new: 'false'
+
+- name: page-from-outdated-version
+  invariant: I-42
+  description: A read with a maximum age uses a version that ends before its bound.
+  test: *events
+  edits:
+    - file: src/service/s2/events.rs
+      old: 'read.before.is_some_and(|before| before > tail)'
+      new: 'false'
+
+- name: read-beyond-end
+  invariant: I-42
+  description: A read continues after a position that the stream does not have.
+  test: *events
+  edits:
+    - file: src/service/s2/event_reader.rs
+      old: 'after >= tail'
+      new: 'false'
+
+- name: read-over-removed-events
+  invariant: I-42
+  description: A read skips the events after its position that were trimmed or have expired.
+  test: *events
+  edits:
+    - file: src/service/s2/event_reader.rs
+      old: 'asks_for_removed && has_reached_them'
+      new: 'false'
+
+- name: repeat-by-id-alone
+  invariant: I-36
+  description: An event with a stored id counts as a repeat, whatever its type, tags and data are.
+  test: *events
+  edits:
+    - file: src/engine/stream/repeat.rs
+      old: 'sent.event_type == stored.event_type'
+      new: 'sent.id.is_some() || sent.event_type == stored.event_type'
+    - file: src/engine/stream/repeat.rs
+      old: 'BTreeSet::from_iter(&sent.tags) == BTreeSet::from_iter(&stored.tags)'
+      new: 'true'
+    - file: src/engine/stream/repeat.rs
+      old: 'is_same_data(&sent.data, &stored.data)'
+      new: 'true'
+
 - name: guard-ignores-committed-events
   invariant: I-36
   description: A commit does not check the events that were committed since the search.

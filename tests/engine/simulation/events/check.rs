@@ -7,11 +7,11 @@ use leat::service::Error;
 use leat::storage::format::manifest::Manifest;
 use leat::storage::key;
 use leat::types::event::EventPage;
-use leat::{Appended, Declined, Direction, Query, QueryItem, SequencedRecord};
+use leat::{Appended, Declined, Direction, NewEvent, Query, QueryItem, SequencedRecord};
 
 use super::super::plan::{AGE_ERROR_MS_MAX, Incident, Plan};
 use super::super::world::{START_MS, World};
-use super::clients::{Append, Ledger, Page, RETENTION_SECS};
+use super::clients::{Append, Ledger, ORIGIN, Page, RETENTION_SECS};
 use super::observer::{Era, Observer, get, list};
 
 /// Position of the writer version in a stored document, and the highest one of releases that know no conditions.
@@ -35,7 +35,7 @@ fn matches(query: &Query, record: &SequencedRecord) -> bool {
 
 /// The number of the append that has stored a record, and that of the record in it.
 fn origin(record: &SequencedRecord) -> Option<(usize, usize)> {
-    let mut words = str::from_utf8(&record.body).ok()?.split(' ');
+    let mut words = str::from_utf8(values(record, ORIGIN).next()?).ok()?.split(' ');
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
 }
 
@@ -83,6 +83,17 @@ impl Era {
         self.within(position..position + 1)
             .any(|record| values(record, "id").next() == id.map(String::as_bytes))
     }
+
+    /// Whether a position has an event with this id, type, set of tags and data.
+    fn has_event(&self, position: u64, event: &NewEvent) -> bool {
+        let tags: BTreeSet<_> = event.tags.iter().map(String::as_bytes).collect();
+        self.has_id(position, event.id.as_ref())
+            && self.within(position..position + 1).all(|record| {
+                values(record, "type").eq([event.event_type.as_bytes()])
+                    && values(record, "tag").collect::<BTreeSet<_>>() == tags
+                    && record.body == event.data
+            })
+    }
 }
 
 pub(super) fn check(plan: &Plan, observer: &Observer, ledger: &Ledger) {
@@ -115,10 +126,11 @@ pub(super) fn check(plan: &Plan, observer: &Observer, ledger: &Ledger) {
         let since_ms =
             if is_age_known { page.sent_ms.saturating_sub(page.read.max_age.as_millis() as u64) } else { 0 };
         let mut eras = observer.eras.iter().filter(|era| era.overlaps(since_ms, page.received_ms));
-        let is_right = page
-            .page
-            .as_ref()
-            .map_or_else(is_excused, |found| eras.any(|era| explains_page(era, page, found, since_ms)));
+        let is_right = match &page.page {
+            Ok(found) => eras.any(|era| explains_page(era, page, found, since_ms)),
+            Err(Error::Invalid(why)) => eras.any(|era| explains_refusal(era, page, why)),
+            Err(error) => is_excused(error),
+        };
         assert!(is_right, "a read differs from the scan: {page:?}");
     }
 }
@@ -160,9 +172,8 @@ fn explains_answer(
 ) -> bool {
     let (condition, tail) = (append.condition.as_ref(), era.tail_max(received_ms));
     let from = condition.and_then(|condition| condition.after).map_or(0, |after| after + 1);
-    let has_ids = |first: u64| {
-        (first..).zip(&append.events).all(|(position, event)| era.has_id(position, event.id.as_ref()))
-    };
+    let has_events =
+        |first: u64| (first..).zip(&append.events).all(|(position, event)| era.has_event(position, event));
     let has_first_id = |position| {
         append.events[0].id.is_some()
             && (from..tail).contains(&position)
@@ -172,7 +183,7 @@ fn explains_answer(
         Ok(Appended { first, last, is_repeat, .. }) => {
             let is_own = era.within(first..first + 1).any(|record| origin(record) == Some((serial, 0)));
             last + 1 - first == append.events.len() as u64
-                && if is_repeat { has_first_id(first) && has_ids(first) } else { is_own }
+                && if is_repeat { has_first_id(first) && has_events(first) } else { is_own }
         }
         Err(Declined::ConditionFailed { position }) => {
             let first = era
@@ -183,7 +194,7 @@ fn explains_answer(
         }
         Err(Declined::IdInUse { position }) => {
             has_first_id(position)
-                && (!has_ids(position)
+                && (!has_events(position)
                     || position + append.events.len() as u64 > era.tail_min(append.sent_ms))
         }
         Err(Declined::BeyondEnd { .. }) => from > era.tail_min(append.sent_ms),
@@ -196,8 +207,26 @@ fn explains_answer(
     }
 }
 
+/// Whether a read could not have continued without a gap.
+fn explains_refusal(era: &Era, Page { read, sent_ms, received_ms, .. }: &Page, why: &str) -> bool {
+    if why.contains("another `history`") {
+        // The stream may not have existed yet.
+        return read.history.is_some_and(|history| Some(history) != era.history);
+    }
+    let Some(after) = read.after else { return false };
+    if why.contains("trimmed or have expired") {
+        return after + 1 < era.gone_max(*received_ms);
+    }
+    why.contains("the stream has only") && after >= era.tail_min(*sent_ms)
+}
+
 /// `since_ms` is the time before which the read must see every commit.
-fn explains_page(era: &Era, Page { read, received_ms, .. }: &Page, page: &EventPage, since_ms: u64) -> bool {
+fn explains_page(
+    era: &Era,
+    Page { read, sent_ms, received_ms, .. }: &Page,
+    page: &EventPage,
+    since_ms: u64,
+) -> bool {
     let (after, before) = (read.after.map_or(0, |after| after + 1), read.before.unwrap_or(u64::MAX));
     let (from, end) = (after.max(page.oldest), page.head.map_or(0, |head| head + 1));
     let is_forwards = read.direction == Direction::Forwards;
@@ -212,10 +241,18 @@ fn explains_page(era: &Era, Page { read, received_ms, .. }: &Page, page: &EventP
         .iter()
         .map(|event| (event.position, &event.data))
         .eq(expected.iter().map(|record| (record.seq_num, &record.body)));
+    // A bound may come from a process that knows more, so no maximum age excuses a page that ends before it.
+    let since_ms = if read.before.is_some() { *sent_ms } else { since_ms };
+    let may_skip = read.after.is_none() || after >= before || !is_forwards && page.has_more;
+    let continues = after <= era.tail_max(*received_ms) && (may_skip || page.oldest <= after);
     let reaches_end = is_forwards && page.has_more || end >= era.tail_min(since_ms).min(before);
     let is_possible =
         end <= era.tail_max(*received_ms).min(before) && page.oldest <= era.gone_max(*received_ms);
-    is_same && reaches_end && is_possible && page.history.is_none_or(|history| Some(history) == era.history)
+    is_same
+        && continues
+        && reaches_end
+        && is_possible
+        && page.history.is_none_or(|history| Some(history) == era.history)
 }
 
 /// Checks that an earlier release cannot commit a stream with segments, or a submission with a condition.

@@ -43,8 +43,10 @@ fn run(seed: u64, trace: Trace) {
     plan.incidents.retain(|incident| *incident != Incident::Backup);
     let (plan, subset) = (Arc::new(plan), |_: &_| one_in(2));
     let rare = [Job::Trim, Job::ChangeRetention, Job::Index].into_iter().filter(subset);
-    let kinds =
+    let mut kinds =
         [Job::Decide, Job::Decide, Job::Decide, Job::Guess, Job::Repeat, Job::Plain, Job::Read].repeat(3);
+    kinds.extend([Job::NextPage; 5]);
+    kinds.extend(one_in(5).then_some(Job::Large));
     let harms = Harm::ALL.into_iter().filter(|_| one_in(2)).collect();
     let mut world = World::new(Network::new(plan.clone(), trace));
     plan.roles.iter().for_each(|role| _ = world.start(*role, plan.options(*role)));
@@ -104,8 +106,8 @@ impl Scenario {
 
     /// Starts a job, and lets a little time pass.
     fn step(&mut self, job: Job) {
-        let process =
-            if job == Job::Read || one_in(self.plan.appends_per_stray) { self.any_process() } else { 0 };
+        let is_read = matches!(job, Job::Read | Job::NextPage);
+        let process = if is_read || one_in(self.plan.appends_per_stray) { self.any_process() } else { 0 };
         if self.world.frozen_ms(process) == 0 {
             let job = self.client(process).run(job, self.observer.tail());
             let longest =
