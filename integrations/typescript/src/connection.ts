@@ -3,7 +3,7 @@
 import { LeatError } from "./errors.js";
 import type { Options } from "./types.js";
 
-type Request = {
+export type Request = {
   /** The part after `/v1/`. */
   path: string;
   parameters?: Record<string, string | number | null | undefined>;
@@ -16,6 +16,8 @@ type Request = {
   signal?: AbortSignal;
 };
 
+type Answer<Body> = { body: Body; headers: Headers };
+
 const TIMEOUT_MS_MAX = 2 ** 31;
 
 export class Connection {
@@ -24,7 +26,7 @@ export class Connection {
   readonly #timeoutMs: number;
   readonly #fetch: NonNullable<Options["fetch"]>;
 
-  constructor({ url, accessToken, timeoutMs = 30_000, fetch: ownFetch }: Options) {
+  constructor({ url, accessToken, timeoutMs = 30_000, fetch: ownFetch }: Options<"deliver">) {
     if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url) || /\/v1\/*$/.test(url)) {
       throw new TypeError(`url must be an address such as http://127.0.0.1:4437, without /v1, but is ${JSON.stringify(url)}.`);
     }
@@ -39,9 +41,9 @@ export class Connection {
   }
 
   /** Sends a request, and repeats it while it fails with a temporary error. `onFailure` sees each failed attempt. */
-  call<Answer>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer> {
+  call<Body>(request: Request, onFailure?: (error: unknown) => void): Promise<Answer<Body>> {
     const attempt = () =>
-      this.#send<Answer>(request).catch((error: unknown) => {
+      this.#send<Body>(request).catch((error: unknown) => {
         onFailure?.(error);
         throw error;
       });
@@ -63,14 +65,14 @@ export class Connection {
     }
   }
 
-  async #send<Answer>(request: Request): Promise<Answer> {
-    const [{ ok, status }, text] = await this.#exchange(request);
+  async #send<Body>(request: Request): Promise<Answer<Body>> {
+    const [{ ok, status, headers }, text] = await this.#exchange(request);
     const answer = parseObject(text);
-    if (ok && answer && (!request.expects || request.expects in answer)) return answer as Answer;
+    if (ok && answer && (!request.expects || request.expects in answer)) return { body: answer as Body, headers };
     // A function that ends early can leave a part of its response, or an error of its platform with the status 200.
     if (ok) throw new LeatError("no_answer", `The answer of ${this.#url} is incomplete, or not from Leat: ${text.slice(0, 200)}`);
-    const { code = "gateway", message = text.slice(0, 200), position } = answer ?? {};
-    throw new LeatError(code, `Leat at ${this.#url} has answered ${status}: ${message}`, { status, position });
+    const { code = "gateway", message = text.slice(0, 200), position, oldest } = answer ?? {};
+    throw new LeatError(code, `Leat at ${this.#url} has answered ${status}: ${message}`, { status, position, oldest });
   }
 
   async #exchange({ path, parameters = {}, body, waitMs = 0, signal }: Request): Promise<[Response, string]> {
@@ -104,7 +106,7 @@ function isTemporary(error: unknown): boolean {
   return error instanceof LeatError && ([undefined, 408, 429, 500, 502, 503, 504].includes(error.status) || error.code === "transaction_conflict");
 }
 
-function parseObject(text: string): { code?: string; message?: string; position?: number } | null {
+function parseObject(text: string): { code?: string; message?: string; position?: number; oldest?: number } | null {
   try {
     const value = JSON.parse(text);
     return typeof value === "object" ? value : null;

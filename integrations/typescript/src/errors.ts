@@ -2,7 +2,7 @@
 
 import type { Appended } from "./types.js";
 
-type Details = { status?: number; position?: number; cause?: unknown };
+type Details = { status?: number; position?: number; oldest?: number; cause?: unknown };
 
 /** A request has failed, or a read is incomplete. If an append throws this, it has stored nothing. */
 export class LeatError extends Error {
@@ -13,12 +13,15 @@ export class LeatError extends Error {
   readonly status: number | undefined;
   /** The event that has caused the error, if there is one. */
   readonly position: number | undefined;
+  /** The first position that the stream still has, if a read has failed with `events_gone`. */
+  readonly oldest: number | undefined;
 
-  constructor(code: string, message: string, { status, position, ...options }: Details = {}) {
+  constructor(code: string, message: string, { status, position, oldest, ...options }: Details = {}) {
     super(message, options);
     this.code = code;
     this.status = status;
     this.position = position;
+    this.oldest = oldest;
   }
 }
 

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { EventStream, UnknownOutcomeError } from "leat-events";
-import type { Batch, Options } from "leat-events";
+import type { Batch, LeatError, NewEvent, Options } from "leat-events";
 
 type Added = { type: "added"; data: number };
 /** Decides what becomes of a request. */
@@ -36,7 +36,7 @@ async function setUp() {
     const response = await fetch(`${url}/v1/streams/${encodeURIComponent(options.stream)}${route}`, { method, headers, body: JSON.stringify(body) });
     assert.ok(response.ok, await response.text());
   };
-  return { stream: open(), open, faulty, call };
+  return { stream: open(), options, open, faulty, call };
 }
 
 test("a read has the matches of all pages, and continues after a stored cursor", async () => {
@@ -57,10 +57,37 @@ test("a condition fails only for a match after its cursor, and an own id makes a
   await stream.append(added(1), { failIfEventsMatch: MINE });
   const condition = { failIfEventsMatch: MINE, after: (await stream.read(MINE)).cursor };
   for (let n = 0; n < 2; n++) {
-    assert.deepEqual(await stream.append([{ type: "added", data: 2, id: "own" }, { type: "added", data: 3 }]), { first: 1, last: 2 });
+    const result = await stream.append([{ type: "added", data: 2, id: "own" }, { type: "added", data: 3 }]);
+    assert.deepEqual(result, { first: 1, last: 2 });
+    assert.equal(result.isRepeat, n > 0);
   }
   await stream.append(added(4), condition);
   await assert.rejects(stream.append(added(5), condition), { code: "condition_failed", status: 412, position: 3 });
+});
+
+test("other events with a used id are refused, also after an attempt without an answer", async () => {
+  const { stream, faulty } = await setUp();
+  await stream.append([{ type: "added", data: 1, id: "own" }]);
+  await assert.rejects(faulty([lose]).append([{ type: "added", data: 2, id: "own" }]), { name: "LeatError", code: "id_in_use" });
+});
+
+test("only a query that is too long for a gateway goes into the body", async () => {
+  const { open } = await setUp();
+  const methods: unknown[] = [];
+  const stream = open({
+    fetch: async (url, init) => {
+      methods.push(init.method);
+      return url.length > 8_000 ? new Response("too long", { status: 414 }) : fetch(url, init);
+    },
+  });
+  const queryOf = (items: number) => [...MINE, ...range(items).map((n) => ({ tags: [`${n}:${"ü".repeat(100)}`] }))];
+  for (const items of [9, 13, 250]) await stream.decide(queryOf(items), (events) => added(events.length));
+  assert.deepEqual(methods, ["GET", "POST", "POST", "POST", "POST", "POST"]);
+  const { cursor } = await stream.read();
+  const following = stream.follow(queryOf(250), { after: cursor }).next();
+  await stream.append(added(3));
+  assert.deepEqual(numbers((await following).value!), [3]);
+  assert.deepEqual(numbers(await stream.read(queryOf(250))), range(4));
 });
 
 test("a follower gets old and new events once across a failure, and ends with its signal", async () => {
@@ -88,7 +115,8 @@ for (const [what, faults] of Object.entries(FAULTS)) {
   test(`an append succeeds once if ${what}`, async () => {
     const { stream, faulty } = await setUp();
     assert.deepEqual(await faulty([...faults]).append(added(1, 2), { failIfEventsMatch: MINE }), { first: 0, last: 1 });
-    assert.deepEqual(await faulty([...faults]).append(added(3)), { first: 2, last: 2 });
+    const result = await faulty([...faults]).append(added(3));
+    assert.deepEqual([result, result.isRepeat], [{ first: 2, last: 2 }, false]);
     assert.deepEqual(numbers(await stream.read()), [1, 2, 3]);
   });
 }
@@ -128,9 +156,73 @@ test("a decision that is always overtaken ends with the time limit", async () =>
 test("a command with an id appends once, also if its events do not match its query", async () => {
   const { stream } = await setUp();
   const command = () => stream.decide([{ tags: ["other"] }], () => added(1, 2), { commandId: "c1" });
-  assert.deepEqual([...(await Promise.all([command(), command()])), await command()], Array(3).fill({ first: 0, last: 1 }));
+  const results = [...(await Promise.all([command(), command()])), await command()];
+  assert.deepEqual(results, Array(3).fill({ first: 0, last: 1 }));
+  assert.deepEqual(results.map((result) => result?.isRepeat).sort(), [false, true, true]);
   await stream.decide([], (events) => added(events.length), { commandId: "c2" });
   assert.deepEqual(numbers(await stream.read()), [1, 2, 2]);
+});
+
+test("a repeated command decides on the events from before its first run", async () => {
+  const { stream } = await setUp();
+  await stream.append(added(0));
+  const command = () => stream.decide(MINE, (events) => (events.length > 1 ? assert.fail("full") : added(events.length)), { commandId: "c1" });
+  await command();
+  // A reaction copies the tags, and with them that of the command.
+  await stream.append(added(2));
+  await stream.decide(MINE, (events) => [{ type: "added", tags: events[1]!.tags, data: 3 }]);
+  assert.deepEqual(await command(), { first: 1, last: 1 });
+  assert.deepEqual(numbers(await stream.read()), range(4));
+});
+
+test("a used command id succeeds only for the same types, tags and data", async () => {
+  const stream = new EventStream((await setUp()).options);
+  const command = (events: NewEvent[]) => stream.decide([], () => events, { commandId: "c1" });
+  const booked = { type: "booked", tags: ["a", "b"], data: { seat: 1, at: new Date(0), list: [1, 2] } };
+  const rest = [{ type: "bytes", data_base64: "/w==" }, { type: "json", data_base64: btoa("[1]") }, { type: "empty" }];
+  await command([{ ...booked, id: "one", metadata: { trace: "1" } }, ...rest]);
+  const reordered = { type: "booked", tags: ["b", "a"], data: { list: [1, 2], unset: undefined, at: new Date(0), seat: 1 } };
+  assert.deepEqual(await command([{ ...reordered, id: "two", metadata: { trace: "2" } }, ...rest]), { first: 0, last: 3 });
+  const others = [
+    [{ ...booked, type: "paid" }, ...rest],
+    [{ ...booked, tags: ["a"] }, ...rest],
+    [{ ...booked, data: { ...booked.data, list: [2, 1] } }, ...rest],
+    [booked, { type: "bytes", data_base64: "/g==" }, ...rest.slice(1)],
+    [booked, ...rest.slice(0, 2), { type: "empty", data: null }],
+    [booked, ...rest, booked],
+    [booked],
+    [],
+  ];
+  for (const events of others) await assert.rejects(command(events), { name: "LeatError", code: "id_in_use", position: 0 });
+  const refusal = new Error("refused");
+  await assert.rejects(stream.decide([], () => Promise.reject(refusal), { commandId: "c1" }), { code: "id_in_use", cause: refusal });
+  assert.equal((await stream.read()).events.length, 4);
+});
+
+test("of simultaneous commands with one id, only the stored one succeeds", async () => {
+  const { stream } = await setUp();
+  const command = (n: number) => stream.decide(MINE, () => added(n), { commandId: "c1" }).then(() => n, (error: LeatError) => error.code);
+  const outcomes = await Promise.all(range(3).map(command));
+  assert.deepEqual(outcomes.sort(), [...numbers(await stream.read()), "id_in_use", "id_in_use"]);
+});
+
+test("an erased event is delivered on request, as a case of its own", async () => {
+  const { stream, options, call } = await setUp();
+  const delivering = new EventStream<Added, "deliver">({ ...options, erased: "deliver" });
+  await stream.append([...added(1), { type: "added", tags: [TAG, "person:7"], data: 2, metadata: { name: "Bob" } }]);
+  await call("POST", "/erase", { query: [{ tags: ["person:7"] }] });
+  await delivering.decide(MINE, (events) => added(events.length));
+  const { events } = await delivering.read();
+  assert.deepEqual(events.map((event) => (event.erased ? [event.type, ...event.tags] : event.data + 10)), [11, ["added", TAG, "person:7"], 12]);
+  assert.deepEqual((await delivering.follow().next()).value?.events, events);
+  // @ts-expect-error An erased event has no data.
+  assert.throws(() => events.map(({ data }) => data.toFixed()), TypeError);
+  // @ts-expect-error Without the second type argument, the types would hide erased events.
+  const untyped = new EventStream<Added>({ ...options, erased: "deliver" });
+  assert.deepEqual((await untyped.read()).events, events);
+  // The other options leave the type of the client as it is.
+  const skipping = new EventStream({ ...options, erased: "skip" });
+  assert.equal((await (skipping satisfies EventStream).read()).events.length, 2);
 });
 
 test("an erased event is an error, or is skipped on request, and its command stays done", async () => {
@@ -140,9 +232,10 @@ test("an erased event is an error, or is skipped on request, and its command sta
   await command();
   await call("POST", "/erase", { query: [{ tags: ["person:7"] }] });
   for (const read of [() => stream.read(), () => stream.follow().next(), () => stream.decide(MINE, () => [])]) {
-    await assert.rejects(read, { code: "event_erased", position: 1, message: /erased: "skip"/ });
+    await assert.rejects(read, { code: "event_erased", position: 1, message: /erased: "deliver"/ });
   }
   assert.deepEqual(await command(), { first: 1, last: 1 });
+  await assert.rejects(stream.decide(MINE, () => added(2), { commandId: "c1" }), { code: "id_in_use" });
   await open({ erased: "skip" }).decide(MINE, (events) => added(10 + events.length));
   assert.deepEqual(numbers(await open({ erased: "skip" }).read()), [1, 11]);
 });
@@ -155,6 +248,7 @@ test("a lost event and a cursor of another history are errors", async () => {
   await assert.rejects(open({ erased: "skip" }).read(MINE), { code: "event_lost", position: 1 });
   assert.deepEqual(await open({ lost: "skip" }).decide(MINE, () => added(2)), { first: 2, last: 2 });
   await assert.rejects(stream.follow([], { after: { ...cursor, position: 50 } }).next(), { code: "beyond_end" });
+  await assert.rejects(stream.read([], { after: { ...cursor, history: "made up" } }), { code: "other_history" });
   await call("DELETE", "");
   await stream.setUp();
   await stream.append(added(1, 2));
@@ -174,6 +268,39 @@ test("setUp warns about a stream that forgets, and a read notices what has expir
     while ((await stream.read()).events.length > 0) await sleep(200);
   };
   await assert.rejects(readWhileKept, { code: "events_gone", message: /"position":0,/ });
+});
+
+test("a read that would miss expired events names the cursor with which it can go on", async () => {
+  const { stream, call } = await setUp();
+  await stream.append(added(0));
+  const { cursor } = await stream.read();
+  await stream.append(added(1, 2));
+  await call("PATCH", "", { retention_policy: { age: 1 } });
+  while (await stream.read().then(() => true, ({ oldest }: LeatError) => oldest !== 3)) await sleep(200);
+  const next = { ...cursor, position: 2 };
+  await assert.rejects(stream.read([], { after: cursor }), { code: "events_gone", oldest: 3, message: new RegExp(JSON.stringify(next)) });
+  assert.deepEqual(await stream.read([], { after: next }), { events: [], cursor: next });
+});
+
+test("a retention causes one warning, unless the first event makes it infinite", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const basin = `test-${randomUUID().slice(0, 8)}`;
+  const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json", "s2-basin": basin };
+  const create = (path: string, body: object) => fetch(`${url}/v1/${path}`, { method: "POST", headers, body: JSON.stringify(body) });
+  await create("basins", { basin });
+  await create("streams", { stream: "built-in" });
+  await create("streams", { stream: "chosen", config: { retention_policy: { age: 604_800 } } });
+  const open = (stream: string) => new EventStream<Added>({ url, accessToken, basin, stream });
+  await open("built-in").setUp();
+  await open("built-in").append(added(1));
+  await open("built-in").setUp();
+  assert.equal(mock.callCount(), 0);
+  const chosen = open("chosen");
+  await chosen.setUp();
+  for (const n of range(2)) await chosen.append(added(n));
+  assert.equal(mock.callCount(), 1);
+  await open("chosen").setUp();
+  assert.equal(mock.callCount(), 2);
 });
 
 test("wrong arguments are named, and store nothing", async () => {
