@@ -27,6 +27,7 @@ export class ErasedEventError extends Error {
     readonly streamName: string,
     readonly streamPosition: bigint,
   ) {
-    super(`Version ${streamPosition} of ${JSON.stringify(streamName)} was erased. To go on without erased events, give the store the option erased: "skip".`);
+    const remedy = 'To get its type and tags, give the store the option erased: "deliver", and handle events of the type LeatErased.';
+    super(`Version ${streamPosition} of ${JSON.stringify(streamName)} was erased, and your state may depend on it. ${remedy}`);
   }
 }

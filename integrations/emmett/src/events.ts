@@ -13,7 +13,10 @@ export type LeatEventMetadata = ReadEventMetadataWithoutGlobalPosition;
 export type LeatFeedMetadata = ReadEventMetadataWithGlobalPosition;
 
 /** What a reader does at an erased event. */
-export type OnErased = "error" | "skip";
+export type OnErased = "error" | "deliver" | "skip";
+
+/** What an erasure leaves of an event. It has a type of its own, so that no handler gets an event without its data. */
+export type ErasedEvent = Event<"LeatErased", { type: string; tags: string[] }>;
 
 /** The type of a record that has none. */
 const UNTYPED = "LeatRecord";
@@ -27,14 +30,18 @@ export function encode({ type, data, metadata }: Written, messageId: string): Ap
 
 /** Returns nothing for an erased event that is skipped. */
 export function decode(record: ReadRecord, streamName: string, seqNum: number, erased: OnErased): Recorded | undefined {
+  const type = headerOf(record, "type") ?? UNTYPED;
+  const fallbackId = headerOf(record, "id") ?? `${streamName}:${seqNum}`;
   if (isErased(record)) {
     if (erased === "skip") return undefined;
-    throw new ErasedEventError(streamName, BigInt(seqNum + 1));
+    if (erased === "error") throw new ErasedEventError(streamName, BigInt(seqNum + 1));
+    const event: ErasedEvent = { type: "LeatErased", data: { type, tags: tagsOf(record) } };
+    return recorded(event, fallbackId, streamName, seqNum);
   }
-  const [type = UNTYPED, messageId] = [headerOf(record, "type"), headerOf(record, ID)];
+  const messageId = headerOf(record, ID);
   if (messageId !== undefined) return recorded({ ...JSON.parse(record.body), type }, messageId, streamName, seqNum);
   const event = { type, data: foreignData(record.body), metadata: foreignMetadata(record) };
-  return recorded(event, headerOf(record, "id") ?? `${streamName}:${seqNum}`, streamName, seqNum);
+  return recorded(event, fallbackId, streamName, seqNum);
 }
 
 /** The data of an event of Emmett is an object, so any other body becomes its field `body`. */
@@ -47,9 +54,13 @@ function foreignData(body: string): Event["data"] {
   }
 }
 
-function foreignMetadata({ headers }: ReadRecord): object {
-  const tags = headers.filter(([name]) => name === "tag").map(([, value]) => value);
-  const others = headers.filter(([name]) => !/^(type|tag|id|leat-.*)$/.test(name));
+function tagsOf({ headers }: ReadRecord): string[] {
+  return headers.filter(([name]) => name === "tag").map(([, value]) => value);
+}
+
+function foreignMetadata(record: ReadRecord): object {
+  const tags = tagsOf(record);
+  const others = record.headers.filter(([name]) => !/^(type|tag|id|leat-.*)$/.test(name));
   // The first header of a name counts.
   return { ...Object.fromEntries(others.reverse()), ...(tags.length > 0 && { tags }) };
 }

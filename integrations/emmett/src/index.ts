@@ -2,6 +2,6 @@
 
 export type { LeatConsumer } from "./consumer.js";
 export { ErasedEventError, MissingEventsError, UnknownOutcomeError } from "./errors.js";
-export type { LeatEventMetadata, LeatFeedMetadata } from "./events.js";
+export type { ErasedEvent, LeatEventMetadata, LeatFeedMetadata } from "./events.js";
 export { getLeatEventStore } from "./store.js";
 export type { LeatEventStore, LeatEventStoreOptions } from "./store.js";

@@ -28,7 +28,7 @@ export type LeatEventStoreOptions = ClientOptions &
     checkpointBasin?: string;
     /** The name of the feed. Default: `$all`. */
     feed?: string;
-    /** Whether reads and consumers throw at an erased event, or skip it. Default: `error`. */
+    /** Whether reads and consumers throw at an erased event, deliver it as an `ErasedEvent`, or skip it. Default: `error`. */
     erased?: OnErased;
   };
 
@@ -42,7 +42,7 @@ export interface LeatEventStore extends EventStore<LeatEventMetadata> {
 /** Returns an event store. It sends no request yet, and has nothing to close. */
 export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStore {
   const { basin, checkpointBasin = `${basin}-checkpoints`, feed = "$all", erased = "error", hooks } = options;
-  if (!["error", "skip"].includes(erased)) throw new TypeError(`erased must be "error" or "skip", but is ${JSON.stringify(erased)}.`);
+  if (!["error", "deliver", "skip"].includes(erased)) throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
   if (checkpointBasin === basin) throw new TypeError("checkpointBasin must differ from basin: each checkpoint would be a new event in the feed.");
   const client = new Client(options);
   const open = (name: string) => new Stream(client, basin, name);

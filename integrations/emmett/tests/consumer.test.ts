@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 import { EmmettError, getInMemoryDatabase, inMemorySingleStreamProjection } from "@event-driven-io/emmett";
 import { ErasedEventError, getLeatEventStore, MissingEventsError } from "leat-emmett";
-import type { LeatConsumer, LeatEventStore } from "leat-emmett";
+import type { ErasedEvent, LeatConsumer, LeatEventStore } from "leat-emmett";
 import { added, call, freshOptions, loseResponse, proxy, range } from "./support.js";
 import type { Added } from "./support.js";
 
@@ -253,7 +253,7 @@ test("setUp warns about a feed that forgets", async (context) => {
 });
 
 for (const bodies of [true, false]) {
-  test(`an erased event is an error, or is skipped on request, if the feed has bodies: ${bodies}`, async () => {
+  test(`an erased event is an error, or is delivered or skipped on request, if the feed has bodies: ${bodies}`, async () => {
     const options = freshOptions();
     const [strict, skipping] = [getLeatEventStore(options), getLeatEventStore({ ...options, erased: "skip" })];
     await call("POST", "basins", { basin: options.basin });
@@ -262,12 +262,24 @@ for (const bodies of [true, false]) {
     await strict.appendToStream("a", added(1, 2, 4, 8));
     assert.deepEqual(await consume(strict, { processorId: "before" }), [1, 2, 4, 8]);
     await call("POST", `streams/a/erase?basin=${options.basin}`, { positions: [1, 3] });
-    await assert.rejects(strict.readStream("a"), /Version 2 of "a" was erased.*erased: "skip"/);
+    await assert.rejects(strict.readStream("a"), /Version 2 of "a" was erased.*erased: "deliver"/);
     await assert.rejects(consume(strict), ErasedEventError);
     assert.deepEqual(await consume(skipping), [4]);
     const sum = await skipping.aggregateStream("a", { initialState: () => 0, evolve: (sum: number, { data }: Added) => sum + data.n });
     assert.deepEqual(sum, { state: 5, currentStreamVersion: 4n, streamExists: true });
     await assert.rejects(strict.appendToStream("a", added(0), { expectedStreamVersion: 3n }), { current: "4" });
+
+    await call("POST", `streams/a/events?basin=${options.basin}`, { events: [{ type: "Moved", tags: ["person:7"], data: { to: "Oslo" } }] });
+    await call("POST", `streams/a/erase?basin=${options.basin}`, { query: [{ tags: ["person:7"] }] });
+    const delivering = getLeatEventStore({ ...options, erased: "deliver" });
+    const contentOf = (event: Added | ErasedEvent) => (event.type === "LeatErased" ? [event.data.type, ...event.data.tags] : event.data.n);
+    const expected = [1, ["Added"], 4, ["Added"], ["Moved", "person:7"]];
+    assert.deepEqual((await delivering.readStream<Added | ErasedEvent>("a")).events.map(contentOf), expected);
+    const consumed: unknown[] = [];
+    const consumer = delivering.consumer<Added | ErasedEvent>();
+    consumer.reactor({ processorId: "delivered", eachMessage: (event: Added | ErasedEvent) => void consumed.push(contentOf(event)) });
+    await consumer.catchUp();
+    assert.deepEqual(consumed, expected);
   });
 }
 
