@@ -1,7 +1,7 @@
 """A persistence module with a stream for each aggregate. See also `leat_eventsourcing.events`."""
 
-from .erasure import ErasedEvent
+from .erasure import ErasedDCBEvent, ErasedEvent
 from .errors import ErasedEventError, LostEventError, UnknownOutcomeError
 from .factory import Factory
 
-__all__ = ["ErasedEvent", "ErasedEventError", "Factory", "LostEventError", "UnknownOutcomeError"]
+__all__ = ["ErasedDCBEvent", "ErasedEvent", "ErasedEventError", "Factory", "LostEventError", "UnknownOutcomeError"]

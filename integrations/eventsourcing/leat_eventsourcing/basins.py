@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from eventsourcing.persistence import ProgrammingError
 
-from .client import FOREVER, Client, Json, Request, stream_path
+from .client import FOREVER, Client, Json, Request
 from .errors import RequestError
 
 
@@ -28,10 +28,6 @@ def create_basin(client: Client, basin: str) -> None:
 def create_stream(client: Client, basin: str, name: str) -> None:
     with ignoring("resource_already_exists"):
         client.call(Request("POST", "streams", {"basin": basin}, {"stream": name, "config": FOREVER}))
-
-
-def check_retention(client: Client, basin: str, name: str) -> None:
-    warn_if_finite(f"The stream {name!r} of {basin}", client.call(Request("GET", stream_path(name), {"basin": basin})))
 
 
 def enable_feed(client: Client, basin: str, name: str) -> None:

@@ -1,6 +1,7 @@
 """The settings and the client that the factories of both modules have."""
 
 import re
+from typing import Any
 
 from eventsourcing.persistence import (
     InfrastructureFactory,
@@ -29,7 +30,7 @@ class BaseFactory(InfrastructureFactory[TrackingRecorder]):
             raise InfrastructureFactoryError("LEAT_TOKEN must be one line of ASCII")
         self._basin = self._basin_setting("LEAT_BASIN", "")
         self._creates = strtobool(self.env.get("CREATE_TABLE") or "yes")
-        self._erasure = Erasure(self._skips("LEAT_ERASED"), self._empty_state)
+        self._erasure = self._choose_erasure()
         self._client = Client(url, token, int(timeout))
 
     def close(self) -> None:
@@ -48,8 +49,13 @@ class BaseFactory(InfrastructureFactory[TrackingRecorder]):
             create_basin(self._client, basin)
         return basin
 
-    def _empty_state(self) -> bytes:
-        state = self.transcoder().encode({})
+    def _choose_erasure(self) -> Erasure:
+        """In a stream for each aggregate, the topic is a header that an erasure removes, so there is nothing to deliver."""
+        mode = self._setting("LEAT_ERASED", "error", "error|skip", "'error' or 'skip' ('deliver' needs leat_eventsourcing.events)")
+        return Erasure(mode, "LEAT_ERASED=skip goes on as if it had never happened", self._encode_state)
+
+    def _encode_state(self, fields: dict[str, Any]) -> bytes:
+        state = self.transcoder().encode(fields)
         if compressor := self.compressor():
             state = compressor.compress(state)
         cipher = self.cipher()

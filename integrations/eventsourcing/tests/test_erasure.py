@@ -1,11 +1,23 @@
 """Erased events in both modules."""
 
+from unittest.mock import patch
+
 from eventsourcing.application import AggregateNotFoundError, Application
 from eventsourcing.cipher import AESCipher
 from eventsourcing.dcb.api import DCBAppendCondition, DCBEvent
 from eventsourcing.domain import Aggregate, event
-from eventsourcing.persistence import IntegrityError, Tracking
-from leat_eventsourcing import ErasedEventError, LostEventError
+from eventsourcing.persistence import (
+    InfrastructureFactoryError,
+    IntegrityError,
+    Tracking,
+)
+from eventsourcing.utils import get_topic
+from leat_eventsourcing import (
+    ErasedDCBEvent,
+    ErasedEvent,
+    ErasedEventError,
+    LostEventError,
+)
 from support import EVENTS, LeatCase, events
 
 ENCODED = {"CIPHER_KEY": AESCipher.create_key(16), "COMPRESSOR_TOPIC": "zlib", "IS_SNAPSHOTTING_ENABLED": "yes"}
@@ -42,7 +54,7 @@ class BothModules:
         subscription = recorder.subscribe()
         reads = [lambda: self.strict.repository.get(self.diary), lambda: recorder.select_notifications(None, 10)]
         for read in [*reads, subscription.__next__, subscription.__next__]:
-            self.assertRaisesRegex(ErasedEventError, "was erased.*LEAT_ERASED=skip", read)
+            self.assertRaisesRegex(ErasedEventError, f"was erased.*LEAT_ERASED={self.advice}", read)
 
     def test_an_aggregate_and_its_followers_go_on_without_skipped_events(self):
         self.erase(1, 3)
@@ -76,11 +88,43 @@ class BothModules:
 
 
 class StreamForEachAggregate(BothModules, LeatCase):
-    stream = "Application/{}"
+    stream, advice = "Application/{}", "skip"
+
+    def test_erased_events_cannot_be_delivered(self):
+        self.assertRaisesRegex(InfrastructureFactoryError, "needs leat_eventsourcing.events", self.new_factory, LEAT_ERASED="deliver")
 
 
 class OneStream(BothModules, LeatCase):
-    module, stream = EVENTS, "Application"
+    module, stream, advice = EVENTS, "Application", "deliver"
+
+    def test_an_aggregate_gets_a_delivered_event_if_it_has_a_method_for_that(self):
+        self.erase(2)
+        delivering = self.enterContext(Application(ENCODED | {"LEAT_ERASED": "deliver"}))
+        self.assertRaisesRegex(ErasedEventError, "Give Diary a method apply_erased", delivering.repository.get, self.diary)
+        with patch.object(Diary, "apply_erased", lambda diary, erased: diary.notes.append(erased.topic), create=True):
+            diary = delivering.repository.get(self.diary)
+        self.assertEqual((diary.notes, diary.version), (["a", get_topic(Diary.Noted), "c"], 4))
+
+    def test_a_follower_gets_a_delivered_event_unless_its_topics_would_drop_it(self):
+        self.erase(3)
+        delivering = self.enterContext(Application(ENCODED | {"LEAT_ERASED": "deliver"}))
+        recorder, noted = delivering.recorder, get_topic(Diary.Noted)
+        last = recorder.select_notifications(None, 10)[-1]
+        tags = [f"aggregate:{self.diary}", f"version:{self.diary}:4", "notification"]
+        self.assertEqual(delivering.mapper.to_domain_event(last), ErasedEvent(self.diary, 4, noted, tags))
+        self.assertEqual(recorder.max_notification_id(), last.id)
+        self.assertEqual(next(recorder.subscribe(gt=3, topics=[noted, get_topic(ErasedEvent)])).id, last.id)
+        subscription = recorder.subscribe(gt=3, topics=[noted])
+        for read in [subscription.__next__, subscription.__next__, lambda: recorder.select_notifications(None, 10, topics=[noted])]:
+            self.assertRaisesRegex(ErasedEventError, "to the topics", read)
+
+    def test_a_dcb_read_delivers_the_type_and_tags_of_an_erased_event(self):
+        recorder = self.new_factory(LEAT_ERASED="deliver").dcb_recorder()
+        recorder.append([DCBEvent("enrolled", b"1", ["course:1", f"person:{n}"]) for n in (6, 7)])
+        self.post("Test", "erase", {"query": [{"tags": ["person:7"]}]})
+        expected = [DCBEvent("enrolled", b"1", ["course:1", "person:6"]), ErasedDCBEvent("enrolled", b"", ["course:1", "person:7"])]
+        self.assertEqual([found.event for found in recorder.read()], expected)
+        self.assertEqual(next(recorder.subscribe(after=1)).event, expected[1])
 
     def test_a_tracked_position_outlasts_the_erasure_of_its_event(self):
         recorder = self.new_factory().process_recorder()

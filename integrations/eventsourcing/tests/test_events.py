@@ -1,8 +1,10 @@
 """What only `leat_eventsourcing.events` does: saves across aggregates, tracking, systems and DCB."""
 
 import time
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from itertools import product
+from unittest.mock import patch
 
 from eventsourcing import system
 from eventsourcing.application import Application
@@ -18,6 +20,7 @@ from eventsourcing.persistence import (
 from eventsourcing.popo import POPOApplicationRecorder, POPOTrackingRecorder
 from eventsourcing.tests.projection import Counters
 from leat_eventsourcing import LostEventError
+from leat_eventsourcing.events.aggregates import LeatAggregateRecorder
 from support import EVENTS, LeatCase, call, events
 
 
@@ -53,7 +56,9 @@ class Events(LeatCase):
         self.assertEqual(self.recorder.insert_events(saved, tracking=Tracking("up", 1)), model.insert_events(saved))
         self.assertEqual(self.recorder.insert_events([], tracking=Tracking("up", 2)), [])
         self.assertEqual(self.recorder.max_notification_id(), 3)
-        for *query, inclusive in product([None, 1, 3], [1, 9], [None, 0, 2], [(), ["x"]], [True, False]):
+        for *query, inclusive in product([None, 1, 3, 50], [1, 9], [None, 0, 2], [(), ["x"]], [True, False]):
+            if query[0] == 50 and not inclusive:
+                continue
             found, expected = (of.select_notifications(*query, inclusive_of_start=inclusive) for of in (self.recorder, model))
             self.assertEqual(found, expected, query)
         self.assertRaisesRegex(DataError, "beyond the end", self.recorder.select_notifications, 50, 1, inclusive_of_start=False)
@@ -87,6 +92,21 @@ class Events(LeatCase):
             rest = pool.submit(list, subscription)
         self.assertEqual(rest.result(), [])
 
+    def test_a_dcb_read_beyond_the_end_is_empty_and_has_the_head(self):
+        recorder = self.new_factory().dcb_recorder()
+        for head in [None, 1, 2]:
+            read = recorder.read(after=3)
+            self.assertEqual((list(read), read.head), ([], head))
+            recorder.append([DCBEvent("type", b"")])
+
+    def test_a_query_that_a_condition_accepts_can_be_read(self):
+        recorder = self.new_factory().dcb_recorder()
+        tags = [f"{n}:{'ü' * 100}" for n in range(250)]
+        query = DCBQuery([DCBQueryItem(tags=[tag]) for tag in tags])
+        recorder.append([DCBEvent("type", b" 1\n", tags[-1:])], DCBAppendCondition(query))
+        self.assertEqual([found.event.data for found in recorder.read(query)], [b" 1\n"])
+        self.assertEqual(next(recorder.subscribe(query)).position, 1)
+
     def test_a_dcb_append_whose_response_is_lost_is_stored_once(self):
         for position, condition in enumerate([None, DCBAppendCondition(after=1)], 1):
             recorder = self.new_factory(LEAT_URL=self.proxy(lambda send: send())).dcb_recorder()
@@ -113,6 +133,22 @@ class Events(LeatCase):
                 while self.recorder.select_events("a", desc=desc):
                     time.sleep(0.2)
         self.assertRaises(DataError, self.recorder.insert_events, events(1))
+
+    def test_a_read_after_an_expired_event_fails_unless_it_reads_snapshots(self):
+        snapshots = self.new_factory().aggregate_recorder("snapshots")
+        for recorder, basin in [(self.recorder, self.basin), (snapshots, f"{self.basin}-snapshots")]:
+            recorder.insert_events(events(1, 2, 3))
+            call("PATCH", f"streams/Test?basin={basin}", {"retention_policy": {"age": 1}})
+            while call("GET", f"streams/Test/events?basin={basin}")["events"]:
+                time.sleep(0.2)
+        self.assertRaisesRegex(DataError, "first 3 events .* expired", self.recorder.select_notifications, 2, 10)
+        self.assertRaisesRegex(DataError, "first 3 events .* expired", next, self.recorder.subscribe(gt=1))
+        self.assertEqual(self.recorder.select_notifications(4, 10), [])
+        # The recorders found a version just before it expired, or before the stream was replaced by a shorter one.
+        with patch.object(LeatAggregateRecorder, "_find", lambda _self, _id, version: version):
+            for desc in [False, True]:
+                self.assertRaisesRegex(DataError, "first 3 events .* expired", self.recorder.select_events, "a", gt=1, desc=desc)
+                self.assertEqual([snapshots.select_events("a", gt=gt, desc=desc) for gt in (1, 50)], [[], []])
 
     def test_a_running_application_notices_another_history_except_of_its_snapshots(self):
         snapshots = self.new_factory().aggregate_recorder("snapshots")
@@ -146,3 +182,18 @@ class Events(LeatCase):
             self.new_factory("View").tracking_recorder(POPOTrackingRecorder)
         call("PATCH", f"streams/Test?basin={self.basin}", {"retention_policy": {"age": 600}})
         self.assertWarnsRegex(UserWarning, "after 600 seconds", self.new_factory().application_recorder)
+
+    def test_a_retention_is_not_reported_if_the_first_event_makes_it_infinite(self):
+        basin = f"{self.basin}-plain"
+        call("POST", "basins", {"basin": basin})
+        call("POST", f"streams?basin={basin}", {"stream": "BuiltIn"})
+        call("POST", f"streams?basin={basin}", {"stream": "Chosen", "config": {"retention_policy": {"age": 604_800}}})
+        with warnings.catch_warnings(action="error", category=UserWarning), self.assertNoLogs("leat_eventsourcing"):
+            for version in [1, 2]:
+                self.new_factory("BuiltIn", LEAT_BASIN=basin).application_recorder().insert_events(events(version))
+        recorder = self.new_factory("Chosen", LEAT_BASIN=basin).application_recorder()
+        with self.assertLogs("leat_eventsourcing") as logs:
+            for version in [1, 2]:
+                recorder.insert_events(events(version))
+        self.assertEqual(len(logs.output), 1)
+        self.assertWarnsRegex(UserWarning, "after 604800 seconds", self.new_factory("Chosen", LEAT_BASIN=basin).application_recorder)

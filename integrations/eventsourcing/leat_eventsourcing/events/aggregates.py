@@ -85,7 +85,7 @@ class LeatAggregateRecorder(AggregateRecorder):
         after, until = self._find(originator_id, gt) or 0, self._find(originator_id, lte)
         reader = Reader(self._stream, Selection(self._with_tag(aggregate_tag(originator_id)), after, until, desc, limit))
         return [
-            self._stream.erasure.stand_in(originator_id, version_of(event)) if event.is_erased else decode(event)
+            self._stream.erasure.stand_in(originator_id, version_of(event), event.type, event.tags) if event.is_erased else decode(event)
             for event in islice(filter(is_selected, reader), limit)
         ]
 

@@ -10,12 +10,10 @@ from ..client import compact
 from ..errors import RequestError
 from .event import Event, Query
 from .readers import Reader
-from .stream import EventStream, Selection, position_of
+from .stream import EventStream, Selection, fits_url, position_of
 
 QUERY_ITEMS_MAX = 256
 QUERY_BYTES_MAX = 64 << 10
-# Percent-encoding can triple this, and gateways take URLs of about 8 KiB.
-URL_QUERY_BYTES_MAX = 2_500
 
 
 class Condition(NamedTuple):
@@ -67,7 +65,7 @@ def fits(query: Query) -> bool:
 
 
 def split(query: Query) -> list[Query]:
-    """Divides a query into parts that fit into a URL."""
-    if len(query) <= 1 or len(compact(query).encode()) <= URL_QUERY_BYTES_MAX:
+    """Divides a query into parts that fit into a URL, which all releases of Leat can read."""
+    if len(query) <= 1 or fits_url(query):
         return [query]
     return split(query[: len(query) // 2]) + split(query[len(query) // 2 :])

@@ -16,6 +16,7 @@ from eventsourcing.dcb.api import (
 )
 from eventsourcing.persistence import ProgrammingError
 
+from ..erasure import ErasedDCBEvent
 from .conditions import Condition, append
 from .event import Event, Query
 from .readers import ContentReader, Follower
@@ -27,7 +28,8 @@ def encode(query: DCBQuery | None) -> Query:
 
 
 def decode(event: Event) -> DCBSequencedEvent:
-    return DCBSequencedEvent(DCBEvent(event.type, event.data, event.tags), event.number)
+    event_class = ErasedDCBEvent if event.is_erased else DCBEvent
+    return DCBSequencedEvent(event_class(event.type, event.data, event.tags), event.number)
 
 
 class LeatDCBRecorder(DCBRecorder):

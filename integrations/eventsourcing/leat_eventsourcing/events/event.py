@@ -36,7 +36,7 @@ class Event:
         raise DataError(f"This module has not written the event at position {self.number - 1}: it has no tag {kind}:NAME:NUMBER")
 
     def to_json(self) -> Json:
-        # A read returns data that is JSON without the white space around it.
+        # Earlier releases of Leat return data that is JSON without the white space around it.
         value = self.data.strip(JSON_SPACE)
         before, _, after = self.data.partition(value) if value else (b"", b"", b"")
         spaces = {name: space.decode() for name, space in [("space-before", before), ("space-after", after)] if space}

@@ -8,8 +8,9 @@ from eventsourcing.persistence import InfrastructureFactoryError, TrackingRecord
 from eventsourcing.utils import resolve_topic
 
 from .. import settings
-from ..basins import check_retention, create_stream
+from ..basins import create_stream
 from ..client import Request
+from ..erasure import Erasure
 from .aggregates import LeatAggregateRecorder, LeatSnapshotRecorder
 from .dcb import LeatDCBRecorder
 from .notifications import LeatApplicationRecorder
@@ -39,6 +40,11 @@ class Factory(settings.BaseFactory, DCBInfrastructureFactory[TrackingRecorder]):
     def _events(self) -> EventStream:
         return self._open("events")
 
+    def _choose_erasure(self) -> Erasure:
+        mode = self._setting("LEAT_ERASED", "error", "error|deliver|skip", "'error', 'deliver' or 'skip'")
+        advice = "To get its topic and tags, set LEAT_ERASED=deliver, and handle ErasedEvent or ErasedDCBEvent"
+        return Erasure(mode, advice, self._encode_state)
+
     def _choose(self, base: type[T], key: str, given: type | None = None) -> type[T]:
         topic = self.env.get(key)
         chosen: type = given or (resolve_topic(topic) if topic else base)
@@ -53,10 +59,11 @@ class Factory(settings.BaseFactory, DCBInfrastructureFactory[TrackingRecorder]):
         if self._creates:
             self._check_no_aggregate_streams(basin, name)
             create_stream(self._client, basin, name)
-            if purpose == "events":
-                check_retention(self._client, basin, name)
         stream_class = EventStream if purpose == "events" else SnapshotStream
-        return stream_class(self._client, basin, name, self._erasure, skips_lost=skips_lost)
+        stream = stream_class(self._client, basin, name, self._erasure, skips_lost=skips_lost)
+        if self._creates and purpose == "events":
+            stream.check_retention()
+        return stream
 
     def _check_no_aggregate_streams(self, basin: str, name: str) -> None:
         """After a change of the module, the application would otherwise start empty beside its data."""

@@ -1,8 +1,10 @@
 """Notifications. An id is a position in the stream plus one."""
 
+import re
 from collections.abc import Sequence
 from itertools import islice
 from typing import Any
+from uuid import UUID
 
 from eventsourcing.persistence import (
     ApplicationRecorder,
@@ -11,19 +13,29 @@ from eventsourcing.persistence import (
     Subscription,
 )
 
+from ..erasure import Erasure
 from .aggregates import NOTIFICATION, LeatAggregateRecorder, decode
 from .event import Event, Query
 from .readers import ContentReader, Follower, Reader
 from .stream import EventStream, Selection
+
+UUID_TEXT = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 
 
 def with_topics(topics: Sequence[str]) -> Query:
     return [{"types": list(topics), "tags": [NOTIFICATION]}]
 
 
-def notification_of(event: Event) -> Notification:
-    stored = decode(event)
+def notification_of(event: Event, erasure: Erasure) -> Notification:
+    stored = stand_in(event, erasure) if event.is_erased else decode(event)
     return Notification(stored.originator_id, stored.originator_version, stored.topic, stored.state, event.number)
+
+
+def stand_in(event: Event, erasure: Erasure) -> StoredEvent:
+    text, version = event.numbered_tag("version")
+    # The metadata that named the type of the id is erased.
+    originator_id = UUID(text) if re.fullmatch(UUID_TEXT, text) else text
+    return erasure.stand_in(originator_id, version, event.type, event.tags)
 
 
 class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
@@ -40,11 +52,11 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
         inclusive_of_start: bool = True,
     ) -> Sequence[Notification]:
         after = max(0, (start or 0) - (1 if inclusive_of_start else 0))
-        reader = ContentReader(self._stream, Selection(with_topics(topics), after, stop, expected=limit))
+        reader = ContentReader(self._stream, Selection(with_topics(topics), after, stop, expected=limit), topics)
         reader.load()
         if not inclusive_of_start:
             reader.check_start()
-        return [notification_of(event) for event in islice(reader, limit)]
+        return [notification_of(event, self._stream.erasure) for event in islice(reader, limit)]
 
     def max_notification_id(self) -> int | None:
         reader = Reader(self._stream, Selection(with_topics(()), backwards=True, expected=1))
@@ -58,11 +70,12 @@ class LeatApplicationRecorder(LeatAggregateRecorder, ApplicationRecorder):
 class LeatSubscription(Subscription[LeatApplicationRecorder]):
     def __init__(self, recorder: LeatApplicationRecorder, stream: EventStream, gt: int | None, topics: Sequence[str]) -> None:
         super().__init__(recorder, gt, topics)
-        self._follower = Follower(stream, Selection(with_topics(topics), gt or 0))
+        self._follower = Follower(stream, Selection(with_topics(topics), gt or 0), topics)
+        self._erasure = stream.erasure
 
     def stop(self) -> None:
         super().stop()
         self._follower.stop()
 
     def __next__(self) -> Notification:
-        return notification_of(next(self._follower))
+        return notification_of(next(self._follower), self._erasure)

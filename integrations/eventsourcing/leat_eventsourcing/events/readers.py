@@ -2,11 +2,14 @@
 
 import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from eventsourcing.persistence import DataError, PersistenceError
+from eventsourcing.utils import get_topic
 
+from ..erasure import ErasedEvent
+from ..errors import ErasedEventError
 from .event import Event, Query
 from .stream import EventStream, Selection, number_of
 
@@ -59,10 +62,26 @@ class Reader(Iterator[Event]):
 
 
 class ContentReader(Reader):
-    """A reader that yields no erased events."""
+    """A reader that yields erased events only if the user wants them delivered."""
+
+    def __init__(self, stream: EventStream, selection: Selection, topics: Sequence[str] = ()) -> None:
+        """`topics` are those that the caller has selected, if it reads notifications."""
+        super().__init__(stream, selection)
+        self._topics = topics
 
     def _accepts(self, event: Event) -> bool:
-        return super()._accepts(event) and self._stream.has_content(event)
+        if not super()._accepts(event):
+            return False
+        if not event.is_erased:
+            return True
+        what = f"The event at position {event.number - 1} of {self._stream.name!r}"
+        self._stream.erasure.check(what)
+        if self._stream.erasure.skips:
+            return False
+        # A follower would silently drop a notification whose topic it has not named.
+        if self._topics and get_topic(ErasedEvent) not in self._topics:
+            raise ErasedEventError(f"{what} was erased. Add {get_topic(ErasedEvent)!r} to the topics, and handle that class")
+        return True
 
 
 class Follower(ContentReader):

@@ -1,16 +1,24 @@
 """The requests for one stream of events, and checks of its completeness."""
 
+import logging
 import threading
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from urllib.parse import quote
 
 from eventsourcing.persistence import DataError, InterfaceError
 
+from ..basins import warn_if_finite
 from ..client import RECORDS_MAX, Client, Json, Request, compact, stream_path
 from ..erasure import Erasure
 from ..errors import LostEventError, RequestError, UnknownOutcomeError, is_indefinite
 from .event import Event, Query
 
 REQUEST_BYTES_MAX = 2 << 20
+# Gateways take URLs of about 8 KiB, which also have the name of the stream.
+URL_QUERY_BYTES_MAX = 6_000
+# The retention of a stream for which nobody has chosen one.
+BUILT_IN_RETENTION_SECS = 604_800
 
 
 @dataclass(frozen=True)
@@ -35,22 +43,61 @@ class EventStream:
         self._basin = basin
         self._path = f"{stream_path(name)}/events"
         self._skips_lost = skips_lost
+        self._has_warned = False
         self.history: str | None = None
 
+    def check_retention(self) -> None:
+        """Warns if the stream will delete events."""
+        config = self.client.call(Request("GET", stream_path(self.name), {"basin": self._basin}))
+        if config["retention_policy"].get("age") == BUILT_IN_RETENTION_SECS:
+            # A token that sets streams up need not be allowed to read them.
+            with suppress(RequestError):
+                page = self.read_page(Selection([], expected=1), threading.Event())
+                # If Leat has warnings, the first event makes this retention infinite, or the answer to its append warns.
+                if page["head"] is None and "warning" in page:
+                    return
+        warn_if_finite(f"The stream {self.name!r} of {self._basin}", config)
+
     def read_page(self, selection: Selection, stop: threading.Event) -> Json:
+        """Also returns a page if the selection begins outside the stream. Its `head` or `oldest` shows that, and the reader judges."""
+        try:
+            return self._request_page(selection, stop)
+        except RequestError as error:
+            if error.code == "events_gone":
+                if not selection.backwards:
+                    self.check_kept(selection.after, error.answer["oldest"])
+                return self._request_page(replace(selection, after=0), stop)
+            if error.code != "beyond_end":
+                raise
+        end = self._request_page(Selection([], until=selection.until, backwards=True, expected=1), stop)
+        # The stream may have grown meanwhile, and this page has not looked at those events.
+        head = min(number_of(end["head"]), selection.after - 1)
+        return end | {"events": [], "head": position_of(head), "next": position_of(selection.after), "has_more": False}
+
+    def _request_page(self, selection: Selection, stop: threading.Event) -> Json:
         parameters = {
             "basin": self._basin,
-            "query": compact(selection.query) if selection.query else None,
             "after": position_of(selection.after),
             "before": selection.until,
+            "history": self.history,
             "backwards": "true" if selection.backwards else None,
             "limit": min(selection.expected or RECORDS_MAX, RECORDS_MAX),
             "wait": self.client.wait_seconds if selection.waits else None,
         }
-        # Another thread may learn the history of a new stream while this request still finds none.
-        known = self.history
-        page = self.client.call(Request("GET", self._path, parameters, expects="events"), stop)
-        self._note_history(known, page["history"])
+        # Only a long query goes into the body, because earlier releases of Leat lack that route.
+        if fits_url(selection.query):
+            query = compact(selection.query) if selection.query else None
+            request = Request("GET", self._path, parameters | {"query": query}, expects="events")
+        else:
+            request = Request("POST", f"{self._path}/query", parameters, {"query": selection.query}, expects="events")
+        try:
+            page = self.client.call(request, stop)
+        except RequestError as error:
+            # Earlier releases of Leat have no code for this.
+            if error.code == "other_history" or (error.code == "invalid" and "another `history`" in str(error)):
+                raise self._replaced() from error
+            raise
+        self._note_history(page["history"])
         return page
 
     def accepts(self, event: Event) -> bool:
@@ -61,12 +108,6 @@ class EventStream:
                 "Restore a backup, or set LEAT_LOST=skip to go on without it"
             )
         return not event.is_lost
-
-    def has_content(self, event: Event) -> bool:
-        """False for an erased event that the user wants skipped. Other erased events raise an error."""
-        if event.is_erased:
-            self.erasure.check(f"The event at position {event.number - 1} of {self.name!r}")
-        return not event.is_erased
 
     def check_kept(self, after: int, oldest: int) -> None:
         if oldest > after:
@@ -98,12 +139,18 @@ class EventStream:
             if isinstance(error, RequestError) and error.code in ("invalid", "events_gone", "beyond_end"):
                 raise DataError(str(error)) from error
             raise
+        if "warning" in answer:
+            self._warn(answer["warning"])
         return range(number_of(answer["first"]), number_of(answer["last"]) + 1)
 
-    def _note_history(self, known: str | None, history: str | None) -> None:
+    def _note_history(self, history: str | None) -> None:
         self.history = self.history or history
-        if known and history != known:
-            raise self._replaced()
+
+    def _warn(self, warning: str) -> None:
+        # A filter can turn `warnings.warn` into an error, and the events are stored already.
+        if not self._has_warned:
+            logging.getLogger("leat_eventsourcing").warning("Leat warns about the stream %r of %s: %s", self.name, self._basin, warning)
+        self._has_warned = True
 
     def _replaced(self) -> DataError:
         return DataError(f"{self.name!r} was deleted, restored or recovered: start the application again, and rebuild its views")
@@ -118,8 +165,15 @@ class SnapshotStream(EventStream):
     def check_kept(self, after: int, oldest: int) -> None:
         pass
 
-    def _note_history(self, known: str | None, history: str | None) -> None:
+    def _note_history(self, history: str | None) -> None:
         pass
+
+    def _warn(self, warning: str) -> None:
+        pass
+
+
+def fits_url(query: Query) -> bool:
+    return len(quote(compact(query), safe="")) <= URL_QUERY_BYTES_MAX
 
 
 def number_of(position: int | None) -> int:
