@@ -1,7 +1,7 @@
 // Dialogs that erase records: the selection, then a preview that must be confirmed.
 
 import { call, inBasin, own } from "./api.js"
-import { confirmName, count, dialog, field, h, plural, select, toast } from "./dom.js"
+import { confirmName, count, dialog, field, h, plural, select, toast, visible } from "./dom.js"
 
 /** @import { Stream } from "./scan.js" */
 
@@ -12,15 +12,22 @@ const amount = ({ records, copies }) => `${plural(records, "record")} and ${coun
  * Asks which records of a stream are to be erased.
  * @param {Stream} stream
  * @param {() => void} done
+ * @param {string} tag The tag that the dialog proposes.
  */
-export function eraseRecords(stream, done) {
-  const kind = select([["tag", "by a tag"], ["positions", "by sequence numbers"]], { name: "kind" })
-  const text = h("input", { name: "text", required: true, autocomplete: "off", spellcheck: "false" })
-  const content = [field("Select records", kind), field("Tag or numbers", text, "For example “customer:7”, or “3, 41, 42”")]
+export function eraseRecords(stream, done, tag = "") {
+  const plain = { autocomplete: "off", spellcheck: "false" }
+  const type = field("Only of the type", h("input", { name: "type", ...plain }), "Leave it empty to erase all types")
+  const onchange = () => (type.hidden = kind.value !== "tag")
+  const kind = select([["tag", "by a tag"], ["positions", "by sequence numbers"]], { name: "kind", onchange })
+  const text = h("input", { name: "text", value: tag, required: true, ...plain })
+  // An input drops line breaks, and the tag without them would be that of another entity.
+  const proposed = text.value
+  const content = [field("Select records", kind), field("Tag or numbers", text, "For example “customer:7”, or “3, 41, 42”"), type]
   /** @param {FormData} data */
   const submit = (data) => {
-    const value = String(data.get("text"))
-    if (data.get("kind") === "tag") return previewErasure(stream, { query: [{ tags: [value] }] }, done)
+    const value = text.value === proposed ? tag : text.value
+    const types = data.get("type") === "" ? [] : [data.get("type")]
+    if (data.get("kind") === "tag") return previewErasure(stream, { query: [{ types, tags: [value] }] }, done)
     if (!/^[\s,]*\d[\d\s,]*$/.test(value)) throw new Error("Enter whole numbers, with commas or spaces between them.")
     return previewErasure(stream, { positions: value.match(/\d+/g).map(Number) }, done)
   }
@@ -29,12 +36,40 @@ export function eraseRecords(stream, done) {
 }
 
 /**
+ * Names with their numbers of records, the largest first, and notes below them.
+ * @param {string} title
+ * @param {Record<string, number> | undefined} counts
+ * @param {string[]} notes
+ */
+function tally(title, counts, notes) {
+  const entries = Object.entries(counts ?? {}).sort(([, one], [, other]) => other - one)
+  if (entries.length === 0 && notes.length === 0) return []
+  const items = entries.map(([name, number]) => h("li", {}, h("code", {}, visible(name)), " ", h("span", { class: "number" }, count(number))))
+  // A long list scrolls, which a keyboard must be able to do too.
+  const list = h("ul", { "aria-label": title, tabindex: 0 }, items)
+  return [h("div", { class: "tally" }, h("h3", {}, title), entries.length > 0 && list, notes.length > 0 && h("small", {}, notes.join(" ")))]
+}
+
+/**
+ * What a dry run says about the events that it has found.
+ * @param {{ types?: Record<string, number>, has_more_types?: boolean, other_tags?: Record<string, number>, has_more_tags?: boolean }} found
+ */
+function consequences(found) {
+  const typeNotes = found.has_more_types ? ["There are more types than these."] : []
+  const tagNotes = found.has_more_tags ? ["There are more tags than these."] : []
+  if (found.has_more_tags || Object.keys(found.other_tags ?? {}).length > 0) {
+    tagNotes.push("The entities with these tags lose the data of the events, too. To spare them, erase only the types with personal data.")
+  }
+  return [...tally("Types", found.types, typeNotes), ...tally("Other tags of these events", found.other_tags, tagNotes)]
+}
+
+/**
  * Counts what a selection would erase, and erases it after a confirmation. Fails if there is nothing.
  * @param {Stream} stream
  * @param {{ query: object[] } | { positions: number[] }} selection
  * @param {() => void} done
  */
-export async function previewErasure(stream, selection, done) {
+async function previewErasure(stream, selection, done) {
   const send = (/** @type {boolean} */ isDryRun) => call("POST", `${own(stream)}/erase`, { json: { ...selection, dry_run: isDryRun }, headers: inBasin(stream) })
   const found = await send(true)
   if (found.is_complete && found.records + found.copies === 0) throw new Error("There is nothing to erase: no such record has content.")
@@ -53,5 +88,6 @@ export async function previewErasure(stream, selection, done) {
     toast(`Erased ${amount(erased)}`)
     done()
   }
-  confirmName("Erase these records?", warning, stream.name, erase, "Erase")
+  const box = confirmName("Erase these records?", warning, stream.name, erase, "Erase")
+  box.querySelector("p").after(...consequences(found))
 }

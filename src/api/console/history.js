@@ -2,8 +2,8 @@
 
 import { readEvents } from "./api.js"
 import { KINDS, crumbs, link, linkTo, refused } from "./containers.js"
-import { button, empty, h, plural, toast, visible } from "./dom.js"
-import { previewErasure } from "./erase.js"
+import { button, empty, h, plural, visible } from "./dom.js"
+import { eraseRecords } from "./erase.js"
 import { decode, row, textOf } from "./record.js"
 
 /** @import { Stream } from "./scan.js" */
@@ -11,6 +11,12 @@ import { decode, row, textOf } from "./record.js"
 const PAGE_SIZE = 100
 /** Requests after which the page asks before it goes on. Without an index, many of them may find nothing. */
 const REQUESTS_MAX = 50
+/** Errors after which the next page would not continue the list. */
+const INTERRUPTIONS = new Map([
+  ["other_history", "The stream was deleted, restored or recovered since this list began."],
+  ["beyond_end", "The stream now ends before the last event of this list."],
+  ["events_gone", "The next events have expired or were trimmed since this list began."],
+])
 const encoder = new TextEncoder()
 
 /**
@@ -32,6 +38,7 @@ export function historyPage(stream, query, view) {
   const [status, note] = [h("span", { class: "soft", role: "status" }), h("div")]
   const more = button("Load more events", load, "wide")
   let after
+  let history
 
   function eventRow(event) {
     const item = row(toRecord(event), { format: "auto", ontoggle: () => {}, linkToTag: (other) => address([["tag", other]]) })
@@ -42,32 +49,36 @@ export function historyPage(stream, query, view) {
   async function load() {
     const wanted = list.childElementCount + PAGE_SIZE
     let hasMore = true
+    let interruption
     more.hidden = true
     status.textContent = "Loading…"
     note.replaceChildren()
     try {
       for (let sent = 0; hasMore && sent < REQUESTS_MAX && list.childElementCount < wanted; sent += 1) {
         const limit = wanted - list.childElementCount
-        const page = await readEvents(stream, { tag, after, limit }, { filter, signal: running.signal })
+        const page = await readEvents(stream, { tag, after, history, limit }, { filter, signal: running.signal })
         list.append(...page.events.map(eventRow))
         after = page.next === null ? after : JSON.stringify(page.next)
+        history = page.history ?? undefined
         hasMore = page.has_more
       }
       if (!hasMore && !list.hasChildNodes()) note.append(empty("No events", "No event that is kept has this tag."))
     } catch (error) {
-      note.append(refused(error))
+      interruption = INTERRUPTIONS.get(error.body?.code)
+      note.append(interruption ? empty("This list cannot continue", interruption, button("Start again", reload)) : refused(error))
     }
     status.textContent = `${plural(list.childElementCount, "event")}${hasMore ? " so far" : ""}, the oldest first`
-    more.hidden = !hasMore
+    more.hidden = !hasMore || interruption !== undefined
   }
 
   function reload() {
     after = undefined
+    history = undefined
     list.replaceChildren()
     load()
   }
 
-  const erase = () => previewErasure(stream, { query: [{ tags: [tag] }] }, reload).catch((error) => toast(error.message, "bad"))
+  const erase = () => eraseRecords(stream, reload, tag)
   load()
   const back = h("a", { href: address([]) }, isFeed ? "Back to the feed" : "Back to all records")
   return {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict"
 import { execFileSync } from "node:child_process"
 import { readFile } from "node:fs/promises"
 import { client } from "./shared.mjs"
-import { step } from "./steps.mjs"
+import { step, until } from "./steps.mjs"
 import { checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
 
 const { LEAT_URL: url, LEAT_PROGRAM: program, LEAT_FOLDER: folder } = process.env
@@ -117,6 +117,25 @@ await step("rows show types and tags, and a tag leads to the history of its enti
   await go("#/basins/my-school/streams/rooms?tag=room:1")
   await press("Load more events")
   await shows(".seq", Array.from({ length: 130 }, (_, index) => index))
+
+  // The second page must neither skip expired events nor come from another stream.
+  const school = { "s2-basin": "my-school" }
+  const expire = async () => {
+    await ask("PATCH", "/v1/streams/rooms", { retention_policy: { age: 1 } }, school)
+    await until("the events expire", async () => (await ask("GET", "/v1/streams/rooms/events", undefined, school)).events.length === 0)
+  }
+  const bookings = Array.from({ length: 130 }, () => ({ type: "booked", tags: ["room:1"] }))
+  const replace = () => ask("DELETE", "/v1/streams/rooms", undefined, school).then(() => append("rooms", bookings))
+  for (const [change, reason, count] of [[replace, "was deleted, restored or recovered", "100 events so far"], [expire, "expired or were trimmed", "0 events"]]) {
+    await page.reload()
+    await seen("100 events so far")
+    await change()
+    await press("Load more events")
+    await seen(reason)
+    await checkLayout()
+    await press("Start again")
+    await shows(".tools [role=status]", [`${count}, the oldest first`])
+  }
 })
 
 await step("a tag in a feed leads to its events in all streams", async () => {
@@ -131,7 +150,7 @@ await step("a tag in a feed leads to its events in all streams", async () => {
   await shows("h1", ["my-school"])
 })
 
-await step("records are erased by tag and by number, after a preview", async () => {
+await step("records are erased by type, tag and number, after a preview", async () => {
   const confirm = async (preview) => {
     await shows("dialog strong", [preview])
     await checkLayout()
@@ -140,7 +159,30 @@ await step("records are erased by tag and by number, after a preview", async () 
   }
   await go(`#/basins/my-school/streams/courses?${new URLSearchParams({ tag: STUDENT })}`)
   await press("Erase…")
-  await confirm("This erases 2 records and 2 copies for good.")
+  await press("Preview", dialog)
+  await shows("dialog strong", ["This erases 2 records and 2 copies for good."])
+  await shows(".tally li", ["<i>registered</i> 1", "subscribed 1", "course:c1 1"])
+  await press("Cancel", dialog)
+
+  const tags = Object.fromEntries(Array.from({ length: 100 }, (_, index) => [`account:${"x".repeat(200)}${index}`, index + 1]))
+  const answer = { records: 5_050, copies: 0, searched: 9_000, is_complete: false, types: { paid: 9 }, has_more_types: true, other_tags: tags, has_more_tags: true }
+  await page.route(/\/erase$/, (route) => route.fulfill({ json: answer }), { times: 1 })
+  await press("Erase…")
+  await press("Preview", dialog)
+  await seen("There are more tags than these.")
+  await seen("There are more types than these.")
+  await shows(".tally li:first-child .number", [9, 100])
+  await checkLayout()
+  await press("Cancel", dialog)
+
+  await press("Erase…")
+  await dialog.getByLabel("Only of the type").fill("<i>registered</i>")
+  await press("Preview", dialog)
+  await confirm("This erases 1 record and 1 copy for good.")
+  await shows(".body", ["erased", '{"seat":3}'])
+  await press("Erase…")
+  await press("Preview", dialog)
+  await confirm("This erases 1 record and 1 copy for good.")
   await shows(".body", ["erased", "erased"])
   await follow("Back to all records")
   await shows(".body", ["erased", "{}", "erased"])
