@@ -20,7 +20,7 @@ function send(url: URL, accessToken: string, method: string, body: unknown): Pro
   return fetch(url, { method, headers, body: JSON.stringify(body) });
 }
 
-/** Creates the basins and the feed. Events are kept forever: without this setting, Leat deletes records after seven days. */
+/** Creates the basins and the feed. Events are kept forever: without this setting, Leat deletes old records. */
 export async function setUp(endpoint: string, accessToken: string): Promise<void> {
   const s2 = new S2({ accessToken, endpoints: { account: endpoint, basin: endpoint } });
   const defaultStreamConfig = { retentionPolicy: { infinite: {} } };

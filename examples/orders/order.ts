@@ -1,5 +1,7 @@
 // The rules of an order: which commands are possible in which state, and what the events mean. No input or output.
 
+import { isDeepStrictEqual } from "node:util";
+
 export type Item = { name: string; quantity: number; cents: number };
 
 /** What can happen to an order. */
@@ -58,6 +60,24 @@ export function decide(order: Order, command: string, details: Record<string, un
       return { type: "cancelled", reason: textOf(details, "reason") };
     default:
       throw new Rejected(400, `There is no command "${command}".`);
+  }
+}
+
+/** Whether a command with these details has caused this event, given that it is a command of that kind. */
+export function hasDetails(event: Event, details: Record<string, unknown>): boolean {
+  switch (event.type) {
+    case "placed":
+      return isDeepStrictEqual(itemsOf(event), itemsOf(details));
+    case "paid":
+      return event.cents === details.cents;
+    case "shipped":
+      return event.carrier === details.carrier;
+    case "scanned":
+      return event.place === details.place;
+    case "delivered":
+      return true;
+    case "cancelled":
+      return event.reason === details.reason;
   }
 }
 

@@ -73,8 +73,10 @@ export class Overview {
     if (!stream.startsWith(PREFIX)) return;
     const id = stream.slice(PREFIX.length);
     if (type === "lost" || type === "reference") throw new Error(`The feed lacks the content of an event of ${stream}.`);
-    if (type === "created" || type === "deleted") this.#rows.delete(id);
-    if (type !== "record") return;
+    // Orders are erased as a whole, so an erased event must neither leave a row nor stop the list of the others.
+    const isErased = headers.some(([key]) => key === "leat-erased");
+    if (type === "created" || type === "deleted" || isErased) this.#rows.delete(id);
+    if (type !== "record" || isErased) return;
     const event: Body = JSON.parse(body);
     if (!("request" in event)) return;
     const { status, cents } = apply({ ...NEW_ORDER, ...this.#rows.get(id) }, event);

@@ -48,6 +48,8 @@ export class Receiver {
 
   async #react({ type, position, stream, timestamp, body }: Delivered): Promise<void> {
     if (type !== "record") throw new Error(`Position ${position} is of type ${type}: a payment may be missing.`);
+    // An erased event has an empty body. Its order is deleted, and needs no receipt.
+    if (body === "") return;
     const event: Body = JSON.parse(body);
     if (event.type !== "paid") return;
     const receipt: Receipt = { order: stream.slice(PREFIX.length), cents: event.cents, paidAt: new Date(timestamp).toISOString() };

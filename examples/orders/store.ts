@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { AppendInput, AppendRecord, RangeNotSatisfiableError, S2Error } from "@s2-dev/streamstore";
 import type { AppendAck, ReadFrom, ReadRecord, S2Basin, S2Stream } from "@s2-dev/streamstore";
-import { apply, decide, NEW_ORDER } from "./order.ts";
+import { apply, decide, hasDetails, NEW_ORDER, Rejected } from "./order.ts";
 import type { Event, Order } from "./order.ts";
 
 export const BASIN = "order-service";
@@ -71,6 +71,7 @@ export class Orders {
       try {
         const history = await this.load(id);
         const earlier = history.events.find((event) => event.request === request);
+        if (earlier && !hasDetails(earlier, details)) throw new Rejected(409, "This Idempotency-Key belongs to a command with other details.");
         if (earlier) return withoutRequest(earlier);
         const event = decide(history.order, command, details);
         const bodies: Body[] = [{ ...event, request }];

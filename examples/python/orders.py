@@ -97,8 +97,10 @@ async def execute(basin, order_id, request, command, details):
     for attempt in range(1, ATTEMPTS_MAX + 1):
         try:
             order, events, position, since_snapshot = await load(basin, order_id)
-            if request in events:
-                return events[request]
+            if earlier := events.get(request):
+                if earlier != {**details, **{name: earlier[name] for name in ("type", "request", "seqNum")}}:
+                    raise Rejected("this request id belongs to a command with other details")
+                return earlier
             event = {**decide(order, command, details), "request": request}
             values = [event]
             if since_snapshot >= SNAPSHOT_EVERY:
@@ -141,9 +143,10 @@ async def overview(basin):
             kind = headers[b"leat-type"] if prefix == "order" else None
             if kind in (b"lost", b"reference"):
                 raise RuntimeError(f"the feed lacks the content of an event of order {order_id}")
-            if kind in (b"created", b"deleted"):
+            # Orders are erased as a whole, so an erased event must neither leave a row nor stop the list of the others.
+            if kind in (b"created", b"deleted") or (kind and b"leat-erased" in headers):
                 orders.pop(order_id, None)
-            if kind == b"record" and "request" in (event := json.loads(record.body)):
+            elif kind == b"record" and "request" in (event := json.loads(record.body)):
                 orders[order_id] = apply(orders.get(order_id, NEW_ORDER), event)
         position = first + len(records)
     return orders
@@ -160,7 +163,7 @@ async def main():
     endpoint = os.environ.get("LEAT_URL", "http://127.0.0.1:4437")
     token = os.environ.get("LEAT_TOKEN", "unused")
     async with S2(token, endpoints=Endpoints(endpoint, endpoint)) as s2:
-        # Events are kept forever: without this setting, Leat deletes records after seven days.
+        # Events are kept forever: without this setting, Leat deletes old records.
         streams = StreamConfig(retention_policy="infinite")
         config = BasinConfig(create_stream_on_append=True, default_stream_config=streams)
         await s2.ensure_basin("order-service", config=config)
