@@ -16,10 +16,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{Route, get, post};
+use axum::{Extension, Router};
 use futures::FutureExt;
 use tower::{Service as _, layer::layer_fn, service_fn};
 
@@ -31,6 +31,7 @@ pub(crate) use crate::api::http::compression::{Coding, accepted_coding, compress
 use crate::api::http::cors::Cors;
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};
 pub use crate::api::http::forward::Forwarder;
+pub(crate) use crate::api::http::gateway::DecodedPath;
 pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until};
 use crate::api::http::next::{Next, answer};
 use crate::api::http::request_log::RequestLog;
@@ -60,7 +61,7 @@ pub fn router(service: Service, options: ApiOptions) -> Router {
         .route("/metrics", get(metrics))
         .route("/v1/links", post(links::create))
         .route("/console/{file}", get(console::file))
-        .fallback(async |uri: Uri| unknown_path(&uri))
+        .fallback(no_route)
         .method_not_allowed_fallback(unsupported_method);
     for path in index::PATHS {
         routes = routes.route(path, get(index::show));
@@ -194,18 +195,34 @@ async fn metrics(State(api): State<Api>, access: Access) -> Result<Response, Htt
     Ok((content_type, handle.render()).into_response())
 }
 
+/// Answers a request whose path has no route.
+async fn no_route(decoded: Option<Extension<DecodedPath>>, uri: Uri) -> HttpError {
+    // The usual advice to write `%2F` would not help.
+    if decoded.is_some() && may_have_slash_in_name(uri.path()) {
+        return MalformedRequest::ambiguous_name().into();
+    }
+    unknown_path(&uri)
+}
+
+/// Whether a path without a route continues after a name that may contain `/`.
+fn may_have_slash_in_name(path: &str) -> bool {
+    let segments: Vec<_> = path.split('/').skip(1).collect();
+    matches!(
+        segments.as_slice(),
+        ["v1", "streams" | "access-tokens", _, _, ..]
+            | ["v1", "metrics", _, _, _, ..]
+            | ["v1", "basins" | "buckets", _, "streams", _, _, ..]
+    )
+}
+
 fn unknown_path(uri: &Uri) -> HttpError {
     let segments: Vec<_> = uri.path().split('/').skip(1).collect();
     let advice = match segments.as_slice() {
-        ["v1", "basins", _, "streams"]
-        | ["v1", "basins", _, "streams", _, "records" | "events" | "index"]
-        | ["v1", "basins", _, "streams", _, "records", "tail"] => &format!(
-            "use `/v1/{}`, and name the basin in the header `s2-basin`",
+        ["v1", "basins", _, "streams", ..] => &format!(
+            "use `/v1/{}`, name the basin in the header `s2-basin`, and write a `/` in a name as `%2F`",
             echo(uri.path().splitn(5, '/').last().unwrap_or_default())
         ),
-        ["v1", "streams" | "access-tokens", _, _, ..]
-        | ["v1", "metrics", _, _, _, ..]
-        | ["v1", "basins" | "buckets", _, "streams", _, _, ..] => "write a `/` in a name as `%2F`",
+        _ if may_have_slash_in_name(uri.path()) => "write a `/` in a name as `%2F`",
         ["ds", _, _, _, ..] => "for a stream with a `/` in its name, use `/v1/stream/{bucket}/{stream}`",
         _ => "`GET /` shows what this server offers",
     };

@@ -12,7 +12,8 @@
 //! | Load balancer | `path` | maps of pairs as sent | as sent |
 //!
 //! A decoded path is ambiguous if a name contains `/`, `?`, `#` or `%`. Such requests are rejected if the ambiguity can
-//! be detected, which is not always possible. These names need a gateway that does not decode paths.
+//! be detected, which is not always possible. These names need a gateway that does not decode paths. A `/` is left to the
+//! router, which alone knows whether a path has too many segments.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -35,8 +36,6 @@ const SEGMENT: &AsciiSet =
 
 /// Prefix of the paths of the API.
 const API: &str = "/v1/";
-/// Prefix of the paths that contain a stream name.
-const STREAMS: &str = "/v1/streams/";
 
 /// The fields that tell who has sent an event. Even an invalid request needs a response in the format of its gateway.
 #[derive(Debug, Default, Deserialize)]
@@ -188,7 +187,8 @@ impl Event {
         };
         let query = self.raw_query.unwrap_or_else(|| query(&request.query_string_parameters(), encode));
         let (mut parts, _) = request.into_parts();
-        parts.uri = uri(&path, &query)?;
+        // A Function URL passes on a `+` as a bare space, which a URI cannot contain.
+        parts.uri = uri(&path, &query.replace(' ', "%20"))?;
         if let Some(prefix) = context.stage_prefix() {
             parts.headers.entry("x-forwarded-prefix").or_insert(prefix);
         }
@@ -258,18 +258,8 @@ fn without_stage<'a>(path: &'a str, stage: Option<&str>) -> &'a str {
 
 /// Encodes a decoded path, or returns an error if it is ambiguous.
 fn encode_again(path: &str) -> Result<String, MalformedRequest> {
-    let of_name = path.strip_prefix(STREAMS).map(|rest| rest.split('/').collect::<Vec<_>>());
-    let has_one_name = match of_name.as_deref() {
-        None => true,
-        Some([name] | [name, "records" | "events" | "index"] | [name, "records", "tail"]) => !name.is_empty(),
-        Some(_) => false,
-    };
-    if path.contains(['?', '#', '%', char::REPLACEMENT_CHARACTER]) || !has_one_name {
-        return Err(MalformedRequest::Path(
-            "an HTTP API decodes paths, so stream names with `/`, `?`, `#` or `%` are ambiguous: use a Function URL \
-             or a REST API for them"
-                .to_owned(),
-        ));
+    if path.contains(['?', '#', '%', char::REPLACEMENT_CHARACTER]) {
+        return Err(MalformedRequest::ambiguous_name());
     }
     let encoded = path.split('/').map(|segment| utf8_percent_encode(segment, SEGMENT).to_string());
     Ok(encoded.collect::<Vec<_>>().join("/"))

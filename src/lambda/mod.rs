@@ -32,7 +32,7 @@ use lambda_runtime::{Diagnostic, MetadataPrelude};
 use tokio::sync::Notify;
 use tower::ServiceExt;
 
-use crate::api::{self, GatewayLimits, MalformedRequest, Streamed, sleep_until};
+use crate::api::{self, DecodedPath, GatewayLimits, MalformedRequest, Streamed, sleep_until};
 use crate::config::Responses;
 use crate::lambda::answer::{Answer, TooLong};
 pub(crate) use crate::lambda::delivery::{Queue, run_deliveries};
@@ -152,7 +152,10 @@ impl Function {
             buffered_bytes_max: (!streams).then(|| answer::bytes_max(gateway)),
             keeps_running: self.keeps_running(),
         };
-        let request = with_limits(request, headers, limits);
+        let mut request = with_limits(request, headers, limits);
+        if gateway == Gateway::HttpApi {
+            request.extensions_mut().insert(DecodedPath);
+        }
         let empty = EmptyBody::for_request(&request);
         let response = match self.app.clone().oneshot(request).await {
             Ok(response) => response,

@@ -86,7 +86,7 @@ async fn errors_name_the_way_out() {
         (
             client.get(&format!("{basin}/streams/s/records")),
             404,
-            "use `/v1/streams/s/records`, and name the basin",
+            "use `/v1/streams/s/records`, name the basin",
         ),
         (client.put("/streams/s").json(&both), 400, "give either `age` or `infinite`"),
     ] {

@@ -196,6 +196,10 @@ async fn a_slash_in_a_name_gets_advice() {
     ] {
         client.get(path).send().await.refused(404, "not_found", "`%2F`");
     }
+    for rest in ["records", "erase"] {
+        let in_basin = client.post(&format!("/basins/some-basin/streams/a/{rest}"));
+        in_basin.send().await.refused(404, "not_found", &format!("use `/v1/streams/a/{rest}`"));
+    }
     client.root("PUT", "/ds/chats/a/b").send().await.refused(404, "not_found", "`/v1/stream/");
 }
 

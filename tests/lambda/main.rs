@@ -25,6 +25,7 @@ mod live_reads;
 mod metrics;
 mod node_clients;
 mod root_token;
+mod routes;
 mod store_requests;
 mod stream_names;
 mod sweep;

@@ -81,6 +81,19 @@ pub enum MalformedRequest {
     Body(String),
 }
 
+/// Request extension: the gateway has decoded the path, so a `/` in a name looks like the start of another segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DecodedPath;
+
+impl MalformedRequest {
+    /// The error for a name that cannot be told from the rest of a decoded path.
+    pub(crate) fn ambiguous_name() -> Self {
+        let why = "an HTTP API decodes paths, so names with `/`, `?`, `#` or `%` are ambiguous: use a Function URL or a \
+                   REST API for them";
+        Self::Path(why.to_owned())
+    }
+}
+
 impl From<MalformedRequest> for HttpError {
     fn from(malformed: MalformedRequest) -> Self {
         match malformed {

@@ -88,15 +88,14 @@ fn a_decoded_path_is_encoded_or_rejected() {
     for (expected, _) in NAMES {
         let path = format!("/v1/streams/{expected}/records");
         let incoming = parse(v2(API, &path, ""));
-        if expected.contains(['/', '?', '#', '%']) {
+        if expected.contains(['?', '#', '%']) {
             let Err(MalformedRequest::Path(why)) = incoming.request else { panic!("{expected}") };
             assert!(why.contains("HTTP API"), "{why}");
+        } else if expected.contains('/') {
+            assert_eq!(incoming.request.expect("a request").uri().path(), path);
         } else {
             assert_eq!(name(&incoming.request.expect("a request")), expected);
         }
-    }
-    for path in ["/v1/streams//records", "/v1/streams/", "/v1/streams/a/", "/v1/streams/a/records/x"] {
-        assert!(parse(v2(API, path, "")).request.is_err(), "{path}");
     }
     for path in ["/v1/streams", "/v1/basins/x", "/health", "/v1/streams/a/records/tail", "/"] {
         assert_eq!(request(v2(API, path, "")).uri().path(), path);
@@ -217,7 +216,7 @@ fn invalid_requests_are_reported_by_part() {
     for path in ["", "v1/basins", "/a b", "/\u{7f}", "/a?b", "/a#b", &format!("/{}", "x".repeat(70_000))] {
         assert!(matches!(with(&|event| event["rawPath"] = path.into()), MalformedRequest::Path(_)), "{path}");
     }
-    for query in ["a b", "x=#", "\u{0}", "x=\n"] {
+    for query in ["x=#", "\u{0}", "x=\n"] {
         let malformed = with(&|event| event["rawQueryString"] = query.into());
         assert!(matches!(malformed, MalformedRequest::Query(_)), "{query:?}");
     }

@@ -164,7 +164,12 @@ pub fn whole(json: &[u8], gateway: Gateway) -> Reply {
     if gateway == Gateway::Balancer {
         assert!(json.len() <= 1024 * 1024, "{} bytes are too many for a load balancer", json.len());
     }
-    let headers = runtime_api::headers(&answer["headers"]);
+    let headers = match answer["multiValueHeaders"].as_object() {
+        Some(many) => {
+            many.iter().map(|(name, values)| (name.clone(), values[0].as_str().unwrap().to_owned())).collect()
+        }
+        None => runtime_api::headers(&answer["headers"]),
+    };
     let text = answer["body"].as_str().unwrap();
     let body = match answer["isBase64Encoded"].as_bool().unwrap() {
         true => BASE64_STANDARD.decode(text).unwrap(),
