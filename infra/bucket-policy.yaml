@@ -36,6 +36,8 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:s3:::${BucketName}/${Prefix}/journal/*'
               - !Sub 'arn:${AWS::Partition}:s3:::${BucketName}/${Prefix}/feeds/*'
               - !Sub 'arn:${AWS::Partition}:s3:::${BucketName}/${Prefix}/subscriptions/documents/*'
+              - !Sub 'arn:${AWS::Partition}:s3:::${BucketName}/${Prefix}/tokens/*'
+              - !Sub 'arn:${AWS::Partition}:s3:::${BucketName}/${Prefix}/meta/erasures/*'
               - !Sub 'arn:${AWS::Partition}:s3:::${BucketName}/${Prefix}/meta/signing'
               - !Sub 'arn:${AWS::Partition}:s3:::${BucketName}/${Prefix}/meta/store'
             Condition:

@@ -18,6 +18,17 @@ Parameters:
     Type: String
     Default: ''
     Description: Output ExpressBucketName of the main stack, if it has an express store
+  DefaultStorageClass:
+    Type: String
+    Default: standard
+    Description: Parameter DefaultStorageClass of the main stack
+    AllowedValues: [standard, express]
+  SubscriptionQueues:
+    Type: String
+    Default: ''
+    Description: Parameter SubscriptionQueues of the main stack, with the ARNs of the queues to which subscriptions may send
+    AllowedPattern: '(arn:[a-z-]+:sqs:[a-z0-9-]+:[0-9]{12}:[A-Za-z0-9_.-]+(,arn:[a-z-]+:sqs:[a-z0-9-]+:[0-9]{12}:[A-Za-z0-9_.-]+)*)?'
+    ConstraintDescription: must be ARNs of queues, separated by commas without spaces
   TokenSecret:
     Type: String
     Description: Secret with the root token, such as leat-root-token for the main stack leat
@@ -33,6 +44,7 @@ Parameters:
 
 Conditions:
   HasExpressBucket: !Not [!Equals [!Ref ExpressBucketName, '']]
+  HasSubscriptionQueues: !Not [!Equals [!Ref SubscriptionQueues, '']]
 
 Resources:
   LoadBalancer:
@@ -152,6 +164,11 @@ Resources:
               - HasExpressBucket
               - { Name: LEAT_EXPRESS_STORE, Value: !Sub 's3://${ExpressBucketName}/leat' }
               - !Ref AWS::NoValue
+            - !If
+              - HasSubscriptionQueues
+              - { Name: LEAT_SUBSCRIPTION_QUEUES, Value: !Ref SubscriptionQueues }
+              - !Ref AWS::NoValue
+            - { Name: LEAT_DEFAULT_STORAGE_CLASS, Value: !Ref DefaultStorageClass }
             - { Name: LEAT_ROOT_TOKEN_SECRET, Value: !Ref TokenSecret }
             - { Name: LEAT_LOCATION, Value: !Sub 'aws:${AWS::Region}' }
             - { Name: LEAT_LOG_FORMAT, Value: json }
@@ -191,6 +208,12 @@ Resources:
                 - Effect: Allow
                   Action: s3express:CreateSession
                   Resource: !Sub 'arn:${AWS::Partition}:s3express:${AWS::Region}:${AWS::AccountId}:bucket/${ExpressBucketName}'
+                - !Ref AWS::NoValue
+              - !If
+                - HasSubscriptionQueues
+                - Effect: Allow
+                  Action: sqs:SendMessage
+                  Resource: !Split [',', !Ref SubscriptionQueues]
                 - !Ref AWS::NoValue
               - Effect: Allow
                 Action: secretsmanager:GetSecretValue

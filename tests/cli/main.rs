@@ -20,6 +20,7 @@ mod serve;
 mod settings;
 mod setup;
 mod sweep_and_inspect;
+mod templates;
 mod transfer;
 
 use std::process::Output;
