@@ -182,6 +182,22 @@ fn encrypted_streams_need_their_key_and_a_key_is_never_ignored() {
 }
 
 #[tokio::test]
+async fn a_repeated_import_skips_an_erased_record_also_of_an_encrypted_stream() {
+    let folder = Folder::new();
+    fs::write(folder.0.path().join("key"), format!("{}=", "A".repeat(43))).unwrap();
+    let server = folder.serve();
+    let lines = format!("{}\n", json!({"body": "secret"})).repeat(3);
+    for (basin, key) in [("plain-basin", ""), ("secret-basin", " --key-file key")] {
+        let import = format!("import {basin} s{key}");
+        folder.ok(&import, &lines);
+        let erase = Client::on(&server, basin).post("/streams/s/erase");
+        erase.json(&json!({"positions": [1]})).send().await.is(200);
+        let summary = folder.ok(&import, &lines);
+        assert!(summary.contains("Skipped 1 record that the store has erased"), "{summary}");
+    }
+}
+
+#[tokio::test]
 async fn durable_streams_keep_their_offsets_times_and_content_types() {
     let folder = Folder::new();
     let server = folder.serve();

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use crate::config::tools::transfer::ImportConfig;
 use crate::engine::{ManifestVersion, Stream};
 use crate::service::{Service, durable, s2::StreamRef};
+use crate::storage::format::{manifest::Manifest, placeholder::empty_trim};
 use crate::tools::progress::Progress;
 use crate::tools::transfer::destination::{Destination, FUTURE_MS_MIN, open_container};
 use crate::tools::transfer::input::{Entry, Input, Part};
@@ -33,7 +34,7 @@ use crate::types::limits::{
     DURABLE_APPEND_RECORDS_MAX,
 };
 use crate::types::name::{BasinName, StreamName};
-use crate::types::record::{AppendInput, Command, Record, StreamPosition};
+use crate::types::record::{AppendInput, Command, Record, SequencedRecord, StreamPosition};
 
 /// Streams that are opened or written at the same time.
 const STREAMS_AT_ONCE: usize = 32;
@@ -249,9 +250,7 @@ impl Import<'_> {
                         summary.note(Note::OtherTime, *line);
                     }
                 }
-                Some(stored)
-                    if stored.body.is_empty() && stored.headers.iter().any(|of| of.name == ERASED) =>
-                {
+                Some(stored) if is_erased(&target.version.doc, &stored) => {
                     self.summary.lock().note(Note::Erased, *line);
                 }
                 other => {
@@ -372,6 +371,15 @@ fn check_order(first: &Entry, entries: &[Entry]) -> Result<(), Failure> {
         next = next.max(seq_num + 1);
     }
     Ok(())
+}
+
+/// Whether a stored record of this stream is what an erasure leaves.
+fn is_erased(stream: &Manifest, record: &SequencedRecord) -> bool {
+    if stream.cipher.is_some() {
+        let (headers, body) = empty_trim();
+        return record.headers == headers && record.body == body;
+    }
+    record.body.is_empty() && record.headers.iter().any(|header| header.name == ERASED)
 }
 
 /// Whether a record changes its stream. A trim to 0 does not: a repair puts it in place of each lost record of an encrypted stream.
