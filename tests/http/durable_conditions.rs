@@ -114,3 +114,20 @@ async fn an_offset_with_the_incarnation_of_a_deleted_stream_is_refused() {
         assert!(status == 204 || response.headers()[INCARNATION] == new, "{method} {rest}");
     }
 }
+
+#[apply(simulated_test!)]
+async fn an_erasure_changes_the_etag_of_the_events_in_a_feed() {
+    let client = Client::embedded_with(&[]).await;
+    client.put("/stream/chats/1").json(&json!({"text": "Main Street"})).send().await.is(201);
+    client.put("/buckets/chats/feed").json(&json!({"history": true})).send().await.is(200);
+    let read = || client.get("/stream/chats/$all?offset=-1");
+    let before = read().send().await.is(200);
+    assert!(before.text().contains("Main Street"));
+    read().header("if-none-match", &before.header("etag")).send().await.is(304);
+
+    let erase = client.post("/buckets/chats/streams/$all/erase");
+    erase.json(&json!({"query": [{"stream": "1"}]})).send().await.is(200);
+    let after = read().header("if-none-match", &before.header("etag")).send().await.is(200);
+    assert!(!after.text().contains("Main Street"));
+    read().header("if-none-match", &after.header("etag")).send().await.is(304);
+}

@@ -3,6 +3,8 @@
 //! An offset is the number of the next message as 16 hexadecimal digits, so offsets sort like numbers. The id of an event
 //! is the offset after it, followed by `:c` if the stream ends there.
 
+use std::ops::Range;
+
 use crate::api::http::uri::decimal;
 use crate::types::{durable::StateTag, id::Incarnation};
 
@@ -60,14 +62,16 @@ pub(crate) enum Reach {
 }
 
 /// ETag of a range of messages. It depends on the reach, because the response says whether it is up to date, and a cache
-/// must not repeat that when it is no longer true.
-pub(crate) fn range_tag(incarnation: Incarnation, (from, to): (u64, u64), reach: Reach) -> String {
+/// must not repeat that when it is no longer true. It depends on the collection epoch, which an erasure raises.
+pub(crate) fn range_tag(incarnation: Incarnation, epoch: u64, range: Range<u64>, reach: Reach) -> String {
     let reach = match reach {
         Reach::Part => "",
         Reach::Tail => ":t",
         Reach::End => END,
     };
-    format!("\"{incarnation}:{from:x}:{to:x}{reach}\"")
+    let Range { start, end } = range;
+    // The epoch is a part of the second field, which no release parses.
+    format!("\"{incarnation}:{start:x}.{epoch:x}:{end:x}{reach}\"")
 }
 
 /// ETags in `if-match` or `if-none-match`.
@@ -181,8 +185,9 @@ mod tests {
                 && !tags.contains("\"y\"")
         );
         assert_eq!(Tags::parse(" * ").states(), None);
-        let tags = [Reach::Part, Reach::Tail, Reach::End].map(|reach| range_tag(incarnation, (1, 16), reach));
-        assert_eq!(tags, ["", ":t", ":c"].map(|reach| format!("\"{hex}:1:10{reach}\"")));
+        let tags =
+            [Reach::Part, Reach::Tail, Reach::End].map(|reach| range_tag(incarnation, 2, 1..16, reach));
+        assert_eq!(tags, ["", ":t", ":c"].map(|reach| format!("\"{hex}:1.2:10{reach}\"")));
     }
 
     #[test]

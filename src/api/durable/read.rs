@@ -147,15 +147,21 @@ fn with_messages(
         .header_if(is_at_tail && properties.is_closed, header_names::CLOSED, "true")
 }
 
-/// ETag of the messages that were just read without a filter.
-fn range_tag(properties: &StreamProperties, reader: &StreamReader, messages: &[SequencedRecord]) -> String {
+/// ETag of the messages that were just read without a filter. `epoch` is the collection epoch from before the read, because an
+/// erasure may end during it.
+fn range_tag(
+    properties: &StreamProperties,
+    epoch: u64,
+    reader: &StreamReader,
+    messages: &[SequencedRecord],
+) -> String {
     let from = messages.first().map_or(reader.next(), |first| first.seq_num);
     let reach = match (reader.is_at_tail(), properties.is_closed) {
         (false, _) => Reach::Part,
         (true, false) => Reach::Tail,
         (true, true) => Reach::End,
     };
-    position::range_tag(properties.incarnation, (from, reader.next()), reach)
+    position::range_tag(properties.incarnation, epoch, from..reader.next(), reach)
 }
 
 async fn catch_up(
@@ -164,6 +170,7 @@ async fn catch_up(
     params: &Params,
     headers: &HeaderMap,
 ) -> Result<Response> {
+    let epoch = reader.collection_epoch();
     let messages = reader.messages(params.bytes_max).await?;
     let properties = reader.properties()?;
     if params.from == ReadFrom::Tail || reader.is_filtered() {
@@ -173,7 +180,7 @@ async fn catch_up(
             .build());
     }
     let is_at_tail = reader.is_at_tail();
-    let tag = range_tag(&properties, &reader, &messages);
+    let tag = range_tag(&properties, epoch, &reader, &messages);
     let caching = match (is_at_tail, &api.options.auth) {
         // New messages can arrive at any time.
         (true, _) => "no-cache",
@@ -198,6 +205,7 @@ async fn long_poll(
     params: &Params,
 ) -> Result<Response> {
     let until = Deadline::after(api.options.long_poll);
+    let epoch = reader.collection_epoch();
     let messages = loop {
         let may_wait = !reader.is_at_tail()
             || tokio::select! {
@@ -223,7 +231,7 @@ async fn long_poll(
             .build());
     }
     Ok(with_messages(&properties, &mut reader, &messages)
-        .header_if(!reader.is_filtered(), header::ETAG, &range_tag(&properties, &reader, &messages))
+        .header_if(!reader.is_filtered(), header::ETAG, &range_tag(&properties, epoch, &reader, &messages))
         .header(header::CACHE_CONTROL, if reader.is_filtered() { "no-store" } else { "no-cache" })
         .header(header_names::CURSOR, cursor)
         .build())
