@@ -3,6 +3,7 @@
 //! The same router serves sockets and AWS Lambda.
 
 mod console;
+mod destructive;
 mod durable;
 mod http;
 mod index;

@@ -32,6 +32,7 @@ mod basins;
 mod bodies;
 mod browsers;
 mod console;
+mod destructive;
 mod durable;
 mod durable_conditions;
 mod durable_text;

@@ -4,6 +4,7 @@ use axum::response::Response;
 use http::{StatusCode, request::Parts};
 use serde::Serialize;
 
+use crate::api::destructive::Deletion;
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{position, respond::ResponseBuilder, stream_path::BucketInPath};
 use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits, respond::json, uri::Query};
@@ -56,8 +57,13 @@ pub(crate) async fn info(access: Access, BucketInPath(bucket): BucketInPath) -> 
 }
 
 /// `DELETE /ds/{bucket}`
-pub(crate) async fn delete(access: Access, BucketInPath(bucket): BucketInPath) -> Result<Response> {
+pub(crate) async fn delete(
+    access: Access,
+    BucketInPath(bucket): BucketInPath,
+    deletion: Deletion,
+) -> Result<Response> {
     let service = access.basin(Operation::DeleteBasin, &bucket)?;
+    deletion.check_is_bare()?;
     Audit::container(&access, "delete-bucket", &bucket).run(service.delete_bucket(&bucket)).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }

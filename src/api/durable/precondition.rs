@@ -2,6 +2,7 @@
 
 use http::{HeaderMap, Uri, header};
 
+use crate::api::destructive::check_query;
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{header_names::INCARNATION, headers};
 use crate::api::http::uri::{Query, echo};
@@ -19,8 +20,9 @@ pub(crate) fn of_read(uri: &Uri) -> Result<Precondition> {
     Ok(Precondition { incarnation: incarnation.transpose()?, states: None })
 }
 
-/// The condition of a request that deletes messages.
+/// The condition of a request that deletes messages. Other query parameters are refused.
 pub(crate) fn of_deletion(uri: &Uri, headers: &HeaderMap) -> Result<Precondition> {
+    check_query(uri, &["incarnation"])?;
     let states = headers::tags(headers, &header::IF_MATCH).and_then(|tags| tags.states());
     Ok(Precondition { states, ..of_read(uri)? })
 }

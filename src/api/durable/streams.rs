@@ -5,6 +5,7 @@ use axum::response::Response;
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use http_body::Body;
 
+use crate::api::destructive::Deletion;
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::position::{self, Tags};
 use crate::api::durable::stream_path::{self, StreamInPath, authorize, authorize_read};
@@ -184,11 +185,12 @@ pub(crate) async fn describe(
 pub(crate) async fn delete(
     access: Access,
     StreamInPath(stream): StreamInPath,
-    Parts { uri, headers, .. }: Parts,
+    deletion: Deletion,
 ) -> Result<Response> {
     let (service, stream) = authorize(&access, &[Operation::DeleteStream], stream)?;
+    deletion.check_no_body()?;
     let audit = Audit::stream(&access, Operation::DeleteStream, &stream.bucket, &stream.name);
-    let condition = precondition::of_deletion(&uri, &headers)?;
+    let condition = precondition::of_deletion(&deletion.parts.uri, &deletion.parts.headers)?;
     audit.run(service.durable().deletion().delete_durable_if(&stream, &condition)).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }

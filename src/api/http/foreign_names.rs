@@ -42,7 +42,7 @@ impl Write {
                 "use `match_seq_num` beside `records`; it is the number that the first record must get, 0 in a new stream"
             }
             Self::Events => "use `condition` beside `events`",
-            Self::Deletion => "the deletion of a stream cannot have a condition",
+            Self::Deletion => "this deletion cannot have a condition",
             Self::Durable => "use `if-match` with the `etag` of the stream",
         }
     }
@@ -74,6 +74,7 @@ impl Advice {
             "events" => {
                 Some(Self::Content("use `records`, or append events at `/v1/streams/{stream}/events`"))
             }
+            _ if is_one_of(name, &["dry_run"]) => Some(Self::Content("an append or trim has no dry run")),
             _ => is_one_of(name, &CONDITIONS).then_some(Self::Condition(Write::Records)),
         }
     }

@@ -3,6 +3,7 @@
 use axum::{extract::State, response::Response};
 use http::StatusCode;
 
+use crate::api::destructive::Deletion;
 use crate::api::http::{access::Access, audit::Audit, respond::json};
 use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::extract::{InPath, Json, Query, list_request};
@@ -51,8 +52,13 @@ pub(crate) async fn issue(
 }
 
 /// `DELETE /v1/access-tokens/{id}`
-pub(crate) async fn revoke(access: Access, InPath(id): InPath<TokenId>) -> Result<Response> {
+pub(crate) async fn revoke(
+    access: Access,
+    InPath(id): InPath<TokenId>,
+    deletion: Deletion,
+) -> Result<Response> {
     let service = access.token(Operation::RevokeAccessToken, &id)?;
+    deletion.check_is_bare()?;
     let audit = Audit::new(&access, Operation::RevokeAccessToken.as_str()).detail(id.to_string());
     if audit.run_change(service.revoke_access_token(&id), |existed| existed.then(|| id.to_string())).await? {
         return Ok(respond::no_content());

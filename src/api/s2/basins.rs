@@ -3,6 +3,7 @@
 use axum::{Extension, extract::State, response::Response};
 use http::StatusCode;
 
+use crate::api::destructive::Deletion;
 use crate::api::http::respond::{json, json_text};
 use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
 use crate::api::s2::extract::{InPath, Json, OptionalJson, Query, Token, list_request};
@@ -82,8 +83,10 @@ pub(crate) async fn delete(
     access: Access,
     gateway: Option<Extension<GatewayLimits>>,
     InPath(name): InPath<BasinName>,
+    deletion: Deletion,
 ) -> Result<Response> {
     let service = access.basin(Operation::DeleteBasin, &name)?;
+    deletion.check_is_bare()?;
     let audit = Audit::container(&access, Operation::DeleteBasin.as_str(), &name);
     match gateway {
         Some(Extension(GatewayLimits { wait_deadline, keeps_running: false, .. })) => {

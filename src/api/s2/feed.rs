@@ -4,8 +4,9 @@ use axum::Extension;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
-use http::StatusCode;
+use http::{StatusCode, Uri};
 
+use crate::api::destructive::{Deletion, check_query};
 use crate::api::http::respond::{json, json_text};
 use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
 use crate::api::s2::details::from_durable;
@@ -26,10 +27,12 @@ where
     for<'a> &'a N: Into<ContainerName>,
 {
     get(|access, InPath(name): InPath<N>| show(access, (&name).into()))
-        .put(|api, gateway, access, InPath(name): InPath<N>, body| {
-            enable(api, gateway, access, (&name).into(), body)
+        .put(|api, gateway, access, InPath(name): InPath<N>, uri, body| {
+            enable(api, gateway, access, (&name).into(), uri, body)
         })
-        .delete(|api, gateway, access, InPath(name): InPath<N>| remove(api, gateway, access, (&name).into()))
+        .delete(|api, gateway, access, InPath(name): InPath<N>, deletion| {
+            remove(api, gateway, access, (&name).into(), deletion)
+        })
 }
 
 /// `GET`
@@ -45,9 +48,11 @@ async fn enable(
     gateway: Gateway,
     access: Access,
     name: ContainerName,
+    uri: Uri,
     OptionalJson(settings): OptionalJson<FeedSettings>,
 ) -> Result<Response> {
     let service = access.check_feed(Operation::ReconfigureBasin, &name, "")?;
+    check_query(&uri, &[])?;
     let current = service.feed(&name).await.map_err(from_durable)?;
     let kept = current.clone().filter(|info| info.state != FeedState::Removing);
     let kept = kept.map(|info| info.config);
@@ -70,8 +75,10 @@ async fn remove(
     gateway: Gateway,
     access: Access,
     name: ContainerName,
+    deletion: Deletion,
 ) -> Result<Response> {
     let service = access.check_feed(Operation::ReconfigureBasin, &name, "")?;
+    deletion.check_is_bare()?;
     let info = service.feed(&name).await.map_err(from_durable)?.ok_or_else(|| not_found(&name))?;
     let audit = Audit::container(&access, "remove-feed", name.clone()).detail(info.config.name.to_string());
     in_time(&api, gateway, audit.run(Box::pin(service.remove_feed(&name)))).await?;

@@ -4,6 +4,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, request::Parts};
 
+use crate::api::destructive::check_query_in;
 use crate::api::http::compression;
 use crate::api::http::error::HttpError;
 use crate::api::http::foreign_names::{Advice, Write};
@@ -112,6 +113,9 @@ pub(crate) async fn append(
             cpu::run(body.len(), move || append_input(&body, format)).await?
         }
     };
+    if input.trim_point().is_some() {
+        check_query_in(&stream.basin, &uri, &[])?;
+    }
     let response_kind = headers::response_kind(&headers);
     // Before the wait, so that the next request reuses memory that is still in the processor's cache. The response gets the table.
     drop((uri, extensions));

@@ -1,8 +1,9 @@
 //! Handlers for streams.
 
 use axum::{Extension, response::Response};
-use http::{HeaderMap, StatusCode};
+use http::{StatusCode, Uri};
 
+use crate::api::destructive::{Deletion, check_query_in};
 use crate::api::http::foreign_names::Write;
 use crate::api::http::respond::{json, json_text};
 use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
@@ -62,10 +63,12 @@ pub(crate) async fn ensure(
     access: Access,
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
+    uri: Uri,
     OptionalJson(body): OptionalJson<StreamConfig>,
 ) -> Result<Response> {
     let operations = [Operation::CreateStream, Operation::ReconfigureStream];
     let (service, stored) = access.stream(&operations, &basin, &name)?;
+    check_query_in(&basin, &uri, &[])?;
     let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &stored);
     let call = service.streams().ensure_config(&basin, &stored, body.try_into()?);
     let ensured = audit.run_change(call, |(_, result, config)| {
@@ -80,9 +83,11 @@ pub(crate) async fn reconfigure(
     access: Access,
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
+    uri: Uri,
     Json(body): Json<StreamReconfiguration>,
 ) -> Result<Response> {
     let (service, name) = access.stream(&[Operation::ReconfigureStream], &basin, &name)?;
+    check_query_in(&basin, &uri, &[])?;
     let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &name);
     let call = service.reconfigure_stream(&basin, &name, body.try_into()?);
     let config = audit.run_change(call, |config| Some(json_text(&StreamConfig::from(*config)))).await?;
@@ -95,14 +100,16 @@ pub(crate) async fn delete(
     BasinHeader(basin): BasinHeader,
     InPath(name): InPath<StreamName>,
     Query(query): Query,
-    headers: HeaderMap,
+    deletion: Deletion,
 ) -> Result<Response> {
-    check_foreign(&headers, Write::Deletion)?;
+    let (service, stored) = access.stream(&[Operation::DeleteStream], &basin, &name)?;
+    check_foreign(&deletion.parts.headers, Write::Deletion)?;
+    check_query_in(&basin, &deletion.parts.uri, &["erase"])?;
+    deletion.check_no_body()?;
     if query.bool("erase")? == Some(true) {
         return erase::with_deletion(&access, &basin, &name).await;
     }
-    let (service, name) = access.stream(&[Operation::DeleteStream], &basin, &name)?;
-    let audit = Audit::stream(&access, Operation::DeleteStream, &basin, &name);
-    audit.run(service.delete_stream(&basin, &name)).await?;
+    let audit = Audit::stream(&access, Operation::DeleteStream, &basin, &stored);
+    audit.run(service.delete_stream(&basin, &stored)).await?;
     Ok(respond::accepted())
 }

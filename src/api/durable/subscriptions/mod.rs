@@ -11,6 +11,7 @@ use http::{HeaderMap, StatusCode, Uri, header};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use crate::api::destructive::Deletion;
 use crate::api::durable::subscriptions::refusal::Result;
 use crate::api::durable::subscriptions::requests::{Ack, AddStreams, Claim, Create, names_in};
 use crate::api::http::error::{Code, HttpError};
@@ -120,7 +121,8 @@ async fn show(State(api): State<Api>, access: Access, uri: Uri, headers: HeaderM
     Ok(present(StatusCode::OK, &status, &origin(&uri, &headers, api.options.scheme), &keys.current_id()))
 }
 
-async fn remove(State(api): State<Api>, access: Access, uri: Uri) -> Result<StatusCode> {
+async fn remove(State(api): State<Api>, access: Access, uri: Uri, deletion: Deletion) -> Result<StatusCode> {
+    deletion.check_is_bare()?;
     if let Some(doc) = api.service.durable_subscription(&name(&uri)?).await? {
         let service = authorize_found(&access, Operation::ReconfigureBasin, &doc)?;
         audit(&access, "delete-subscription", &doc.container, &doc.name)
@@ -142,7 +144,13 @@ async fn add_streams(
         .await
 }
 
-async fn remove_stream(State(api): State<Api>, access: Access, uri: Uri) -> Result<StatusCode> {
+async fn remove_stream(
+    State(api): State<Api>,
+    access: Access,
+    uri: Uri,
+    deletion: Deletion,
+) -> Result<StatusCode> {
+    deletion.check_is_bare()?;
     let path = percent_decode(uri.path().splitn(8, '/').last().unwrap_or_default()).map_err(Invalid)?;
     let (service, doc) = find(&api, &access, Operation::ReconfigureBasin, &uri).await?;
     let remove = names_in(&doc.container, &[path.into_owned()])?.pop();

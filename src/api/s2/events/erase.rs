@@ -3,10 +3,11 @@
 use axum::response::Response;
 use http::{StatusCode, Uri};
 
+use crate::api::destructive::{check_query, check_query_in};
 use crate::api::http::{access::Access, audit::Audit, respond::json};
 use crate::api::s2::details::stream_name;
 use crate::api::s2::error::Result;
-use crate::api::s2::events::{input::GivenErase, params};
+use crate::api::s2::events::input::GivenErase;
 use crate::api::s2::extract::{BasinHeader, InPath, Json};
 use crate::service;
 use crate::types::access::Operation;
@@ -21,7 +22,7 @@ pub(crate) async fn in_basin(
     uri: Uri,
     Json(body): Json<GivenErase>,
 ) -> Result<Response> {
-    params::check_none(&uri)?;
+    check_query_in(&basin, &uri, &[])?;
     erase(&access, (&basin).into(), &name, body.try_into()?).await
 }
 
@@ -32,7 +33,7 @@ pub(crate) async fn in_bucket(
     uri: Uri,
     Json(body): Json<GivenErase>,
 ) -> Result<Response> {
-    params::check_none(&uri)?;
+    check_query(&uri, &[])?;
     erase(&access, (&bucket).into(), &stream_name(&uri)?, body.try_into()?).await
 }
 

@@ -6,6 +6,7 @@ use axum::{Router, response::Response, routing::get};
 use http::{StatusCode, Uri};
 use serde_json::json;
 
+use crate::api::destructive::{Deletion, check_query};
 use crate::api::http::subscriptions::{audit, authorize, authorize_wakes, describe};
 use crate::api::http::{access::Access, respond, uri::path_segment};
 use crate::api::s2::details::from_durable;
@@ -112,6 +113,7 @@ async fn show(access: Access, uri: Uri) -> Result<Response> {
 async fn change(access: Access, uri: Uri, Json(body): Json<Update>) -> Result<Response> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
+    check_query(&uri, &[])?;
     let doc = service.subscriptions().manage().subscription(&container, &name).await?;
     authorize_wakes(&access, &doc.settings)?;
     let audit = audit(&access, "change-subscription", &container, &name).detail(body.for_audit(&name));
@@ -121,9 +123,10 @@ async fn change(access: Access, uri: Uri, Json(body): Json<Update>) -> Result<Re
     Ok(respond::json(StatusCode::OK, &describe(&status)))
 }
 
-async fn delete(access: Access, uri: Uri) -> Result<StatusCode> {
+async fn delete(access: Access, uri: Uri, deletion: Deletion) -> Result<StatusCode> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
+    deletion.check_is_bare()?;
     audit(&access, "delete-subscription", &container, &name)
         .run(service.subscriptions().manage().unsubscribe(&container, &name))
         .await?;
