@@ -7,6 +7,10 @@ use crate::store::Source;
 use crate::store::aws::{endpoint, service_config};
 use crate::store::explain::explain_sdk_error;
 
+/// Codes with which SQS refuses the content or size of a message. It also blames the sender for throttling and for missing
+/// permissions, which say nothing about the message.
+const INVALID_MESSAGE: [&str; 2] = ["InvalidMessageContents", "InvalidParameterValue"];
+
 /// The URL of a queue that is given by its URL or ARN.
 pub(crate) fn queue_url(text: &str) -> Option<String> {
     let url = match text.split(':').collect::<Vec<_>>().as_slice() {
@@ -80,7 +84,7 @@ impl<'a> QueueClient<'a> {
             Some(entry) => Unsent {
                 index,
                 why: format!("{}: {}", entry.code, entry.message().unwrap_or("no message")),
-                is_invalid: entry.sender_fault,
+                is_invalid: INVALID_MESSAGE.contains(&entry.code()),
             },
             None => Unsent { index, why: "SQS has not confirmed the message".to_owned(), is_invalid: false },
         })
