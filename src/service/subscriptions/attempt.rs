@@ -39,6 +39,7 @@ pub(super) struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     pub(super) async fn run(source: &'a Source, doc: &'a Subscription) -> Sent {
         let timeout = Duration::from_millis(doc.settings.timeout_ms);
+        let collection_epoch = source.collection_epoch();
         let mut attempt = Self {
             source,
             doc,
@@ -54,6 +55,7 @@ impl<'a> Attempt<'a> {
             Ok(sent) => return sent,
             Err(refusal) => refusal,
         };
+        refusal.collection_epoch = collection_epoch;
         let may_park = doc.settings.park_after.is_some()
             && attempt.span.is_some_and(|span| span.events == 1 && !span.is_resent);
         if refusal.cause == Cause::Unclear && may_park {

@@ -40,7 +40,7 @@ impl Error {
         matches!(self, Self::Other(durable::Error::Other(ServiceError::StreamNotFound(_))))
     }
 
-    pub(super) fn is_missing_container(&self) -> bool {
+    pub(crate) fn is_missing_container(&self) -> bool {
         use ServiceError::{BasinDeletionPending, BasinNotFound};
         use durable::Error::{BucketNotFound, Other};
         matches!(self, Self::Other(BucketNotFound(_) | Other(BasinNotFound(_) | BasinDeletionPending(_))))

@@ -1,8 +1,11 @@
 //! Creates, shows, changes, deletes and restores subscriptions.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 
+use crate::engine::ManifestVersion;
 use crate::service::context::Context;
 use crate::service::durable::DurableStreams;
 use crate::service::error::Error as ServiceError;
@@ -178,6 +181,15 @@ impl Management<'_> {
         Ok(self.subscriptions.source_of(doc).await?.is_none())
     }
 
+    /// The manifest of the feed or stream that these settings would follow now.
+    pub(crate) async fn followed_version(
+        self,
+        container: &ContainerName,
+        settings: &Settings,
+    ) -> Result<Arc<ManifestVersion>> {
+        self.required_source(container, settings).await?.version()
+    }
+
     /// Compares a subscription with its feed.
     pub(crate) async fn subscription_status(self, doc: Subscription) -> Result<Status> {
         Status::new(&self.subscriptions.collected_source(&doc).await?, doc).await
@@ -300,6 +312,8 @@ impl Management<'_> {
         (new.container, new.feed, new.stream) = (container.clone(), source.id, source.topic.stream);
         new.progress.history = source.history()?;
         new.progress.end_wake();
+        // The receiver may have quoted an event that the restore has erased.
+        new.progress.batches.forget_answer_before(u64::MAX);
         new.progress.is_paused = true;
         position.into_iter().for_each(|position| new.progress.move_to(position));
         new.progress.position = new.progress.position.min(source.refresh().await?);

@@ -53,11 +53,20 @@ pub(super) struct Refusal {
     status: Option<u16>,
     answer: String,
     retry_after: Duration,
+    /// Collection epoch of the feed or stream before the attempt.
+    pub(super) collection_epoch: u64,
 }
 
 impl Refusal {
     pub(super) fn new(cause: Cause, message: String) -> Self {
-        Self { message, cause, status: None, answer: String::new(), retry_after: Duration::ZERO }
+        Self {
+            message,
+            cause,
+            status: None,
+            answer: String::new(),
+            retry_after: Duration::ZERO,
+            collection_epoch: 0,
+        }
     }
 
     /// An answer that is no success. It may quote the secret values of headers, which are removed.
@@ -90,6 +99,7 @@ impl Refusal {
             status: Some(status),
             answer,
             retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX),
+            collection_epoch: 0,
         }
     }
 
@@ -107,11 +117,18 @@ impl Refusal {
                     progress.end_wake();
                 }
             }
-            Some(Span { is_resent: false, first, last, events, .. }) => {
-                let (status, answer) = (self.status.map(u32::from), self.answer.clone());
-                let refusals = progress
-                    .batches
-                    .fail(FailedBatch { first, last, events, refusals: 0, status, answer }, self.cause);
+            Some(Span { is_resent: false, first, last, events, expired, .. }) => {
+                let failed = FailedBatch {
+                    first,
+                    last,
+                    events,
+                    refusals: 0,
+                    status: self.status.map(u32::from),
+                    answer: self.answer.clone(),
+                    collection_epoch: self.collection_epoch,
+                    is_expired: events == 1 && expired > 0,
+                };
+                let refusals = progress.batches.fail(failed, self.cause);
                 if self.cause.may_be_event() {
                     pause_ms =
                         if self.cause == Cause::Size && events > 1 { 0 } else { retry_pause_ms(refusals) };

@@ -1,7 +1,7 @@
 //! Stores and reads the copies of parked events.
 //!
 //! A copy is the record that a feed has of the event, with the reason as its last header. All copies of a basin are in one stream.
-//! An event is parked once the document of its subscription names its copy.
+//! An event is parked once the document of its subscription names its copy. Expired events are parked without one.
 
 use std::sync::Arc;
 
@@ -18,9 +18,10 @@ use crate::storage::feed_role::parked_name;
 use crate::storage::format::subscription::{PARKED_MAX, Parked, Subscription};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::types::config::{RetentionPolicy, StorageClass, StreamConfigLayer};
+use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
 use crate::types::record::{AppendInput, ReadLimits, Record, SequencedRecord};
-use crate::types::{feed::FeedEvent, name::ContainerName, stream::Page, time::rfc3339};
+use crate::types::{name::ContainerName, stream::Page, time::rfc3339};
 
 const REASON: &str = "parked-reason";
 /// Attempts while other processes create or fence the stream.
@@ -48,21 +49,29 @@ impl Parking<'_> {
                 "the subscription has {PARKED_MAX} parked events: resend or discard some"
             )));
         }
-        let reason = Record::default().with_header(REASON, reason(doc, position));
-        let fits = |event: &Event| matches!(event, Event::Change(_, record) if record.metered_bytes() + reason.metered_bytes() <= RECORD_METERED_BYTES_MAX);
         for _ in 0..ATTEMPTS_MAX {
             // An erasure changes the fencing token after it has erased the source. So the token is loaded before the event.
             let Some((stream, version)) = Box::pin(self.try_ensure_stream(&doc.container)).await? else {
                 continue;
             };
             source.refresh().await?;
-            let event = source.next_event(doc).await?.filter(|event| event.position() == position);
-            let Some(Event::Change(event, SequencedRecord { mut headers, body, .. })) =
-                event.map(|event| event.shrunk(fits))
-            else {
-                return Err(Error::invalid(format!(
-                    "event {position} has expired, so it cannot be parked: skip it"
-                )));
+            let event = match source.next_event(doc).await? {
+                // More events may have expired since the attempt.
+                Some(Event::Expired { position: last, .. }) if last >= position => {
+                    let count = (position + 1).saturating_sub(doc.progress.position);
+                    let earlier_copy = doc.progress.batches.parked.get(&position).copied();
+                    return Ok(earlier_copy.unwrap_or(Parked::of_expired(count, self.0.context.now_ms())));
+                }
+                event => event.filter(|event| event.position() == position),
+            };
+            let not_next = || Error::invalid(format!("event {position} is not the next one any more"));
+            let event = event.ok_or_else(not_next)?;
+            let reason = Record::default().with_header(REASON, reason(source, doc, &event));
+            let room = RECORD_METERED_BYTES_MAX.saturating_sub(reason.metered_bytes());
+            let fits =
+                |event: &Event| matches!(event, Event::Change(_, record) if record.metered_bytes() <= room);
+            let Event::Change(event, SequencedRecord { mut headers, body, .. }) = event.shrunk(fits) else {
+                return Err(not_next());
             };
             // After a repair, the position can mean another event.
             if let Some(copy) = doc.progress.batches.parked.get(&position)
@@ -73,7 +82,7 @@ impl Parking<'_> {
                     "another event is parked as {position}: resend or discard it first"
                 )));
             }
-            headers.extend(reason.headers.clone());
+            headers.extend(reason.headers);
             let mut input = AppendInput::internal(
                 Record { timestamp: Some(self.0.context.now_ms()), headers, body },
                 None,
@@ -85,6 +94,7 @@ impl Parking<'_> {
                         seq_num: ack.start.seq_num,
                         at_ms: ack.start.timestamp,
                         is_due: false,
+                        expired: None,
                     });
                 }
                 Err(engine::Error::Rejected(_) | engine::Error::NoStream) => {}
@@ -144,24 +154,27 @@ impl Parking<'_> {
     }
 }
 
-fn reason(Subscription { progress, .. }: &Subscription, position: u64) -> String {
-    match progress
-        .batches
-        .failed
-        .as_ref()
-        .filter(|failed| failed.events == 1 && failed.first == position)
-        .zip(progress.last_error.as_ref())
-    {
-        Some((failed, error)) if failed.answer.is_empty() => error.message.clone(),
-        Some((failed, error)) => format!("{}: {}", error.message, failed.answer),
-        None => "parked on request".to_owned(),
+/// Why an event is parked. It has the answer of the receiver only if that cannot quote anything that was erased since.
+fn reason(source: &Source, Subscription { progress, .. }: &Subscription, event: &Event) -> String {
+    let failed = progress.batches.failed.as_ref();
+    let failed = failed.filter(|failed| failed.events == 1 && failed.first == event.position());
+    let (Some(failed), Some(error)) = (failed, &progress.last_error) else {
+        return "parked on request".to_owned();
+    };
+    // The receiver reads such a record from its stream, whose erasures leave the feed as it is.
+    let is_reference_in_feed = source.feed.is_some()
+        && matches!(event, Event::Change(event, _) if event.kind == EventKind::Reference);
+    let may_be_erased = is_reference_in_feed || failed.collection_epoch < source.collection_epoch();
+    if may_be_erased || failed.answer.is_empty() {
+        return error.message.clone();
     }
+    format!("{}: {}", error.message, failed.answer)
 }
 
 /// Reads a copy. One that a client has trimmed or deleted counts as an expired event.
 async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<ParkedEvent> {
     let mut parked = ParkedEvent {
-        event: Event::Expired { position, count: 1 },
+        event: Event::Expired { position, count: copy.expired.unwrap_or(1) },
         parked_at: rfc3339(copy.at_ms),
         reason: None,
         resending: copy.is_due,

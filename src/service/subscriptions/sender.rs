@@ -8,8 +8,9 @@ use crate::service::subscriptions::documents::{Documents, Stored};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::outcome::Sent;
 use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::{Subscriptions, queues};
 use crate::storage::cas::commit::Outcome;
-use crate::storage::format::subscription::{Entry, Phase, Subscription, retry_pause_ms};
+use crate::storage::format::subscription::{Entry, Failure, Phase, Settings, Subscription, retry_pause_ms};
 use crate::types::{error::describe, time::Deadline};
 
 /// Time for the two commits of an attempt, after which other processes may repeat it.
@@ -22,6 +23,9 @@ const SKIPPED_MAX: u64 = 4_096;
 const SHORT_RETENTION_SECS: u64 = 24 * 60 * 60;
 /// Pause in which the events of a busy stream gather for the next batch.
 const BATCH_PAUSE: Duration = Duration::from_millis(250);
+/// Bounds of the pause after which a process checks again whether it may send to a receiver.
+const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
+const CHECK_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// When a subscription needs its sender again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,11 +51,13 @@ pub(super) struct Sender {
     has_reached_tail: bool,
     /// Errors of the store in a row.
     errors: u32,
+    /// The URL or queue that this process was found to be allowed to send to.
+    allowed_receiver: Option<String>,
 }
 
 impl Sender {
     pub(super) fn new(source: Source, entry: Entry) -> Self {
-        Self { source, entry, idle: None, has_reached_tail: false, errors: 0 }
+        Self { source, entry, idle: None, has_reached_tail: false, errors: 0, allowed_receiver: None }
     }
 
     /// Delivers what the feed has.
@@ -92,7 +98,7 @@ impl Sender {
         }
         let subscriptions = self.source.subscriptions.clone();
         let documents = Documents(&subscriptions);
-        let permit = subscriptions.shared.loads.acquire().await;
+        let mut permit = subscriptions.shared.loads.acquire().await;
         // A process that has collected during the last attempt has left its events to this one.
         let (base, _) = futures::try_join!(documents.load_live(&self.entry), self.source.refresh())?;
         if base.doc.feed != self.source.id || base.doc.progress.is_paused {
@@ -112,6 +118,15 @@ impl Sender {
         next.progress.expire_lease(now_ms);
         let has_work =
             self.source.scan(&mut next).await?.is_some() || next.progress.batches.to_resend().is_some();
+        if has_work && self.allowed_receiver.as_ref() != receiver(&next.settings) {
+            // Resolving a name can take seconds, which must not delay other subscriptions.
+            drop(permit);
+            if let Err(why) = Box::pin(check_receiver(&subscriptions, &next.settings)).await {
+                return Box::pin(self.leave_to_others(&base, &why)).await;
+            }
+            self.allowed_receiver = receiver(&next.settings).cloned();
+            permit = subscriptions.shared.loads.acquire().await;
+        }
         if has_work && had_reached_tail {
             return Ok(Next::After(BATCH_PAUSE));
         } else if has_work {
@@ -129,6 +144,28 @@ impl Sender {
             self.attempt(&next).await?;
         }
         Ok(Next::After(Duration::ZERO))
+    }
+
+    /// Shows in the status why this process does not send. It commits no attempt, because other processes would wait for that.
+    async fn leave_to_others(&self, base: &Stored, why: &Error) -> Result<Next> {
+        let subscriptions = &self.source.subscriptions;
+        let now_ms = subscriptions.context.now_ms();
+        let message = format!("a process cannot send to the receiver: {why}");
+        self.log(&message);
+        let progress = &base.doc.progress;
+        let shown =
+            progress.last_error.as_ref().filter(|error| progress.failures > 0 && error.message == message);
+        if let Some(shown) = shown {
+            // So the pause doubles, also in a function, which has a new sender for each message.
+            let pause = Duration::from_millis(now_ms.saturating_sub(shown.at_ms));
+            return Ok(Next::Retry(pause.clamp(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX)));
+        }
+        let mut next = base.doc.clone();
+        next.progress.failures = progress.failures.max(1);
+        next.progress.last_error = Some(Failure { at_ms: now_ms, message });
+        // After a conflict, another process is at work.
+        Documents(subscriptions).replace(base, &mut next).await?;
+        Ok(Next::Retry(CHECK_PAUSE_MIN))
     }
 
     /// Whether a subscription without work needs neither a commit nor another scan.
@@ -167,11 +204,12 @@ impl Sender {
 
     /// Parks the next event if it has failed often enough.
     async fn park_if_due(&self, doc: &Subscription) -> Result<()> {
-        let due = |doc: &Subscription| {
-            doc.progress
-                .batches
-                .to_park(doc.settings.park_after?)
-                .filter(|position| *position == doc.progress.position)
+        let due = |current: &Subscription| {
+            let position = current.progress.batches.to_park(current.settings.park_after?)?;
+            // Expired events have the position of the last of them, which can lie ahead.
+            let is_next =
+                current.progress.position == doc.progress.position && position >= doc.progress.position;
+            is_next.then_some(position)
         };
         let (Some(position), subscriptions) = (due(doc), &self.source.subscriptions) else { return Ok(()) };
         let copy = subscriptions.parking().copy(&self.source, doc, position).await?;
@@ -190,4 +228,20 @@ impl Sender {
         }
         Ok(())
     }
+}
+
+/// The URL or queue of a subscription, unless it wakes through a stream.
+fn receiver(settings: &Settings) -> Option<&String> {
+    settings.url.as_ref().or(settings.queue.as_ref())
+}
+
+/// Checks that this process may send to the receiver. Processes can differ in their allowed hosts and queues.
+async fn check_receiver(subscriptions: &Subscriptions, settings: &Settings) -> Result<()> {
+    if let Some(queue) = &settings.queue {
+        queues::resolve(subscriptions, queue)?;
+    }
+    if let Some(url) = &settings.url {
+        subscriptions.webhooks()?.check(url).await.map_err(Error::UrlRejected)?;
+    }
+    Ok(())
 }

@@ -126,6 +126,11 @@ impl Source {
         Ok(if self.feed.is_some() { 0 } else { self.version()?.doc.header.history().0 })
     }
 
+    /// Grows whenever events are erased. 0 if the feed or stream has ended.
+    pub(super) fn collection_epoch(&self) -> u64 {
+        self.version().map_or(0, |version| version.doc.collection_epoch)
+    }
+
     /// Seconds after which events expire.
     pub(super) fn retention_secs(&self) -> Result<Option<u64>> {
         Ok(self.version()?.doc.config.retention_policy.age_secs())

@@ -36,6 +36,7 @@ impl Status {
     }
 
     pub(super) async fn new(source: &Source, mut doc: Subscription) -> Result<Self> {
+        doc.progress.batches.forget_answer_before(source.collection_epoch());
         let (now_ms, mut scanned) = (source.subscriptions.context.now_ms(), doc.clone());
         // A feed that only needs more time has not failed.
         let blocked = source.failure.as_ref().filter(|error| !error.is_unfinished()).map(ToString::to_string);

@@ -148,10 +148,14 @@ async fn visit(
             return Ok(Found::default());
         }
     };
-    if base.doc.progress.is_paused {
+    let mut next = base.doc.clone();
+    next.progress.batches.forget_answer_before(source.collection_epoch());
+    if next.progress.is_paused {
+        if next != base.doc {
+            documents.replace(&base, &mut next).await?;
+        }
         return Ok(Found::default());
     }
-    let mut next = base.doc.clone();
     let waits_since_ms = source.scan(&mut next).await?;
     // The worker that has read the wake event may have died before its claim.
     if next

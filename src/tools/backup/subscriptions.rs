@@ -5,11 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::service::subscriptions::Error as SubscriptionError;
-use crate::storage::format::{backup::Row, subscription::Subscription};
+use crate::storage::format::backup::{Row, Subject};
+use crate::storage::format::{manifest::Manifest, subscription::Subscription};
 use crate::storage::subscriptions::{entries, load_listed};
+use crate::tools::backup::archive::missing;
 use crate::tools::backup::restorer::Restorer;
+use crate::tools::backup::table::load_row;
 use crate::tools::backup::{Error, Mode, Restored, Result};
-use crate::types::{id::Incarnation, name::ContainerName};
+use crate::types::id::Incarnation;
+use crate::types::name::{ContainerName, StreamName};
 
 /// Documents of subscriptions that wait for their feed or their streams.
 pub(super) struct SavedSubscriptions {
@@ -79,6 +83,9 @@ impl SavedSubscriptions {
             existing.extend(exists.then_some(name));
         }
         for (name, saved) in self.documents.iter().filter(|(name, _)| !existing.contains(*name)) {
+            if Box::pin(self.has_lost_its_stream(restorer, saved)).await? {
+                continue;
+            }
             let created = Box::pin(manage.restore_subscription(container, saved, position));
             match if restorer.mode == Mode::DryRun { Ok(()) } else { created.await } {
                 Ok(()) => report.subscriptions += 1,
@@ -91,5 +98,40 @@ impl SavedSubscriptions {
             }
         }
         Ok(())
+    }
+
+    /// Whether a subscription follows a stream that is neither in the store nor being restored. Its position means nothing in
+    /// another stream of that name.
+    async fn has_lost_its_stream(&self, restorer: &Restorer, saved: &Bytes) -> Result<bool> {
+        // The creation reports a damaged document.
+        let Ok(doc) = Subscription::decode_any(saved) else { return Ok(false) };
+        let Some(Ok(name)) = doc.settings.stream.as_deref().map(StreamName::try_from) else {
+            return Ok(false);
+        };
+        let manage = restorer.target.subscriptions().manage();
+        let current = match manage.followed_version(&self.container, &doc.settings).await {
+            Ok(current) if current.doc.header.incarnation == doc.feed => return Ok(false),
+            Ok(current) => Some(current),
+            Err(error) if error.is_missing_stream() || error.is_missing_container() => None,
+            // The restore itself reports it, after it has restored the streams.
+            Err(_) if restorer.mode == Mode::DryRun => None,
+            Err(error) => return Err(Error::Creation(error.into())),
+        };
+        let key = Subject::Stream(self.container.clone(), name).key();
+        let Some(stream) = saved_stream(restorer, &key).await? else { return Ok(true) };
+        // A restored stream has another incarnation, but keeps its time of creation.
+        let is_replaced = current.is_some_and(|current| current.doc.created_at_ms != stream.created_at_ms);
+        Ok(stream.header.incarnation != doc.feed || is_replaced)
+    }
+}
+
+/// The manifest in a row of the generation that is being restored.
+async fn saved_stream(restorer: &Restorer, key: &str) -> Result<Option<Manifest>> {
+    let generation = restorer.archive.load(&restorer.generation).await?;
+    let generation = generation.ok_or_else(|| missing(&restorer.generation))?;
+    match load_row(&restorer.archive, &generation.doc, key).await {
+        // The report names the damage already.
+        Err(error) if error.is_damage() => Ok(None),
+        row => Ok(row?.and_then(|row| row.manifest().ok())),
     }
 }

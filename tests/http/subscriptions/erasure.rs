@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leat::{api::ApiOptions, store::Operation};
+use leat::api::ApiOptions;
+use leat::store::{Operation, Store};
 use serde_json::json;
 
 use super::{Setup, column, wait};
@@ -45,4 +46,42 @@ async fn a_parked_event_is_erased_even_while_it_is_being_parked() {
     let parked = leat.show("s/parked").await["parked"].clone();
     assert_eq!(column(&column(&parked, "event"), "body"), json!(["", "", "poison"]));
     assert_eq!(parked[0]["reason"], json!(null));
+}
+
+#[apply(simulated_test!)]
+async fn an_answer_that_quotes_an_erased_event_is_neither_shown_nor_parked_nor_kept() {
+    for (field, value) in [("prefix", ""), ("stream", "a")] {
+        for is_swept in [false, true] {
+            let leat = Setup::new().await;
+            leat.client.append_bodies("a", &["poison"]).await;
+            leat.of_basin("PUT", "s", json!({"url": "quotes", "position": 0, field: value})).await.is(201);
+            wait(30).await;
+            let paused = leat.change(json!({"paused": true})).await;
+            assert_eq!(paused["failed_batch"]["answer"], "unknown address: poison");
+            erase(&leat, 0).await;
+            assert_eq!(leat.show("s").await["failed_batch"]["answer"], "");
+            if is_swept {
+                leat.sweep().await;
+                let stored = leat.store.get(&leat.keys("documents").await[0]).await.unwrap().unwrap();
+                assert!(!String::from_utf8_lossy(&stored.bytes).contains("poison"));
+            }
+            leat.change(json!({"park": paused["failing_position"]})).await;
+            assert_eq!(
+                leat.show("s/parked").await["parked"][0]["reason"],
+                "the receiver answered with status 400"
+            );
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_reference_in_a_feed_is_parked_without_the_answer() {
+    let leat = Setup::new().await;
+    leat.send("DELETE", "/v1/basins/test-basin/feed", json!(null)).await.is(204);
+    leat.send("PUT", "/v1/basins/test-basin/feed", json!({"bodies": false})).await.is(200);
+    let settings = json!({"url": "400", "types": ["reference"], "park_after": 1});
+    leat.of_basin("PUT", "s", settings).await.is(201);
+    leat.client.append_bodies("a", &["poison"]).await;
+    wait(30).await;
+    assert_eq!(leat.show("s/parked").await["parked"][0]["reason"], "the receiver answered with status 400");
 }

@@ -223,3 +223,43 @@ async fn batches_stay_small_only_if_their_size_makes_the_receiver_fail() {
         assert_eq!(sizes[sizes.len() / 2..].iter().all(|size| *size < 40), is_limited, "{sizes:?}");
     }
 }
+
+/// Trims the stream `a`, and waits until that has taken effect.
+async fn trim(leat: &Setup, seq_num: u8) {
+    let body = format!("\0\0\0\0\0\0\0{}", char::from(seq_num));
+    leat.client.append("a", json!({"records": [{"headers": [["", "trim"]], "body": body}]})).await.is(200);
+    wait(15).await;
+}
+
+/// A paused subscription at the start of five records, of which three are trimmed.
+async fn behind_a_trim(park_after: u64) -> Setup {
+    let leat = Setup::following(&["1"; 5], json!({"url": "naive", "park_after": park_after})).await;
+    leat.change(json!({"paused": true, "position": 0})).await;
+    trim(&leat, 3).await;
+    leat
+}
+
+#[apply(simulated_test!)]
+async fn expired_events_that_the_receiver_refuses_are_parked_and_sent_again() {
+    let leat = behind_a_trim(2).await;
+    leat.change(json!({"paused": false})).await;
+    wait(60).await;
+    assert_has(&leat.show("s").await, json!({"status": "active", "position": 6, "parked_events": 1}));
+    let expired = json!({"position": 2, "type": "expired", "count": 3});
+    assert_eq!(leat.show("s/parked").await["parked"][0]["event"], expired);
+    leat.change(json!({"url": "ok", "resend": "all"})).await;
+    assert_has(&leat.calls("ok").await[0], json!({"resent": true, "events": [expired]}));
+    assert_has(&leat.show("s").await, json!({"expired_events": 3, "parked_events": 0}));
+}
+
+#[apply(simulated_test!)]
+async fn the_attempts_with_expired_events_add_up_while_more_of_them_expire() {
+    let leat = behind_a_trim(2).await;
+    leat.change(json!({"paused": false, "batch_events": 1})).await;
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    assert_eq!(leat.change(json!({"paused": true})).await["failing_position"], 2);
+    trim(&leat, 4).await;
+    leat.change(json!({"paused": false})).await;
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    assert_eq!(leat.show("s/parked").await["parked"][0]["event"]["count"], 4);
+}

@@ -7,6 +7,8 @@ mod events;
 mod failures;
 mod lifecycle;
 mod queries;
+mod receivers;
+mod restores;
 mod streams;
 mod wakes;
 
@@ -68,6 +70,8 @@ impl Webhooks for Receivers {
             ("crashes", _) if is_bad => return Err("connection closed".to_owned()),
             ("filters", _) if is_bad => (403, Bytes::new()),
             ("picky", _) if is_bad => (500, "no such order".into()),
+            ("quotes", _) if is_bad => (400, "unknown address: poison".into()),
+            ("naive", _) if String::from_utf8_lossy(&call.body).contains("expired") => (500, Bytes::new()),
             ("flaky", _) if self.0.lock().len().is_multiple_of(3) => (500, Bytes::new()),
             ("weak", _) if call.body.len() > 5_000 => (500, Bytes::new()),
             ("small", _) if call.body.len() > 100_000 => (413, Bytes::new()),

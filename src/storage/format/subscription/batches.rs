@@ -47,6 +47,19 @@ pub(crate) struct FailedBatch {
     /// Start of the body of the answer.
     #[prost(string, tag = "6")]
     pub(crate) answer: String,
+    /// Collection epoch of the feed or stream before the batch was read. An erasure raises it.
+    #[prost(uint64, tag = "7")]
+    pub(crate) collection_epoch: u64,
+    /// Whether the batch had only the event that stands for expired ones.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_expired: bool,
+}
+
+impl FailedBatch {
+    /// Whether the next attempt had the same events. The position of expired events grows while more expire.
+    fn is_repeated_by(&self, next: &Self) -> bool {
+        (self.first == next.first && self.last == next.last) || (self.is_expired && next.is_expired)
+    }
 }
 
 /// The copy of a parked event.
@@ -60,6 +73,16 @@ pub(crate) struct Parked {
     /// Whether it waits to be sent again.
     #[prost(bool, tag = "3")]
     pub(crate) is_due: bool,
+    /// Number of the expired events that it stands for, if it has no copy. Earlier releases take it for one.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) expired: Option<u64>,
+}
+
+impl Parked {
+    /// Expired events, of which nothing is left to copy. No stream reaches its sequence number.
+    pub(crate) fn of_expired(count: u64, now_ms: u64) -> Self {
+        Self { seq_num: u64::MAX, at_ms: now_ms, is_due: false, expired: Some(count) }
+    }
 }
 
 /// What a subscription has learned from the answers to its batches. An earlier release may drop all but `parked`.
@@ -116,10 +139,19 @@ impl Batches {
         if matches!(cause, Cause::Content | Cause::Unclear) || cause == Cause::Size && batch.events == 1 {
             self.suspects = batch.events;
         }
-        let same = self.failed.take().filter(|last| (last.first, last.last) == (batch.first, batch.last));
+        let same = self.failed.take().filter(|last| last.is_repeated_by(&batch));
         let refusals = same.map_or(0, |last| last.refusals).saturating_add(cause.may_be_event().into());
         self.failed = Some(FailedBatch { refusals, ..batch });
         refusals
+    }
+
+    /// Forgets an answer that may quote what was erased since. `collection_epoch` is that of the feed or stream.
+    pub(crate) fn forget_answer_before(&mut self, collection_epoch: u64) {
+        if let Some(failed) = &mut self.failed
+            && failed.collection_epoch < collection_epoch
+        {
+            failed.answer.clear();
+        }
     }
 
     pub(crate) fn end_search(&mut self) {
