@@ -3,11 +3,11 @@
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 
 use crate::feeds::assert_busy_feed;
-use crate::fixture::{BASIN, Recorded};
+use crate::fixture::{BASIN, EVENTS_BASIN, Recorded};
 use crate::support::client::records;
 use crate::upgrade::{DAY_MS, Upgraded, assert_contains, in_memory, later_releases};
 
-async fn open(release: &str) -> (Upgraded, Backup) {
+pub(crate) async fn open(release: &str) -> (Upgraded, Backup) {
     let store = Upgraded::open(release).await;
     let backup = Backup::new(in_memory(&store.fixture.backup, &store.clock).await.0);
     (store, backup)
@@ -19,11 +19,13 @@ async fn assert_intact(backup: &Backup, generations: u64) {
 }
 
 /// Restores the newest generation into a new store, and compares that with the answers of the release.
-async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
+pub(crate) async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
     let new = store.empty().await;
     let restore = backup.restore(&new.service(), Selection::Store, None).await.unwrap();
     let report = restore.run(Expired::Remove, Mode::Apply).await.unwrap();
-    assert_eq!((report.feeds, report.subscriptions, report.problems.count), (3, 3, 0), "{report}");
+    // The basin with events has one of each.
+    let count = 3 + u64::from(store.fixture.answers.iter().any(|answer| answer.basin == EVENTS_BASIN));
+    assert_eq!((report.feeds, report.subscriptions, report.problems.count), (count, count, 0), "{report}");
     assert_eq!(new.problems().await, [""; 0]);
     // Feeds and signing keys are new, and the lists have streams with the former events. `order-2` may have grown.
     let differing = ["feed", "$all", "subscriptions", "jwks", &records("order-2")];

@@ -35,11 +35,11 @@ impl Webhooks for Receiver {
     }
 }
 
-/// Delivers the subscriptions of the basin, and returns what the receivers have got.
-async fn deliver(store: &Upgraded) -> Value {
+/// Delivers the subscriptions of a basin, and returns what the receivers have got.
+pub(crate) async fn deliver(store: &Upgraded, basin: &str) -> Value {
     let (service, receiver) = (store.service(), Arc::new(Receiver::default()));
     service.set_webhooks(receiver.clone());
-    let basin = (&BasinName::try_from(BASIN).unwrap()).into();
+    let basin = (&BasinName::try_from(basin).unwrap()).into();
     service.deliver(&basin, Deadline::after(Duration::from_secs(60))).await.unwrap();
     receiver.0.lock().drain(..).collect()
 }
@@ -76,14 +76,14 @@ async fn subscriptions_continue_at_their_positions() {
     for release in later_releases() {
         let store = Upgraded::open(release).await;
         let client = store.client();
-        assert_eq!(deliver(&store).await, json!([]));
+        assert_eq!(deliver(&store, BASIN).await, json!([]));
         client.append_bodies("order-1", &["shipped"]).await;
-        assert_eq!(deliver(&store).await, json!([["mailer", 5, "shipped"]]));
+        assert_eq!(deliver(&store, BASIN).await, json!([["mailer", 5, "shipped"]]));
         client.append_bodies("other", &["not selected"]).await;
         let resume = client.patch(&format!("/basins/{BASIN}/subscriptions/paused"));
         resume.json(&json!({"paused": false})).send().await.is(200);
         let backlog = json!([["paused", 2, "paid"], ["paused", 4, "placed"], ["paused", 5, "shipped"]]);
-        assert_eq!(deliver(&store).await, backlog);
+        assert_eq!(deliver(&store, BASIN).await, backlog);
 
         let claim = || client.root("POST", &format!("{WAKES}/claim")).json(&json!({"worker": "w"})).send();
         let wake = claim().await.is(200).json();

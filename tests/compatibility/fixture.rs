@@ -17,6 +17,13 @@ pub(crate) const BUSY_BASIN: &str = "busy-basin";
 /// Its streams, and the records in each.
 pub(crate) const BUSY_STREAMS: usize = 32;
 pub(crate) const BUSY_RECORDS: usize = 25;
+/// Basin with a feed, and the indexed stream `shop`. Event N has the id `event-N`, the tag `seat:N` and the data of [`note`].
+pub(crate) const EVENTS_BASIN: &str = "events-basin";
+pub(crate) const EVENTS: u64 = 600;
+/// Position of the event that was erased after the first generation of the backup. It and the next one are parked.
+pub(crate) const ERASED: u64 = 250;
+/// The paused subscription that has parked them.
+pub(crate) const PARKING: &str = "/v1/basins/events-basin/subscriptions/picky";
 /// Subscription that wakes a worker for the bucket `chats`.
 pub(crate) const WAKES: &str = "/v1/stream/__ds/subscriptions/agents";
 /// Each is also the name of a basin that uses it.
@@ -118,4 +125,9 @@ pub(crate) fn acknowledge(client: &Client, wake: &Value, messages: u64) -> Call 
 pub(crate) fn produce(client: &Client, seq: u64) -> Call {
     let call = client.root("POST", "/ds/rooms/lobby").json(&seq.into()).header("producer-id", "worker");
     call.header("producer-epoch", "0").header("producer-seq", &seq.to_string())
+}
+
+/// The data of an event of `shop`. Two hundred of them need a chunk.
+pub(crate) fn note(position: u64) -> String {
+    format!("note {position}.{}", "x".repeat(200))
 }

@@ -20,10 +20,12 @@ mod support;
 mod timed;
 
 mod backups;
+mod events;
 mod feeds;
 mod fixture;
 mod folder;
 mod library;
 mod library_67c712e;
 mod record;
+mod templates;
 mod upgrade;

@@ -9,7 +9,8 @@ use leat::types::time::Clock;
 use serde_json::{Value, json};
 
 use crate::fixture::{BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES};
-use crate::fixture::{Contents, Fixture, Recorded, acknowledge, in_basin, produce};
+use crate::fixture::{Contents, Fixture, Recorded, acknowledge, in_basin, note, produce};
+use crate::fixture::{ERASED, EVENTS, EVENTS_BASIN, PARKING};
 use crate::support::client::{Call, Client, WITHIN, eventually, records};
 use crate::support::process::{Process, free_port, wait_for};
 use crate::support::s3::S3;
@@ -17,6 +18,8 @@ use crate::support::server::without_settings;
 
 /// Releases without journals in folders, feeds, protection and backups. The first has no tokens, ciphers, journals or express store.
 const EARLY_RELEASES: [&str; 2] = ["8bc9126", "87075dc"];
+/// The later release that has no events, erasures and parking.
+const WITHOUT_EVENTS: &str = "67c712e";
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -67,7 +70,13 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
         recorder.write_later_features().await;
     }
     if !EARLY_RELEASES.contains(&release) {
+        if release != WITHOUT_EVENTS {
+            recorder.write_events().await;
+        }
         back_up();
+        if release != WITHOUT_EVENTS {
+            recorder.park_and_erase().await;
+        }
         recorder.write_feeds().await;
         recorder.write_busy_basin().await;
         recorder.record_feeds().await;
@@ -222,6 +231,45 @@ impl Recorder {
             .await;
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
+    }
+
+    async fn write_events(&self) {
+        self.create_basin(EVENTS_BASIN, None).await;
+        let feed = self.client.put(&format!("/basins/{EVENTS_BASIN}/feed"));
+        send(feed.json(&json!({"retention_policy": {"infinite": {}}}))).await;
+        let event = |position| json!({"type": "booked", "id": format!("event-{position}"), "tags": [format!("seat:{position}")], "data": note(position)});
+        for first in (0..EVENTS).step_by(200) {
+            let events: Vec<_> = (first..first + 200).map(event).collect();
+            let append = in_basin(self.client.root("POST", "/v1/streams/shop/events"), EVENTS_BASIN);
+            send(append.json(&json!({"events": events}))).await;
+        }
+        let index = || in_basin(self.client.root("PUT", "/v1/streams/shop/index"), EVENTS_BASIN);
+        eventually("the index is complete", async || send(index()).await.contains(r#""is_complete":true"#))
+            .await;
+        // The feed gets its copies before the erasure.
+        send(in_basin(self.client.root("GET", "/v1/streams/$all/records/tail"), EVENTS_BASIN)).await;
+    }
+
+    /// Leaves an erasure that waits for its cleanup.
+    async fn park_and_erase(&mut self) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/picky", listener.local_addr().unwrap());
+        send(self.client.root("PUT", PARKING).json(&json!({"url": url, "stream": "shop", "park_after": 3})))
+            .await;
+        for change in [
+            json!({"paused": true, "position": ERASED}),
+            json!({"park": ERASED}),
+            json!({"park": ERASED + 1}),
+        ] {
+            send(self.client.root("PATCH", PARKING).json(&change)).await;
+        }
+        let query = json!({"query": [{"tags": [format!("seat:{ERASED}")]}]});
+        let erase =
+            || in_basin(self.client.root("POST", "/v1/streams/shop/erase"), EVENTS_BASIN).json(&query);
+        eventually("the erasure is complete", async || send(erase()).await.contains(r#""is_complete":true"#))
+            .await;
+        let parked = self.record(EVENTS_BASIN, &format!("{PARKING}/parked")).await;
+        assert_eq!(parked["parked"].as_array().unwrap().len(), 2, "{parked}");
     }
 
     /// Leaves the subscription `mailer` at the end of the feed, `paused` before the second of three records, and one of two messages for a worker.

@@ -19,7 +19,7 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 4] = ["8bc9126", "87075dc", "67c712e", "67c712e-folder"];
+const RELEASES: [&str; 6] = ["8bc9126", "87075dc", "67c712e", "67c712e-folder", "b62a749", "b62a749-folder"];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The fixtures that have feeds, subscriptions and a backup.
@@ -27,10 +27,15 @@ pub(crate) fn later_releases() -> &'static [&'static str] {
     &RELEASES[2..]
 }
 
+/// The fixtures that also have an event index, an erasure and parked events.
+pub(crate) fn releases_with_events() -> &'static [&'static str] {
+    &RELEASES[4..]
+}
+
 /// The store of a fixture, with a clock that begins when it was written.
 pub(crate) struct Upgraded {
     pub(crate) fixture: Fixture,
-    store: WithExpress,
+    pub(crate) store: WithExpress,
     record: StoreRecord,
     pub(crate) clock: Clock,
 }
@@ -109,7 +114,7 @@ impl Upgraded {
         assert_eq!(self.problems().await, [""; 0]);
     }
 
-    async fn keys(&self, prefix: &str) -> Vec<String> {
+    pub(crate) async fn keys(&self, prefix: &str) -> Vec<String> {
         list_all(&self.store, prefix.to_owned()).await.unwrap().into_iter().map(|listed| listed.key).collect()
     }
 
@@ -216,7 +221,7 @@ async fn basins_of_the_first_release_are_shown_and_reported_without_a_write_unti
 
 #[apply(simulated_test!)]
 async fn an_access_token_reads_from_the_open_journal_and_the_express_store() {
-    for release in ["87075dc", "67c712e"] {
+    for release in ["87075dc", "67c712e", "b62a749"] {
         let store = Upgraded::open(release).await;
         let Report::Store(report) = store.inspector().inspect(None, None).await.unwrap() else {
             panic!("a store")
