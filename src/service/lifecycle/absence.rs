@@ -1,9 +1,9 @@
-//! Checks that a stream without events has not lost them.
+//! Checks that a missing or new stream does not hide lost events.
 
 use std::sync::Arc;
 
-use crate::service::context::Context;
 use crate::service::error::{Error, Result, Unfinished};
+use crate::service::lifecycle::Lifecycle;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key;
 use crate::storage::lost_stream::{LostStream, catalog_entries};
@@ -11,18 +11,23 @@ use crate::storage::lost_stream::{LostStream, catalog_entries};
 /// Fails if the name of a stream stands for records that a repair or a running restore would bring back. `current` is the manifest
 /// of the name, if it has one. A decision on such a stream would rest on an empty history.
 pub(crate) async fn check_nothing_lost(
-    context: &Context,
+    lifecycle: &Lifecycle,
     stream: &Identity,
     current: Option<&Manifest>,
 ) -> Result<()> {
-    let store = context.engine.store_of(stream.container);
+    let live = current.filter(|current| current.header.is_live()).map(|live| live.header.incarnation);
+    if live.is_some_and(|live| lifecycle.without_lost_predecessor.contains_key(&live)) {
+        return Ok(());
+    }
+    let store = lifecycle.context.engine.store_of(stream.container);
     let name = &stream.name;
     let entries = catalog_entries(&*store, stream).await?;
     if let Some(lost) = LostStream::find_among(&*store, stream, &entries, current).await? {
         let message = format!("a stream named `{name}` has lost its manifest: run `leat repair`");
         return Err(Error::Storage { message, source: Arc::new(lost) });
     }
-    if current.is_some_and(|current| current.header.is_live()) {
+    if let Some(live) = live {
+        lifecycle.without_lost_predecessor.insert(live, ());
         return Ok(());
     }
     let ended = current.map(|tombstone| tombstone.header.incarnation);

@@ -6,7 +6,7 @@
 //! | `create` | the steps of a creation: marker, catalog entry, container, manifest |
 //! | `container`, `records` | basins and buckets: load, change, find their streams |
 //! | `catalog` | pages of stream names |
-//! | `absence` | checks that a stream without events has not lost them |
+//! | `absence` | checks that a missing or new stream does not hide lost events |
 //! | `protection` | refuses removals in protected basins and buckets |
 //!
 //! A stream exists once its manifest is committed. An interrupted creation can leave behind what it wrote before. The due
@@ -59,11 +59,18 @@ pub(crate) struct Lifecycle {
     pub(super) containers: Arc<Containers>,
     /// Catalog markers that are known to exist.
     catalog_markers: Cache<CatalogMarker, ()>,
+    /// Streams that have not taken the name of a lost one, as far as this process has checked.
+    without_lost_predecessor: Cache<Incarnation, ()>,
 }
 
 impl Lifecycle {
     pub(crate) fn new(context: Arc<Context>, containers: Arc<Containers>) -> Self {
-        Self { context, containers, catalog_markers: Cache::new(CONTAINERS_CACHED_MAX) }
+        Self {
+            context,
+            containers,
+            catalog_markers: Cache::new(CONTAINERS_CACHED_MAX),
+            without_lost_predecessor: Cache::new(CONTAINERS_CACHED_MAX),
+        }
     }
 
     /// Ends an incarnation of a stream and removes it from the catalog, if `may_end` still agrees when the tombstone is

@@ -69,7 +69,7 @@ impl EventReader {
     }
 
     /// Checks that the stream has the history and the position at which the read continues.
-    pub(crate) fn check_position(&self) -> std::result::Result<(), Declined> {
+    fn check_position(&self) -> std::result::Result<(), Declined> {
         let manifest = self.opened.as_ref().map(|opened| opened.reader.manifest());
         let history = manifest.map(|manifest| manifest.header.history());
         if self.read.history.is_some() && self.read.history != history {

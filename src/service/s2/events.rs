@@ -100,10 +100,10 @@ impl Events {
         Err(Error::TransactionConflict(name.to_string()))
     }
 
-    /// Prepares a stream for its first event: it gets an index, and infinite retention unless somebody has chosen another one.
+    /// Prepares a stream for events: it gets an index, and infinite retention unless somebody has chosen another one.
     async fn prepare(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         let (stream, version) = self.0.live_stream(basin, name).await?;
-        check_nothing_lost(&self.0.context, &stream.identity, Some(&version.doc)).await?;
+        check_nothing_lost(&self.0.lifecycle, &stream.identity, Some(&version.doc)).await?;
         if version.doc.header.has_default_retention() {
             self.0.keep_events(basin, name).await?;
         }
@@ -114,7 +114,7 @@ impl Events {
     async fn check_never_stored(&self, basin: &BasinRecord, name: &StreamName) -> Result<()> {
         let stream = self.0.containers.stream_in::<BasinRecord>(basin.header.incarnation, name);
         let known = stream.known();
-        check_nothing_lost(&self.0.context, &stream.identity, known.as_ref().map(|known| &known.doc)).await
+        check_nothing_lost(&self.0.lifecycle, &stream.identity, known.as_ref().map(|known| &known.doc)).await
     }
 
     /// Fails unless an append of events would create this stream.
@@ -131,10 +131,10 @@ impl Events {
         let opened = match self.open(target, &read).await? {
             Called::Done(opened) => {
                 let manifest = opened.reader.manifest();
-                // An application may have created the stream again when it started.
-                if manifest.log.next_seq_num == 0 && manifest.header.event_index().is_none() {
+                // The S2 API creates a lost stream again. A stream with an index was checked before it got that.
+                if manifest.header.event_index().is_none() && !manifest.is_feed() {
                     let identity = &opened.reader.stream().identity;
-                    Box::pin(check_nothing_lost(&self.0.context, identity, Some(manifest))).await?;
+                    Box::pin(check_nothing_lost(&self.0.lifecycle, identity, Some(manifest))).await?;
                 }
                 Some(opened)
             }
@@ -196,15 +196,17 @@ impl Events {
     }
 
     /// Gives a stream or feed an index, and builds it for a few seconds. A repeated call continues, and so does the sweeper.
+    ///
+    /// As with its first event, a stream gets infinite retention unless somebody has chosen another one.
     pub async fn index(&self, StreamRef { basin, name, .. }: &StreamRef) -> Result<IndexStatus> {
         let deadline = Deadline::after(self.0.context.deadline().remaining() / 2);
         let (stream, version) = self.0.live_stream(basin, name).await?;
         self.0.feeds.view().check(&version.doc)?;
         check_queryable(&version, name)?;
+        if version.doc.header.event_index().is_none() {
+            Box::pin(self.prepare(basin, name)).await?;
+        }
         let work = async {
-            if version.doc.header.event_index().is_none() {
-                StreamIndex(&stream).start().await?;
-            }
             let completed = StreamIndex(&stream).complete(deadline).await?.ok_or(engine::Error::NoStream)?;
             let is_complete = match completed.outcome {
                 // The sweeper has replaced a chunk.

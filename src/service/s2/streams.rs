@@ -27,7 +27,7 @@ use crate::types::stream::{ListRequest, Page, Provision, StreamInfo};
 pub(crate) struct Streams {
     pub(super) context: Arc<Context>,
     pub(super) containers: Arc<Containers>,
-    lifecycle: Arc<Lifecycle>,
+    pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) feeds: Feeds,
 }
 

@@ -41,6 +41,8 @@ async fn a_read_that_would_have_a_gap_is_a_conflict() {
     assert_eq!(page(&client, "after=3").await["head"], 3);
 
     trim(&client, "AAAAAAAAAAI=").await;
+    let follow = client.get(EVENTS).header("accept", "text/event-stream").header("last-event-id", "0");
+    follow.send().await.refused(409, "events_gone", "");
     for query in ["after=0", "after=0&backwards=true"] {
         assert_eq!(get(&client, query).await.refused(409, "events_gone", "at least 1").json()["oldest"], 2);
     }
@@ -87,6 +89,9 @@ async fn a_stream_that_has_lost_its_manifest_does_not_count_as_empty() {
         check().await;
         // An application that creates its stream whenever it starts must not hide the loss.
         other.put("/streams/s").send().await.is(201);
+        other.put("/streams/s/index").send().await.refused(500, "storage", "leat repair");
+        check().await;
+        other.append_bodies("s", &["plain"]).await;
         check().await;
     }
 }

@@ -17,14 +17,13 @@ fn infinite() -> Value {
 
 #[apply(simulated_test!)]
 async fn the_built_in_retention_becomes_infinite_with_the_first_event() {
-    for steps in ["put", "post", "records", "put index", "put patch", "chosen put", "chosen clear"] {
+    for steps in ["put", "post", "records", "put patch", "chosen put", "chosen clear"] {
         let client = server().await;
         for step in steps.split(' ') {
             let call = match step {
                 "put" => client.put("/streams/s"),
                 "post" => client.post("/streams").json(&json!({"stream": "s"})),
                 "records" => client.post("/streams/s/records").json(&json!({"records": [{"body": "x"}]})),
-                "index" => client.put("/streams/s/index"),
                 "patch" => client.patch("/streams/s").json(&json!({"timestamping": {"mode": "arrival"}})),
                 "chosen" => client.put("/streams/s").json(&json!({"retention_policy": {"age": 60}})),
                 _ => client.patch("/streams/s").json(&json!({"retention_policy": null})),
@@ -37,6 +36,14 @@ async fn the_built_in_retention_becomes_infinite_with_the_first_event() {
         assert_eq!(appended.get("warning"), None, "{steps}");
         assert_eq!(page(&client, "").await.get("warning"), None, "{steps}");
     }
+}
+
+#[apply(simulated_test!)]
+async fn an_index_makes_the_built_in_retention_infinite() {
+    let client = server().await;
+    client.append("s", json!({"records": [{"headers": [["type", "a"]]}]})).await.is(200);
+    client.put("/streams/s/index").send().await.is(200);
+    assert_eq!(retention(&client).await, infinite());
 }
 
 #[apply(simulated_test!)]

@@ -58,9 +58,9 @@ impl Follow {
     /// Begins the read, and responds with its events. If the object store does not answer, they begin when it does.
     pub(super) async fn start(api: Api, request: PagesRequest) -> Result<Response> {
         let error = match request.open().await {
-            Ok(pages) => {
+            Ok(mut pages) => {
                 // A browser reconnects after an event `error`, but not after such a status.
-                pages.check_position()?;
+                pages.check_start().await?;
                 return Ok(Self::new(&api, &request, pages).respond("text/event-stream"));
             }
             Err(error) if error.is_outage() => error,

@@ -56,9 +56,12 @@ impl PagesRequest {
 }
 
 impl Pages {
-    /// Checks that the stream has the history and the position at which the read continues.
-    pub(super) fn check_position(&self) -> Result<()> {
-        Ok(self.reader.check_position()?)
+    /// Fails if the read cannot begin without a gap. The first page reports any other error.
+    pub(super) async fn check_start(&mut self) -> Result<()> {
+        match Box::pin(self.reader.try_next_page(0)).await {
+            Ok(Err(declined)) => Err(declined.into()),
+            Ok(Ok(_)) | Err(_) => Ok(()),
+        }
     }
 
     /// The next page, which is empty at the end of the stream.
