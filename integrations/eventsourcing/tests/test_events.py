@@ -136,7 +136,7 @@ class Events(LeatCase):
 
     def test_a_read_after_an_expired_event_fails_unless_it_reads_snapshots(self):
         snapshots = self.new_factory().aggregate_recorder("snapshots")
-        for recorder, basin in [(self.recorder, self.basin), (snapshots, f"{self.basin}-snapshots")]:
+        for recorder, basin in [(snapshots, f"{self.basin}-snapshots"), (self.recorder, self.basin)]:
             recorder.insert_events(events(1, 2, 3))
             call("PATCH", f"streams/Test?basin={basin}", {"retention_policy": {"age": 1}})
             while call("GET", f"streams/Test/events?basin={basin}")["events"]:
