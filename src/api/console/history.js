@@ -65,7 +65,7 @@ export function historyPage(stream, query, view) {
       if (!hasMore && !list.hasChildNodes()) note.append(empty("No events", "No event that is kept has this tag."))
     } catch (error) {
       interruption = INTERRUPTIONS.get(error.body?.code)
-      note.append(interruption ? empty("This list cannot continue", interruption, button("Start again", reload)) : refused(error))
+      note.append(interruption ? h("div", { class: "empty", role: "alert" }, h("p", {}, interruption), button("Start again", reload)) : refused(error))
     }
     status.textContent = `${plural(list.childElementCount, "event")}${hasMore ? " so far" : ""}, the oldest first`
     more.hidden = !hasMore || interruption !== undefined

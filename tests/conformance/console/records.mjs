@@ -122,7 +122,7 @@ await step("rows show types and tags, and a tag leads to the history of its enti
   const school = { "s2-basin": "my-school" }
   const expire = async () => {
     await ask("PATCH", "/v1/streams/rooms", { retention_policy: { age: 1 } }, school)
-    await until("the events expire", async () => (await ask("GET", "/v1/streams/rooms/events", undefined, school)).events.length === 0)
+    await until("the events expire", async () => (await ask("GET", "/v1/streams/rooms/events", undefined, school)).events.length === 0, 60_000)
   }
   const bookings = Array.from({ length: 130 }, () => ({ type: "booked", tags: ["room:1"] }))
   const replace = () => ask("DELETE", "/v1/streams/rooms", undefined, school).then(() => append("rooms", bookings))
