@@ -1,10 +1,9 @@
 //! Handlers that enable, show and remove the feed of a basin or bucket.
 
-use axum::Extension;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
-use http::{StatusCode, Uri};
+use http::{StatusCode, request::Parts};
 
 use crate::api::destructive::{Deletion, check_query};
 use crate::api::http::respond::{json, json_text};
@@ -18,8 +17,6 @@ use crate::service::durable;
 use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::{access::Operation, error::Invalid, name::ContainerName};
 
-type Gateway = Option<Extension<GatewayLimits>>;
-
 /// Methods of `/v1/basins/{basin}/feed` or `/v1/buckets/{bucket}/feed`. `N` is the name in the path.
 pub(crate) fn methods<N>() -> MethodRouter<Api>
 where
@@ -27,11 +24,11 @@ where
     for<'a> &'a N: Into<ContainerName>,
 {
     get(|access, InPath(name): InPath<N>| show(access, (&name).into()))
-        .put(|api, gateway, access, InPath(name): InPath<N>, uri, body| {
-            enable(api, gateway, access, (&name).into(), uri, body)
+        .put(|api, access, InPath(name): InPath<N>, parts, body| {
+            enable(api, access, (&name).into(), parts, body)
         })
-        .delete(|api, gateway, access, InPath(name): InPath<N>, deletion| {
-            remove(api, gateway, access, (&name).into(), deletion)
+        .delete(|api, access, InPath(name): InPath<N>, deletion| {
+            remove(api, access, (&name).into(), deletion)
         })
 }
 
@@ -45,14 +42,13 @@ async fn show(access: Access, name: ContainerName) -> Result<Response> {
 /// `PUT`. Settings that are left out keep their values, so that a repeated request never shortens the retention.
 async fn enable(
     State(api): State<Api>,
-    gateway: Gateway,
     access: Access,
     name: ContainerName,
-    uri: Uri,
+    parts: Parts,
     OptionalJson(settings): OptionalJson<FeedSettings>,
 ) -> Result<Response> {
     let service = access.check_feed(Operation::ReconfigureBasin, &name, "")?;
-    check_query(&uri, &[])?;
+    check_query(&parts.uri, &[])?;
     let current = service.feed(&name).await.map_err(from_durable)?;
     let kept = current.clone().filter(|info| info.state != FeedState::Removing);
     let kept = kept.map(|info| info.config);
@@ -66,13 +62,12 @@ async fn enable(
     let call = audit.run_change(Box::pin(service.enable_feed(&name, &config)), |info| {
         (current.as_ref() != Some(info)).then(|| json_text(&Feed::from(info)))
     });
-    Ok(json(StatusCode::OK, &Feed::from(&in_time(&api, gateway, call).await?)))
+    Ok(json(StatusCode::OK, &Feed::from(&in_time(&api, &parts, call).await?)))
 }
 
 /// `DELETE`
 async fn remove(
     State(api): State<Api>,
-    gateway: Gateway,
     access: Access,
     name: ContainerName,
     deletion: Deletion,
@@ -81,20 +76,16 @@ async fn remove(
     deletion.check_is_bare()?;
     let info = service.feed(&name).await.map_err(from_durable)?.ok_or_else(|| not_found(&name))?;
     let audit = Audit::container(&access, "remove-feed", name.clone()).detail(info.config.name.to_string());
-    in_time(&api, gateway, audit.run(Box::pin(service.remove_feed(&name)))).await?;
+    in_time(&api, &deletion.parts, audit.run(Box::pin(service.remove_feed(&name)))).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Runs a call that goes through all streams, until a function runs out of time or the server shuts down.
-async fn in_time<T>(
-    api: &Api,
-    gateway: Gateway,
-    call: impl Future<Output = durable::Result<T>>,
-) -> Result<T> {
+async fn in_time<T>(api: &Api, request: &Parts, call: impl Future<Output = durable::Result<T>>) -> Result<T> {
     tokio::select! {
         biased;
         result = call => result.map_err(from_durable),
-        () = api.end_of_wait(gateway.map(|gateway| gateway.0)) => {
+        () = api.end_of_wait(GatewayLimits::of(&request.extensions)) => {
             Err(Error::new(Code::Unavailable, "the change of the feed is not finished; repeat the request to continue"))
         }
     }
