@@ -31,6 +31,8 @@ pub const RECORD_METERED_BYTES_MAX: u64 = 1024 * 1024;
 pub(crate) const TERM_BYTES_MAX: usize = 512;
 /// Tags of one event.
 pub(crate) const EVENT_TAGS_MAX: usize = 100;
+/// Headers after which a page of events ends. Each needs 64 bytes of memory, however short it is.
+pub(crate) const PAGE_HEADERS_MAX: usize = 32 * 1024;
 /// Positions in one request to erase.
 pub(crate) const ERASED_POSITIONS_MAX: usize = 1_000;
 /// Items of one query.

@@ -24,6 +24,7 @@ mod deletion;
 mod durable;
 mod encryption;
 mod erasure;
+mod event_sizes;
 mod event_tools;
 mod events;
 mod expiry_races;

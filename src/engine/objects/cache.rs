@@ -13,6 +13,7 @@ use crate::storage;
 use crate::storage::format::chunk::{Encoded, Footer, open_block};
 use crate::storage::format::index::Page;
 use crate::storage::format::segment::{Filter, Segment};
+use crate::storage::format::segment_blocks::StoredSegment;
 use crate::types::id::{Incarnation, ObjectId};
 
 /// Index pages, chunk footers, chunk blocks and segments by object id. An id always stands for the same content, so no entry is
@@ -25,7 +26,8 @@ enum Part {
     Page(Arc<Page>),
     Footer(Arc<Footer>),
     Block(Bytes),
-    Segment(Arc<Segment>),
+    Segment(StoredSegment),
+    SegmentBlock(Arc<Segment>),
     Filter(Arc<Filter>),
     /// Time at which the store did not have a segment.
     Absent(u64),
@@ -41,6 +43,7 @@ impl Weighter<(ObjectId, u32), Part> for ByBytes {
             Part::Footer(footer) => footer.blocks.len() * 48 + footer.commits.len() * 16,
             Part::Block(run) => run.len(),
             Part::Segment(segment) => segment.bytes(),
+            Part::SegmentBlock(block) => block.bytes(),
             Part::Filter(filter) => filter.bytes(),
             Part::Absent(_) => 0,
         };
@@ -163,12 +166,14 @@ impl ObjectCache {
     pub(crate) async fn load_segment<E: From<Error>>(
         &self,
         id: ObjectId,
-        load: impl Future<Output = std::result::Result<(Segment, Filter), E>>,
-    ) -> std::result::Result<Arc<Segment>, E> {
+        load: impl Future<Output = std::result::Result<(StoredSegment, Option<Filter>), E>>,
+    ) -> std::result::Result<StoredSegment, E> {
         let load = async {
             let (segment, filter) = load.await?;
-            self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
-            Ok::<_, E>(Part::Segment(Arc::new(segment)))
+            if let Some(filter) = filter {
+                self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
+            }
+            Ok::<_, E>(Part::Segment(segment))
         };
         match self.0.get_or_insert_async(&(id, WHOLE), load).await? {
             Part::Segment(segment) => Ok(segment),
@@ -176,13 +181,32 @@ impl ObjectCache {
         }
     }
 
-    pub(crate) fn keep_segment(&self, id: ObjectId, segment: Arc<Segment>) {
+    /// Returns a block of a divided segment, and loads it if it is not in memory. Each block has an id of its own.
+    pub(crate) async fn load_segment_block<E: From<Error>>(
+        &self,
+        id: ObjectId,
+        load: impl Future<Output = std::result::Result<Arc<Segment>, E>>,
+    ) -> std::result::Result<Arc<Segment>, E> {
+        let load = async { load.await.map(Part::SegmentBlock) };
+        match self.0.get_or_insert_async(&(id, WHOLE), load).await? {
+            Part::SegmentBlock(block) => Ok(block),
+            _ => Err(Error::invariant("segment", "another part of an object has its key").into()),
+        }
+    }
+
+    pub(crate) fn forget_segment(&self, id: ObjectId) {
+        self.0.remove(&(id, WHOLE));
+    }
+
+    pub(crate) fn keep_segment(&self, id: ObjectId, segment: StoredSegment) {
         self.0.insert((id, WHOLE), Part::Segment(segment));
     }
 
-    /// Keeps the filter of a segment that this process has written.
-    pub(crate) fn keep_filter(&self, id: ObjectId, filter: Filter) {
-        self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
+    /// Notes that this process has written a segment, and keeps its filter.
+    pub(crate) fn note_written(&self, id: ObjectId, filter: Option<Filter>) {
+        if let Some(filter) = filter {
+            self.0.insert((id, FILTER), Part::Filter(Arc::new(filter)));
+        }
         self.0.remove(&(id, ABSENT));
     }
 

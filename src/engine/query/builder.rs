@@ -1,34 +1,43 @@
 //! Builds segments from records and from smaller segments.
 //!
-//! One step writes one whole segment, or four shards. It needs a few MiB, however large the span is.
+//! One step writes one whole segment or four shards, or only one shard if it reads divided segments. It needs a few MiB, and about
+//! 30 MiB if each event has 100 tags, however large the span is.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
+use tokio::sync::MutexGuard;
 
 use crate::engine::error::{Error, Result};
 use crate::engine::query::segments::Segments;
 use crate::engine::read::runs::RunLoader;
 use crate::runtime::cpu;
 use crate::runtime::freeze::Stopwatch;
+use crate::runtime::timeout::until;
 use crate::storage::event_index::{LEVEL_MAX, SegmentId, Span};
-use crate::storage::format::segment::{Entries, Segment};
+use crate::storage::format::segment::Entries;
+use crate::storage::format::segment_blocks::StoredSegment;
 use crate::storage::format::segment_set::SegmentSet;
 use crate::types::event::Direction;
 use crate::types::query::Terms;
 use crate::types::time::Deadline;
 
-/// Size of the records that one step reads, unless 256 of them are larger.
-const STEP_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// Size of the records that one step reads for a span, as a multiple of what a search reads in place of a segment: 32 MiB.
+const SCANS_PER_STEP: u64 = 32;
+/// Size of the entries above which a step waits until no other such step runs in its process.
+const SMALL_STEP_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Attempts of a step. Each further one does without another segment whose blocks are lost.
+const ATTEMPTS_MAX: usize = 16;
 
 /// Builds segments of a committed version (I-33).
 pub(crate) struct Builder<'a> {
     segments: Segments<'a>,
     /// Segments that are known to exist.
     pub(crate) existing: SegmentSet,
+    /// Segments whose blocks are missing or damaged.
+    lost: BTreeSet<SegmentId>,
     /// Whole segments that end before this position probably exist, too.
     built_to: u64,
     /// No step begins after it.
@@ -44,6 +53,8 @@ pub(crate) struct Builder<'a> {
 enum Stopped {
     /// One of its records cannot be read. Other segments may still be built.
     Unreadable,
+    /// The blocks of this smaller segment are missing or damaged.
+    Lost(SegmentId),
     OutOfTime,
     Failed(Error),
 }
@@ -56,6 +67,19 @@ impl From<Error> for Stopped {
 
 type Step<T> = std::result::Result<T, Stopped>;
 
+/// Where a step finds the terms of a part of its span.
+enum Source {
+    Segment(StoredSegment),
+    Records(Range<u64>),
+}
+
+/// The terms that a step has in memory.
+struct Collected<'a> {
+    entries: Entries,
+    /// Held while the entries are large.
+    turn: Option<MutexGuard<'a, ()>>,
+}
+
 impl<'a> Builder<'a> {
     /// `age` has run since the version was current.
     pub(crate) fn new(
@@ -64,7 +88,16 @@ impl<'a> Builder<'a> {
         age: Stopwatch,
         deadline: Deadline,
     ) -> Self {
-        Self { segments, existing, built_to: 0, deadline, age, unreadable: BTreeSet::new(), damage: None }
+        Self {
+            segments,
+            existing,
+            lost: BTreeSet::new(),
+            built_to: 0,
+            deadline,
+            age,
+            unreadable: BTreeSet::new(),
+            damage: None,
+        }
     }
 
     /// Builds the whole segments that the records from `built_to` on have completed. It lists nothing.
@@ -76,130 +109,208 @@ impl<'a> Builder<'a> {
     /// Builds what is missing of the largest segments from a position on. Returns whether the time was enough. If records cannot
     /// be read, it builds all other segments before it fails.
     pub(crate) async fn build_from(&mut self, position: u64) -> Result<bool> {
+        while let Some(id) = self.existing.oversized.pop_first() {
+            if !self.divide(id).await? {
+                return Ok(false);
+            }
+        }
         self.build_cover(LEVEL_MAX, position).await
     }
 
-    async fn build_cover(&mut self, level_max: u8, from: u64) -> Result<bool> {
+    /// Divides a segment that an earlier release has written whole. Returns whether the time was enough.
+    async fn divide(&mut self, id: SegmentId) -> Result<bool> {
+        let segments = self.segments;
+        let Some(_turn) = self.wait_for_turn().await else { return Ok(false) };
+        let Some(whole) = segments.get(&segments.keys().key(id)).await? else { return Ok(true) };
+        let Some(divided) = segments.divide(id, whole).await else { return Ok(true) };
+        if self.age.is_overdue() {
+            return Ok(false);
+        }
+        segments.put_divided(id, divided).await?;
+        Ok(!self.deadline.has_passed())
+    }
+
+    /// Waits until no other step of this process needs much memory. `None` if the time is not enough.
+    async fn wait_for_turn(&self) -> Option<MutexGuard<'a, ()>> {
+        until(self.deadline, self.segments.shared.indexer.large_step.lock()).await
+    }
+
+    async fn build_cover(&mut self, level_max: i8, from: u64) -> Result<bool> {
         let Segments { index, manifest, .. } = self.segments;
-        let cover = index.cover(level_max, from.max(manifest.first_held())..manifest.log.next_seq_num);
+        let cover =
+            self.segments.cover(level_max, from.max(manifest.first_held())..manifest.log.next_seq_num).await;
         for id in cover.into_iter().flat_map(|span| index.segments(span)) {
             match if self.existing.contains(id) { Ok(()) } else { self.build(id).await.map(drop) } {
                 Ok(()) | Err(Stopped::Unreadable) => {}
-                Err(Stopped::OutOfTime) => return Ok(false),
+                Err(Stopped::OutOfTime | Stopped::Lost(_)) => return Ok(false),
                 Err(Stopped::Failed(error)) => return Err(error),
             }
         }
         self.damage.take().map_or(Ok(true), Err)
     }
 
-    /// Builds a segment, and the other shards that are made of the same smaller ones.
-    fn build(&mut self, id: SegmentId) -> BoxFuture<'_, Step<Arc<Segment>>> {
+    /// Builds a segment, and first the smaller ones that it needs.
+    fn build(&mut self, id: SegmentId) -> BoxFuture<'_, Step<StoredSegment>> {
         async move {
-            let (index, span) = (self.segments.index, id.span);
-            if self.unreadable.contains(&span) {
+            if self.unreadable.contains(&id.span) {
                 return Err(Stopped::Unreadable);
             }
-            if self.deadline.has_passed() {
-                return Err(Stopped::OutOfTime);
-            }
-            let mut entries = Entries::new(span);
-            let added = match span.level > index.whole_level || self.is_heavy(span) {
-                true => self.add_built_children(id, &mut entries).await,
-                false => self.add_children(span, &mut entries).await,
-            };
-            if let Err(Stopped::Unreadable) = added {
-                self.unreadable.insert(span);
-            }
-            added?;
-            let siblings = index.segments(span).filter(move |other| other.shard / 4 == id.shard / 4);
-            let encoded = cpu::run(entries.bytes(), move || entries.encode(index, siblings)).await;
-            // The stream may have been deleted and swept since. Nothing would remove the segment.
-            if self.age.is_overdue() {
-                return Err(Stopped::OutOfTime);
-            }
-            let segments = self.segments;
-            let built = try_join_all(encoded.into_iter().map(|(id, bytes)| segments.put(id, bytes))).await?;
-            built.iter().for_each(|segment| self.existing.insert(segment.id, segments.shared.clock.now_ms()));
-            Ok(built.into_iter().find(|segment| segment.id == id).expect("a shard is one of its siblings"))
-        }
-        .boxed()
-    }
-
-    /// Whether reading the records of a span probably takes too long for one step. Its children then get segments first.
-    fn is_heavy(&self, span: Span) -> bool {
-        let manifest = self.segments.manifest;
-        let record_bytes =
-            manifest.metered_bytes() / (manifest.log.next_seq_num - manifest.first_held()).max(1);
-        span.level > 0 && record_bytes.saturating_mul(span.end - span.start) > STEP_BYTES_MAX
-    }
-
-    /// The children of a span that have records.
-    fn held_children(&self, span: Span) -> impl Iterator<Item = Span> + use<> {
-        let first_held = self.segments.manifest.first_held();
-        span.children().filter(move |child| child.end > first_held)
-    }
-
-    /// Loads those of these segments that probably exist.
-    async fn load(&mut self, ids: &[SegmentId]) -> Result<Vec<Option<Arc<Segment>>>> {
-        let (segments, this) = (self.segments, &*self);
-        // A listing may lack the small segments of an interrupted build.
-        let is_unlisted = |span: Span| {
-            span.level < segments.index.whole_level
-                && this.is_heavy(segments.index.span(span.level + 1, span.start))
-        };
-        let load = |id: &SegmentId| {
-            let (id, may_exist) =
-                (*id, id.span.end <= this.built_to || this.existing.contains(*id) || is_unlisted(id.span));
-            async move { if may_exist { segments.load_again(id).await } else { Ok(None) } }
-        };
-        let loaded = try_join_all(ids.iter().map(load)).await?;
-        ids.iter()
-            .zip(&loaded)
-            .filter(|(_, found)| found.is_none())
-            .for_each(|(id, _)| self.existing.remove(*id));
-        Ok(loaded)
-    }
-
-    /// Adds the four segments of the level below that have the terms of a segment. Builds those that are missing.
-    async fn add_built_children(&mut self, id: SegmentId, entries: &mut Entries) -> Step<()> {
-        let ids: Vec<_> =
-            self.held_children(id.span).map(|span| SegmentId { span, shard: id.shard / 4 }).collect();
-        let (mut children, mut outcome) = (Vec::new(), Ok(()));
-        for (loaded, id) in self.load(&ids).await?.into_iter().zip(ids) {
-            match if let Some(loaded) = loaded { Ok(loaded) } else { self.build(id).await } {
-                Ok(child) => children.push(child),
-                // Searches can use the other three.
-                Err(Stopped::Unreadable) => outcome = Err(Stopped::Unreadable),
-                Err(stopped) => return Err(stopped),
-            }
-        }
-        children.iter().for_each(|child| entries.add_segment(child));
-        outcome
-    }
-
-    /// Adds all terms of a whole span: from smaller segments if they exist, otherwise from the records.
-    fn add_children<'b>(&'b mut self, span: Span, entries: &'b mut Entries) -> BoxFuture<'b, Step<()>> {
-        async move {
-            let ids: Vec<_> = self.held_children(span).map(|span| SegmentId { span, shard: 0 }).collect();
-            let loaded = self.load(&ids).await?;
-            if loaded.iter().all(Option::is_none)
-                && (span.level == 0 || !(span.start + 1..span.end).contains(&self.built_to))
-            {
-                return self.add_records(span.start..span.end, entries).await;
-            }
-            for (loaded, id) in loaded.into_iter().zip(ids) {
-                match loaded {
-                    Some(child) => entries.add_segment(&child),
-                    None => self.add_children(id.span, entries).await?,
+            for _ in 0..ATTEMPTS_MAX {
+                if self.deadline.has_passed() {
+                    break;
+                }
+                match self.step(id).await {
+                    Err(Stopped::Lost(smaller)) => {
+                        self.lost.insert(smaller);
+                    }
+                    Err(Stopped::Unreadable) => {
+                        self.unreadable.insert(id.span);
+                        return Err(Stopped::Unreadable);
+                    }
+                    built => return built,
                 }
             }
-            Ok(())
+            Err(Stopped::OutOfTime)
         }
         .boxed()
+    }
+
+    /// Writes a segment. If its sources are small, it also writes the other shards that are made of them.
+    async fn step(&mut self, id: SegmentId) -> Step<StoredSegment> {
+        let segments = self.segments;
+        let index = segments.index;
+        let mut sources = Vec::new();
+        self.find_sources(id, &mut sources).await?;
+        let is_large =
+            sources.iter().any(|source| matches!(source, Source::Segment(StoredSegment::Divided(_))));
+        let shards: Vec<_> = index
+            .segments(id.span)
+            .filter(|other| if is_large { *other == id } else { other.shard / 4 == id.shard / 4 })
+            .collect();
+        let entries =
+            if is_large { Entries::within(id.span, index.hashes_of(id)) } else { Entries::new(id.span) };
+        let mut collected = Collected { entries, turn: None };
+        if is_large {
+            collected.turn = Some(self.wait_for_turn().await.ok_or(Stopped::OutOfTime)?);
+        }
+        for source in sources {
+            match source {
+                Source::Segment(smaller) => self.add_segment(&smaller, id, &mut collected).await?,
+                Source::Records(range) => self.add_records(range, &mut collected).await?,
+            }
+        }
+        let Collected { entries, turn: _turn } = collected;
+        let encoded = cpu::run(entries.bytes(), move || entries.encode(index, shards.into_iter())).await;
+        // The stream may have been deleted and swept since. Nothing would remove the segment.
+        if self.age.is_overdue() {
+            return Err(Stopped::OutOfTime);
+        }
+        let built = try_join_all(encoded.into_iter().map(|(id, bytes)| segments.put(id, bytes))).await?;
+        for segment in &built {
+            self.existing.insert(segment.id(), segments.shared.clock.now_ms());
+            self.lost.remove(&segment.id());
+        }
+        Ok(built.into_iter().find(|segment| segment.id() == id).expect("a shard is one of its siblings"))
+    }
+
+    /// Finds the sources of a segment: smaller segments if they exist, otherwise the records. It builds the smaller segments
+    /// of a shard, and those whose records are too large for one step.
+    fn find_sources<'b>(
+        &'b mut self,
+        id: SegmentId,
+        sources: &'b mut Vec<Source>,
+    ) -> BoxFuture<'b, Step<()>> {
+        async move {
+            let segments = self.segments;
+            let span = id.span;
+            if span.level <= 0 && !segments.is_heavy(span).await {
+                push_records(sources, span);
+                return Ok(());
+            }
+            let held = span.children().filter(|child| child.end > segments.manifest.first_held());
+            let children: Vec<_> = held.map(|span| SegmentId { span, shard: id.shard / 4 }).collect();
+            let loaded = try_join_all(children.iter().map(|child| self.load_if_likely(*child))).await?;
+            // A child that was partly committed before probably has smaller segments.
+            let is_unindexed = |child: Span| !(child.start + 1..child.end).contains(&self.built_to);
+            let missing = children.iter().zip(&loaded).filter(|(_, loaded)| loaded.is_none());
+            let unindexed: Vec<_> =
+                missing.map(|(child, _)| child.span).filter(|span| is_unindexed(*span)).collect();
+            let needs_children =
+                span.level > segments.index.whole_level || self.exceeds_step(&unindexed).await;
+            if !needs_children && unindexed.len() == children.len() {
+                push_records(sources, span);
+                return Ok(());
+            }
+            let mut outcome = Ok(());
+            for (child, loaded) in children.into_iter().zip(loaded) {
+                if let Some(loaded) = loaded {
+                    sources.push(Source::Segment(loaded));
+                    continue;
+                }
+                self.existing.remove(child);
+                if !needs_children {
+                    self.find_sources(child, sources).await?;
+                    continue;
+                }
+                match self.load_or_build(child).await {
+                    Ok(built) => sources.push(Source::Segment(built)),
+                    // Searches can use the other three.
+                    Err(Stopped::Unreadable) => outcome = Err(Stopped::Unreadable),
+                    Err(stopped) => return Err(stopped),
+                }
+            }
+            outcome
+        }
+        .boxed()
+    }
+
+    /// Whether reading the records of these spans probably takes too long for one step.
+    async fn exceeds_step(&self, spans: &[Span]) -> bool {
+        let mut bytes = 0;
+        for span in spans {
+            bytes += self.segments.weigh(&(span.start..span.end)).await;
+        }
+        bytes > SCANS_PER_STEP * self.segments.index.sizes().scanned_bytes_max
+    }
+
+    /// Loads a segment if it probably exists.
+    async fn load_if_likely(&self, id: SegmentId) -> Result<Option<StoredSegment>> {
+        let span = id.span;
+        let was_due = span.end <= self.built_to && (span.level >= 0 || self.segments.is_heavy(span).await);
+        if self.lost.contains(&id) || !(was_due || self.existing.contains(id)) {
+            return Ok(None);
+        }
+        self.segments.load_again(id).await
+    }
+
+    /// Builds a segment, unless it is a small one that an interrupted build has left. A listing may lack those.
+    async fn load_or_build(&mut self, id: SegmentId) -> Step<StoredSegment> {
+        if id.span.level < self.segments.index.whole_level
+            && !self.lost.contains(&id)
+            && let Some(loaded) = self.segments.load_again(id).await?
+        {
+            return Ok(loaded);
+        }
+        self.build(id).await
+    }
+
+    /// Adds what a smaller segment has for the segment `id`.
+    async fn add_segment(
+        &self,
+        smaller: &StoredSegment,
+        id: SegmentId,
+        collected: &mut Collected<'a>,
+    ) -> Step<()> {
+        let parts = self.segments.load_terms(smaller, &self.segments.index.hashes_of(id)).await?;
+        collected.entries.add_always(smaller.id().span, smaller.always());
+        for part in parts.ok_or(Stopped::Lost(smaller.id()))? {
+            collected.entries.add_segment(&part);
+        }
+        self.pause(collected).await
     }
 
     /// Adds all records of a range that the version holds, also expired ones: a longer retention would bring them back.
-    async fn add_records(&mut self, range: Range<u64>, entries: &mut Entries) -> Step<()> {
+    async fn add_records(&mut self, range: Range<u64>, collected: &mut Collected<'a>) -> Step<()> {
         let Segments { shared, manifest, .. } = self.segments;
         let loader = RunLoader::new(shared, manifest, Direction::Forwards);
         let mut rest = range.start.max(manifest.first_held())..range.end;
@@ -215,13 +326,30 @@ impl<'a> Builder<'a> {
                 run.for_each(manifest, &rest, |position, record| {
                     Terms::parse(record.headers(), manifest.source())
                         .iter()
-                        .for_each(|terms| entries.add_event(position, terms));
+                        .for_each(|terms| collected.entries.add_event(position, terms));
                 })?;
                 rest.start = run.positions.end;
             }
-            // Cached blocks would keep the thread.
-            tokio::task::yield_now().await;
+            drop(loaded);
+            self.pause(collected).await?;
         }
         Ok(())
+    }
+
+    /// Lets other tasks run, which cached objects would prevent. If the entries have become large, it waits for the turn of this step.
+    async fn pause(&self, collected: &mut Collected<'a>) -> Step<()> {
+        if collected.turn.is_none() && collected.entries.bytes() > SMALL_STEP_BYTES_MAX {
+            collected.turn = Some(self.wait_for_turn().await.ok_or(Stopped::OutOfTime)?);
+        }
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+}
+
+/// Adds the records of a span to the sources. Adjacent records are read together, which needs fewer requests.
+fn push_records(sources: &mut Vec<Source>, span: Span) {
+    match sources.last_mut() {
+        Some(Source::Records(before)) if before.end == span.start => before.end = span.end,
+        _ => sources.push(Source::Records(span.start..span.end)),
     }
 }

@@ -12,10 +12,11 @@ use crate::engine::deadline::in_time;
 use crate::engine::error::Result;
 use crate::engine::query::builder::Builder;
 use crate::engine::query::segments::Segments;
+use crate::engine::query::weight::weight_max;
 use crate::engine::versions::ManifestVersion;
 use crate::runtime::freeze::Stopwatch;
 use crate::storage::cas::document::load;
-use crate::storage::event_index::{EventIndex, LEVEL_MAX};
+use crate::storage::event_index::{EventIndex, LEVEL_MAX, LEVEL_MIN};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::segment_set::SegmentSet;
 use crate::types::error::describe;
@@ -31,6 +32,8 @@ pub(crate) struct Indexer {
     newest: Mutex<HashMap<ObjectId, Backlog>>,
     /// Each with the time from which on another task may begin.
     completing: Mutex<HashMap<ObjectId, u64>>,
+    /// Held by the one step of any builder that may need much memory.
+    pub(super) large_step: tokio::sync::Mutex<()>,
 }
 
 /// Committed records that have no segments yet.
@@ -56,8 +59,8 @@ impl Indexer {
         age: Stopwatch,
     ) {
         let Some(index) = version.doc.header.event_index() else { return };
-        let built_to = index.covered_end(tail_before);
-        if index.covered_end(version.doc.log.next_seq_num) <= built_to {
+        let built_to = tail_before;
+        if !may_need_segment(index, &version.doc, built_to) {
             return;
         }
         match shared.indexer.newest.lock().entry(index.id) {
@@ -89,6 +92,15 @@ impl Indexer {
     }
 }
 
+/// Whether the records from `built_to` on complete a span of level 0, or a shorter one that may be heavy.
+fn may_need_segment(index: EventIndex, manifest: &Manifest, built_to: u64) -> bool {
+    let tail = manifest.log.next_seq_num;
+    let newest = index.covered_end(tail)..tail;
+    let completes_fine_span = index.span(LEVEL_MIN, built_to).end <= tail;
+    newest.start > built_to
+        || completes_fine_span && weight_max(manifest, &newest) > index.sizes().scanned_bytes_max
+}
+
 /// Builds whole segments until the backlog is empty.
 async fn build_newest(shared: Arc<Shared>, index: EventIndex) {
     let mut built = None;
@@ -100,7 +112,7 @@ async fn build_newest(shared: Arc<Shared>, index: EventIndex) {
         if index.span(index.whole_level + 1, built_to).end <= tail {
             Indexer::complete(&shared, &version, built_to);
         }
-        built = Some(index.covered_end(tail));
+        built = Some(tail);
     }
 }
 
@@ -109,7 +121,7 @@ fn next_backlog(indexer: &Indexer, index: EventIndex, built_to: Option<u64>) -> 
     let mut all = indexer.newest.lock();
     let backlog = all.get_mut(&index.id)?;
     backlog.built_to = built_to.unwrap_or(backlog.built_to);
-    if index.covered_end(backlog.version.doc.log.next_seq_num) > backlog.built_to {
+    if backlog.version.doc.log.next_seq_num > backlog.built_to {
         return Some(backlog.clone());
     }
     all.remove(&index.id);
@@ -120,7 +132,7 @@ async fn complete(shared: &Arc<Shared>, manifest: &Manifest, from: u64) -> Resul
     let (Some(segments), Some(identity)) = (Segments::of(shared, manifest), &manifest.identity) else {
         return Ok(true);
     };
-    let Some(first) = segments.index.cover(LEVEL_MAX, from..manifest.log.next_seq_num).first().copied()
+    let Some(first) = segments.cover(LEVEL_MAX, from..manifest.log.next_seq_num).await.first().copied()
     else {
         return Ok(true);
     };

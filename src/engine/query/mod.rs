@@ -9,12 +9,14 @@
 //! | `builder` | builds segments from records and from smaller segments |
 //! | `segments` | loads, lists and writes segments |
 //! | `verify` | compares segments with the records |
+//! | `weight` | estimates the size of records, which decides where fine segments exist |
 
 mod builder;
 mod indexer;
 mod search;
 mod segments;
 mod verify;
+mod weight;
 
 pub(super) use builder::Builder;
 pub(super) use indexer::Indexer;

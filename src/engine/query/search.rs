@@ -14,13 +14,14 @@ use roaring::RoaringBitmap;
 use crate::engine::Shared;
 use crate::engine::error::Result;
 use crate::engine::query::indexer::Indexer;
-use crate::engine::query::segments::{NotLoaded, Segments};
+use crate::engine::query::segments::{NotLoaded, Positions, Segments};
 use crate::engine::read::runs::{Run, RunLoader};
 use crate::engine::versions::ManifestVersion;
 use crate::storage::event_index::{LEVEL_MAX, Span};
 use crate::storage::format::segment::Term;
 use crate::types::event::Direction;
 use crate::types::id::ObjectId;
+use crate::types::limits::PAGE_HEADERS_MAX;
 use crate::types::query::{Pattern, QueryItem, Terms};
 use crate::types::record::SequencedRecord;
 use crate::types::time::Deadline;
@@ -54,6 +55,7 @@ pub(crate) struct Found {
     pub(crate) rest: Range<u64>,
     is_full: bool,
     bytes: u64,
+    headers: usize,
 }
 
 /// A search in one version.
@@ -139,9 +141,15 @@ impl Search<'_> {
     /// Searches a range that the version holds, until it has enough or has done enough work. It fails only if it cannot get beyond
     /// the start; otherwise the next search begins with the error.
     pub(crate) async fn run(&self, range: Range<u64>, limit: Limit) -> Result<Found> {
-        let mut found =
-            Found { records: Vec::new(), rest: range.clone(), is_full: limit.count == 0, bytes: 0 };
-        let (mut parts, deadline) = (self.plan(&range), Deadline::after(TIME_MAX));
+        let mut found = Found {
+            records: Vec::new(),
+            rest: range.clone(),
+            is_full: limit.count == 0,
+            bytes: 0,
+            headers: 0,
+        };
+        let deadline = Deadline::after(TIME_MAX);
+        let mut parts = self.plan(&range).await;
         let has_spans = parts.iter().any(|part| matches!(part.candidates, Candidates::In { .. }));
         let hashes = if has_spans { Hashes::of(self.pattern) } else { Vec::new() };
         for step in 0..STEPS_MAX {
@@ -178,26 +186,37 @@ impl Search<'_> {
     }
 
     /// Divides a range into the spans of the largest segments, and the newest records. The order is that of the search.
-    fn plan(&self, range: &Range<u64>) -> VecDeque<Part> {
-        let index = self.version.doc.header.event_index().filter(|_| !self.pattern.is_unrestricted());
-        // A few records are read faster than a segment.
-        let index = index.filter(|index| range.end.saturating_sub(range.start) > index.span(0, 0).end);
-        let cover = index.map_or_else(Vec::new, |index| {
-            let tail = self.version.doc.log.next_seq_num;
-            index.cover(
-                LEVEL_MAX,
-                range.start..tail.min(self.shared.indexer.building_from(index).unwrap_or(tail)),
-            )
-        });
-        let newest = Part {
-            range: cover.last().map_or(range.start, |last| last.end)..range.end,
-            candidates: Candidates::All,
-        };
-        let spans = cover.into_iter().map(|span| Part {
-            range: span.within(range),
-            candidates: Candidates::In { span, is_last_try: false },
-        });
-        self.ordered(spans.chain([newest])).collect()
+    async fn plan(&self, range: &Range<u64>) -> VecDeque<Part> {
+        let mut parts = Vec::new();
+        let mut next = range.start;
+        for span in self.cover(range).await {
+            // Small records lie between fine segments.
+            parts.push(Part { range: next..span.start.min(range.end), candidates: Candidates::All });
+            parts.push(Part {
+                range: span.within(range),
+                candidates: Candidates::In { span, is_last_try: false },
+            });
+            next = span.end;
+        }
+        parts.push(Part { range: next..range.end, candidates: Candidates::All });
+        self.ordered(parts.into_iter()).collect()
+    }
+
+    /// The spans from the start of a range on whose segments the search uses.
+    async fn cover(&self, range: &Range<u64>) -> Vec<Span> {
+        let Some(segments) = self.segments() else { return Vec::new() };
+        if self.pattern.is_unrestricted() {
+            return Vec::new();
+        }
+        let index = segments.index;
+        // A few small records are read faster than a segment.
+        let is_short = range.end.saturating_sub(range.start) <= index.span(0, 0).end;
+        if is_short && segments.weigh(range).await <= index.sizes().scanned_bytes_max {
+            return Vec::new();
+        }
+        let tail = self.version.doc.log.next_seq_num;
+        let built_to = self.shared.indexer.building_from(index).unwrap_or(tail);
+        segments.cover(LEVEL_MAX, range.start..tail.min(built_to)).await
     }
 
     /// The parts that are not empty, in the order of the search.
@@ -249,7 +268,7 @@ impl Search<'_> {
         let first: Vec<_> = parts.drain(..outcomes.len()).collect();
         let (mut known, mut failure) = (Vec::new(), None);
         for (part, outcome) in first.into_iter().zip(outcomes) {
-            let (&Candidates::In { span, is_last_try }, Some(outcome)) = (&part.candidates, outcome) else {
+            let (&Candidates::In { span, .. }, Some(outcome)) = (&part.candidates, outcome) else {
                 known.push(part);
                 continue;
             };
@@ -264,17 +283,9 @@ impl Search<'_> {
                     failure = failure.or(known.is_empty().then_some(error));
                     known.push(part);
                 }
-                Err(_) if is_last_try || span.level == 0 => {
-                    known.push(Part { candidates: Candidates::All, ..part });
-                }
                 Err(_) => {
-                    // If a whole segment and its children are missing, smaller ones hardly exist.
-                    let is_last_try = span.level <= segments.index.whole_level;
-                    let child = |span: Span| Part {
-                        range: span.within(&part.range),
-                        candidates: Candidates::In { span, is_last_try },
-                    };
-                    known.extend(self.ordered(span.children().map(child)));
+                    let smaller = Box::pin(without_segment(segments, part)).await;
+                    known.extend(self.ordered(smaller.into_iter()));
                 }
             }
         }
@@ -358,9 +369,11 @@ impl Search<'_> {
                 found.is_full = true;
                 return Ok(());
             }
+            found.headers += record.headers.len();
             found.records.push(record);
             self.advance(&mut found.rest, &(position..position + 1));
-            if found.records.len() >= limit.count {
+            // The budget does not count the memory of headers, so a search with many must not wait for further records.
+            if found.records.len() >= limit.count || found.headers >= PAGE_HEADERS_MAX {
                 found.is_full = true;
                 return Ok(());
             }
@@ -368,6 +381,26 @@ impl Search<'_> {
         self.advance(&mut found.rest, &range);
         Ok(())
     }
+}
+
+/// The parts that take the place of one whose segment is missing, in ascending order.
+async fn without_segment(segments: Segments<'_>, part: Part) -> Vec<Part> {
+    let Candidates::In { span, is_last_try } = part.candidates else { return vec![part] };
+    let expects_children = span.level > 0 && !is_last_try;
+    // Large records are worth the requests for every segment that may exist.
+    if span.children().next().is_none() || !(expects_children || segments.is_heavy(span).await) {
+        return vec![Part { candidates: Candidates::All, ..part }];
+    }
+    // If a whole segment and its children are missing, smaller ones hardly exist.
+    let is_last_try = span.level <= segments.index.whole_level;
+    let mut parts = Vec::new();
+    for child in span.children() {
+        let has_segment = child.level >= 0 || segments.is_heavy(child).await;
+        let candidates =
+            if has_segment { Candidates::In { span: child, is_last_try } } else { Candidates::All };
+        parts.push(Part { range: child.within(&part.range), candidates });
+    }
+    parts
 }
 
 /// The candidates that the segments of a span name.
@@ -378,12 +411,8 @@ async fn candidates_in(
 ) -> std::result::Result<RoaringBitmap, NotLoaded> {
     // The positions of a term, and those that are always candidates.
     let positions = async |hash: u64| {
-        let id = segments.index.segment_of(span, hash);
-        if let Some(filter) = segments.filter(id).filter(|filter| !filter.may_have(hash)) {
-            return Ok::<_, NotLoaded>((RoaringBitmap::new(), filter.always.clone()));
-        }
-        let segment = segments.load(id).await?;
-        Ok((segment.positions(hash), segment.always.clone()))
+        let Positions { of_term, always } = segments.look_up(span, hash).await?;
+        Ok::<_, NotLoaded>((of_term, always))
     };
     let of_item = async |Hashes { all, any }: &Hashes| {
         let (mut common, mut always) = (None::<RoaringBitmap>, RoaringBitmap::new());

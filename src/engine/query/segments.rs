@@ -1,21 +1,26 @@
 //! Loads, lists and writes the segments of one event index.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use metrics::counter;
+use roaring::RoaringBitmap;
 
 use crate::engine::Shared;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::hedge::hedged;
 use crate::engine::objects::upload::discard;
+use crate::engine::query::weight::weigh;
 use crate::runtime::cpu;
 use crate::runtime::telemetry::INDEX_SEGMENTS;
 use crate::storage::event_index::{EventIndex, SegmentId, Span};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::segment::{Filter, Segment};
+use crate::storage::format::segment_blocks::{Block, Directory, Divided, StoredSegment};
 use crate::storage::format::segment_set::{SegmentKeys, SegmentSet};
+use crate::storage::key::short_hash;
 use crate::store::{ListQuery, Listed, Pages};
 use crate::types::id::ObjectId;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
@@ -39,6 +44,13 @@ impl From<Error> for NotLoaded {
     }
 }
 
+/// What a segment says about a term. Positions count from the start of its span.
+pub(super) struct Positions {
+    pub(super) of_term: RoaringBitmap,
+    /// Records that are a candidate for every query.
+    pub(super) always: RoaringBitmap,
+}
+
 /// The segments of the index that a version names.
 #[derive(Clone, Copy)]
 pub(crate) struct Segments<'a> {
@@ -57,20 +69,119 @@ impl<'a> Segments<'a> {
         SegmentKeys::new(self.manifest, self.index)
     }
 
-    /// Id of a segment in the cache.
-    fn object_id(&self, SegmentId { span, shard }: SegmentId) -> ObjectId {
-        let place = u128::from(span.start) << 24 | u128::from(span.level) << 16 | u128::from(shard);
-        let index = u128::from_le_bytes(self.index.id.as_bytes().try_into().expect("an id has 16 bytes"));
-        ObjectId::from_bytes((index ^ place).to_le_bytes())
+    /// Metered bytes of the records in a range, roughly.
+    pub(super) async fn weigh(&self, range: &Range<u64>) -> u64 {
+        weigh(self.shared, self.manifest, range).await
     }
 
-    /// The filter of a segment, if it is in memory.
-    pub(super) fn filter(&self, id: SegmentId) -> Option<Arc<Filter>> {
-        self.shared.objects.filter(self.object_id(id))
+    /// Whether the records of a span are too large to be read in place of a segment. Above level 0, the average of its spans of
+    /// level 0 counts.
+    pub(super) async fn is_heavy(&self, span: Span) -> bool {
+        let bytes_max = self.index.sizes().scanned_bytes_max << (2 * span.level.max(0));
+        self.weigh(&(span.start..span.end)).await > bytes_max
+    }
+
+    /// The spans that should have segments in a stream that ends with this range: the largest ones up to a level, and after them
+    /// the heavy ones below level 0.
+    pub(super) async fn cover(&self, level_max: i8, range: Range<u64>) -> Vec<Span> {
+        let mut spans = self.index.cover(level_max, range.clone());
+        let newest = self.index.covered_end(range.end)..range.end;
+        if self.weigh(&newest).await > self.index.sizes().scanned_bytes_max {
+            for span in self.index.fine_cover(range) {
+                if self.is_heavy(span).await {
+                    spans.push(span);
+                }
+            }
+        }
+        spans
+    }
+
+    /// Id of a segment in the cache.
+    fn object_id(&self, id: SegmentId) -> ObjectId {
+        self.id_in_cache(id, 0)
+    }
+
+    /// Id of a block in the cache. It depends on the hashes, because a segment that is built again may be divided elsewhere.
+    fn block_id(&self, id: SegmentId, block: &Block) -> ObjectId {
+        self.id_in_cache(id, short_hash(&[&block.hash_before.to_le_bytes(), &block.last_hash.to_le_bytes()]))
+    }
+
+    fn id_in_cache(&self, SegmentId { span, shard }: SegmentId, part: u64) -> ObjectId {
+        let level = u128::from(span.level.cast_unsigned());
+        let place = u128::from(span.start) << 24 | level << 16 | u128::from(shard);
+        let index = u128::from_le_bytes(self.index.id.as_bytes().try_into().expect("an id has 16 bytes"));
+        ObjectId::from_bytes((index ^ place ^ u128::from(part) << 64).to_le_bytes())
+    }
+
+    /// Looks up a term in a span: in a filter, in a whole segment, or in one block of a divided one.
+    pub(super) async fn look_up(&self, span: Span, hash: u64) -> std::result::Result<Positions, NotLoaded> {
+        let id = self.index.segment_of(span, hash);
+        if let Some(filter) = self.shared.objects.filter(self.object_id(id))
+            && !filter.may_have(hash)
+        {
+            return Ok(Positions { of_term: RoaringBitmap::new(), always: filter.always.clone() });
+        }
+        let stored = self.load(id).await?;
+        let of_term = match &stored {
+            StoredSegment::Whole(segment) => segment.positions(hash),
+            StoredSegment::Divided(directory) => Box::pin(self.look_up_in_block(directory, hash)).await?,
+        };
+        Ok(Positions { of_term, always: stored.always().clone() })
+    }
+
+    /// The positions of a term in a divided segment. If its block is missing or damaged, the whole segment counts as damaged.
+    async fn look_up_in_block(
+        &self,
+        directory: &Directory,
+        hash: u64,
+    ) -> std::result::Result<RoaringBitmap, NotLoaded> {
+        let id = directory.id;
+        let blocks = directory.blocks_with(&(hash..hash + 1));
+        let Some(block) = blocks.first() else { return Ok(RoaringBitmap::new()) };
+        let cache = &self.shared.objects;
+        let load = async {
+            if let Some(loaded) = self.fetch_blocks(id, blocks).await?.and_then(|mut all| all.pop()) {
+                return Ok(loaded);
+            }
+            cache.note_absent(self.object_id(id), self.shared.clock.local_ms());
+            cache.forget_segment(self.object_id(id));
+            Err(self.discard_damaged(id, "a block is missing or damaged"))
+        };
+        Ok(cache.load_segment_block(self.block_id(id, block), load).await?.positions(hash))
+    }
+
+    /// The parts of a segment that have the terms with these hashes, and perhaps others. `None` if one is missing or damaged.
+    pub(super) async fn load_terms(
+        &self,
+        stored: &StoredSegment,
+        hashes: &Range<u64>,
+    ) -> Result<Option<Vec<Arc<Segment>>>> {
+        match stored {
+            StoredSegment::Whole(segment) => Ok(Some(vec![segment.clone()])),
+            StoredSegment::Divided(directory) => {
+                self.fetch_blocks(directory.id, directory.blocks_with(hashes)).await
+            }
+        }
+    }
+
+    /// Loads consecutive blocks with one request. `None` if one is missing or damaged.
+    async fn fetch_blocks(&self, id: SegmentId, blocks: &[Block]) -> Result<Option<Vec<Arc<Segment>>>> {
+        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok(Some(Vec::new())) };
+        let Shared { store, latency, .. } = &**self.shared;
+        let key = self.keys().blocks_key(id);
+        let range = first.bytes.start..last.bytes.end;
+        // Many blocks take longer than a manifest.
+        let part = hedged(latency.hedge_after() * 4, || store.get_range(&key, range.clone())).await?;
+        let Some(part) = part else { return Ok(None) };
+        let blocks = blocks.to_vec();
+        let part_bytes = part.len();
+        let decode =
+            move || blocks.iter().map(|block| block.decode(id, &part, range.start).map(Arc::new)).collect();
+        Ok(cpu::run(part_bytes, decode).await)
     }
 
     /// Loads a segment, from memory or from the store.
-    pub(super) async fn load(&self, id: SegmentId) -> std::result::Result<Arc<Segment>, NotLoaded> {
+    async fn load(&self, id: SegmentId) -> std::result::Result<StoredSegment, NotLoaded> {
         let (cache, object_id) = (&self.shared.objects, self.object_id(id));
         let load = async {
             let absent_ms = cache.absent_ms(object_id);
@@ -94,9 +205,9 @@ impl<'a> Segments<'a> {
     }
 
     /// Loads a segment for a merge. It asks the store even if the segment was absent a moment ago.
-    pub(super) async fn load_again(&self, id: SegmentId) -> Result<Option<Arc<Segment>>> {
+    pub(super) async fn load_again(&self, id: SegmentId) -> Result<Option<StoredSegment>> {
         let loaded = match self.is_shard(id) {
-            true => self.fetch(id).await.map(|(segment, _)| Arc::new(segment)),
+            true => self.fetch(id).await.map(|(segment, _)| segment),
             false => self.shared.objects.load_segment(self.object_id(id), self.fetch(id)).await,
         };
         match loaded {
@@ -106,19 +217,24 @@ impl<'a> Segments<'a> {
         }
     }
 
-    /// Requests a segment. A damaged one is removed, so that listings show that it must be built.
-    async fn fetch(&self, id: SegmentId) -> std::result::Result<(Segment, Filter), NotLoaded> {
+    /// Requests a segment.
+    async fn fetch(&self, id: SegmentId) -> std::result::Result<(StoredSegment, Option<Filter>), NotLoaded> {
         let (key, index) = (self.keys().key(id), self.index);
         let Some(bytes) = self.get(&key).await? else {
             counter!(INDEX_SEGMENTS, "outcome" => "absent").increment(1);
             return Err(NotLoaded::Absent);
         };
-        cpu::run(bytes.len(), move || Segment::decode(&bytes, index, id)).await.map_err(|why| {
-            tracing::warn!(%why, key, "a segment of an event index is damaged, and will be built again");
-            counter!(INDEX_SEGMENTS, "outcome" => "damaged").increment(1);
-            discard(self.shared, key);
-            NotLoaded::Lost
-        })
+        let decoded = cpu::run(bytes.len(), move || StoredSegment::decode(&bytes, index, id)).await;
+        decoded.map_err(|why| self.discard_damaged(id, &why.to_string()))
+    }
+
+    /// Removes a damaged segment, so that listings show that it must be built.
+    fn discard_damaged(&self, id: SegmentId, why: &str) -> NotLoaded {
+        let key = self.keys().key(id);
+        tracing::warn!(why, key, "a segment of an event index is damaged, and will be built again");
+        counter!(INDEX_SEGMENTS, "outcome" => "damaged").increment(1);
+        discard(self.shared, key);
+        NotLoaded::Lost
     }
 
     /// The stored form of a segment.
@@ -127,19 +243,44 @@ impl<'a> Segments<'a> {
         Ok(hedged(latency.hedge_after(), || store.get(key)).await?.map(|object| object.bytes))
     }
 
-    /// Writes a segment. This process uses a whole one at once.
-    pub(super) async fn put(&self, id: SegmentId, bytes: Bytes) -> Result<Arc<Segment>> {
+    /// Writes a segment, in blocks if it is too large.
+    pub(super) async fn put(&self, id: SegmentId, whole: Bytes) -> Result<StoredSegment> {
+        match self.divide(id, whole.clone()).await {
+            Some(divided) => self.put_divided(id, divided).await,
+            None => self.put_under_key(id, whole).await,
+        }
+    }
+
+    /// Divides the stored form of a whole segment, if it is too large.
+    pub(super) async fn divide(&self, id: SegmentId, whole: Bytes) -> Option<Divided> {
+        let index = self.index;
+        cpu::run(whole.len(), move || Divided::of(&whole, index, id)).await
+    }
+
+    /// Writes the blocks first, so that a directory never names blocks that do not exist yet.
+    pub(super) async fn put_divided(&self, id: SegmentId, divided: Divided) -> Result<StoredSegment> {
+        self.put_object(&self.keys().blocks_key(id), divided.blocks).await?;
+        self.put_under_key(id, divided.directory).await
+    }
+
+    /// Writes a whole segment or a directory. This process uses it at once, unless it is a shard.
+    async fn put_under_key(&self, id: SegmentId, bytes: Bytes) -> Result<StoredSegment> {
         let (index, stored) = (self.index, bytes.clone());
-        let decoded = cpu::run(bytes.len(), move || Segment::decode(&bytes, index, id)).await;
+        let decoded = cpu::run(bytes.len(), move || StoredSegment::decode(&bytes, index, id)).await;
         let (segment, filter) = decoded.map_err(|why| Error::invariant("segment", why.to_string()))?;
-        let (segment, key) = (Arc::new(segment), self.keys().key(id));
         if !self.is_shard(id) {
             self.shared.objects.keep_segment(self.object_id(id), segment.clone());
         }
-        in_time(self.shared.deadline(), async { Ok(self.shared.store.put(&key, stored).await?) }).await?;
-        self.shared.objects.keep_filter(self.object_id(id), filter);
+        self.put_object(&self.keys().key(id), stored).await?;
+        self.shared.objects.note_written(self.object_id(id), filter);
         counter!(INDEX_SEGMENTS, "outcome" => "written").increment(1);
         Ok(segment)
+    }
+
+    async fn put_object(&self, key: &str, bytes: Bytes) -> Result<()> {
+        in_time(self.shared.deadline(), async { Ok(self.shared.store.put(key, bytes).await?) })
+            .await
+            .map(drop)
     }
 
     /// Lists all segments.
@@ -170,7 +311,11 @@ impl<'a> Segments<'a> {
             (self.keys(), Pages::new(ListQuery { prefix, start_after, limit: LIST_PAGE_NAMES_MAX }));
         while let Some(page) = pages.next(&*self.shared.store).await? {
             for listed in &page {
-                keys.parse(&listed.key).into_iter().for_each(|id| set.insert(id, listed.last_modified_ms));
+                let Some(id) = keys.parse(&listed.key) else { continue };
+                set.insert(id, listed.last_modified_ms);
+                if listed.size > self.index.sizes().segment_bytes_max as u64 {
+                    set.oversized.insert(id);
+                }
             }
             each(page);
         }

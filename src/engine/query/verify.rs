@@ -7,8 +7,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::engine::error::{Error, Result};
 use crate::engine::query::segments::Segments;
 use crate::engine::read::runs::RunLoader;
-use crate::storage::event_index::{LEVEL_MAX, SegmentId, Span};
-use crate::storage::format::segment::{Segment, hashes};
+use crate::storage::event_index::{LEVEL_MAX, LEVEL_MIN, SegmentId, Span};
+use crate::storage::format::segment::hashes;
+use crate::storage::format::segment_blocks::StoredSegment;
 use crate::types::event::Direction;
 use crate::types::query::Terms;
 
@@ -52,7 +53,10 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
         async move {
             // The sweeper may have removed it.
             let Some(bytes) = segments.get(&key).await? else { return Ok::<_, Error>(None) };
-            let Ok((segment, _)) = Segment::decode(&bytes, segments.index, id) else {
+            let Ok((segment, _)) = StoredSegment::decode(&bytes, segments.index, id) else {
+                return Ok(Some(SegmentFault::Damaged { key }));
+            };
+            let Some(parts) = segments.load_terms(&segment, &segments.index.hashes_of(id)).await? else {
                 return Ok(Some(SegmentFault::Damaged { key }));
             };
             let mut sum = Sum::default();
@@ -62,8 +66,8 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
                     .into_iter()
                     .for_each(|at| sum.add(hash, at));
             };
-            segment.always.iter().for_each(|offset| add(None, offset));
-            segment.for_each(|hash, offset| add(Some(hash), offset));
+            segment.always().iter().for_each(|offset| add(None, offset));
+            parts.iter().for_each(|part| part.for_each(|hash, offset| add(Some(hash), offset)));
             Ok((sum != expected).then_some(SegmentFault::Wrong { key }))
         }
     };
@@ -90,7 +94,7 @@ async fn add_records(
     while !rest.is_empty() {
         for run in &loader.load(std::slice::from_ref(&rest)).await?.runs {
             run.for_each(manifest, &rest, |position, record| {
-                if position == index.covered_end(position) || position == manifest.first_held() {
+                if position == index.span(LEVEL_MIN, position).start || position == manifest.first_held() {
                     let has_segments = |span: &Span| {
                         sums.range(
                             SegmentId { span: *span, shard: 0 }..=SegmentId { span: *span, shard: u16::MAX },
@@ -98,7 +102,7 @@ async fn add_records(
                         .next()
                         .is_some()
                     };
-                    spans = (0..=LEVEL_MAX)
+                    spans = (LEVEL_MIN..=LEVEL_MAX)
                         .map(|level| index.span(level, position))
                         .filter(has_segments)
                         .collect();

@@ -80,10 +80,12 @@ impl StreamIndex<'_> {
         let mut builder = Builder::new(segments, existing, age, deadline);
         let outcome = builder.build_from(0).await;
         let held = version.doc.first_held()..version.doc.log.next_seq_num;
-        let (keys, unused) = (segments.keys(), builder.existing.unused(held.clone()));
+        let keys = segments.keys();
+        let ids: Vec<_> = listed.iter().filter_map(|listed| keys.owner(&listed.key)).collect();
+        let unused = builder.existing.unused(&ids, held.clone());
         let unused = listed
             .into_iter()
-            .filter_map(|listed| unused.get(&keys.parse(&listed.key)?).map(|since_ms| (listed, *since_ms)));
+            .filter_map(|listed| unused.get(&keys.owner(&listed.key)?).map(|since_ms| (listed, *since_ms)));
         let (unused, indexed_to) = (unused.collect(), builder.existing.covered_to(held));
         Ok(Some(Completed { version, outcome, indexed_to, unused }))
     }

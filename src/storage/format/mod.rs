@@ -34,6 +34,7 @@ pub mod producers;
 pub mod record;
 pub(crate) mod salvage;
 pub(crate) mod segment;
+pub(crate) mod segment_blocks;
 pub(crate) mod segment_set;
 pub mod store_record;
 pub mod submission;

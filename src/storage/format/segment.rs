@@ -9,6 +9,7 @@
 //! hashes. `always` has the records that are a candidate for every query, and is repeated in each shard.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 use prost::encoding::encode_varint;
@@ -21,7 +22,7 @@ use crate::storage::key::short_hash;
 use crate::types::limits::EVENT_TAGS_MAX;
 use crate::types::query::Terms;
 
-const KIND: u8 = b'e';
+pub(super) const KIND: u8 = b'e';
 /// Positions that are stored as a list.
 const LISTED_MAX: usize = 64;
 /// Terms from one entry of the directory in memory to the next.
@@ -50,6 +51,8 @@ impl Term {
 #[derive(Debug)]
 pub(crate) struct Entries {
     span: Span,
+    /// Terms of smaller segments are added only if they have one of these hashes.
+    hashes: Range<u64>,
     /// Hashes in the upper bits, positions in the lower ones.
     packed: Vec<u64>,
     /// Further positions of some terms in `packed`, by hash. A type can have millions, which take a bit each here.
@@ -59,7 +62,12 @@ pub(crate) struct Entries {
 
 impl Entries {
     pub(crate) fn new(span: Span) -> Self {
-        Self { span, packed: Vec::new(), popular: BTreeMap::new(), always: RoaringBitmap::new() }
+        Self::within(span, 0..1 << HASH_BITS)
+    }
+
+    /// Entries for a merge that writes only the terms with these hashes.
+    pub(crate) fn within(span: Span, hashes: Range<u64>) -> Self {
+        Self { span, hashes, packed: Vec::new(), popular: BTreeMap::new(), always: RoaringBitmap::new() }
     }
 
     /// Size in memory.
@@ -80,12 +88,20 @@ impl Entries {
         }
     }
 
-    /// Adds a segment of a smaller span.
+    /// Adds the records of a smaller span that are a candidate for every query.
+    pub(crate) fn add_always(&mut self, span: Span, always: &RoaringBitmap) {
+        let shift = self.offset(span.start);
+        self.always.extend(always.iter().map(|offset| offset + shift));
+    }
+
+    /// Adds the terms of a segment of a smaller span, or of one of its blocks.
     pub(crate) fn add_segment(&mut self, segment: &Segment) {
         let shift = self.offset(segment.id.span.start);
-        self.always.extend(segment.always.iter().map(|offset| offset + shift));
         let (mut last_hash, mut count) = (0, 0);
         segment.for_each(|hash, offset| {
+            if !self.hashes.contains(&hash) {
+                return;
+            }
             (last_hash, count) = (hash, if hash == last_hash { count + 1 } else { 1 });
             if count > LISTED_MAX {
                 self.popular.entry(hash).or_default().insert(offset + shift);
@@ -120,11 +136,13 @@ impl Entries {
                     None => put_positions(&mut out, offsets),
                 }
             }
-            (id, frame::seal_as(KIND, &out))
+            (id, out)
         };
-        let encoded = shards.map(encode).collect();
+        let payloads: Vec<_> = shards.map(encode).collect();
         assert!(terms.next().is_none(), "every term belongs to one of the shards");
-        encoded
+        // Sealing copies the payloads, so the entries make room first.
+        drop(self);
+        payloads.into_iter().map(|(id, payload)| (id, frame::seal_as(KIND, &payload))).collect()
     }
 }
 
@@ -143,16 +161,17 @@ pub(crate) fn hashes<'a>(terms: &'a Terms<'_>) -> Option<impl Iterator<Item = u6
         .then(|| all.chain(terms.tags.iter().map(|tag| Term::Tag.hash(tag))))
 }
 
-fn head(index: EventIndex, SegmentId { span, shard }: SegmentId) -> Vec<u8> {
+/// Start of the payload, which names the place of a segment.
+pub(super) fn head(index: EventIndex, SegmentId { span, shard }: SegmentId) -> Vec<u8> {
     let mut out = index.id.as_bytes().to_vec();
-    for number in [span.start, span.level.into(), shard.into()] {
+    for number in [span.start, span.level.cast_unsigned().into(), shard.into()] {
         encode_varint(number, &mut out);
     }
     out
 }
 
 /// Writes ascending positions.
-fn put_positions(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<Item = u32>) {
+pub(super) fn put_positions(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<Item = u32>) {
     encode_varint(offsets.len() as u64, out);
     if offsets.len() <= LISTED_MAX {
         let mut last = 0;
@@ -191,14 +210,36 @@ fn take_set(rest: &mut &[u8]) -> Option<RoaringBitmap> {
     Some(set)
 }
 
-fn skip_positions(rest: &mut &[u8]) -> Option<()> {
+/// Checks the frame of a stored object and that it belongs to this place. Returns `always`, and the bytes after it.
+pub(super) fn open(
+    kind: u8,
+    bytes: &Bytes,
+    index: EventIndex,
+    id: SegmentId,
+) -> Result<(RoaringBitmap, Bytes), Damaged> {
+    let payload = frame::open_as(kind, "segment", bytes)?.payload;
+    let rest = payload.strip_prefix(&*head(index, id));
+    let mut rest = rest.ok_or_else(|| Damaged::new("segment", "it belongs to another place"))?;
+    let always = take_set(&mut rest).filter(|always| always.max().is_none_or(|last| is_in_span(id, last)));
+    Ok((always.ok_or_else(malformed)?, payload.slice_ref(rest)))
+}
+
+pub(super) fn malformed() -> Damaged {
+    Damaged::new("segment", "its terms are malformed")
+}
+
+fn is_in_span(id: SegmentId, offset: u32) -> bool {
+    u64::from(offset) < id.span.end - id.span.start
+}
+
+pub(super) fn skip_positions(rest: &mut &[u8]) -> Option<()> {
     match take_varint(rest)? {
         count if count > LISTED_MAX as u64 => take_field(rest).map(drop),
         count => (0..count).try_for_each(|_| take_varint(rest).map(drop)),
     }
 }
 
-/// A segment in memory. Its stored form was checked, so lookups cannot fail.
+/// A whole segment or one block in memory. Its stored form was checked, so lookups cannot fail.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) id: SegmentId,
@@ -219,18 +260,16 @@ pub(crate) struct Filter {
 impl Segment {
     /// Reads the stored form, and checks that it is this segment of this index.
     pub(crate) fn decode(bytes: &Bytes, index: EventIndex, id: SegmentId) -> Result<(Self, Filter), Damaged> {
-        let payload = frame::open_as(KIND, "segment", bytes)?.payload;
-        let rest = payload.strip_prefix(&*head(index, id));
-        let rest = rest.ok_or_else(|| Damaged::new("segment", "it belongs to another place"))?;
-        Self::parse(id, rest).ok_or_else(|| Damaged::new("segment", "its terms are malformed"))
+        let (always, terms) = open(KIND, bytes, index, id)?;
+        let (segment, filter) = Self::parse(id, 0, &terms).ok_or_else(malformed)?;
+        Ok((Self { always: always.clone(), ..segment }, Filter { always, ..filter }))
     }
 
-    fn parse(id: SegmentId, mut rest: &[u8]) -> Option<(Self, Filter)> {
-        let is_in_span = |offset: u32| u64::from(offset) < id.span.end - id.span.start;
-        let always = take_set(&mut rest).filter(|always| always.max().is_none_or(is_in_span))?;
+    /// Reads stored terms that follow the one with this hash. `always` stays empty.
+    pub(super) fn parse(id: SegmentId, mut hash: u64, mut rest: &[u8]) -> Option<(Self, Filter)> {
         // A copy, because a slice may keep a larger response in memory.
         let terms = Bytes::copy_from_slice(rest);
-        let (mut marks, mut hashes, mut hash, mut highest) = (Vec::new(), Vec::new(), 0u64, 0);
+        let (mut marks, mut hashes, mut highest) = (Vec::new(), Vec::new(), 0);
         while !rest.is_empty() {
             if hashes.len() % TERMS_PER_MARK == 0 {
                 marks.push((hash, terms.len() - rest.len()));
@@ -240,12 +279,13 @@ impl Segment {
             hashes.push(hash);
         }
         marks.shrink_to_fit();
-        let mut filter = Filter { words: vec![0; hashes.len() / TERMS_PER_WORD + 1], always: always.clone() };
+        let words = vec![0; hashes.len() / TERMS_PER_WORD + 1];
+        let mut filter = Filter { words, always: RoaringBitmap::new() };
         for hash in hashes {
             let (word, bits) = filter.bits(hash);
             *filter.words.get_mut(word)? |= bits;
         }
-        is_in_span(highest).then_some((Self { id, always, terms, marks }, filter))
+        is_in_span(id, highest).then_some((Self { id, always: RoaringBitmap::new(), terms, marks }, filter))
     }
 
     /// The positions of a term, counted from the start of the span.
@@ -267,7 +307,8 @@ impl Segment {
 
     /// Passes the hash of each term and each of its positions to `each`.
     pub(crate) fn for_each(&self, mut each: impl FnMut(u64, u32)) {
-        let (mut rest, mut hash) = (&*self.terms, 0);
+        let mut rest = &*self.terms;
+        let mut hash = self.marks.first().map_or(0, |(before, _)| *before);
         while let Some(delta) = take_varint(&mut rest) {
             hash += delta;
             take_positions(&mut rest, |offset| each(hash, offset));

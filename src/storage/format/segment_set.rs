@@ -1,17 +1,20 @@
 //! The keys of segments, and what a listing of them says (*pure*).
 //!
 //! Segments with the most positions, from `whole_level` on, are in the folder `large`. So they can be listed without the many
-//! `small` ones that wait for their removal.
+//! `small` ones that wait for their removal. Earlier releases cannot parse the keys of fine segments and of blocks, and leave
+//! those objects alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::storage::event_index::{EventIndex, LEVEL_MAX, SegmentId, Span};
+use crate::storage::event_index::{EventIndex, LEVEL_MAX, LEVEL_MIN, SegmentId, Span};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::types::id::ObjectId;
 
 const FOLDER: &str = "events/";
+/// End of the key of the object that has the blocks of a divided segment.
+const BLOCKS: &str = ".blocks";
 
 /// The keys of the segments of one index.
 #[derive(Clone, Debug)]
@@ -39,13 +42,25 @@ impl SegmentKeys {
     }
 
     pub(crate) fn key(&self, SegmentId { span, shard }: SegmentId) -> String {
-        format!("{}-{}-{shard:03x}", self.before(span), span.level)
+        let sign = if span.level < 0 { "m" } else { "" };
+        format!("{}-{sign}{}-{shard:03x}", self.before(span), span.level.unsigned_abs())
+    }
+
+    /// Key of the blocks of a segment, if it is divided.
+    pub(crate) fn blocks_key(&self, id: SegmentId) -> String {
+        self.key(id) + BLOCKS
+    }
+
+    /// The segment to which an object belongs, as the segment itself or as its blocks.
+    pub(crate) fn owner(&self, key: &str) -> Option<SegmentId> {
+        self.parse(key.strip_suffix(BLOCKS).unwrap_or(key))
     }
 
     pub(crate) fn parse(&self, key: &str) -> Option<SegmentId> {
         let mut parts = key.rsplit('/').next()?.split('-');
-        let (start, level) = (u64::from_str_radix(parts.next()?, 16).ok()?, parts.next()?.parse().ok()?);
-        let span = (level <= LEVEL_MAX).then(|| self.index.span(level, start))?;
+        let start = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let level = parts.next()?.replace('m', "-").parse().ok()?;
+        let span = (LEVEL_MIN..=LEVEL_MAX).contains(&level).then(|| self.index.span(level, start))?;
         Some(SegmentId { span, shard: u16::from_str_radix(parts.next()?, 16).ok()? })
             .filter(|id| self.key(*id) == key)
     }
@@ -64,11 +79,13 @@ impl SegmentKeys {
 pub(crate) struct SegmentSet {
     index: EventIndex,
     written_ms: BTreeMap<SegmentId, u64>,
+    /// Those that are too large, because an earlier release has not divided them.
+    pub(crate) oversized: BTreeSet<SegmentId>,
 }
 
 impl SegmentSet {
     pub(crate) fn new(index: EventIndex) -> Self {
-        Self { index, written_ms: BTreeMap::new() }
+        Self { index, written_ms: BTreeMap::new(), oversized: BTreeSet::new() }
     }
 
     pub(crate) fn insert(&mut self, id: SegmentId, written_ms: u64) {
@@ -101,9 +118,9 @@ impl SegmentSet {
         next.min(range.end)
     }
 
-    /// The segments that searches among the records in `held` do not need, each with the time since when. Their records are
+    /// Those of the `listed` segments that searches among the records in `held` do not need, each with the time since when. Their records are
     /// gone, or a complete span of a higher level has them.
-    pub(crate) fn unused(&self, held: Range<u64>) -> BTreeMap<SegmentId, u64> {
+    pub(crate) fn unused(&self, listed: &[SegmentId], held: Range<u64>) -> BTreeMap<SegmentId, u64> {
         let mut completed = BTreeMap::new();
         let mut unused_ms = |id: &SegmentId| {
             let parents = (id.span.level + 1..=LEVEL_MAX).map(|level| self.index.span(level, id.span.start));
@@ -112,7 +129,7 @@ impl SegmentSet {
                 .min();
             if id.span.end <= held.start { Some(0) } else { merged_ms }
         };
-        self.written_ms.keys().filter_map(|id| Some((*id, unused_ms(id)?))).collect()
+        listed.iter().filter_map(|id| Some((*id, unused_ms(id)?))).collect()
     }
 }
 
@@ -127,10 +144,10 @@ mod tests {
         let children: Vec<_> = parent.children().map(|span| SegmentId { span, shard: 0 }).collect();
         children.iter().take(3).for_each(|child| set.insert(*child, 10));
         index.segments(parent).take(3).for_each(|shard| set.insert(shard, 20));
-        assert_eq!((set.unused(0..40).len(), set.covered_to(0..40)), (0, 24));
-        assert_eq!(set.unused(9..40), BTreeMap::from([(children[0], 0)]));
+        assert_eq!((set.unused(&children, 0..40).len(), set.covered_to(0..40)), (0, 24));
+        assert_eq!(set.unused(&children, 9..40), BTreeMap::from([(children[0], 0)]));
         set.insert(SegmentId { span: parent, shard: 3 }, 30);
-        assert_eq!(set.unused(0..40), children.iter().take(3).map(|child| (*child, 30)).collect());
+        assert_eq!(set.unused(&children, 0..40), children.iter().map(|child| (*child, 30)).collect());
         assert_eq!(set.covered_to(0..40), 32);
     }
 }

@@ -24,7 +24,7 @@ use crate::cluster::{basin, from_seq, name, target};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Harm {
-    /// A segment vanishes, flips a bit, or gets the content of another one.
+    /// A segment, or the object with its blocks, vanishes, flips a bit, or gets the content of another one.
     Segment,
     /// A chunk is missing for a while.
     HideChunk,
@@ -93,7 +93,14 @@ impl Machine for Operator {
     }
 }
 
+/// Lists objects. It leaves out fine segments and blocks, which exist or not depending on the sizes of the events.
 pub(super) fn list(world: &World, prefix: &str) -> Vec<Listed> {
+    let depends_on_sizes =
+        |key: &str| key.contains("/events/") && (key.contains("-m") || key.ends_with(".blocks"));
+    list_everything(world, prefix).into_iter().filter(|listed| !depends_on_sizes(&listed.key)).collect()
+}
+
+fn list_everything(world: &World, prefix: &str) -> Vec<Listed> {
     list_all(&*world.network.store, prefix.to_owned()).now_or_never().expect("in memory").expect("listed")
 }
 
@@ -200,7 +207,7 @@ impl Observer {
     /// Follows a scan. Returns whether there was something to harm.
     pub(super) fn harm(&mut self, world: &World, harm: Harm) -> bool {
         let prefix = if harm == Harm::Segment { "index/" } else { "data/" };
-        let objects: Vec<_> = list(world, prefix)
+        let objects: Vec<_> = list_everything(world, prefix)
             .into_iter()
             .map(|listed| listed.key)
             .filter(|key| harm != Harm::Segment || key.contains("/events/"))
