@@ -5,9 +5,11 @@ import argparse
 import asyncio
 import gzip
 import http.client
+import itertools
 import json
 import os
 import statistics
+import string
 import sys
 import time
 from collections.abc import Callable
@@ -18,6 +20,7 @@ from protobuf import field
 from servers import HEADERS, Deployment, LoadError, Product, Store
 
 PATH = "/v1/streams/bulk/records"
+EVENTS = "/v1/streams/bulk/events"
 RECORD, RECORDS = b"y" * 8_000, 125
 BATCH = json.dumps({"records": [{"body": RECORD.decode()}] * RECORDS}).encode()
 CLIENTS = 8
@@ -26,10 +29,10 @@ BATCHES_A_SECOND = 100
 OVERHEAD_MIB = 64 + 8 * (os.cpu_count() or 1)
 
 
-def request(port: int, query: str, headers: dict[str, str], body: bytes | None = None) -> int:
+def request(port: int, query: str, headers: dict[str, str], body: bytes | None = None, path: str = PATH) -> int:
     """Sends a POST if there is a body, and returns the size of the response."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=100)
-    connection.request("POST" if body else "GET", PATH + query, body, HEADERS | headers)
+    connection.request("POST" if body else "GET", path + query, body, HEADERS | headers)
     with connection.getresponse() as response:
         if response.status != 200:
             raise LoadError(f"{query}: {response.status} {response.read()!r}")
@@ -77,7 +80,40 @@ def followed(port: int, batches: int) -> str:
     return f"{statistics.median(waits) * 1_000:.1f}"
 
 
-LOADS: dict[str, Callable[[int, int], str]] = {"plain": plain, "compressed": compressed, "followed": followed}
+def metadata(port: int, batches: int) -> str:
+    """Appends and reads events with 130,000 names in their metadata, which need far more memory than their bytes."""
+    names = itertools.islice(itertools.product(string.ascii_letters, repeat=4), 130_000)
+    event = {"type": "wide", "tags": ["wide"], "metadata": {"".join(name): "" for name in names}}
+    body, count = json.dumps({"events": [event]}, separators=(",", ":")).encode(), max(1, batches // 20)
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        list(clients.map(lambda _: request(port, "", {}, body, EVENTS), range(count)))
+        list(clients.map(lambda at: request(port, f"?tag=wide&before={at + 1}", {}, path=EVENTS), range(count)))
+    return ""
+
+
+def tags(port: int, batches: int) -> str:
+    """Appends events with 100 tags that no other event has, until their segments are merged into shards."""
+    for batch in range(batches // 4):
+        numbers = range(batch * 512, (batch + 1) * 512)
+        events = [{"type": "t", "tags": [f"{n * 100 + tag:x}" for tag in range(100)]} for n in numbers]
+        request(port, "", {}, json.dumps({"events": events}).encode(), EVENTS)
+    while True:
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=100)
+        connection.request("PUT", "/v1/streams/bulk/index", headers=HEADERS)
+        with connection.getresponse() as response:
+            if response.status == 200:
+                return ""
+            if response.status != 202:
+                raise LoadError(f"index: {response.status} {response.read()!r}")
+
+
+LOADS: dict[str, Callable[[int, int], str]] = {
+    "plain": plain,
+    "compressed": compressed,
+    "followed": followed,
+    "metadata": metadata,
+    "tags": tags,
+}
 
 
 async def measure(arguments: argparse.Namespace, store: Store, load: str) -> bool:

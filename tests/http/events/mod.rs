@@ -4,6 +4,7 @@ mod access;
 mod append;
 mod erase;
 mod follow;
+mod limits;
 mod losses;
 mod read;
 mod retention;

@@ -159,7 +159,7 @@ impl GivenEvent<'_> {
             Err(why) => return Err(Error::invalid(format!("{place}: {why}"))),
         };
         let header = |(name, value): (String, String)| Header { name: name.into(), value: value.into() };
-        let metadata = metadata.into_iter().flatten().map(header).collect();
+        let metadata = metadata.unwrap_or_default().into_iter().map(header).collect();
         Ok(NewEvent { event_type, tags: elements(tags, place, "tags")?, id, metadata, data })
     }
 }

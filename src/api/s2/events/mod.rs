@@ -1,5 +1,6 @@
 //! Handlers for events: append on a condition, read by query, index.
 
+mod append_body;
 pub(super) mod erase;
 mod follow;
 mod input;
@@ -20,6 +21,7 @@ use crate::api::http::forward::{Transfer, forward};
 use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::{access::Access, audit::Audit, respond::json_bytes, uri::Query};
 use crate::api::s2::error::{Code, Error, Result};
+use crate::api::s2::events::append_body::AppendBody;
 use crate::api::s2::events::follow::Follow;
 use crate::api::s2::events::pages::PagesRequest;
 use crate::api::s2::events::params::{FEED_FILTER, Params};
@@ -27,7 +29,6 @@ use crate::api::s2::extract::{BasinHeader, InPath, body_bytes};
 use crate::api::s2::headers::{self, ResponseKind};
 use crate::api::s2::records::stream_ref;
 use crate::api::state::Api;
-use crate::runtime::cpu;
 use crate::service::s2::StreamRef;
 use crate::types::access::Operation;
 use crate::types::limits::{REQUEST_BODY_BYTES_MAX, UNARY_WAIT_SECS_MAX};
@@ -54,7 +55,7 @@ pub(crate) async fn append(
     params::check_none(&uri)?;
     headers::check_json_content_type(&headers)?;
     let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
-    let (events, condition) = cpu::run(body.len(), move || input::parse_append(&body)).await?;
+    let AppendBody { events, condition, room: _room } = AppendBody::parse(body, service.memory()).await?;
     if condition.is_some() {
         // Its outcome shows which events exist.
         access.stream(&[Operation::Read], &stream.basin, &name)?;

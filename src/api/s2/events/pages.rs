@@ -12,6 +12,7 @@ use crate::runtime::memory::{Held, Share};
 use crate::service;
 use crate::service::s2::{EventReader, Events, StreamRef};
 use crate::types::event::{EventPage, StoredEvent};
+use crate::types::limits::PAGE_HEADERS_MAX;
 use crate::types::time::Deadline;
 
 /// Longest time for which a page waits for memory.
@@ -93,7 +94,14 @@ impl Pages {
 
     /// Encodes a page. The result counts against the budget until it is sent.
     pub(super) async fn encode(&self, page: EventPage, encode: fn(&EventPage) -> Vec<u8>) -> Result<Bytes> {
-        let encoded = cpu::run(page.events.iter().map(approximate_bytes).sum(), move || encode(&page)).await;
+        let encoded = if page.events.iter().map(headers_max).sum::<usize>() >= PAGE_HEADERS_MAX {
+            // The budget does not count the memory of headers, so pages with many must not wait for a processor.
+            let encoded = encode(&page);
+            drop(page);
+            encoded
+        } else {
+            cpu::run(page.events.iter().map(approximate_bytes).sum(), move || encode(&page)).await
+        };
         Ok(self.take(encoded.len()).await?.keep(encoded.into()))
     }
 
@@ -103,6 +111,11 @@ impl Pages {
             .await
             .map_err(|error| Error::new(Code::RateLimited, error.to_string()))
     }
+}
+
+/// Headers of the record of an event, if it has a type, an id and a stream.
+fn headers_max(event: &StoredEvent) -> usize {
+    3 + event.tags.len() + event.metadata.len()
 }
 
 fn approximate_bytes(event: &StoredEvent) -> usize {
