@@ -1,12 +1,13 @@
 //! The local folder backend: several handles, several processes, and `kill -9`.
 
 use std::process::{Child, Command, Stdio};
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use leat::store::{Error, LocalStore, Object, Store};
-use leat::types::time::{Deadline, monotonic};
+use leat::types::time::{Clock, Deadline, monotonic};
+use leat::{service::Service, sweeper::Sweeper};
 
 use crate::{bytes, content, is_refused, list, pages};
 
@@ -274,6 +275,21 @@ async fn old_temporary_files_are_removed_by_the_first_write() {
     assert!(!old.exists() && young.exists());
     assert_eq!(list(&store, "", None, 10).await, ["k"]);
     assert!(is_refused(&store.put(".leat/tmp/x", bytes("x")).await));
+}
+
+#[tokio::test]
+async fn a_sweep_removes_a_temporary_file_that_was_young_at_the_first_write() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Arc::new(LocalStore::new(folder.path()));
+    store.put("k", bytes("x")).await.unwrap();
+    let left = folder.path().join(".leat/tmp/left");
+    let file = std::fs::File::create(&left).unwrap();
+    let sweeper = Sweeper::new(Service::new(store, Clock::system(), Default::default()), Default::default());
+    Box::pin(sweeper.sweep(None)).await.unwrap();
+    assert!(left.exists());
+    file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000)).unwrap();
+    Box::pin(sweeper.sweep(None)).await.unwrap();
+    assert!(!left.exists());
 }
 
 #[tokio::test]

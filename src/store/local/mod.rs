@@ -24,7 +24,7 @@
 //! - If the store folder is removed or replaced while a process uses it, all operations of the process fail until it is
 //!   restarted. If `.leat` is removed, the next write creates it again. Removing it just after a power failure can lose objects.
 //! - If a process is killed during a write, the old object remains. The operating system releases the lock, and a later
-//!   writer removes the temporary file.
+//!   process or sweep removes the temporary file.
 //! - Another process can see an object shortly before its folder is synced. A power failure at that moment can undo the
 //!   write, which was not acknowledged yet. The writing process syncs the folder before it returns such an object, because
 //!   it takes that as proof of a commit.

@@ -96,6 +96,10 @@ impl Root {
         bytes: &[u8],
         write: impl Fn() -> Result<ETag, Failure>,
     ) -> Result<ETag, Failure> {
+        // A crash leaves a file with records, which a process that starts soon afterwards finds too young.
+        if matches!(purpose, Purpose::Reclaim) {
+            self.temporary.remove_old();
+        }
         let grows = |old: Metadata| bytes.len() as u64 > file::content_bytes(&old) + GROWTH_BYTES_MAX;
         match purpose {
             Purpose::Reclaim if self.path(key).metadata().is_ok_and(grows) => {

@@ -51,6 +51,13 @@ impl TemporaryFiles {
         self.write(version, content)
     }
 
+    /// Removes the files of processes that have ended. After a failure, the next call tries again.
+    pub(super) fn remove_old(&self) {
+        if let Err(error) = remove_old_files(&self.folder) {
+            tracing::debug!(%error, "removing old temporary files failed");
+        }
+    }
+
     /// Creates the folder if it is missing. The first call removes the files of processes that have ended.
     fn prepare(&self) -> Result<(), Failure> {
         if !self.folder.is_dir() {
