@@ -259,6 +259,33 @@ fn entry_pages(id: Incarnation, first: u64, limit: usize) -> Pages {
     Pages::new(ListQuery { prefix: key::journal(id), start_after, limit })
 }
 
+/// Whether the sweeper has yet to remove records of a journal. It empties the `last` entry that had any (I-22).
+pub(crate) async fn has_records(store: &dyn Store, id: Incarnation, last: u64) -> Result<bool> {
+    let is_filled =
+        |entry: &Entry| matches!(&entry.content, Content::Append(portions) if !portions.is_empty());
+    if let Some(last) = entry(store, id, last).await? {
+        return Ok(is_filled(&last));
+    }
+    let mut has_records = false;
+    Survey::with_entries(store, id, 0, |entry| has_records |= is_filled(entry)).await?;
+    Ok(has_records)
+}
+
+/// Ids of the journals with a due marker, at least of those that are due until some time.
+pub(crate) async fn scheduled(store: &dyn Store, until_ms: u64) -> Result<Vec<Incarnation>> {
+    let mut pages =
+        Pages::new(ListQuery { prefix: key::DUE.to_owned(), start_after: None, limit: LIST_PAGE_NAMES_MAX });
+    let end = key::due_journals(until_ms);
+    let mut ids = Vec::new();
+    while let Some(page) = pages.next(store).await.map_err(Error::Store)? {
+        ids.extend(page.iter().filter_map(|listed| key::due_journal_id(&listed.key)));
+        if page.last().is_none_or(|last| last.key > end) {
+            break;
+        }
+    }
+    Ok(ids)
+}
+
 /// Ids of all journals: at most one LIST for each.
 pub(crate) async fn ids(store: &dyn Store) -> Result<Vec<Incarnation>> {
     let mut ids = Vec::new();

@@ -322,7 +322,7 @@ impl Sweeper {
                 (ErasureVisit { service: &self.service, report }, String::from_utf8_lossy(&object.bytes));
             return if self.options.dry_run { Ok(()) } else { visit.run(listed, &key).boxed().await };
         }
-        let marker = DueMarker::decode(&object.bytes).map_err(|e| storage::Error::damaged(&listed.key, e))?;
+        let marker = decode_marker(&listed.key, &object.bytes)?;
         match marker.clone() {
             DueMarker::Stream { kind, container, name, incarnation, is_final } => {
                 let due = DueStream {
@@ -372,6 +372,14 @@ impl Sweeper {
                 Ok(())
             }
         }
+    }
+}
+
+/// Reads a due marker. The key of that of a journal says all, so damage to its content keeps no records in the store.
+fn decode_marker(key: &str, bytes: &bytes::Bytes) -> Result<DueMarker> {
+    match key::due_journal_id(key) {
+        Some(id) => Ok(DueMarker::Journal { id }),
+        None => Ok(DueMarker::decode(bytes).map_err(|why| storage::Error::damaged(key, why))?),
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::OnceCell;
 
 use crate::storage::cas::commit::{Commit, Outcome, check_writer};
 use crate::storage::feed_marking::{mark_repaired, mark_shortened};
+use crate::storage::format::due_marker::DueMarker;
 use crate::storage::format::journal::{Content, Entry, EntryId, Index, Portion};
 use crate::storage::format::manifest::{Attachment, LogState, Manifest};
 use crate::storage::format::{identity::Identity, salvage::Salvaged, tail::InlineCommit};
@@ -236,6 +237,13 @@ pub(super) async fn detach(
         Outcome::Committed(_) => Ok(()),
         Outcome::Conflict(_) => Err(Error::Changed),
     }
+}
+
+/// Asks the sweeper to visit a journal.
+pub(super) async fn add_marker(work: &mut Work<'_>, id: Incarnation) -> Result<()> {
+    work.does("write the due marker again");
+    let marker = DueMarker::Journal { id };
+    work.put(&marker.key(work.now_ms()), marker.encode()).await
 }
 
 /// Corrects the entries of a journal, and writes an index that leads readers past the lost ones.

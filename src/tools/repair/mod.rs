@@ -111,6 +111,7 @@ impl Repairer {
             | Damage::EventIndex(..)
             | Damage::LostEvents(..)
             | Damage::Marker(_)
+            | Damage::JournalMarker(_)
             | Damage::Feed(_)
             | Damage::Checkpoint(..)
             | Damage::Member(..)
@@ -190,6 +191,7 @@ fn step<'a>(
         }
         Damage::Attached(identity, at) => journal::detach(work, journals, identity, *at).boxed_local(),
         Damage::Journal(id) => journal::repair(work, *id).boxed_local(),
+        Damage::JournalMarker(id) => journal::add_marker(work, *id).boxed_local(),
         Damage::Objects(identity, ids) => objects::replace(work, identity, ids).boxed_local(),
         Damage::EventIndex(identity, id) => objects::renew_event_index(work, identity, *id).boxed_local(),
         Damage::LostEvents(identity, id) => objects::begin_history(work, identity, *id).boxed_local(),

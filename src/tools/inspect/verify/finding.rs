@@ -43,6 +43,8 @@ pub(crate) enum Damage {
     Marker(Identity),
     /// Entries or the index of a journal are damaged or missing.
     Journal(Incarnation),
+    /// A journal with records has no due marker.
+    JournalMarker(Incarnation),
     /// An active feed has no stream with events.
     Feed(Box<FeedLink>),
     /// The checkpoint of the feed with these events is damaged, or they do not continue it.

@@ -33,11 +33,13 @@ pub(super) async fn check_all(store: &dyn Store, manifests: Option<&Keys>) -> Re
     let mut surveys =
         stream::iter(journal_survey::ids(store).await?).map(read).buffered(READS_AT_ONCE).boxed();
     let (mut done, mut unknown) = (Verification::default(), BTreeSet::new());
+    let mut with_streams = Vec::new();
     while let Some((id, survey)) = surveys.next().await {
         match survey {
             Ok(survey) => {
                 done.report((None, None), Damage::Journal(id), problems(id, &survey));
                 let is_unknown = |hash: &_| manifests.is_some_and(|all| !all.contains(&key::manifest(hash)));
+                with_streams.extend(survey.newest.values().max().map(|last| (id, *last)));
                 unknown.extend(survey.newest.into_keys().filter(is_unknown));
             }
             Err(error) => done.report((None, None), Damage::Unchecked, [describe(&error)]),
@@ -53,7 +55,36 @@ pub(super) async fn check_all(store: &dyn Store, manifests: Option<&Keys>) -> Re
             done.report((None, None), Damage::StrayManifest(hash), [message]);
         }
     }
+    done.add(check_markers(store, with_streams).await?);
     Ok(done)
+}
+
+/// Verifies that the sweeper will remove the records of journals. Each is given with the number of its last entry with records.
+async fn check_markers(
+    store: &dyn Store,
+    mut journals: Vec<(Incarnation, u64)>,
+) -> Result<Verification, Error> {
+    let mut checked = Verification::default();
+    // A listing can miss a marker that a sweep is just replacing.
+    for _ in 0..2 {
+        if journals.is_empty() {
+            return Ok(checked);
+        }
+        let scheduled = BTreeSet::from_iter(journal_survey::scheduled(store, u64::MAX).await?);
+        journals.retain(|(id, _)| !scheduled.contains(id));
+    }
+    let read = move |(id, last)| async move { (id, journal_survey::has_records(store, id, last).await) };
+    let mut reads = stream::iter(journals).map(read).buffered(READS_AT_ONCE).boxed();
+    while let Some((id, has_records)) = reads.next().await {
+        if has_records? {
+            let message = format!(
+                "journal `{}` has no due marker, so deleted and erased records stay in it",
+                key::journal(id)
+            );
+            checked.report((None, None), Damage::JournalMarker(id), [message]);
+        }
+    }
+    Ok(checked)
 }
 
 impl Journals {
