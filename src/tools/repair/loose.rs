@@ -11,13 +11,14 @@ use crate::service::durable::is_json_message;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::placeholder::metered_bytes;
+use crate::storage::format::record::StampedRecord;
 use crate::storage::format::salvage::{self, Salvaged, Slot};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::store::{Store, list_all};
 use crate::tools::repair::work::{Result, Work};
 use crate::tools::repair::writer::{Writer, span};
 use crate::types::display::records;
-use crate::types::{display::count, id::ObjectId};
+use crate::types::{display::count, feed::FeedEvent, id::ObjectId, record::SequencedRecord};
 
 /// Chunks that are read at the same time.
 const READS_AT_ONCE: usize = 4;
@@ -41,6 +42,7 @@ struct Chunk {
     ends: [Option<(u64, u32)>; 2],
     is_json: bool,
     is_text: bool,
+    is_of_feed: bool,
 }
 
 impl Chunk {
@@ -58,6 +60,7 @@ impl Chunk {
             ends: [end(slots.first()), end(slots.last())],
             is_json: is_durable && all().all(|of| is_json_message(&of.body)),
             is_text: is_durable && all().all(|of| std::str::from_utf8(&of.body).is_ok()),
+            is_of_feed: all().next().is_some_and(is_feed_event),
         })
     }
 
@@ -69,6 +72,11 @@ impl Chunk {
             outer.first_arrival_ms < own.last_arrival_ms && own.first_arrival_ms < outer.last_arrival_ms;
         own.last_arrival_ms <= outer.last_arrival_ms && own.count <= outer.count && (shares_end || is_inside)
     }
+}
+
+fn is_feed_event(record: &StampedRecord) -> bool {
+    let StampedRecord { timestamp, headers, body } = record.clone();
+    FeedEvent::parse(&SequencedRecord { seq_num: 0, timestamp, headers, body }).is_some()
 }
 
 fn times(r: &Ref) -> [u64; 4] {
@@ -161,6 +169,11 @@ impl Loose {
         } else {
             "application/octet-stream"
         }
+    }
+
+    /// Whether a chunk begins with an event of a feed.
+    pub(super) fn has_feed_events(&self) -> bool {
+        self.chunks.iter().any(|chunk| chunk.is_of_feed)
     }
 
     /// Number of the records in chunks that were complete at this time.

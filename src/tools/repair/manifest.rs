@@ -12,6 +12,7 @@ use crate::storage::cas::{
     header::{Document, State},
 };
 use crate::storage::feed_role::former_feed_name;
+use crate::storage::format::erased::Form;
 use crate::storage::format::{durable_state::DurableState, identity::Identity, maintenance::PendingCopy};
 use crate::storage::format::{manifest::Manifest, salvage::Salvaged, usage::UsageStream};
 use crate::storage::frame::{Damaged, Place};
@@ -183,7 +184,12 @@ pub(super) async fn replace_lost(
             work.loses("its name: a newer stream has it, and uses its sequence numbers again");
             warn_of_new_name(work, identity).await?;
             stop_appends(work, journals, identity, entry.incarnation).await?;
-            copy_to_free_name(work, identity, entry, &format!("lost-{}", entry.incarnation)).await?;
+            // Under the name of a former feed, erasures find its copies, and these do not enter the new feed.
+            let name = match feed_at(work, identity).await? {
+                Some(_) => former_feed_name(entry.incarnation).to_string(),
+                None => format!("lost-{}", entry.incarnation),
+            };
+            copy_to_free_name(work, identity, entry, &name).await?;
         }
     }
     if work.may_commit()? {
@@ -342,9 +348,19 @@ async fn newest_in_express(
     Ok(newest.map(|newest| newest.next()))
 }
 
+/// Tells the operator if the events of a feed that was removed meanwhile return as an ordinary stream.
+fn warn_of_copies(work: &mut Work<'_>, rebuilt: &Manifest, loose: &Loose) {
+    if loose.has_feed_events() && !Form::of(rebuilt).has_copies() {
+        work.loses(
+            "its role as a feed: no erasure reaches the copies in it, so delete it if you erase records",
+        );
+    }
+}
+
 /// Fills an empty manifest with the chunks of its incarnation.
 async fn from_chunks(work: &mut Work<'_>, mut next: Manifest, pending: Option<&Pending>) -> Result<Manifest> {
     let mut loose = Loose::load(work.store(), &next, &HashSet::new()).await?;
+    warn_of_copies(work, &next, &loose);
     let known = pending.map(|pending| pending.log.clone()).unwrap_or_default();
     next.config.retention_policy = RetentionPolicy::Infinite;
     next.log.fencing_token = known.fencing_token;
