@@ -7,10 +7,11 @@ use crate::service::{Service, erasure::Mode};
 use crate::storage::damaged::SET_ASIDE;
 use crate::storage::erasures::{StoredErasure, drop_scheduled};
 use crate::storage::format::erasure::{Erasure, Journals, Part, Stage};
-use crate::storage::{cas::header::State, key};
-use crate::store::{ListQuery, Listed, Pages, Store, is_key, list_all};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::{cas::header::State, journal_survey, key};
+use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::compaction::UnusedObject;
-use crate::sweeper::{Error, LIST_KEYS, Result, garbage, report::Report, visit::ATTEMPTS_MAX};
+use crate::sweeper::{Error, Result, garbage, report::Report, visit::ATTEMPTS_MAX};
 use crate::types::{error::ErrorWithCause, time::Deadline};
 
 /// Time for which one visit rewrites chunks. The same sweep continues, if it has time left.
@@ -82,23 +83,11 @@ impl<'a> ErasureVisit<'a> {
     /// Notes which journals may still have the content. Returns whether the cleanup can begin.
     async fn try_end_wait(&self, erasure: &mut Erasure) -> Result<bool> {
         let is_due = erasure.cleanup_ms() <= Some(self.now_ms());
-        let mut ids = self.journals_with_records().await?;
+        // A journal has a due marker for the next day or so, until its records are removed.
+        let journals = journal_survey::scheduled(self.store(), self.now_ms() + LATE_MS_MAX).await?;
+        let mut ids: Vec<_> = journals.iter().map(ToString::to_string).collect();
         ids.retain(|id| erasure.journals.as_ref().is_none_or(|earlier| earlier.ids.contains(id)));
         Ok(erasure.journals.insert(Journals { ids }).ids.is_empty() && is_due)
-    }
-
-    /// A journal has a due marker for the next day or so, until its records are removed.
-    async fn journals_with_records(&self) -> Result<Vec<String>> {
-        let mut pages =
-            Pages::new(ListQuery { prefix: key::DUE.to_owned(), start_after: None, limit: LIST_KEYS });
-        let (mut ids, end) = (Vec::new(), key::due_journals(self.now_ms() + LATE_MS_MAX));
-        while let Some(page) = pages.next(self.store()).await? {
-            ids.extend(page.iter().filter_map(|listed| Some(key::due_journal_id(&listed.key)?.to_string())));
-            if page.last().is_none_or(|last| last.key > end) {
-                break;
-            }
-        }
-        Ok(ids)
     }
 
     /// Removes the objects outside the streams of an erasure that may have their records. Returns whether none is left.
@@ -115,6 +104,10 @@ impl<'a> ErasureVisit<'a> {
             if !is_clean {
                 return Ok(false);
             }
+        }
+        if doc.only_accepts_losses() {
+            // What a repair has set aside may be all that is left of the lost records.
+            return Ok(true);
         }
         // An entry of a journal can have records of any stream.
         let mut names = vec![format!("/{}", key::JOURNALS)];
@@ -137,13 +130,14 @@ impl<'a> ErasureVisit<'a> {
         };
         stream.remove_outdated_versions(&found.doc).await?;
         let mut listed = garbage::list_incarnation(store, &found.doc, part.incarnation()).await?;
+        let submissions = list_first_submissions(store, &found.doc, part).await?;
         if !found.doc.header.is_live() || found.doc.header.incarnation != part.incarnation() {
-            // The visits to a deleted stream remove all that it had.
+            let submissions: Vec<_> = submissions.into_iter().map(UnusedObject::from).collect();
+            garbage::remove(store, &submissions, self.report).await?;
+            // The visits to a deleted stream remove all else that it had.
             return Ok(listed.is_empty() && found.doc.header.state != State::Deleting);
         }
-        if found.doc.inbox.epoch == 0 {
-            listed.extend(list_all(store, key::inbox(&found.doc.hash, part.incarnation())).await?);
-        }
+        listed.extend(submissions);
         if garbage::orphans(store, &found.doc, &listed, now_ms).await?.is_empty() {
             return Ok(true);
         }
@@ -156,6 +150,19 @@ impl<'a> ErasureVisit<'a> {
         self.report.orphans_removed += orphans.len() as u64;
         garbage::remove(store, &orphans, self.report).await.map(|()| true)
     }
+}
+
+/// Lists the inboxes of a stream that no commit has used, and at which no visit looks. They can have the submission of a process
+/// that has stopped.
+async fn list_first_submissions(store: &dyn Store, current: &Manifest, part: &Part) -> Result<Vec<Listed>> {
+    if current.inbox.epoch > 0 {
+        return Ok(Vec::new());
+    }
+    let mut listed = list_all(store, key::inbox(&current.hash, part.incarnation())).await?;
+    if current.has_used_express() {
+        listed.extend(list_all(store, key::express_inbox(&current.hash, part.incarnation())).await?);
+    }
+    Ok(listed)
 }
 
 fn failed(key: &str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {

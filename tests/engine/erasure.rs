@@ -1,5 +1,8 @@
 //! Erasures beside interruptions, damage, encryption, backups and restores.
 
+mod beside_repairs;
+mod beside_restores;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

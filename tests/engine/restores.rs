@@ -160,6 +160,22 @@ async fn a_basin_comes_from_the_last_generation_that_has_all_of_it() {
 }
 
 #[apply(simulated_test!)]
+async fn an_interrupted_restore_chooses_no_generation_after_its_basin_was_deleted() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.append("s", &["old"]).await.expect("appended");
+    process.save().await;
+    let interrupted = cluster.process();
+    interrupted.faults.inject(Operation::Delete, "meta/restore", usize::MAX, Fault::Unavailable);
+    restore(&interrupted, whole_basin(), Expired::Remove).await.expect_err("the store fails");
+    process.append("s", &["new"]).await.expect("appended");
+    let newest = process.save().await.generation.started_at;
+    delete_basin(&process).await;
+    let error = restore(&process, whole_basin(), Expired::Remove).await.expect_err("ambiguous");
+    assert!(error.to_string().contains(&format!("--at {newest} for the newest generation")), "{error}");
+}
+
+#[apply(simulated_test!)]
 async fn what_has_expired_is_named_beforehand_and_can_be_kept() {
     for (expired, first) in [(Expired::Remove, 2), (Expired::Keep, 0)] {
         let cluster = small();

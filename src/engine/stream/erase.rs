@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::future::{join_all, try_join_all};
 
 use crate::engine::error::{Error, Result};
+use crate::engine::objects::upload::load_page;
 use crate::engine::query::{Limit, Search};
 use crate::engine::read::{chunk::ChunkReader, records::Records, runs::RunLoader};
 use crate::engine::stream::Stream;
@@ -210,6 +211,26 @@ impl<'a> Eraser<'a> {
             self.found.retain(|position| refs.last().is_none_or(|last| *position >= last.end_seq()));
         }
         Ok(())
+    }
+
+    /// Position of the first record of a version that has arrived after a time, or its tail.
+    pub(crate) async fn first_arrived_after(stream: &Stream, version: &Manifest, at_ms: u64) -> Result<u64> {
+        let is_later = |r: &&Ref| r.last_arrival_ms > at_ms;
+        let Some(mut r) = version.levels.iter().rev().flatten().find(is_later).copied() else {
+            let older = version.tail.0.iter().take_while(|commit| commit.arrival_ms <= at_ms);
+            return Ok(version.tail_base() + older.map(|commit| commit.count).sum::<u64>());
+        };
+        // Each round descends by one level.
+        while r.first_arrival_ms <= at_ms {
+            if let Some(chunk) = ChunkReader::of(stream.shared(), version, &r) {
+                let index = chunk.footer().await?.first_arrived_at(at_ms + 1);
+                return Ok(r.base_seq + index.saturating_sub(chunk.first).min(r.count));
+            }
+            let page = load_page(stream.shared(), &version.hash, version.header.incarnation, &r).await?;
+            let Some(below) = page.refs.iter().find(is_later) else { return Ok(r.end_seq()) };
+            r = *below;
+        }
+        Ok(r.base_seq)
     }
 }
 

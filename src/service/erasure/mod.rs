@@ -7,17 +7,19 @@ mod stages;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use stages::load_unless_lost;
 pub(crate) use stages::{Mode, Stages};
 
 use crate::engine::{Eraser, ManifestVersion, Stream, Task};
 use crate::runtime::freeze::Stopwatch;
 use crate::service::context::Context;
-use crate::service::error::{Error, Result, stream_error};
+use crate::service::error::{Error, Result, Unfinished, stream_error};
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::protection::Removal;
 use crate::service::s2::Streams;
 use crate::storage::erasures::StoredErasure;
+use crate::storage::format::backup::RestoreMarker;
 use crate::storage::format::erased::{Fingerprints, Form};
 use crate::storage::format::erasure::{Erasure, Origin, Part, shown_as};
 use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::Manifest};
@@ -55,6 +57,9 @@ impl<'a> Erasures<'a> {
         request: &Erase,
     ) -> Result<Erased> {
         request.check().map_err(|Invalid(why)| Error::Invalid(why))?;
+        if !request.is_dry_run {
+            self.check_no_restore(container).await?;
+        }
         let (stream, version) = self.open(container, name, request).await?;
         let version = version.filter(|found| found.doc.header.is_live());
         let version = version.ok_or_else(|| Error::StreamNotFound(name.to_string()))?;
@@ -68,6 +73,7 @@ impl<'a> Erasures<'a> {
     /// Deletes a stream unless it is deleted already, and erases the copies of its records.
     pub async fn delete_and_erase(self, basin: &BasinName, name: &StreamName) -> Result<Erased> {
         let (container, request) = (basin.into(), Erase::everything());
+        self.check_no_restore(&container).await?;
         let deleted = Box::pin(self.streams.delete_stream(basin, name)).await;
         let (has_deleted, refusal) = match deleted {
             Err(Error::StreamNotFound(_)) => (false, None),
@@ -88,6 +94,24 @@ impl<'a> Erasures<'a> {
             Box::pin(self.run(erasure, &request)).await
         };
         erase.await.map_err(|error| if has_deleted { interrupted(error) } else { error })
+    }
+
+    /// Fails during a restore, which applies only the erasures that the store had when it began.
+    async fn check_no_restore(self, container: &ContainerName) -> Result<()> {
+        let store = self.context.store();
+        let keys = RestoreMarker::keys_concerning(container);
+        let markers = try_join_all(keys.iter().map(|key| store.get(key))).await?;
+        let is_running = markers.iter().flatten().any(|object| {
+            RestoreMarker::decode(&object.bytes, object.last_modified_ms).is_recent(self.context.now_ms())
+        });
+        if !is_running {
+            return Ok(());
+        }
+        let message = format!(
+            "nothing was erased, because a restore of {container} could bring it back: repeat the request when `leat restore` \
+             has run to its end, or a day after it was interrupted"
+        );
+        Err(Error::Unavailable { message, source: Arc::new(Unfinished) })
     }
 
     /// A tombstone for a name without one. A restored store has no trace of deleted streams, apart from their copies.
@@ -131,13 +155,15 @@ impl<'a> Erasures<'a> {
             last_timestamp: version.log.last_timestamp,
             has_copies: Form::of(version).has_copies(),
             is_feed: version.is_feed(),
+            history: Some(version.header.history().0),
         };
         let query = if let Selector::Query(query) = selector { Some(query) } else { None };
         let mut erasure = Erasure::new(container, origin, Part::new(&stream.identity, version), query);
         if let Selector::Positions(positions) = selector {
             erasure.positions = positions.iter().map(|position| (*position, 0)).collect();
         }
-        erasure.started_ms = self.context.now_ms();
+        // The clock of a writer may be ahead.
+        erasure.started_ms = self.context.now_ms().max(version.log.last_arrival_ms);
         erasure
     }
 
@@ -179,6 +205,10 @@ impl<'a> Erasures<'a> {
 
     /// Whether a repeated request may select records that were appended after its first erasure had begun.
     async fn selects_more(self, repeated: &Erasure, first: &Erasure) -> Result<bool> {
+        // The tails of two histories cannot be compared.
+        if first.repaired.is_some() {
+            return Ok(true);
+        }
         if repeated.origin.tail <= first.origin.tail {
             return Ok(false);
         }
@@ -196,6 +226,7 @@ impl<'a> Erasures<'a> {
         let (mut own, mut found) = (erasure.own().clone(), Fingerprints::default());
         self.read(erasure, Task::Fingerprint(&mut found), &mut own).await?;
         erasure.positions.extend(found.by_position);
+        erasure.placeholders = found.placeholders;
         match found.command {
             Some(position) => Err(Error::Invalid(format!(
                 "the record at position {position} is a command, which cannot be erased: leave it out"

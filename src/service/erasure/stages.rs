@@ -62,8 +62,27 @@ impl Stages<'_> {
 
     /// Advances an erasure and saves its progress, also after an error.
     pub(crate) async fn advance_stored(self, stored: &mut StoredErasure, deadline: Deadline) -> Result<()> {
-        let advanced = Box::pin(self.advance(&mut stored.doc, deadline)).await;
+        let mut advanced = Box::pin(self.follow_repair(&mut stored.doc)).await;
+        if advanced.is_ok() {
+            advanced = Box::pin(self.advance(&mut stored.doc, deadline)).await;
+        }
         advanced.and(stored.save(self.context.store()).await.map_err(Error::from))
+    }
+
+    /// Finds the records that are older than the request again, if a repair has changed what the positions of the origin mean.
+    async fn follow_repair(self, erasure: &mut Erasure) -> Result<()> {
+        if matches!(erasure.stage(), Stage::Waiting | Stage::Clean) {
+            return Ok(());
+        }
+        let origin = erasure.own().identity();
+        let current = load(self.context, &origin).await?;
+        let Some(repaired) = current.filter(|current| erasure.must_follow(&current.doc)) else {
+            return Ok(());
+        };
+        let stream = self.context.engine.stream(&origin);
+        let tail = Eraser::first_arrived_after(&stream, &repaired.doc, erasure.started_ms).await;
+        erasure.follow(&repaired.doc, tail.map_err(|error| stream_error(&origin.name, error))?);
+        Ok(())
     }
 
     /// Works until the deadline, or until a stage that only the sweeper ends.
@@ -149,8 +168,10 @@ impl Stages<'_> {
             return Ok(());
         };
         let (mut part, own) = (Part::new(identity, &copies.doc), erasure.own());
-        let current =
-            load(self.context, &own.identity()).await?.filter(|of| of.doc.header.state != State::Tombstone);
+        // After a repair in this very moment, the erasure cannot tell the older records of the origin from the newer ones.
+        let current = load(self.context, &own.identity()).await?.filter(|current| {
+            current.doc.header.state != State::Tombstone && !erasure.must_follow(&current.doc)
+        });
         part.current = current.map(|current| Current {
             shown_as: shown_as(&current.doc),
             is_origin: current.doc.header.incarnation == own.incarnation(),

@@ -92,6 +92,9 @@ pub(crate) struct Generation {
     /// Keys of the other generations that earlier runs were compared with. Those runs may be pruned before them.
     #[prost(string, repeated, tag = "16")]
     pub(crate) superseded: Vec<String>,
+    /// Records of the erasures in deleted basins and buckets, which have no row, by their keys in the store.
+    #[prost(btree_map = "string, bytes", tag = "17")]
+    pub(crate) erasures: BTreeMap<String, Vec<u8>>,
 }
 
 impl Generation {
@@ -118,8 +121,14 @@ impl Generation {
 
     /// Whether its damage may concern the row with this key, or its basin or bucket.
     pub(crate) fn may_have_damage(&self, key: &str) -> bool {
-        let concerns = |of: &Damage| of.key == key || of.key.ends_with('\0') && key.starts_with(&of.key);
-        self.damage.iter().any(concerns) || self.damage.get(DAMAGE_MAX).is_some_and(|rest| *rest.key <= *key)
+        let is_of_container = |damage: &Damage| damage.key.ends_with('\0') && key.starts_with(&damage.key);
+        self.may_have_older_row(key) || self.damage.iter().any(is_of_container)
+    }
+
+    /// Whether the row with this key may come from an earlier generation, because the run could not read its subject.
+    pub(crate) fn may_have_older_row(&self, key: &str) -> bool {
+        self.damage.iter().any(|damage| damage.key == key)
+            || self.damage.get(DAMAGE_MAX).is_some_and(|rest| *rest.key <= *key)
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -148,6 +157,52 @@ pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
     newest
         .flat_map(|of| of.kept.iter().filter_map(move |kept| or_earlier(of, kept)).chain([of.key()]))
         .collect()
+}
+
+/// The object that a store has while it is being restored.
+///
+/// ```text
+/// marker := key of the generation  "\n"  time in milliseconds             earlier releases wrote only the key
+/// ```
+pub(crate) struct RestoreMarker {
+    pub(crate) generation: String,
+    pub(crate) written_ms: u64,
+}
+
+impl RestoreMarker {
+    /// Age from which on the store may have been used since the interruption.
+    pub(crate) const AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+
+    /// Key of the marker for the restore of a basin or bucket.
+    pub(crate) fn key_of_container(name: &ContainerName) -> String {
+        format!("{}-{}-{}", key::RESTORE, name.kind(), name.as_str())
+    }
+
+    /// Key of the marker that the restores of single streams in a basin or bucket share.
+    pub(crate) fn key_of_streams(container: &ContainerName) -> String {
+        format!("{}-stream-in-{}-{}", key::RESTORE, container.kind(), container.as_str())
+    }
+
+    /// Keys of the markers of all restores that can add streams to a basin or bucket.
+    pub(crate) fn keys_concerning(container: &ContainerName) -> [String; 3] {
+        [key::RESTORE.to_owned(), Self::key_of_container(container), Self::key_of_streams(container)]
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        format!("{}\n{}", self.generation, self.written_ms).into()
+    }
+
+    /// Reads a marker. The time of its object counts only if it has none of its own, because a copy of the store has new times.
+    pub(crate) fn decode(bytes: &[u8], last_modified_ms: u64) -> Self {
+        let text = String::from_utf8_lossy(bytes);
+        let (generation, time) = text.split_once('\n').unwrap_or((&text, ""));
+        Self { generation: generation.to_owned(), written_ms: time.parse().unwrap_or(last_modified_ms) }
+    }
+
+    /// Whether its restore may still run, or be continued by the same command.
+    pub(crate) fn is_recent(&self, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.written_ms) < Self::AGE_MS_MAX
+    }
 }
 
 /// Something that a run could not read.

@@ -11,9 +11,14 @@ use crate::storage::format::{encrypted_record, manifest::Manifest, placeholder::
 use crate::storage::key::{StreamKind, short_hash};
 use crate::types::erasure::ERASED;
 use crate::types::feed::{EventForm, EventKind, FeedEvent, OWN_HEADERS};
+use crate::types::limits::RECORD_METERED_BYTES_MAX;
 use crate::types::name::StreamName;
 use crate::types::query::{ID, TAG, TYPE};
 use crate::types::record::{Header, SequencedRecord};
+
+/// Name of the header that tells an erased placeholder from other erased records. Its value is `true`. It lacks the prefix
+/// `leat-`, so that an import accepts it as metadata.
+const WAS_LOST: &str = "was-lost";
 
 /// The kind of records in a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +56,6 @@ impl Form {
 
     /// The erased record; `None` if it is a command, or has nothing to lose.
     pub(crate) fn erase(self, record: &SequencedRecord) -> Option<SequencedRecord> {
-        let with_terms = |leading: usize| {
-            let (leading, rest) = record.headers.split_at_checked(leading)?;
-            let mark = Header { name: ERASED.into(), value: "true".into() };
-            Some((leading.iter().chain(terms(rest)).cloned().chain([mark]).collect(), Bytes::new()))
-        };
         let (headers, body) = match (self, self.event_of(record)) {
             _ if is_command(record) => return None,
             (Self::Encrypted, _) => empty_trim(),
@@ -66,9 +66,11 @@ impl Form {
                     FeedEvent { kind: EventKind::Reference, ..event }.encode(EventForm::Json, None).body,
                 )
             }
-            (_, Some(event)) if has_content(&event, record) => with_terms(OWN_HEADERS)?,
+            (_, Some(event)) if has_content(&event, record) => {
+                (kept_headers(record, OWN_HEADERS)?, Bytes::new())
+            }
             (_, Some(_)) => return None,
-            (_, None) => with_terms(0)?,
+            (_, None) => (kept_headers(record, 0)?, Bytes::new()),
         };
         Some(SequencedRecord { headers, body, ..*record }).filter(|erased| erased != record)
     }
@@ -99,6 +101,8 @@ impl Form {
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
     pub(crate) by_position: BTreeMap<u64, u64>,
+    /// Positions of placeholders, which may be erased already.
+    pub(crate) placeholders: Vec<u64>,
     /// Position of the first command.
     pub(crate) command: Option<u64>,
 }
@@ -111,9 +115,30 @@ impl Fingerprints {
             if is_command(record) && !is_erased() {
                 self.command.get_or_insert(record.seq_num);
             }
+            if stands_for_lost_record(record) {
+                self.placeholders.push(record.seq_num);
+            }
             self.by_position.insert(record.seq_num, form.fingerprint(stream, record));
         }
     }
+}
+
+/// The headers of an erased record: the `leading` ones, its terms and its marks.
+fn kept_headers(record: &SequencedRecord, leading: usize) -> Option<Vec<Header>> {
+    let (leading, rest) = record.headers.split_at_checked(leading)?;
+    let mark = |name: &'static str| Header { name: name.into(), value: "true".into() };
+    let headers = leading.iter().chain(terms(rest)).cloned().collect();
+    let mut erased = SequencedRecord { headers, body: Bytes::new(), ..*record };
+    let unmarked = erased.headers.len();
+    if stands_for_lost_record(record) {
+        erased.headers.push(mark(WAS_LOST));
+    }
+    erased.headers.push(mark(ERASED));
+    // No read could return such a record, or get past it.
+    if erased.metered_bytes() > RECORD_METERED_BYTES_MAX {
+        erased.headers.truncate(unmarked);
+    }
+    Some(erased.headers)
 }
 
 /// Whether a copy has more than terms. A reference can have the mark of a placeholder, or the reason why it was parked.
@@ -129,7 +154,21 @@ fn is_command(record: &SequencedRecord) -> bool {
 
 /// Whether a record stands for a lost one.
 pub(crate) fn is_placeholder(record: &SequencedRecord) -> bool {
-    record.headers.iter().any(|header| header.name == "leat-lost" && header.value == "true")
+    has_mark(&record.headers, "leat-lost")
+}
+
+/// Whether these are the headers of a placeholder that was erased.
+pub(crate) fn is_accepted_loss(headers: &[Header]) -> bool {
+    has_mark(headers, WAS_LOST) && has_mark(headers, ERASED)
+}
+
+/// Whether a record is a placeholder without content, before or after its erasure.
+pub(crate) fn stands_for_lost_record(record: &SequencedRecord) -> bool {
+    record.body.is_empty() && (is_placeholder(record) || is_accepted_loss(&record.headers))
+}
+
+fn has_mark(headers: &[Header], name: &'static str) -> bool {
+    headers.iter().any(|header| header.name == name && header.value == "true")
 }
 
 /// The first type, the first id and all tags. Further headers `type` and `id` are metadata.

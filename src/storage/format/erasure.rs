@@ -10,11 +10,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::storage::cas::header::State;
 use crate::storage::format::identity::{Identity, IdentityProto};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, INDEXED_WRITER};
 use crate::storage::key::{self, StreamKind};
 use crate::types::erasure::Erased;
+use crate::types::event::History;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, BucketName, ContainerName};
 use crate::types::query::Query;
@@ -61,6 +63,7 @@ pub(crate) struct Erasure {
     pub(crate) parts: Vec<Part>,
     #[prost(enumeration = "Stage", tag = "6")]
     stage: i32,
+    /// Time of the request. It is not before the last arrival in the origin, unless the origin lacks its `history`.
     #[prost(uint64, tag = "7")]
     pub(crate) started_ms: u64,
     /// When it last reached [`Stage::Waiting`]; `None` until it has.
@@ -72,6 +75,37 @@ pub(crate) struct Erasure {
     /// The journals that may have the content; `None` until the sweeper has listed them.
     #[prost(message, optional, tag = "10")]
     pub(crate) journals: Option<Journals>,
+    /// The origin after its last repair; `None` while its positions mean what they meant at the request.
+    #[prost(message, optional, tag = "11")]
+    pub(crate) repaired: Option<Repaired>,
+    /// The listed positions at which the stream had placeholders. What is left of the lost records elsewhere stays.
+    #[prost(uint64, repeated, tag = "12")]
+    pub(crate) placeholders: Vec<u64>,
+}
+
+/// The origin after a repair that may have lost, brought back or renumbered records.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Repaired {
+    #[prost(fixed64, tag = "1")]
+    history: u64,
+    /// Position of the first record that has arrived after the request.
+    #[prost(uint64, tag = "2")]
+    tail: u64,
+}
+
+/// The records that a stream had at the time of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extent {
+    tail: u64,
+    last_timestamp: u64,
+}
+
+impl Extent {
+    pub(crate) const EMPTY: Self = Self { tail: 0, last_timestamp: 0 };
+
+    pub(crate) fn contains(self, position: u64, timestamp: u64) -> bool {
+        position < self.tail && timestamp <= self.last_timestamp
+    }
 }
 
 /// The stream of the request, as it was when the erasure began. Records that were appended later are not selected.
@@ -92,9 +126,16 @@ pub(crate) struct Origin {
     pub(crate) has_copies: bool,
     #[prost(bool, tag = "6")]
     pub(crate) is_feed: bool,
+    /// What its positions mean. Release `b62a749` does not write this field, and drops it when it continues an erasure.
+    #[prost(fixed64, optional, tag = "7")]
+    pub(crate) history: Option<u64>,
 }
 
 impl Origin {
+    pub(crate) fn extent(&self) -> Extent {
+        Extent { tail: self.tail, last_timestamp: self.last_timestamp }
+    }
+
     /// Whether other streams get copies of its records. None does of a former feed or of parked events.
     pub(crate) fn is_copied(&self) -> bool {
         self.is_feed || !self.has_copies
@@ -200,6 +241,50 @@ impl Erasure {
         let positions: Vec<_> = self.positions.keys().flat_map(|position| position.to_le_bytes()).collect();
         let request = key::short_hash(&[&self.own().incarnation, self.query.as_bytes(), &positions]);
         format!("{}{request:016x}-", key::erasures(&self.container(), Some(&self.own().identity().name)))
+    }
+
+    /// The records of the origin that are older than the request, by the positions that they had when the erasure last looked.
+    pub(crate) fn extent(&self) -> Extent {
+        match self.repaired {
+            Some(Repaired { tail, .. }) => Extent { tail, last_timestamp: u64::MAX },
+            None => self.origin.extent(),
+        }
+    }
+
+    /// The records that are older than the request, if the erasure knows their positions in this history.
+    pub(crate) fn extent_in(&self, History(history): History) -> Option<Extent> {
+        if self.origin.history == Some(history) {
+            return Some(self.origin.extent());
+        }
+        self.repaired.is_some_and(|repaired| repaired.history == history).then(|| self.extent())
+    }
+
+    /// Whether a version is that of the origin after a repair which the erasure has not followed yet.
+    pub(crate) fn must_follow(&self, version: &Manifest) -> bool {
+        if version.header.incarnation != self.own().incarnation() || version.header.state == State::Tombstone
+        {
+            return false;
+        }
+        match self.repaired.map(|repaired| repaired.history).or(self.origin.history) {
+            Some(known) => History(known) != version.header.history(),
+            // Only a repair brings back a stream that was deleted at the time of the request.
+            None => self.origin.tail == u64::MAX && version.header.is_live(),
+        }
+    }
+
+    /// Begins again in the repaired origin, whose records before `tail` are older than the request.
+    pub(crate) fn follow(&mut self, version: &Manifest, tail: u64) {
+        self.repaired = Some(Repaired { history: version.header.history().0, tail });
+        if let Some(own) = self.parts.first_mut() {
+            own.start = version.first_held();
+            own.end = tail;
+        }
+        self.restart();
+    }
+
+    /// Whether it selects nothing but placeholders, and so has no content to remove.
+    pub(crate) fn only_accepts_losses(&self) -> bool {
+        !self.positions.is_empty() && self.placeholders.len() == self.positions.len()
     }
 
     /// Begins again with the records of the stream.

@@ -1,4 +1,7 @@
 //! Which records of a stream an erasure selects, and chunks without them (*pure*).
+//!
+//! An erasure selects the matching records that had arrived under a name at the time of its request, and their copies. Where it
+//! knows the position of that moment, positions decide, and no clock matters. Everywhere else, arrival times decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -6,10 +9,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::storage::format::chunk::{ChunkWriter, read_records};
-use crate::storage::format::erased::{Form, is_placeholder};
-use crate::storage::format::erasure::{Current, Erasure, Origin, Part};
+use crate::storage::format::erased::{Form, is_placeholder, stands_for_lost_record};
+use crate::storage::format::erasure::{Erasure, Extent, Origin, Part};
 use crate::storage::format::{index::Ref, manifest::Manifest, record::StampedRecord};
 use crate::storage::{frame::Damaged, key::DataClass};
+use crate::types::event::History;
 use crate::types::feed::FeedEvent;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::name::StreamName;
@@ -25,7 +29,12 @@ pub(crate) struct Rule {
     query: Option<Query>,
     positions: BTreeMap<u64, u64>,
     fingerprints: BTreeSet<u64>,
-    /// `None` if the stream is the origin.
+    placeholders: BTreeSet<u64>,
+    /// The records that are known by their positions to be older than the request.
+    extent: Extent,
+    /// In a saved stream, the records that have arrived until this time are older than the request, too.
+    until_ms: Option<u64>,
+    /// `None` if the stream has the records themselves.
     copies: Option<Part>,
 }
 
@@ -44,33 +53,47 @@ impl Rule {
             query: erasure.query(),
             positions: erasure.positions.clone(),
             fingerprints: erasure.positions.values().copied().collect(),
+            placeholders: erasure.placeholders.iter().copied().collect(),
+            extent: erasure.extent(),
+            until_ms: None,
             copies,
         }
     }
 
-    /// The rule for a stream that was saved before the erasure had finished, if it may have any of the records.
-    pub(crate) fn for_saved(erasure: &Erasure, saved: &Manifest) -> Option<Self> {
-        let (identity, origin) = (saved.identity.as_ref()?, &erasure.origin);
-        let has_name = identity.name == erasure.own().identity().name;
-        let is_origin = match erasure.positions.is_empty() {
-            true => saved.header.incarnation == erasure.own().incarnation(),
-            false => saved.created_at_ms == origin.created_at_ms,
-        };
-        if has_name && is_origin {
-            return Some(Self::new(erasure, None));
+    /// The rule for a stream that was saved in this history before the erasure had finished, if it may have any of the records.
+    pub(crate) fn for_saved(erasure: &Erasure, saved: &Manifest, history: History) -> Option<Self> {
+        if erasure.only_accepts_losses() {
+            return None;
         }
-        if Form::of(saved).has_copies() {
-            let mut part = Part::new(identity, saved);
-            part.current = erasure.parts.iter().find_map(|part| part.current.clone());
-            return origin.is_copied().then(|| Self::new(erasure, Some(part)));
+        let identity = saved.identity.as_ref()?;
+        let origin = &erasure.origin;
+        let rule = Self::new(erasure, None);
+        if let Some(extent) = erasure.extent_in(history) {
+            return Some(Self { extent, ..rule });
         }
-        // A query also covers the earlier streams of its name, including the one from which the origin was restored.
-        (has_name && saved.created_at_ms <= origin.created_at_ms && erasure.positions.is_empty()).then(|| {
-            Self {
-                origin: Origin { tail: u64::MAX, last_timestamp: u64::MAX, ..origin.clone() },
-                ..Self::new(erasure, None)
+        let rule = Self { until_ms: Some(erasure.started_ms), ..rule };
+        let has_copies = Form::of(saved).has_copies();
+        // A query covers every stream that has had the name. Positions mean one stream, which a restore may have brought back.
+        let has_records = identity.name == rule.name
+            && has_copies == origin.has_copies
+            && (rule.query.is_some() || saved.created_at_ms == origin.created_at_ms);
+        if has_records {
+            // Without the history, the time of the request may lie before the last arrival.
+            let is_origin = rule.query.is_none() || saved.header.incarnation == erasure.own().incarnation();
+            if origin.history.is_none() && is_origin {
+                return Some(Self { extent: origin.extent(), ..rule });
             }
-        })
+            let has_older_records = first_arrival_ms(saved)? <= erasure.started_ms;
+            return has_older_records.then_some(Self { extent: Extent::EMPTY, ..rule });
+        }
+        if !has_copies || !origin.is_copied() {
+            return None;
+        }
+        let mut part = Part::new(identity, saved);
+        let known = erasure.parts.iter().find(|known| known.incarnation() == part.incarnation());
+        part.earlier_end = known.map_or(0, |known| known.earlier_end);
+        part.current = erasure.parts.iter().find_map(|known| known.current.clone());
+        Some(Self { copies: Some(part), ..rule })
     }
 
     /// The candidates in a range of a version.
@@ -98,39 +121,66 @@ impl Rule {
         self.selects(form, record).then(|| form.erase(record)).flatten()
     }
 
-    /// Whether the rule selects a record, which may be erased already.
+    /// Whether the rule selects a record of the store, which may be erased already.
     pub(crate) fn selects(&self, form: Form, record: &SequencedRecord) -> bool {
-        let event = form.event_of(record);
-        let matches = || match &self.query {
-            Some(query) => matches(query, record, event.as_ref()),
-            None => self.fingerprints.contains(&form.fingerprint(&self.name, record)),
-        };
-        match (&self.copies, &event) {
-            (None, _) => {
-                self.is_within_origin(record.seq_num, record.timestamp)
-                    && (self.positions.get(&record.seq_num) == Some(&0) || matches())
-            }
-            (Some(_), None) => false,
-            (Some(part), Some(_)) if self.origin.has_copies => record.seq_num < part.earlier_end && matches(),
-            (Some(_), Some(event)) if event.stream != self.name => false,
-            (Some(part), Some(event)) => {
-                let shown_as = event.incarnation.to_string();
-                let is_within = self.is_within_origin(event.seq_num, event.timestamp);
-                match part.current.as_ref().filter(|current| current.shown_as == shown_as) {
-                    _ if shown_as == self.origin.shown_as => is_within && (self.query.is_none() || matches()),
-                    Some(Current { is_origin, .. }) => *is_origin && is_within && matches(),
-                    None => record.seq_num < part.earlier_end && matches(),
-                }
-            }
-        }
+        self.selects_arrived(form, record, u64::MAX)
     }
 
-    /// Whether the request may have meant this record of the origin. After a loss, its position can have a newer record.
-    fn is_within_origin(&self, position: u64, timestamp: u64) -> bool {
-        position < self.origin.tail
-            && timestamp <= self.origin.last_timestamp
-            && (self.query.is_some() || self.positions.contains_key(&position))
+    fn selects_arrived(&self, form: Form, record: &SequencedRecord, arrival_ms: u64) -> bool {
+        let event = form.event_of(record);
+        let is_older = self.until_ms.is_some_and(|until_ms| arrival_ms <= until_ms)
+            || self.is_older_by_position(record, event.as_ref());
+        is_older && self.is_wanted(form, record, event.as_ref())
     }
+
+    /// Whether positions show that a record, or the original of a copy, is older than the request.
+    fn is_older_by_position(&self, record: &SequencedRecord, event: Option<&FeedEvent>) -> bool {
+        let Some(part) = &self.copies else { return self.extent.contains(record.seq_num, record.timestamp) };
+        if let Some(event) = event
+            && !self.origin.has_copies
+        {
+            let shown_as = event.incarnation.to_string();
+            if let Some(current) = part.current.as_ref().filter(|current| current.shown_as == shown_as) {
+                return current.is_origin && self.extent.contains(event.seq_num, event.timestamp);
+            }
+            if shown_as == self.origin.shown_as {
+                return self.origin.extent().contains(event.seq_num, event.timestamp);
+            }
+        }
+        record.seq_num < part.earlier_end
+    }
+
+    /// Whether the query or the positions name a record, or the original of a copy.
+    fn is_wanted(&self, form: Form, record: &SequencedRecord, event: Option<&FeedEvent>) -> bool {
+        // Its position in a stream with the name of the origin. A copy of a copy does not tell that.
+        let position = match (&self.copies, event) {
+            (None, _) => Some(record.seq_num),
+            (Some(_), Some(_)) if self.origin.has_copies => None,
+            (Some(_), Some(event)) if event.stream == self.name => Some(event.seq_num),
+            (Some(_), _) => return false,
+        };
+        if let Some(query) = &self.query {
+            return matches(query, record, event);
+        }
+        let has_fingerprint = || self.fingerprints.contains(&form.fingerprint(&self.name, record));
+        let Some(position) = position else { return has_fingerprint() };
+        let Some(fingerprint) = self.positions.get(&position) else { return false };
+        if self.placeholders.contains(&position) && !stands_for_lost_record(record) {
+            return false;
+        }
+        let needs_no_fingerprint = match (&self.copies, event) {
+            // A copy that was too large has lost its terms.
+            (Some(_), Some(event)) => event.incarnation.to_string() == self.origin.shown_as,
+            _ => *fingerprint == 0,
+        };
+        needs_no_fingerprint || has_fingerprint()
+    }
+}
+
+/// Arrival time of the oldest record that a version holds.
+fn first_arrival_ms(version: &Manifest) -> Option<u64> {
+    let in_chunk = version.levels.iter().rev().flatten().next().map(|r| r.first_arrival_ms);
+    in_chunk.or_else(|| version.tail.0.first().map(|commit| commit.arrival_ms))
 }
 
 /// Whether a record matches by its own terms. In a read, a placeholder matches every query; here it matches none.
@@ -162,13 +212,19 @@ pub(crate) struct Rewritten {
 }
 
 impl ChunkEraser {
+    /// The erased record, if a rule selects it and it is not erased yet.
+    fn erase(&self, record: &SequencedRecord, arrival_ms: u64) -> Option<SequencedRecord> {
+        let is_selected = self.rules.iter().any(|rule| rule.selects_arrived(self.form, record, arrival_ms));
+        if is_selected { self.form.erase(record) } else { None }
+    }
+
     /// Rewrites a chunk of the incarnation `of`. The new one has only the records that the ref names.
     pub(crate) fn rewrite(&self, object: &Bytes, r: &Ref, of: Incarnation) -> Result<Rewritten, Damaged> {
         let (mut writer, mut seq_num) = (ChunkWriter::new(self.into.0), r.base_seq);
         let (mut erased, mut had_placeholder, mut metered_bytes) = (0, false, 0);
         read_records(object, r, of, |arrival_ms, StampedRecord { timestamp, headers, body }| {
             let mut record = SequencedRecord { seq_num, timestamp, headers, body };
-            if let Some(left) = self.rules.iter().find_map(|rule| rule.apply(self.form, &record)) {
+            if let Some(left) = self.erase(&record, arrival_ms) {
                 had_placeholder |= is_placeholder(&record);
                 (record, erased) = (left, erased + 1);
             }

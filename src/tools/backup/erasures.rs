@@ -12,7 +12,7 @@ use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::{erasure_rule::Rule, manifest::Manifest};
 use crate::storage::key;
-use crate::store::Store;
+use crate::store::{Store, list_all};
 use crate::tools::backup::{Result, archive::Archive, table::load_row};
 use crate::types::name::ContainerName;
 
@@ -31,8 +31,11 @@ pub(super) struct Erasures {
 }
 
 fn of_row(row: &Row) -> impl Iterator<Item = (String, Erasure)> {
-    let saved = row.erasures.iter();
-    saved.filter_map(|(key, bytes)| {
+    decode_saved(&row.erasures)
+}
+
+fn decode_saved(saved: &BTreeMap<String, Vec<u8>>) -> impl Iterator<Item = (String, Erasure)> {
+    saved.iter().filter_map(|(key, bytes)| {
         Some((key.clone(), Erasure::from_stored(&Bytes::copy_from_slice(bytes)).ok()?))
     })
 }
@@ -62,24 +65,37 @@ impl Erasures {
         Ok(Self { damaged, ..self })
     }
 
-    /// Adds those of the newest generation after `restored` that has the basin or bucket. A new store knows none of them.
+    /// Adds those of the newest generation after `restored` that has the basin or bucket, and those that were saved after its
+    /// deletion. A new store knows none of them.
     pub(super) async fn with_later(
-        self,
+        mut self,
         archive: &Archive,
         name: &ContainerName,
         restored: &str,
     ) -> Result<Self> {
         let row_key = Subject::Container(name.clone()).key();
+        let mut of_deleted = BTreeMap::new();
         for key in archive.generations().await?.iter().rev().take_while(|key| key.as_str() > restored) {
-            let later = archive.load_readable(key).await?.map(|found| found.doc);
-            let Some(later) = later.filter(|later| later.containers.contains(&row_key)) else { continue };
+            let Some(later) = archive.load_readable(key).await?.map(|found| found.doc) else { continue };
+            for (key, erasure) in decode_saved(&later.erasures) {
+                if erasure.container() == *name {
+                    of_deleted.entry(key).or_insert(erasure);
+                }
+            }
+            if !later.containers.contains(&row_key) {
+                continue;
+            }
             match load_row(archive, &later, &row_key).await {
                 Ok(None) => {}
                 Err(error) if error.is_damage() => {}
-                Ok(Some(row)) => return Ok(self.with_row(&row)),
+                Ok(Some(row)) => {
+                    self = self.with_row(&row);
+                    break;
+                }
                 Err(error) => return Err(error),
             }
         }
+        self.all.extend(of_deleted);
         Ok(self)
     }
 
@@ -101,13 +117,26 @@ impl Erasures {
     }
 
     /// The rules that a restore must apply to the stream in a row. One that was damaged may be older than its generation.
-    pub(super) fn rules(&self, generation: &Generation, key: &str, saved: &Manifest) -> Vec<Rule> {
-        let may_be_older = generation.may_have_damage(key);
+    pub(super) fn rules(&self, generation: &Generation, row: &Row, saved: &Manifest) -> Vec<Rule> {
+        let may_be_older = generation.may_have_older_row(&row.key);
+        // The history depends on the version, which only the row has.
+        let mut header = saved.header.clone();
+        header.version = row.version;
+        let history = header.history();
         let is_later = |(key, erasure): &(&String, &Erasure)| {
             !self.finished.contains(*key)
                 || may_be_older && Some(saved.log.last_arrival_ms) <= erasure.finished_ms
         };
-        self.all.iter().filter(is_later).filter_map(|(_, erasure)| Rule::for_saved(erasure, saved)).collect()
+        self.all
+            .iter()
+            .filter(is_later)
+            .filter_map(|(_, erasure)| Rule::for_saved(erasure, saved, history))
+            .collect()
+    }
+
+    /// Keys of all records that were found.
+    pub(super) fn keys(&self) -> BTreeSet<String> {
+        self.all.keys().chain(&self.damaged).cloned().collect()
     }
 
     /// The field of a row.
@@ -125,6 +154,21 @@ impl Erasures {
         }
         Ok(())
     }
+}
+
+/// The erasures of a basin or bucket that a store has got since it had the `known` ones.
+pub(super) async fn begun_since(
+    store: &dyn Store,
+    name: &ContainerName,
+    known: &BTreeSet<String>,
+) -> Result<Vec<Erasure>> {
+    let mut begun = Vec::new();
+    for listed in list_all(store, key::erasures(name, None)).await? {
+        if !known.contains(&listed.key) {
+            begun.extend(StoredErasure::load(store, &listed.key).await?.map(|stored| stored.doc));
+        }
+    }
+    Ok(begun)
 }
 
 /// The positions that were erased in an encrypted stream. They look like the placeholders of lost records.

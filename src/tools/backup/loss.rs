@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
-use crate::storage::format::erased::Form;
+use crate::storage::format::erased::{Form, is_accepted_loss};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
@@ -180,8 +180,10 @@ impl<'a> StreamState<'a> {
     async fn record(&mut self, seq_num: u64) -> Result<Option<Summary>> {
         let Manifest { header, tail, log, .. } = &self.manifest;
         let form = Form::of(&self.manifest);
+        let lost = digest(&placeholder(&self.manifest, 0));
         let summary = |arrival_ms, record: &StampedRecord| Summary {
-            digest: digest(record),
+            // The erasure of a placeholder gives up nothing that the backup has.
+            digest: if is_accepted_loss(&record.headers) { lost } else { digest(record) },
             erased: erased_digest(form, record),
             metered_bytes: metered_bytes(&self.manifest, record),
             arrival_ms,

@@ -1,23 +1,20 @@
-//! The marker that names the generation of an unfinished restore.
-//!
-//! ```text
-//! marker := key of the generation  "\n"  time in milliseconds             earlier releases wrote only the key
-//! ```
+//! The marker of an unfinished restore. It names the generation, and keeps erasures from beginning.
 
 use crate::engine::Engine;
 use crate::service::Service;
-use crate::storage::{format::backup::Generation, key};
+use crate::storage::format::backup::{Generation, RestoreMarker};
+use crate::storage::key;
 use crate::tools::backup::{Result, Selection};
+use crate::tools::walk::Container;
 
-/// Age from which on the store may have been used since the interruption.
-const AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// Age at which a long restore writes its marker again.
-const RENEWED_MS: u64 = AGE_MS_MAX / 24;
+const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;
 
-/// The marker of a selection. A single stream needs none.
+/// The marker of a selection.
 pub(super) struct Marker<'a> {
     target: &'a Engine,
-    key: Option<String>,
+    selection: &'a Selection,
+    key: String,
     written_ms: Option<u64>,
 }
 
@@ -26,47 +23,49 @@ pub(super) struct Begun {
     /// Key of its generation.
     pub(super) generation: String,
     /// Whether the same command may continue it.
-    pub(super) is_recent: bool,
+    pub(super) may_continue: bool,
 }
 
 impl<'a> Marker<'a> {
-    pub(super) fn of(target: &'a Service, selection: &Selection) -> Self {
+    pub(super) fn of(target: &'a Service, selection: &'a Selection) -> Self {
         let key = match selection {
-            Selection::Store => Some(key::RESTORE.to_owned()),
-            Selection::Container(name) => Some(format!("{}-{}-{}", key::RESTORE, name.kind(), name.as_str())),
-            Selection::Stream(..) => None,
+            Selection::Store => key::RESTORE.to_owned(),
+            Selection::Container(name) => RestoreMarker::key_of_container(name),
+            Selection::Stream(container, _) => RestoreMarker::key_of_streams(container),
         };
-        Self { target: target.engine(), key, written_ms: None }
+        Self { target: target.engine(), selection, key, written_ms: None }
     }
 
+    /// The restore that was interrupted. A single stream appears with one commit, so its restore has nothing to continue.
     pub(super) async fn load(&self) -> Result<Option<Begun>> {
-        let Some(key) = &self.key else { return Ok(None) };
-        Ok(self.target.store().get(key).await?.map(|object| {
-            let text = String::from_utf8_lossy(&object.bytes);
-            let (generation, time) = text.split_once('\n').unwrap_or((&text, ""));
-            // A copy of the store has new times of its objects.
-            let written_ms = time.parse().unwrap_or(object.last_modified_ms);
-            let is_recent = self.target.clock().now_ms().abs_diff(written_ms) < AGE_MS_MAX;
-            Begun { generation: generation.to_owned(), is_recent }
-        }))
+        if matches!(self.selection, Selection::Stream(..)) {
+            return Ok(None);
+        }
+        let store = &**self.target.store();
+        let Some(object) = store.get(&self.key).await? else { return Ok(None) };
+        let marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
+        let mut may_continue = marker.is_recent(self.target.clock().now_ms());
+        if let Selection::Container(name) = self.selection {
+            // A deletion since then has removed what that restore had brought back.
+            let current = Container::load(store, name).await?;
+            may_continue &=
+                current.is_some_and(|found| found.is_open() && found.created_at_ms() <= marker.written_ms);
+        }
+        Ok(Some(Begun { generation: marker.generation, may_continue }))
     }
 
     /// Writes the marker, unless this restore has done so a short time ago.
     pub(super) async fn renew(&mut self, generation: &Generation) -> Result<()> {
         let now_ms = self.target.clock().now_ms();
-        if let Some(key) = &self.key
-            && self.written_ms.is_none_or(|written_ms| now_ms.abs_diff(written_ms) >= RENEWED_MS)
-        {
-            self.target.store().put(key, format!("{}\n{now_ms}", generation.key()).into()).await?;
+        if self.written_ms.is_none_or(|written_ms| now_ms.abs_diff(written_ms) >= RENEWED_MS) {
+            let marker = RestoreMarker { generation: generation.key(), written_ms: now_ms };
+            self.target.store().put(&self.key, marker.encode()).await?;
             self.written_ms = Some(now_ms);
         }
         Ok(())
     }
 
     pub(super) async fn remove(&self) -> Result<()> {
-        if let Some(key) = &self.key {
-            self.target.store().delete(key).await?;
-        }
-        Ok(())
+        Ok(self.target.store().delete(&self.key).await?)
     }
 }

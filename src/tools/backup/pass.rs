@@ -11,7 +11,7 @@ use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::durable_state::{Stage, StreamId};
 use crate::storage::format::erased::Form;
 use crate::storage::format::identity::Identity;
-use crate::tools::backup::erasures::Erasures;
+use crate::tools::backup::erasures::{Erasures, begun_since};
 use crate::tools::backup::feed::SavedFeed;
 use crate::tools::backup::restorer::{Job, Outcome, Restorer};
 use crate::tools::backup::subscriptions::SavedSubscriptions;
@@ -29,6 +29,8 @@ pub(super) struct Pass {
     container: Option<(ContainerName, Option<Container>)>,
     /// Its erasures.
     erasures: Erasures,
+    /// For each basin or bucket so far, the keys of the erasures that this pass applies.
+    known_erasures: Vec<(ContainerName, BTreeSet<String>)>,
     /// Whether this pass has created it.
     is_new_container: bool,
     /// Incarnation of the record or tombstone that its name had before this pass.
@@ -56,6 +58,7 @@ impl Pass {
             restorer,
             report,
             erasures: Erasures::default(),
+            known_erasures: Vec::new(),
             container,
             is_new_container,
             found_container,
@@ -98,7 +101,7 @@ impl Pass {
                 .clone()
                 .filter(|of| self.restorer.is_saved_store && Some(of.container) != self.found_container),
             chunks: row.chunks(&saved).into_iter().map(|(chunk, key)| (chunk.id, key)).collect(),
-            erasures: (self.erasures.rules(generation, &row.key, &saved), Form::of(&saved)),
+            erasures: (self.erasures.rules(generation, &row, &saved), Form::of(&saved)),
             key: row.key,
             saved,
         };
@@ -185,7 +188,25 @@ impl Pass {
         if self.erasures.has_later_of_feed() {
             self.report.erased_in_feeds.add(name.to_string());
         }
-        if *mode == Mode::Apply { self.erasures.restore(store).await } else { Ok(()) }
+        if *mode == Mode::DryRun {
+            return Ok(());
+        }
+        self.known_erasures.push((name.clone(), self.erasures.keys()));
+        self.erasures.restore(store).await
+    }
+
+    /// Names the erasures that have begun in spite of the marker: just before it, or in a process of an earlier release.
+    async fn report_missed_erasures(&mut self) -> Result<()> {
+        let store = &**self.restorer.target.engine().store();
+        for (name, known) in &self.known_erasures {
+            for erasure in begun_since(store, name, known).await? {
+                let stream = Subject::Stream(name.clone(), erasure.own().identity().name);
+                self.report.problems.add(format!(
+                    "{stream}: an erasure has begun during the restore, so its records may be back: send its request again"
+                ));
+            }
+        }
+        Ok(())
     }
 
     async fn start(&mut self, job: Job) -> Result<()> {
@@ -258,6 +279,7 @@ impl Pass {
                 for saved in &self.subscriptions {
                     saved.restore(&self.restorer, None, None, &mut self.report).await?;
                 }
+                self.report_missed_erasures().await?;
                 return Ok(self.report);
             }
             for (source, mut job) in ready {

@@ -35,7 +35,7 @@ impl Restore {
         let begun = Marker::of(target, &selection).load().await?;
         let begun = begun.filter(|begun| at_ms.is_none() && keys.contains(&begun.generation));
         // A newer generation may have only what the interrupted restore has brought back.
-        let is_continued = begun.as_ref().is_some_and(|begun| begun.is_recent);
+        let is_continued = begun.as_ref().is_some_and(|begun| begun.may_continue);
         keys.retain(|key| begun.iter().all(|begun| !is_continued || begun.generation == *key));
         let generation = newest(archive, &keys, &selection, at_ms).await?;
         if let Some(Begun { generation: key, .. }) = begun.filter(|of| of.generation != generation.key())
@@ -44,8 +44,8 @@ impl Restore {
         {
             let (earlier, newest) = (rfc3339(earlier.doc.began_ms()), rfc3339(generation.began_ms()));
             return Err(Error::Refused(format!(
-                "a restore was interrupted more than a day ago, so later generations may lack streams: add --at {earlier} to \
-                 complete it, or --at {newest} for the newest generation"
+                "a restore was interrupted more than a day ago or before a deletion, so later generations may lack streams: \
+                 add --at {earlier} to complete it, or --at {newest} for the newest generation"
             )));
         }
         Ok(Self {
@@ -75,7 +75,8 @@ impl Restore {
         let is_new = self.selection == Selection::Store
             && Container::names(&**self.target.engine().store()).await?.is_empty();
         let (begun, generations) = (marker.load().await?, self.archive.generations().await?);
-        let is_begun = begun.is_some_and(|begun| begun.is_recent && generations.contains(&begun.generation));
+        let is_begun =
+            begun.is_some_and(|begun| begun.may_continue && generations.contains(&begun.generation));
         if self.selection == Selection::Store && !is_new && !is_begun {
             // It would bring back every deleted stream.
             let mut report = self.pass(expired, Mode::DryRun, Tokens::Restored).await?;
@@ -130,6 +131,9 @@ impl Restore {
             );
         }
         if let Selection::Stream(name, _) = selection {
+            if mode == Mode::Apply {
+                marker.renew(generation).await?;
+            }
             let row = load_row(archive, generation, &Subject::Container(name.clone()).key()).await?;
             pass.open_for_one_stream(name, row).await?;
         }

@@ -10,6 +10,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream::Fut
 use crate::engine::Engine;
 use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subject};
 use crate::storage::{cas::header::Document, key, subscriptions};
+use crate::store::{Listed, list_all};
 use crate::tools::backup::copier::{CopiedStream, Copier};
 use crate::tools::backup::earlier::{Earlier, EarlierRow};
 use crate::tools::backup::erasures::Erasures;
@@ -37,6 +38,8 @@ pub(super) struct Run {
     /// The losses that leave the backup; `None` unless the operator accepts losses.
     pub(super) given_up: Option<Findings>,
     copies: FuturesOrdered<Copy>,
+    /// The records of all erasures, once a deleted basin or bucket was found.
+    listed_erasures: Option<Vec<Listed>>,
 }
 
 impl Run {
@@ -47,7 +50,15 @@ impl Run {
         given_up: Option<Findings>,
     ) -> Self {
         let (source, copier) = (copier.source.clone(), Arc::new(copier));
-        Self { source, copier, earlier, table, given_up, copies: FuturesOrdered::new() }
+        Self {
+            source,
+            copier,
+            earlier,
+            table,
+            given_up,
+            copies: FuturesOrdered::new(),
+            listed_erasures: None,
+        }
     }
 
     /// Saves everything after the last row.
@@ -74,7 +85,11 @@ impl Run {
                     Ok(None) => Err(missing(&format!("{}s/{}", name.kind(), name.as_str()))),
                     Err(error) => Err(error.into()),
                 };
-                self.add(&key, row).await?
+                let row = self.add(&key, row).await?;
+                if row.is_none() {
+                    self.save_erasures_without_row(&key, &name).await?;
+                }
+                row
             } else if done.starts_with(&key) {
                 table::load_row(&self.copier.archive, &self.table.generation, &key).await?
             } else {
@@ -93,6 +108,26 @@ impl Run {
             self.save_tokens(Some(done).filter(|done| done.starts_with(key::TOKENS))).await?;
         }
         self.table.finish(self.source.clock().now_ms()).await
+    }
+
+    /// Saves the erasures of a deleted basin or bucket, which the restore of an earlier generation must apply.
+    async fn save_erasures_without_row(&mut self, key: &str, name: &ContainerName) -> Result<()> {
+        let store = self.source.store().clone();
+        // Tombstones stay for good, so a LIST for each of them would cost more and more.
+        if self.listed_erasures.is_none() {
+            self.listed_erasures = Some(list_all(&*store, key::ERASURES.to_owned()).await?);
+        }
+        let prefix = key::erasures(name, None);
+        let mut erasures = Erasures::new(self.parent_row(key).await?.as_ref());
+        if self.listed_erasures.iter().flatten().any(|listed| listed.key.starts_with(&prefix)) {
+            erasures = erasures.with_stored(&*store, name).await?;
+        }
+        for damaged in &erasures.damaged {
+            self.note_damage(key, format!("the erasure `{damaged}` is damaged"));
+        }
+        self.table.erased.extend(erasures.row_keys());
+        self.table.generation.erasures.extend(erasures.to_saved());
+        Ok(())
     }
 
     /// Keeps the generations with a basin or bucket that is deleted, if it had lost records before, or was another one of that name.

@@ -10,6 +10,7 @@ use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, due_marke
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::Salvaged};
 use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
 use crate::store::{Object, Store, list_all};
+use crate::tools::repair::erasures::warn_of_revival;
 use crate::tools::repair::feed::header_with_feed;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::walk::{self, Container};
@@ -199,6 +200,7 @@ pub(super) async fn list_again(
     }
     work.does(format!("list the stream {:?} again, because it has chunks", identity.name.as_str()));
     work.loses("its time of creation, and whether it was just deleted; it gets the cipher of its basin");
+    warn_of_revival(work, identity, incarnation).await?;
     let entry =
         CatalogEntry { name: identity.name.clone(), created_at_ms: work.now_ms(), incarnation, cipher };
     work.overwrite(&key::catalog_entry(identity.container, &entry), Bytes::new(), None).await

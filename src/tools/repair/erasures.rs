@@ -3,9 +3,9 @@
 use crate::service::{self, Service, erasure::Mode};
 use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::{identity::Identity, salvage::Salvaged};
-use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name};
+use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name, key};
 use crate::tools::repair::work::{Error, Result, Work};
-use crate::types::{error::describe, time::Deadline};
+use crate::types::{error::describe, id::Incarnation, time::Deadline};
 
 /// Removes the record of an erasure that is destroyed. Any other gets its marker from [`repeat_all`].
 pub(super) async fn repair(work: &mut Work<'_>, key: &str) -> Result<()> {
@@ -31,6 +31,21 @@ pub(super) async fn warn_of_new_name(work: &mut Work<'_>, renamed: &Identity) ->
     if origins.any(|of| of.container == renamed.container && [of.name, parked_name()].contains(&renamed.name))
     {
         work.loses("the effect of recent erasures: send their requests again, for its new name");
+    }
+    Ok(())
+}
+
+/// Tells the operator if a deleted stream returns whose name has an erasure that began in another incarnation, because an erasure
+/// follows only its own.
+pub(super) async fn warn_of_revival(
+    work: &mut Work<'_>,
+    revived: &Identity,
+    incarnation: Incarnation,
+) -> Result<()> {
+    let erasures = StoredErasure::list(work.store(), key::ERASURES.to_owned()).await?.erasures;
+    let mut origins = erasures.iter().map(|stored| stored.doc.own());
+    if origins.any(|origin| origin.identity() == *revived && origin.incarnation() != incarnation) {
+        work.loses("the effect of erasures in other streams of this name: send their requests again");
     }
     Ok(())
 }

@@ -1,0 +1,196 @@
+//! What an erasure selects after a repair, and what it must leave alone.
+
+use leat::storage::{format::manifest::Manifest, key};
+use leat::types::id::ObjectId;
+
+use super::*;
+
+async fn append_later(process: &Process, record: Record) {
+    process.clock.advance_ms(10);
+    process.append_input("s", batch(vec![record])).await.expect("appended");
+    process.clock.advance_ms(10);
+}
+
+async fn has_pending_erasure(process: &Process) -> bool {
+    process.service_list("due/").await.iter().any(|marker| marker.key.contains("/erasure-"))
+}
+
+#[apply(simulated_test!)]
+async fn a_deleted_stream_that_a_repair_brings_back_is_erased_but_its_newer_records_stay() {
+    let (cluster, process) = with_feed().await;
+    let key = manifest_key(&process, "s").await;
+    process.service.erasures().delete_and_erase(&basin(), &name("s")).boxed().await.expect("erased");
+    process.service.wait_until_idle().await;
+    cluster.store.put(&key, "damaged".into()).await.expect("written");
+    repair(&cluster).await;
+    let process = cluster.process();
+    assert_eq!(process.bodies("s").await, ["", ""]);
+
+    append_later(&process, note(5, 0)).await;
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [5]);
+    assert!(cluster.process().bodies("$all").await.contains(&secret(5)));
+    assert!(!has_pending_erasure(&process).await);
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_says_that_it_brings_back_another_stream_than_that_of_an_erasure() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100]).await;
+    let key = manifest_key(&process, "s").await;
+    process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+    append_later(&process, note(1, 20)).await;
+    process.service.erasures().delete_and_erase(&basin(), &name("s")).boxed().await.expect("erased");
+    cluster.store.put(&key, "damaged".into()).await.expect("written");
+    let plan = repair(&cluster).await;
+    assert!(plan.contains("the effect of erasures in other streams of this name"), "{plan}");
+}
+
+#[apply(simulated_test!)]
+async fn a_new_record_at_the_position_of_a_lost_one_stays_even_with_an_old_timestamp() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100, 1_100, 20]).await;
+    erase(&process, &odd()).await.expect("erased");
+    cluster.store.delete(&manifest_key(&process, "s").await).await.expect("deleted");
+    repair(&cluster).await;
+    let process = cluster.process();
+    assert_eq!(process.tail("s").await.expect("repaired"), 2);
+    append_later(&process, Record { timestamp: Some(1), ..note(5, 20) }).await;
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 5]);
+}
+
+#[apply(simulated_test!)]
+async fn a_repaired_stream_is_erased_exactly_up_to_the_time_of_the_request() {
+    // The request falls on each place within a chunk, and between two chunks.
+    for older in 4..12 {
+        let cluster = small();
+        let process = keeping(&cluster).await;
+        fill(&process, &vec![300; older]).await;
+        let eraser = cluster.process();
+        eraser.faults.inject(Operation::Put, "data/", usize::MAX, Fault::Refused);
+        erase(&eraser, &Erase::everything()).await.expect_err("interrupted");
+        for number in older..40 {
+            append_later(&process, note(number, 300)).await;
+        }
+        cluster.store.delete(&manifest_key(&process, "s").await).await.expect("deleted");
+        repair(&cluster).await;
+        let bodies = cluster.process().bodies("s").await;
+        assert_eq!(bodies.iter().position(|body| !body.is_empty()), Some(older));
+        assert_eq!(bodies[older].trim(), secret(older));
+        assert!(bodies.len() > 30 && bodies[older..].iter().all(|body| !body.is_empty()));
+    }
+}
+
+#[apply(simulated_test!)]
+async fn erasing_a_placeholder_destroys_nothing_that_is_left_of_its_record() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.service.enable_feed(&(&basin()).into(), &FeedConfig::default()).await.expect("enabled");
+    // Without terms, the record has the fingerprint of its placeholder.
+    let body = format!("{:1100}", secret(0));
+    append_later(&process, Record::new(body.clone())).await;
+    let chunk = process.service_list("data/").await.remove(0).key;
+    assert_eq!(process.tail("$all").await.expect("collected"), 2);
+    process.service.wait_until_idle().await;
+    let intact = process.save().await;
+    cluster.store.put(&chunk, secret(1).into()).await.expect("written");
+    repair(&cluster).await;
+
+    let process = cluster.process();
+    // The repeat finds a placeholder that is erased already.
+    for records in [1, 0] {
+        let erased = erase(&process, &Erase::positions([0])).await.expect("erased");
+        assert_eq!((erased.records, erased.copies), (records, 0));
+    }
+    clean_up(&cluster).await;
+    assert_eq!(cluster.process().bodies("$all").await[1], body);
+    assert!(secrets_in(&*cluster.store).await[&1].starts_with("meta/damaged/"));
+    assert_eq!(process.save().await.generation.damage.count, 1, "the backup keeps the lost record");
+    assert_eq!(process.copy(Some(&intact)).await.0.bodies("s").await, [body]);
+}
+
+#[apply(simulated_test!)]
+async fn the_copies_of_a_lost_feed_are_erased_even_if_a_new_feed_has_its_name() {
+    let (cluster, process) = with_feed().await;
+    cluster.store.delete(&manifest_key(&process, "$all").await).await.expect("deleted");
+    let process = cluster.process();
+    process.service.remove_feed(&(&basin()).into()).boxed().await.expect("removed");
+    process.service.enable_feed(&(&basin()).into(), &FeedConfig::default()).boxed().await.expect("enabled");
+    erase(&process, &odd()).await.expect_err("it waits for the repair");
+    let plan = repair(&cluster).await;
+    assert!(plan.contains("to the stream $former-feed-"), "{plan}");
+    clean_up(&cluster).await;
+    assert_eq!(secrets(&process).await, [0, 2]);
+}
+
+#[apply(simulated_test!)]
+async fn a_repair_says_that_erasures_do_not_reach_a_lost_feed_that_was_removed() {
+    let (cluster, process) = with_feed().await;
+    cluster.store.delete(&manifest_key(&process, "$all").await).await.expect("deleted");
+    cluster.process().service.remove_feed(&(&basin()).into()).boxed().await.expect("removed");
+    let plan = repair(&cluster).await;
+    assert!(plan.contains("no erasure reaches the copies in it"), "{plan}");
+}
+
+#[apply(simulated_test!)]
+async fn a_journal_with_a_lost_or_damaged_marker_does_not_keep_erased_records() {
+    for is_lost in [true, false] {
+        let mut cluster = small();
+        cluster.options.journal = Some(journals::eager());
+        let owner = keeping(&cluster).await;
+        for number in 0..8 {
+            append_later(&owner, note(number, 20)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        owner.service.close_journal().await;
+        cluster.options.journal = None;
+        erase(&cluster.process(), &odd()).await.expect("erased");
+        assert!(secrets_in(&*cluster.store).await[&7].starts_with("journal/"));
+        for marker in owner.service_list("due/").await.iter().filter(|of| of.key.contains("/journal-")) {
+            cluster.store.delete(&marker.key).await.expect("deleted");
+            if !is_lost {
+                cluster.store.put(&marker.key, "damaged".into()).await.expect("written");
+            }
+        }
+        assert_eq!(repair(&cluster).await.contains("has no due marker"), is_lost);
+        clean_up(&cluster).await;
+        assert_eq!(secrets(&owner).await, [0, 2, 4, 6]);
+        assert_eq!(repair(&cluster).await, "", "a journal without records needs no marker");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_cleanup_removes_an_abandoned_submission_from_the_express_store() {
+    for is_deleted in [false, true] {
+        let cluster = small().with_express();
+        let process = keeping(&cluster).await;
+        fill(&process, &[20, 20]).await;
+        let stored = process.service_list("express/manifest/").await.remove(0).key;
+        let stored = cluster.store.get(&stored).await.expect("read").expect("listed");
+        let manifest = Manifest::decode_any(&stored.bytes).expect("intact");
+        let inbox = key::express_inbox(&manifest.hash, manifest.header.incarnation);
+        let submission = key::submission(&inbox, 0, ObjectId::from_slice(&[1; 16]).expect("16 bytes"));
+        cluster.store.put(&submission, secret(1).into()).await.expect("written");
+        erase(&process, &odd()).await.expect("erased");
+        if is_deleted {
+            process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+        }
+        clean_up(&cluster).await;
+        assert!(!secrets(&process).await.contains(&1));
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_record_without_room_for_the_mark_is_erased_and_stays_readable() {
+    let process = keeping(&small()).await;
+    let tag = "t".repeat(1024 * 1024 - 20);
+    append_later(&process, Record::new("private").with_header("tag", tag)).await;
+    append_later(&process, Record::new("next")).await;
+    for records in [1, 0] {
+        assert_eq!(erase(&process, &Erase::positions([0])).await.expect("erased").records, records);
+    }
+    assert_eq!(process.bodies("s").await, ["", "next"]);
+}
