@@ -42,16 +42,29 @@ pub struct EventReader {
     /// `None` until the stream exists.
     opened: Option<Opened>,
     page_bytes_max: u64,
+    may_begin_beyond_end: bool,
 }
 
 impl EventReader {
     pub(super) fn new(events: Events, target: StreamRef, read: EventRead, opened: Option<Opened>) -> Self {
-        Self { events, target, read, opened, page_bytes_max: BATCH_METERED_BYTES_MAX }
+        Self {
+            events,
+            target,
+            read,
+            opened,
+            page_bytes_max: BATCH_METERED_BYTES_MAX,
+            may_begin_beyond_end: false,
+        }
     }
 
     /// Makes pages smaller than 1 MiB of metered bytes, unless their first event alone is larger.
     pub(crate) fn limit_page_bytes(&mut self, bytes_max: u64) {
         self.page_bytes_max = bytes_max.min(BATCH_METERED_BYTES_MAX);
+    }
+
+    /// Lets a read that begins beyond the end return an empty page, whose `head` is below its `after`.
+    pub(crate) fn allow_start_beyond_end(&mut self) {
+        self.may_begin_beyond_end = true;
     }
 
     /// Whether the stream is a feed.
@@ -77,7 +90,9 @@ impl EventReader {
         }
         let tail = manifest.map_or(0, |manifest| manifest.log.next_seq_num);
         match self.read.after {
-            Some(after) if after >= tail => Err(Declined::BeyondEnd { after, events: tail }),
+            Some(after) if after >= tail && !self.may_begin_beyond_end => {
+                Err(Declined::BeyondEnd { after, events: tail })
+            }
             _ => Ok(()),
         }
     }
@@ -91,7 +106,9 @@ impl EventReader {
             return Ok(Err(declined));
         }
         let Self { read, opened, .. } = self;
-        let Some(opened) = opened else { return Ok(Ok(EventPage::default())) };
+        let Some(opened) = opened else {
+            return Ok(Ok(EventPage { next: read.after, ..EventPage::default() }));
+        };
         let history = opened.reader.manifest().header.history();
         read.history = Some(history);
         let limit = Limit { count: limit.min(BATCH_RECORDS_MAX), bytes: self.page_bytes_max };

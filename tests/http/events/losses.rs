@@ -36,7 +36,12 @@ async fn a_read_that_would_have_a_gap_is_a_conflict() {
     for _ in 0..4 {
         add(&client, "a", &[]).await;
     }
-    get(&client, "after=4&wait=60").await.refused(409, "beyond_end", "only 4 positions");
+    let slice = page(&client, "after=9&limit=10").await;
+    assert_eq!((positions(&slice), &slice["head"], &slice["next"]), (vec![], &json!(3), &json!(9)));
+    let history = slice["history"].as_str().unwrap();
+    for query in ["after=4", "after=4&limit=10&wait=60", &format!("after=4&limit=10&history={history}")] {
+        get(&client, query).await.refused(409, "beyond_end", "only 4 positions");
+    }
     get(&client, "history=0000000000000000").await.refused(409, "other_history", "");
     assert_eq!(page(&client, "after=3").await["head"], 3);
 

@@ -29,6 +29,7 @@ use crate::api::s2::extract::{BasinHeader, InPath, body_bytes};
 use crate::api::s2::headers::{self, ResponseKind};
 use crate::api::s2::records::stream_ref;
 use crate::api::state::Api;
+use crate::runtime::cpu;
 use crate::service::s2::StreamRef;
 use crate::types::access::Operation;
 use crate::types::limits::{REQUEST_BODY_BYTES_MAX, UNARY_WAIT_SECS_MAX};

@@ -49,6 +49,9 @@ impl PagesRequest {
                 "`prefix` and `types` filter a feed, and this stream is none: select events with `type` and `tag`".to_owned(),
             ));
         }
+        if self.params.is_slice {
+            reader.allow_start_beyond_end();
+        }
         if let Some(bytes_max) = self.gateway.and_then(|gateway| gateway.json_batch_bytes_max()) {
             reader.limit_page_bytes(bytes_max);
         }

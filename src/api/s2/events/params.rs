@@ -43,6 +43,9 @@ pub(super) struct Params {
     pub(super) wait: Option<Duration>,
     /// Whether they have a filter that only a feed can apply.
     pub(super) needs_feed: bool,
+    /// Whether they only ask for a number of events in a range, and do not continue in a history or wait. Such a slice is empty
+    /// beyond the end, on which the Python package of `b62a749` relies.
+    pub(super) is_slice: bool,
 }
 
 /// Checks the query of a request that has no parameters of its own.
@@ -62,17 +65,20 @@ impl Params {
         if limit == Some(0) {
             return Err(Error::invalid("query parameter `limit` must be at least 1, got 0"));
         }
+        let history = history(query)?;
+        let wait = query.u32("wait")?.map(|secs| Duration::from_secs(secs.into()));
         Ok(Self {
             read: EventRead {
                 query: selection(query)?,
                 after: position(query, "after")?,
                 before: position(query, "before")?,
-                history: history(query)?,
+                history,
                 direction: direction(query)?,
                 max_age: max_age(query)?,
             },
             limit: limit.unwrap_or(BATCH_RECORDS_MAX),
-            wait: query.u32("wait")?.map(|secs| Duration::from_secs(secs.into())),
+            wait,
+            is_slice: limit.is_some() && history.is_none() && wait.is_none(),
             needs_feed: filter.is_some_and(|filter| !filter.prefix.is_empty() || !filter.kinds.is_empty()),
         })
     }
@@ -82,6 +88,7 @@ impl Params {
         if self.read.direction == Direction::Backwards {
             return Err(Error::invalid("server-sent events cannot go `backwards`: read pages instead"));
         }
+        self.is_slice = false;
         if let Some((position, history)) = last_id {
             self.read.after = Some(position);
             self.read.history = history.or(self.read.history);
