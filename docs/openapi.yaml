@@ -2867,6 +2867,18 @@ components:
         copies: { type: integer, description: Erased copies in feeds and among parked events }
         searched: { type: integer, description: Positions that were searched so far }
         is_complete: { type: boolean }
+        types:
+          type: object
+          description: >-
+            Only in a dry run by a client that may also read the stream. For each of the first 100 types among the `records`, the
+            number of those that have it
+          additionalProperties: { type: integer }
+        other_tags:
+          type: object
+          description: Like `types`, for the first 100 tags that the query does not name
+          additionalProperties: { type: integer }
+        has_more_types: { type: boolean, description: True if `types` leaves some out }
+        has_more_tags: { type: boolean, description: True if `other_tags` leaves some out }
     EventsAppended:
       type: object
       required: [first, last]

@@ -1,15 +1,20 @@
 //! Requests to erase records, and their progress.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use crate::types::error::Invalid;
 use crate::types::limits::ERASED_POSITIONS_MAX;
-use crate::types::query::Query;
+use crate::types::query::{Query, Terms};
 
 /// Name of the header that marks an erased record. Its value is `true`.
 pub(crate) const ERASED: &str = "leat-erased";
+
+/// Types, and tags, that a dry run counts. It keeps the first ones that it finds.
+const COUNTED_NAMES_MAX: usize = 100;
+/// Size of the longest type or tag that it counts.
+const COUNTED_NAME_BYTES_MAX: usize = 1_024;
 
 /// Selects records to erase. They keep their position, timestamp, type, tags and id, and lose everything else.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,4 +88,62 @@ pub struct Erased {
     pub searched: u64,
     /// Whether no read returns the content any more. Otherwise the same call continues the erasure.
     pub is_complete: bool,
+}
+
+/// The result of a dry run, for a caller that may read the stream.
+#[derive(Debug, Serialize)]
+pub(crate) struct Preview {
+    #[serde(flatten)]
+    pub(crate) erased: Erased,
+    #[serde(flatten)]
+    pub(crate) terms: TermCounts,
+}
+
+/// How many of the records that a dry run would erase have each type and tag. They show whom else an erasure concerns.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct TermCounts {
+    types: BTreeMap<String, u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_more_types: bool,
+    /// The tags that the query does not name.
+    other_tags: BTreeMap<String, u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_more_tags: bool,
+    #[serde(skip)]
+    named_tags: BTreeSet<Vec<u8>>,
+}
+
+impl TermCounts {
+    /// Empty counts for a query, or for an erasure by positions.
+    pub(crate) fn new(query: Option<&Query>) -> Self {
+        let tags = query.into_iter().flat_map(Query::items).flat_map(|item| &item.tags);
+        Self { named_tags: tags.map(|tag| tag.as_bytes().to_vec()).collect(), ..Self::default() }
+    }
+
+    pub(crate) fn add(&mut self, terms: &Terms<'_>) {
+        if let Some(event_type) = terms.event_type {
+            self.has_more_types |= !try_count(&mut self.types, event_type);
+        }
+        // A record can have a tag twice.
+        let tags: BTreeSet<&[u8]> = terms.tags.iter().copied().collect();
+        for tag in tags {
+            if !self.named_tags.contains(tag) {
+                self.has_more_tags |= !try_count(&mut self.other_tags, tag);
+            }
+        }
+    }
+}
+
+/// Counts a name once more. Returns whether there was room for it.
+fn try_count(counts: &mut BTreeMap<String, u64>, name: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(name);
+    if let Some(count) = counts.get_mut(&*text) {
+        *count += 1;
+        return true;
+    }
+    let has_room = counts.len() < COUNTED_NAMES_MAX && name.len() <= COUNTED_NAME_BYTES_MAX;
+    if has_room {
+        counts.insert(text.into_owned(), 1);
+    }
+    has_room
 }

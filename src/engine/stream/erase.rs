@@ -18,8 +18,9 @@ use crate::storage;
 use crate::storage::format::erased::{Fingerprints, Form};
 use crate::storage::format::erasure_rule::{Candidates, ChunkEraser, Rule};
 use crate::storage::format::{erasure::Part, index::Ref, manifest::Manifest};
+use crate::types::query::{Pattern, Source};
 use crate::types::time::Deadline;
-use crate::types::{event::Direction, id::ObjectId, query::Pattern};
+use crate::types::{erasure::TermCounts, event::Direction, id::ObjectId, record::Header};
 
 /// Size of the chunks that one commit replaces, unless the first alone is larger.
 const COMMIT_BYTES_MAX: u64 = 17 * 1024 * 1024;
@@ -33,6 +34,8 @@ pub(crate) enum Task<'a> {
     Erase,
     /// Counts the records that it would erase.
     Count,
+    /// Counts the records that it would erase, and their types and tags.
+    CountTerms(&'a mut TermCounts),
     /// Also counts the selected records that are erased already, and those that have left the stream. Both may have copies.
     CountSelected,
     /// Takes the fingerprint of each candidate, and changes nothing.
@@ -165,6 +168,14 @@ impl<'a> Eraser<'a> {
         match &mut self.task {
             Task::Fingerprint(all) => all.add(form, &self.stream.identity.name, &records),
             Task::Count => self.part.erased += selected.count() as u64,
+            Task::CountTerms(counts) => {
+                for record in selected {
+                    self.part.erased += 1;
+                    if let Some(terms) = Header::terms(&record.headers, Source::Stream) {
+                        counts.add(&terms);
+                    }
+                }
+            }
             Task::CountSelected => {
                 self.part.erased +=
                     records.iter().filter(|record| self.rule.selects(form, record)).count() as u64;

@@ -25,7 +25,7 @@ use crate::storage::format::erasure::{Erasure, Origin, Part, shown_as};
 use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::Manifest};
 use crate::storage::lost_stream::LostStream;
 use crate::storage::{self, key, key::CatalogEntry};
-use crate::types::erasure::{Erase, Erased, Selector};
+use crate::types::erasure::{Erase, Erased, Preview, Selector, TermCounts};
 use crate::types::error::Invalid;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::name::{BasinName, ContainerName, StreamName};
@@ -56,18 +56,51 @@ impl<'a> Erasures<'a> {
         name: &StreamName,
         request: &Erase,
     ) -> Result<Erased> {
-        request.check().map_err(|Invalid(why)| Error::Invalid(why))?;
-        if !request.is_dry_run {
-            self.check_no_restore(container).await?;
+        if request.is_dry_run {
+            return Ok(Box::pin(self.preview(container, name, request)).await?.erased);
         }
+        request.check().map_err(|Invalid(why)| Error::Invalid(why))?;
+        self.check_no_restore(container).await?;
+        let erasure = self.plan_in_live_stream(container, name, request).await?;
+        Box::pin(self.run(erasure)).await
+    }
+
+    /// Counts what the request of a dry run would erase.
+    pub(crate) async fn preview(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        request: &Erase,
+    ) -> Result<Preview> {
+        request.check().map_err(|Invalid(why)| Error::Invalid(why))?;
+        let mut erasure = self.plan_in_live_stream(container, name, request).await?;
+        self.add_fingerprints(&mut erasure).await?;
+        let deadline = self.context.deadline();
+        let mut terms = TermCounts::new(erasure.query().as_ref());
+        let mut own = erasure.own().clone();
+        self.read(&erasure, Task::CountTerms(&mut terms), &mut own, deadline).await?;
+        let has_searched_stream = own.next >= own.end;
+        erasure.parts = vec![own];
+        if has_searched_stream {
+            self.stages(Mode::Count).advance(&mut erasure, deadline).await?;
+        }
+        Ok(Preview { erased: erasure.progress(), terms })
+    }
+
+    /// Checks a request against the current version of its stream, and plans its erasure.
+    async fn plan_in_live_stream(
+        self,
+        container: &ContainerName,
+        name: &StreamName,
+        request: &Erase,
+    ) -> Result<Erasure> {
         let (stream, version) = self.open(container, name, request).await?;
         let version = version.filter(|found| found.doc.header.is_live());
         let version = version.ok_or_else(|| Error::StreamNotFound(name.to_string()))?;
         self.feeds.view().check(&version.doc)?;
         let version = Box::pin(self.feeds.caught_up(version)).await?;
         check_selector(&request.selector, name, &version.doc)?;
-        let erasure = self.plan(container, &stream, &version.doc, &request.selector);
-        Box::pin(self.run(erasure, request)).await
+        Ok(self.plan(container, &stream, &version.doc, &request.selector))
     }
 
     /// Deletes a stream unless it is deleted already, and erases the copies of its records.
@@ -91,7 +124,7 @@ impl<'a> Erasures<'a> {
             // A stream that was created since keeps its records.
             let end = if version.header.is_live() { 0 } else { u64::MAX };
             (erasure.origin.tail, erasure.origin.last_timestamp) = (end, end);
-            Box::pin(self.run(erasure, &request)).await
+            Box::pin(self.run(erasure)).await
         };
         erase.await.map_err(|error| if has_deleted { interrupted(error) } else { error })
     }
@@ -168,14 +201,9 @@ impl<'a> Erasures<'a> {
     }
 
     /// Continues the unfinished erasure of the same request, or else begins this one.
-    async fn run(self, mut erasure: Erasure, request: &Erase) -> Result<Erased> {
+    async fn run(self, mut erasure: Erasure) -> Result<Erased> {
         let (store, deadline) =
             (self.context.store(), Deadline::after(self.context.deadline().remaining() / 2));
-        if request.is_dry_run {
-            self.add_fingerprints(&mut erasure).await?;
-            self.stages(Mode::Count).advance(&mut erasure, self.context.deadline()).await?;
-            return Ok(erasure.progress());
-        }
         let (stages, earlier) =
             (self.stages(Mode::Erase), StoredErasure::list(store, erasure.key_prefix()).await?);
         let unfinished = earlier.erasures.into_iter().find(|earlier| earlier.doc.finished_ms.is_none());
@@ -214,7 +242,7 @@ impl<'a> Erasures<'a> {
         }
         let mut newer = repeated.own().clone();
         (newer.next, newer.end) = (first.origin.tail, repeated.origin.tail);
-        self.read(repeated, Task::CountSelected, &mut newer).await?;
+        self.read(repeated, Task::CountSelected, &mut newer, Deadline::after(READ_TIME_MAX)).await?;
         Ok(newer.erased > 0 || newer.next < newer.end)
     }
 
@@ -224,7 +252,7 @@ impl<'a> Erasures<'a> {
             return Ok(());
         }
         let (mut own, mut found) = (erasure.own().clone(), Fingerprints::default());
-        self.read(erasure, Task::Fingerprint(&mut found), &mut own).await?;
+        self.read(erasure, Task::Fingerprint(&mut found), &mut own, Deadline::after(READ_TIME_MAX)).await?;
         erasure.positions.extend(found.by_position);
         erasure.placeholders = found.placeholders;
         match found.command {
@@ -239,9 +267,9 @@ impl<'a> Erasures<'a> {
     }
 
     /// Runs a task that changes nothing on the stream of an erasure.
-    async fn read(self, erasure: &Erasure, task: Task<'_>, own: &mut Part) -> Result<()> {
+    async fn read(self, erasure: &Erasure, task: Task<'_>, own: &mut Part, deadline: Deadline) -> Result<()> {
         let (stream, rule) = (self.context.engine.stream(&own.identity()), Rule::new(erasure, None));
-        let done = Box::pin(Eraser::new(&stream, &rule, task, own).run(Deadline::after(READ_TIME_MAX))).await;
+        let done = Box::pin(Eraser::new(&stream, &rule, task, own).run(deadline)).await;
         done.map_err(|error| stream_error(&stream.identity.name, error))
     }
 }

@@ -61,6 +61,53 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
 }
 
 #[apply(simulated_test!)]
+async fn a_dry_run_shows_the_types_and_the_other_tags_to_a_client_that_may_read() {
+    let root = server().await;
+    root.put(FEED).json(&json!({})).send().await.is(200);
+    let transfer = json!({"type": "transferred", "tags": ["account:ann", "account:bob"], "data": 70});
+    let opened = |tag| json!({"type": "opened", "tags": [tag], "data": 0});
+    post(&root, json!({"events": [opened("account:ann"), opened("account:bob"), transfer, transfer]}))
+        .await
+        .is(200);
+    let of_bob = json!({"query": [{"tags": ["account:bob"]}], "dry_run": true});
+    let preview = erase(&root, "s", of_bob.clone()).await.is(200).json();
+    assert_eq!((&preview["records"], &preview["copies"]), (&json!(3), &json!(3)));
+    assert_eq!(preview["types"], json!({"opened": 1, "transferred": 2}));
+    assert_eq!(preview["other_tags"], json!({"account:ann": 2}));
+    assert_eq!(preview.get("has_more_tags"), None);
+    let by_position = erase(&root, "s", json!({"positions": [2], "dry_run": true})).await.is(200).json();
+    assert_eq!(by_position["other_tags"], json!({"account:ann": 1, "account:bob": 1}));
+
+    for may_read in [false, true] {
+        let all = json!({"prefix": ""});
+        let groups = json!({"stream": {"read": may_read, "write": true}});
+        let scope = json!({"basins": all, "streams": all, "op_groups": groups, "erase": true});
+        let issued =
+            root.post("/access-tokens").json(&json!({"id": unique("t"), "scope": scope})).send().await;
+        let eraser = root.with_token(issued.json()["access_token"].as_str().unwrap());
+        let preview = erase(&eraser, "s", of_bob.clone()).await.is(200).json();
+        assert_eq!(preview["records"], 3);
+        assert_eq!([preview.get("types").is_some(), preview.get("other_tags").is_some()], [may_read; 2]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_dry_run_counts_the_first_hundred_types_and_tags_exactly() {
+    let client = server().await;
+    let event =
+        |n: usize| json!({"type": format!("type-{n}"), "tags": ["all", format!("tag-{n}")], "data": 0});
+    post(&client, json!({"events": (0..=100).chain([0]).map(event).collect::<Vec<_>>()})).await.is(200);
+    let preview =
+        erase(&client, "s", json!({"query": [{"tags": ["all"]}], "dry_run": true})).await.is(200).json();
+    for (counts, first, is_cut) in
+        [("types", "type-0", "has_more_types"), ("other_tags", "tag-0", "has_more_tags")]
+    {
+        assert_eq!(preview[counts].as_object().unwrap().len(), 100);
+        assert_eq!((&preview[counts][first], &preview[is_cut]), (&json!(2), &json!(true)));
+    }
+}
+
+#[apply(simulated_test!)]
 async fn a_new_follower_does_not_get_what_was_encoded_for_an_earlier_one() {
     let (_, [client, other]) = servers().await;
     client.append_bodies("s", &["private", &"x".repeat(20_000)]).await;

@@ -43,12 +43,17 @@ async fn erase(
     name: &StreamName,
     request: Erase,
 ) -> Result<Response> {
-    let (service, name) = access.eraser(&container, name)?;
-    let call = Box::pin(service.erasures().erase(&container, &name, &request));
-    match request.is_dry_run {
-        true => Ok(json(StatusCode::OK, &call.await?)),
-        false => audited(Audit::container(access, "erase", container.clone()).of_stream(&name), call).await,
+    let (service, stored) = access.eraser(&container, name)?;
+    // Types and tags are content of the stream, which the permission to erase does not show.
+    if request.is_dry_run && access.stream(&[Operation::Read], container.clone(), name).is_ok() {
+        let preview = Box::pin(service.erasures().preview(&container, &stored, &request)).await?;
+        return Ok(json(StatusCode::OK, &preview));
     }
+    let call = Box::pin(service.erasures().erase(&container, &stored, &request));
+    if request.is_dry_run {
+        return Ok(json(StatusCode::OK, &call.await?));
+    }
+    audited(Audit::container(access, "erase", container.clone()).of_stream(&stored), call).await
 }
 
 /// `DELETE /v1/streams/{stream}?erase=true`
