@@ -7,6 +7,7 @@
 //! | `meta/clock` | empty; written to measure the time of the store |
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |
 //! | `meta/restore[-<kind>-<name>]` | key of the generation from which the store, a basin or a bucket is being restored |
+//! | `meta/restore-stream-in-<kind>-<name>` | the same while single streams of a basin or bucket are being restored |
 //! | `meta/damaged/<key>.<checksum>` | copy of a damaged object that was replaced |
 //! | `meta/erasures/<kind>-<name>/<stream>-<request>-<id>` | selection and progress of an erasure; stream and request are hashes |
 //! | `basins/<basin>` | basin record |

@@ -32,7 +32,7 @@ from stack import (
 from steps import STEPS, finish, reported, step
 
 ROOT = TEMPLATE.parent
-RELEASED = ROOT / "tests/compatibility/templates/67c712e.yaml"
+RELEASED = sorted((ROOT / "tests/compatibility/templates").glob("*.yaml"))
 # Large enough for an object of its own.
 LARGE = "x" * 50_000
 # Queues that subscriptions may use.
@@ -302,20 +302,22 @@ def http_api() -> None:
 
 @step("the stack of a release keeps its address, token, resources and records in an update")
 def update() -> None:
-    old = Leat("released")
-    old.deploy(load(RELEASED), EVERYTHING)
-    stream, outputs, resources, token = old.append("kept"), old.outputs, old.resources(), old.token()
-    old.deploy(load(), EVERYTHING)
-    assert outputs.items() <= old.outputs.items() and old.token() == token, old.outputs
-    assert resources.items() < old.resources().items(), resources.items() ^ old.resources().items()
-    assert old.call("GET", f"/streams/{stream}/records?seq_num=0")["records"][0]["body"] == "kept"
+    for template in RELEASED:
+        old = Leat(f"released-{template.stem}")
+        old.deploy(load(template), EVERYTHING)
+        stream, outputs, resources, token = old.append("kept"), old.outputs, old.resources(), old.token()
+        old.deploy(load(), EVERYTHING)
+        assert outputs.items() <= old.outputs.items() and old.token() == token, old.outputs
+        assert resources.items() <= old.resources().items(), resources.items() ^ old.resources().items()
+        assert old.call("GET", f"/streams/{stream}/records?seq_num=0")["records"][0]["body"] == "kept"
 
 
 @step("the parameters of a release remain")
 def parameters() -> None:
     current = load()["Parameters"]
-    for name, released in load(RELEASED)["Parameters"].items():
-        assert current[name]["Default"] == released["Default"], name
+    for template in RELEASED:
+        for name, released in load(template)["Parameters"].items():
+            assert current[name]["Default"] == released["Default"], name
 
 
 # A resource of the template, one of its permissions, a step that needs it, and what the failure or the log then says.

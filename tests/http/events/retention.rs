@@ -98,6 +98,17 @@ async fn a_stream_of_events_keeps_its_retention_unless_a_request_names_another()
 }
 
 #[apply(simulated_test!)]
+async fn a_change_of_retention_has_no_dry_run() {
+    let client = server().await;
+    add(&client, "a", &[]).await;
+    let trial = json!({"retention_policy": {"age": 1}, "dry_run": true});
+    for call in [client.put("/streams/s"), client.patch("/streams/s")] {
+        call.json(&trial).send().await.refused(400, "bad_json", "no dry run");
+    }
+    assert_eq!(retention(&client).await, infinite());
+}
+
+#[apply(simulated_test!)]
 async fn a_plain_stream_gets_the_default_of_s2() {
     let client = server().await;
     client.stream_with("s", json!({"retention_policy": infinite()})).await;

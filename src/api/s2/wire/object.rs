@@ -4,6 +4,7 @@
 //! - a field whose name is a misspelling of a known one, or lacks its last words, like `retention`;
 //! - a setting beside the configuration that it belongs to, or a condition of an append inside a record;
 //! - a field by which other event stores take content or a condition;
+//! - `dry_run` beside a retention, which would delete records all the same;
 //! - an object that contains nothing but `config`, where the fields of the configuration are expected;
 //! - a [`Strict`] object without any known field.
 
@@ -18,7 +19,7 @@ use serde_json::value::RawValue;
 
 use crate::api::http::{foreign_names::Advice, uri::echo};
 use crate::api::s2::error::{Code, Error, Result};
-use crate::types::spelling::correction;
+use crate::types::spelling::{correction, is_one_of};
 use crate::types::text::{explain_json, without_bom};
 
 /// Name of the field that wraps a configuration in some requests.
@@ -234,6 +235,12 @@ impl<A> CheckedFields<A> {
             };
         if let Some(wrapper) = WRAPPERS.into_iter().find(|wrapper| self.known.contains(wrapper)) {
             misplaced(&SETTINGS, format_args!("in `{wrapper}`"))?;
+        }
+        if self.known.contains(&"retention_policy") && is_one_of(name, &["dry_run"]) {
+            return Err(E::custom(format_args!(
+                "unknown field `{}`: this request has no dry run",
+                echo(name)
+            )));
         }
         if self.known.contains(&"body") {
             misplaced(&CONDITIONS, format_args!("beside `records`"))?;
