@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::api::http::forward::Forwarder;
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
@@ -73,12 +73,16 @@ pub(crate) struct Api {
     pub(crate) service: Protected,
     pub(crate) options: Arc<ApiOptions>,
     pub(crate) events: Arc<SharedEvents>,
+    /// Lets one append of events at a time exceed the memory budget. Waiting for the budget could last for ever, because the
+    /// bodies of the waiting appends may hold all of it.
+    pub(crate) beyond_budget: Arc<Semaphore>,
 }
 
 impl Api {
     pub(crate) fn new(service: Service, options: ApiOptions) -> Self {
         let events = Arc::new(SharedEvents::new(service.memory()));
-        Self { service: Protected::new(service), options: Arc::new(options), events }
+        let beyond_budget = Arc::new(Semaphore::new(1));
+        Self { service: Protected::new(service), options: Arc::new(options), events, beyond_budget }
     }
 
     /// Completes when a request must stop waiting: at its gateway's deadline, or when the server shuts down.

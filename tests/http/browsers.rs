@@ -37,7 +37,7 @@ async fn pages_on_the_same_machine_may_send_requests_and_read_the_headers() {
     assert_eq!(answer.header("access-control-allow-origin"), PAGE);
     let exposed = answer.header("access-control-expose-headers");
     assert!(
-        exposed.starts_with("x-request-id,retry-after-ms,s2-provision-result,leat-hint,stream-"),
+        exposed.starts_with("x-request-id,retry-after-ms,s2-provision-result,leat-hint,leat-repeat,stream-"),
         "{exposed}"
     );
     assert_eq!(client.get("/streams/s").send().await.is(200).header("access-control-expose-headers"), "");

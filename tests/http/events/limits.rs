@@ -169,6 +169,18 @@ async fn appends_whose_headers_exceed_the_budget_take_turns() {
 }
 
 #[apply(simulated_test!)]
+async fn appends_do_not_wait_long_for_their_turn_while_the_store_hangs() {
+    let store = Faulty::over(memory());
+    let client = process(Arc::new(store.clone()), 32);
+    client.create_basin(json!({"create_stream_on_append": true})).await;
+    post(&client, json!({"events": [{"type": "a"}]})).await.is(200);
+    store.hold(Operation::Replace, "manifest/");
+    let append = async |_| post(&client, json!({"events": [wide_event(70_000)]})).await;
+    let answers = tokio::time::timeout(Duration::from_secs(15), join_all((0..5).map(append))).await.unwrap();
+    assert!(answers.iter().any(|answer| answer.status == 429 && answer.text().contains("memory")));
+}
+
+#[apply(simulated_test!)]
 async fn a_page_ends_with_the_event_that_gives_it_very_many_headers() {
     let [writer, reader] = functions().await;
     post(&writer, json!({"events": [wide_event(1), wide_event(40_000), wide_event(1)]})).await.is(200);

@@ -3,13 +3,16 @@
 //! The budget counts the bytes of a body. But a tag or a name in the metadata can have eight bytes there, and needs twenty times
 //! as much until its append is committed.
 
-use bytes::Bytes;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::time::Duration;
 
-use crate::api::s2::error::Result;
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::api::s2::error::{Code, Error, Result};
 use crate::api::s2::events::input::parse_append;
+use crate::api::state::Api;
 use crate::runtime::cpu;
-use crate::runtime::memory::{Budget, Held};
+use crate::runtime::memory::{Held, OutOfMemory};
 use crate::types::event::{Condition, NewEvent};
 use crate::types::record::Header;
 
@@ -17,10 +20,8 @@ use crate::types::record::Header;
 const HEADER_BYTES: usize = 3 * size_of::<Header>();
 /// Headers that an append may have without further memory.
 const UNCOUNTED_HEADERS_MAX: usize = 4_096;
-
-/// Lets one append at a time exceed the budget. Waiting for the budget could last for ever, because the bodies of the waiting
-/// appends may hold all of it.
-static BEYOND_BUDGET: Semaphore = Semaphore::const_new(1);
+/// Longest wait for a turn. Each append before it may take the whole write timeout.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A parsed append.
 pub(super) struct AppendBody {
@@ -34,19 +35,23 @@ pub(super) struct AppendBody {
 #[derive(Default)]
 pub(super) struct Room {
     _held: Option<Held>,
-    _turn: Option<SemaphorePermit<'static>>,
+    _turn: Option<OwnedSemaphorePermit>,
 }
 
 impl AppendBody {
-    pub(super) async fn parse(json: Bytes, budget: &Budget) -> Result<Self> {
+    pub(super) async fn parse(json: Bytes, api: &Api) -> Result<Self> {
         let parsed = Self::parse_uncounted(json.clone()).await?;
         let headers = parsed.events.iter().map(|event| event.tags.len() + event.metadata.len()).sum();
-        if let Some(room) = Room::try_take(headers, budget) {
+        if let Some(room) = Room::try_take(headers, api) {
             return Ok(Self { room, ..parsed });
         }
         // A waiting append holds only its body.
         drop(parsed);
-        let turn = BEYOND_BUDGET.acquire().await.expect("the semaphore is never closed");
+        let Ok(Ok(turn)) =
+            tokio::time::timeout(TURN_TIMEOUT, api.beyond_budget.clone().acquire_owned()).await
+        else {
+            return Err(Error::new(Code::RateLimited, OutOfMemory.to_string()));
+        };
         let room = Room { _held: None, _turn: Some(turn) };
         Ok(Self { room, ..Self::parse_uncounted(json).await? })
     }
@@ -59,17 +64,18 @@ impl AppendBody {
 
 impl Room {
     /// `None` if an append with so many headers must wait.
-    fn try_take(headers: usize, budget: &Budget) -> Option<Self> {
+    fn try_take(headers: usize, api: &Api) -> Option<Self> {
         if headers <= UNCOUNTED_HEADERS_MAX {
             return Some(Self::default());
         }
+        let budget = api.service.memory();
         // The search for its id or condition needs some of the budget, too.
         if let Some(held) = budget.share().try_take(headers * HEADER_BYTES)
             && !budget.is_short()
         {
             return Some(Self { _held: Some(held), _turn: None });
         }
-        let turn = BEYOND_BUDGET.try_acquire().ok()?;
+        let turn = api.beyond_budget.clone().try_acquire_owned().ok()?;
         Some(Self { _held: None, _turn: Some(turn) })
     }
 }

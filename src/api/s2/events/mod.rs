@@ -56,7 +56,7 @@ pub(crate) async fn append(
     params::check_none(&uri)?;
     headers::check_json_content_type(&headers)?;
     let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
-    let AppendBody { events, condition, room: _room } = AppendBody::parse(body, service.memory()).await?;
+    let AppendBody { events, condition, room: _room } = AppendBody::parse(body, &api).await?;
     if condition.is_some() {
         // Its outcome shows which events exist.
         access.stream(&[Operation::Read], &stream.basin, &name)?;
