@@ -179,22 +179,7 @@ impl Client {
                     Condition::no_match(query()).after(after).in_history(earlier.filter(|_| one_in(4)));
                 self.append(events(serial), (!one_in(5)).then_some(condition)).await;
             }
-            Job::Repeat => {
-                let earlier = self
-                    .ledger
-                    .lock()
-                    .appends
-                    .iter()
-                    .rev()
-                    .filter(|of| !of.is_plain)
-                    .nth(pick(&[0, 0, 0, 1, 9]))
-                    .cloned();
-                let Some(Append { mut events, condition, .. }) = earlier else { return };
-                if one_in(3) {
-                    vary(&mut events, serial);
-                }
-                self.append(events, condition.filter(|_| !one_in(3))).await;
-            }
+            Job::Repeat => self.repeat(serial).await,
             Job::Large => {
                 // With small manifests, two events make a segment.
                 let count_max = if self.network.plan.has_small_manifests { 40 } else { 1_000 };
@@ -225,6 +210,19 @@ impl Client {
             Job::KeepForEver => self.keep(RetentionPolicy::Infinite).await,
             Job::Index => drop(self.service.events().index(&target(STREAM)).await),
         }
+    }
+
+    async fn repeat(&self, serial: usize) {
+        let earlier = {
+            let ledger = self.ledger.lock();
+            let mut appends = ledger.appends.iter().rev().filter(|append| !append.is_plain);
+            appends.nth(pick(&[0, 0, 0, 1, 9])).cloned()
+        };
+        let Some(Append { mut events, condition, .. }) = earlier else { return };
+        if one_in(3) {
+            vary(&mut events, serial);
+        }
+        self.append(events, if one_in(3) { None } else { condition }).await;
     }
 
     async fn keep(&self, retention: RetentionPolicy) {
