@@ -171,8 +171,15 @@ async fn an_interrupted_restore_chooses_no_generation_after_its_basin_was_delete
     process.append("s", &["new"]).await.expect("appended");
     let newest = process.save().await.generation.started_at;
     delete_basin(&process).await;
-    let error = restore(&process, whole_basin(), Expired::Remove).await.expect_err("ambiguous");
-    assert!(error.to_string().contains(&format!("--at {newest} for the newest generation")), "{error}");
+    let check = async || {
+        let error = restore(&process, whole_basin(), Expired::Remove).await.expect_err("ambiguous");
+        assert!(error.to_string().contains(&format!("--at {newest} for the newest generation")), "{error}");
+    };
+    check().await;
+    // This brings the basin back with its former time of creation.
+    let one_stream = Selection::Stream((&basin()).into(), name("s"));
+    restore(&process, one_stream, Expired::Remove).await.expect("restored");
+    check().await;
 }
 
 #[apply(simulated_test!)]

@@ -16,6 +16,8 @@ use crate::types::name::StreamName;
 use crate::types::query::{ID, TAG, TYPE};
 use crate::types::record::{Header, SequencedRecord};
 
+/// Header of a placeholder.
+const LOST: &str = "leat-lost";
 /// Name of the header that tells an erased placeholder from other erased records. Its value is `true`. It lacks the prefix
 /// `leat-`, so that an import accepts it as metadata.
 const WAS_LOST: &str = "was-lost";
@@ -115,7 +117,10 @@ impl Fingerprints {
             if is_command(record) && !is_erased() {
                 self.command.get_or_insert(record.seq_num);
             }
-            if stands_for_lost_record(record) {
+            // A client can append the mark of a placeholder beside other headers, which must leave copies and backups, too.
+            let leading = if form.event_of(record).is_some() { OWN_HEADERS } else { 0 };
+            let is_mark = |header: &Header| [LOST, WAS_LOST, ERASED].iter().any(|name| header.name == name);
+            if stands_for_lost_record(record) && record.headers.iter().skip(leading).all(is_mark) {
                 self.placeholders.push(record.seq_num);
             }
             self.by_position.insert(record.seq_num, form.fingerprint(stream, record));
@@ -154,7 +159,7 @@ fn is_command(record: &SequencedRecord) -> bool {
 
 /// Whether a record stands for a lost one.
 pub(crate) fn is_placeholder(record: &SequencedRecord) -> bool {
-    has_mark(&record.headers, "leat-lost")
+    has_mark(&record.headers, LOST)
 }
 
 /// Whether these are the headers of a placeholder that was erased.

@@ -65,7 +65,26 @@ impl<'a> Marker<'a> {
         Ok(())
     }
 
+    /// Keeps an interrupted restore of a deleted basin or bucket from continuing, before the restore of one stream brings that back.
+    /// It returns with its former time of creation, so nothing would show the deletion afterwards.
+    pub(super) async fn expire_for_deleted_container(&self) -> Result<()> {
+        let Selection::Stream(container, _) = self.selection else { return Ok(()) };
+        let store = &**self.target.store();
+        let key = RestoreMarker::key_of_container(container);
+        let Some(object) = store.get(&key).await? else { return Ok(()) };
+        if Container::load(store, container).await?.is_none_or(|found| !found.is_open()) {
+            let marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
+            store.put(&key, RestoreMarker { written_ms: 0, ..marker }.encode()).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the restore. That of a basin or bucket also completes the interrupted restores of its streams.
     pub(super) async fn remove(&self) -> Result<()> {
-        Ok(self.target.store().delete(&self.key).await?)
+        let store = self.target.store();
+        if let Selection::Container(name) = self.selection {
+            store.delete(&RestoreMarker::key_of_streams(name)).await?;
+        }
+        Ok(store.delete(&self.key).await?)
     }
 }

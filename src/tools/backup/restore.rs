@@ -133,6 +133,7 @@ impl Restore {
         if let Selection::Stream(name, _) = selection {
             if mode == Mode::Apply {
                 marker.renew(generation).await?;
+                marker.expire_for_deleted_container().await?;
             }
             let row = load_row(archive, generation, &Subject::Container(name.clone()).key()).await?;
             pass.open_for_one_stream(name, row).await?;

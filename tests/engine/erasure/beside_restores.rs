@@ -87,7 +87,7 @@ async fn damage_beside_a_stream_does_not_repeat_its_undone_erasure() {
     delete_and_erase(&process).await.expect("erased");
     let found = process.backup().restore(&process.service, one_stream(), None).await.expect("found");
     found.undoing_erasures().run(Expired::Remove, Mode::Apply).await.expect("restored");
-    process.faults.put("meta/erasures/basin-test-basin/other", "damaged".into()).await.expect("written");
+    process.faults.create("meta/erasures/basin-test-basin/other", "damaged".into()).await.expect("written");
     let saved = process.save().await;
     assert_eq!(saved.generation.damage.count, 1);
     assert_eq!(secrets_of(&process, &saved).await, [0, 1]);
@@ -170,4 +170,26 @@ async fn a_restore_names_an_erasure_that_has_missed_its_marker() {
     let restored = restored.expect("restored");
     assert_eq!(restored.problems.count, 1);
     assert!(restored.to_string().contains("\"s\": an erasure has begun during the restore"), "{restored}");
+}
+
+#[apply(simulated_test!)]
+async fn the_restore_of_a_basin_ends_the_interrupted_restore_of_one_stream() {
+    let (process, slow) = with_slow_restore().await;
+    let stopped = restore(&slow, one_stream(), Expired::Remove).boxed_local();
+    tokio::time::timeout(Duration::from_secs(1), stopped).await.expect_err("interrupted");
+    delete_and_erase(&process).await.expect_err("refused");
+    restore(&process, whole_basin(), Expired::Remove).boxed_local().await.expect("restored");
+    assert!(delete_and_erase(&process).await.expect("erased").is_complete);
+}
+
+#[apply(simulated_test!)]
+async fn a_restore_erases_the_headers_of_a_record_that_only_looks_like_a_placeholder() {
+    let process = keeping(&small()).await;
+    let record = Record::new("").with_header("leat-lost", "true").with_header("email", "secret");
+    process.append_input("s", batch(vec![record])).await.expect("appended");
+    let before = process.save().await;
+    erase(&process, &Erase::positions(vec![0])).await.expect("erased");
+    process.save().await;
+    let restored = process.copy(Some(&before)).await.0.read_all("s", 0).await.expect("readable");
+    assert!(restored[0].headers.iter().all(|header| header.name != "email"), "{restored:?}");
 }
