@@ -22,15 +22,14 @@ async fn events_are_appended_read_and_followed_through_every_gateway() {
         function.call(gateway, append).await.refused(412, "condition_failed", "matches");
         function.call(gateway, call("PUT", "/streams/s/index")).await.is(200);
         let read = call("GET", &format!("{EVENTS}?tag={tag}"));
-        assert_eq!(
-            function.call(gateway, read.clone()).await.is(200).json()["events"][0]["position"],
-            position
-        );
+        let page = function.call(gateway, read.clone()).await.is(200).json();
+        assert_eq!(page["events"][0]["position"], position);
+        let history = page["history"].as_str().unwrap();
         let followed =
             function.call(gateway, read.header("accept", "text/event-stream")).await.is(200).text();
         let (events, end) = followed.split_once("event: error").expect("the end is an error event");
         assert!(
-            events.contains(&format!("id: {position}\n")) && end.contains("server_draining"),
+            events.contains(&format!("id: {position}:{history}\n")) && end.contains("server_draining"),
             "{followed}"
         );
     }

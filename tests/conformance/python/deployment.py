@@ -302,7 +302,8 @@ def http_api() -> None:
 
 @step("the stack of a release keeps its address, token, resources and records in an update")
 def update() -> None:
-    for template in RELEASED:
+    # CloudFormation refuses an update that changes nothing.
+    for template in (released for released in RELEASED if load(released) != load()):
         old = Leat(f"released-{template.stem}")
         old.deploy(load(template), EVERYTHING)
         stream, outputs, resources, token = old.append("kept"), old.outputs, old.resources(), old.token()
