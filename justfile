@@ -15,25 +15,13 @@ test *args:
 tidy:
     cargo test --test tidy
 
-# Run a range of seeds of the simulation, or replay one seed with its trace
-simulate seeds='0..2000':
-    LEAT_SEEDS={{seeds}} cargo test --test engine -- --nocapture simulation::every_seed simulation::subscriptions
+# Run a range of seeds of the simulation, or replay one seed with its trace; docs/simulation.md names the subsets
+simulate seeds='0..2000' subset='everything':
+    LEAT_SEEDS={{seeds}} cargo test --test engine -- --nocapture --exact simulation::seeds_pass_with::{{subset}}
 
 # Report how many seeds the simulation needs to catch each deliberate break, or the named ones
 breaks *names:
     LEAT_BREAKS='{{names}}' cargo test --test breaks -- --ignored --nocapture || exit 1
-
-# Run a range of seeds of the simulation with damage, or replay one seed with its trace
-simulate-damage seeds='0..2000':
-    LEAT_SEEDS={{seeds}} cargo test --test engine simulation::damage::every_seed -- --nocapture
-
-# Run a range of seeds of the simulation with queries and conditions, or replay one seed with its trace
-simulate-events seeds='0..2000':
-    LEAT_SEEDS={{seeds}} cargo test --test engine simulation::events::every_seed -- --nocapture
-
-# Run a range of seeds of the simulation with erasures, or replay one seed with its trace
-simulate-erasure seeds='0..2000':
-    LEAT_SEEDS={{seeds}} cargo test --test engine simulation::erasure::every_seed -- --nocapture
 
 # Test Leat with the clients, test suites and emulators of other projects; needs Node, Python and Chromium
 conformance:

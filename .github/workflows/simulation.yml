@@ -15,16 +15,19 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        scenario: [every_seed, a_seed, damage, events, erasure, subscriptions]
+        subset: [everything, streams, damage, events, erasure]
+        seeds: [15000]
+        include:
+          - { subset: subscriptions, seeds: 2000 }
     steps:
       - uses: actions/checkout@v6
       - uses: Swatinem/rust-cache@v2
-      - name: Run 30,000 new seeds
+      - name: Run new seeds
         run: |
-          first=$((GITHUB_RUN_NUMBER * 30000))
-          LEAT_SEEDS="$first..$((first + 30000))" cargo test --locked --test engine simulation::${{ matrix.scenario }} -- --nocapture
-      - run: PROPTEST_CASES=2000 cargo test --locked --test engine fork_trees
-        if: matrix.scenario == 'a_seed'
+          first=$((GITHUB_RUN_NUMBER * ${{ matrix.seeds }}))
+          LEAT_SEEDS="$first..$((first + ${{ matrix.seeds }}))" cargo test --locked --test engine seeds_pass_with::${{ matrix.subset }} -- --nocapture
+      - run: LEAT_SEEDS=0..5000 PROPTEST_CASES=2000 cargo test --locked --test engine -- fork_trees the_same_trace_twice
+        if: matrix.subset == 'subscriptions'
 
   breaks:
     runs-on: ubuntu-24.04

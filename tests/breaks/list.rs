@@ -31,7 +31,7 @@ pub(crate) struct Edit {
 }
 
 fn main_scenario() -> String {
-    "simulation::every_seed_passes_all_checks".to_owned()
+    "simulation::seeds_pass_with::streams".to_owned()
 }
 
 pub(crate) fn load() -> Vec<Break> {

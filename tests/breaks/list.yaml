@@ -3,7 +3,7 @@
 # name         selects the break on the command line
 # invariant    its number in docs/design/invariants.md
 # description  what the broken product does
-# test         the scenario that must catch it, if that is not `simulation::every_seed_passes_all_checks`
+# test         the subset that must catch it, if that is not `simulation::seeds_pass_with::streams`
 # survives     why no seed can catch it, if that is so
 # edits        each replaces the expression `old` in a `file` by the expression `new`, which has the same type. `old` must occur
 #              once in the file, or once in the `function` if that is given. White space does not count.
@@ -451,7 +451,7 @@
 - name: tombstone-passes-for-deletion
   invariant: I-28
   description: A backup gives up a stream whose lost manifest the sweeper or a repair has replaced by a tombstone.
-  test: &damage simulation::damage::every_seed_passes_all_checks
+  test: &damage simulation::seeds_pass_with::damage
   edits:
     - file: src/tools/backup/copier.rs
       old: now.doc.header.was_lost_since(header)
@@ -543,7 +543,7 @@
 - name: segment-of-uncommitted-records
   invariant: I-33
   description: A writer builds segments from the version that it is about to commit.
-  test: &events simulation::events::every_seed_agrees_with_a_plain_scan
+  test: &events simulation::seeds_pass_with::events
   edits:
     - file: src/engine/append/commit.rs
       old: 'Stopwatch::start(&shared.clock)'
@@ -779,7 +779,7 @@
 - name: erasure-without-marker
   invariant: I-38
   description: No sweeper learns of an erasure.
-  test: &erasure simulation::erasure::every_seed_leaves_no_erased_byte
+  test: &erasure simulation::seeds_pass_with::erasure
   edits:
     - file: src/storage/erasures.rs
       old: 'store.put(&key::due_erasure(at_ms), self.key.clone().into()).await.map(drop)'

@@ -2,33 +2,36 @@
 
 use std::sync::Arc;
 
-use leat::backup::{self, Backup, Copies, Expired, Mode, Selection};
+use leat::backup::{self, Backup, Expired, Mode, Selection};
 use leat::service::{Error, Service};
 use leat::store::{Store, memory};
 use leat::types::name::ContainerName;
 use leat::types::time::{Clock, rfc3339_ms};
 
-use super::history::{COMMAND, Client, Mark, ReadStart, Request, Response, Status};
+use super::client::Client;
+use super::durable;
+use super::history::{COMMAND, Mark, ReadStart, Request, Response, Status};
 use super::plan::{Action, Role};
 use super::workload::call;
-use super::{durable, one_in, pick};
 use crate::cluster::{basin, name};
 
 /// All that a reader can find out about a stream, apart from its incarnation.
 #[derive(Debug, PartialEq)]
 pub(super) struct Content {
     response: Response,
+    /// Position of the first record, which may be erased.
+    first: u64,
     /// Sequence numbers, marks and timestamps.
     records: Vec<(u64, Mark, u64)>,
 }
 
 /// Reads a stream without creating it, and without a trace in the history.
 pub(super) async fn content(client: &Client, stream: usize) -> Content {
-    let client = Client { history: Arc::default(), ..client.clone() };
+    let client = Client { history: Arc::default(), reads_copy: true, ..client.clone() };
     if !client.plan.streams[stream].is_durable()
         && let Err(error) = client.service.stream_config(&basin(), &name(&format!("s{stream}"))).await
     {
-        return Content { response: error.into(), records: Vec::new() };
+        return Content { response: error.into(), first: 0, records: Vec::new() };
     }
     let response = match call(&client, stream, Request::Read { from: 0, follow_ms: 0 }).await {
         Response::Done(status) => Response::Done(Status { incarnation: None, ..status }),
@@ -37,27 +40,8 @@ pub(super) async fn content(client: &Client, stream: usize) -> Content {
     assert!(!matches!(response, Response::Failed(_) | Response::Unknown(_)), "s{stream}: {response:?}");
     let history = client.history.lock();
     let records = history.records.iter().map(|(at, mark)| (at.1, *mark, history.timestamps[at]));
-    Content { response, records: records.collect() }
-}
-
-/// Makes a generation, which counts as a read of every stream, and may prune all others.
-pub(super) async fn save(client: Client, store: Arc<dyn Store>) {
-    let backup = Backup::new(store.clone()).with_pack_bytes(pick(&[200, 100_000]));
-    let calls: Vec<_> = (0..client.plan.streams.len()).map(|s| client.begin(s, Request::CheckTail)).collect();
-    let copies = if one_in(8) { Copies::Everything } else { Copies::Changes };
-    if let Ok(saved) = backup.save(&client.service, None, copies).await {
-        assert_eq!(saved.generation.damage.count, 0, "{saved}");
-        check_generation(&client, &saved.generation.started_at, &calls).await;
-    }
-    if one_in(2) {
-        prune(client, store).await;
-    }
-}
-
-/// Prunes all generations but the newest.
-pub(super) async fn prune(client: Client, store: Arc<dyn Store>) {
-    drop(Backup::new(store).prune(u64::MAX, Mode::Apply).await);
-    verify(&client).await;
+    let first = history.timestamps.keys().next().map_or(0, |(_, position)| *position);
+    Content { response, first, records: records.collect() }
 }
 
 /// Checks that every complete generation has all its objects.
@@ -67,7 +51,7 @@ pub(super) async fn verify(client: &Client) {
 }
 
 /// Restores a generation into a new store, in no time, and answers the calls with what that has.
-async fn check_generation(client: &Client, started_at: &str, calls: &[usize]) {
+pub(super) async fn check_generation(client: &Client, started_at: &str, calls: &[usize]) {
     let backup = Backup::new(client.network.store.clone());
     let all = backup.list().await.expect("in memory").generations;
     // Another process may have pruned it, or begun another one in the same millisecond.
@@ -86,7 +70,7 @@ async fn check_generation(client: &Client, started_at: &str, calls: &[usize]) {
         if is_deleted && !kind.is_durable() {
             continue;
         }
-        let Content { response, records } = content(&copy, stream).await;
+        let Content { response, first, records } = content(&copy, stream).await;
         client.end(call, response);
         let mut history = client.history.lock();
         let mut original = None;
@@ -97,10 +81,13 @@ async fn check_generation(client: &Client, started_at: &str, calls: &[usize]) {
         }
         // A fork has the marks of its source, so only those of S2 streams tell the incarnation.
         let Some(incarnation) = original.filter(|_| !kind.is_durable()) else { continue };
-        let (first, at_ms) = (records[0].0, client.host.now_ms());
+        let at_ms = client.host.now_ms();
         history.read_starts.push(ReadStart { call, incarnation, from: 0, first, at_ms });
         for (seq_num, mark, timestamp) in records {
-            history.note_record((incarnation, seq_num), mark);
+            // An erased record of an encrypted stream looks like a command.
+            if mark != COMMAND || !client.plan.erases() {
+                history.note_record((incarnation, seq_num), mark);
+            }
             history.note_timestamp((incarnation, seq_num), timestamp);
         }
     }

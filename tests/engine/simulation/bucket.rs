@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use leat::storage::cas::document::load;
 use leat::storage::cas::header::State;
@@ -9,7 +10,7 @@ use leat::storage::format::durable_state::Stage;
 use leat::storage::format::journal::{Content, Entry, EntryId};
 use leat::storage::format::manifest::Manifest;
 use leat::storage::key;
-use leat::store::{Listed, Store, list_all};
+use leat::store::{Listed, Store, WithExpress, list_all};
 use leat::types::feed::FeedConfig;
 use leat::types::id::Incarnation;
 
@@ -19,12 +20,33 @@ use super::world::START_MS;
 use crate::cluster::Cluster;
 use crate::sweeps::{assert_tidy, manifests};
 
-fn now<T>(request: impl Future<Output = T>) -> T {
+pub(super) fn now<T>(request: impl Future<Output = T>) -> T {
     request.now_or_never().expect("the store is in memory")
 }
 
-fn list(store: &Arc<dyn Store>, prefix: &str) -> Vec<Listed> {
+pub(super) fn list(store: &Arc<dyn Store>, prefix: &str) -> Vec<Listed> {
     now(list_all(&**store, prefix.to_owned())).expect("listed")
+}
+
+pub(super) fn keys(store: &Arc<dyn Store>, prefix: &str) -> Vec<String> {
+    list(store, prefix).into_iter().map(|listed| listed.key).collect()
+}
+
+pub(super) fn get(store: &Arc<dyn Store>, key: &str) -> Bytes {
+    now(store.get(key)).expect("readable").expect("listed").bytes
+}
+
+pub(super) fn put(store: &Arc<dyn Store>, key: &str, bytes: Bytes) {
+    now(store.put(key, bytes)).expect("written");
+}
+
+pub(super) fn delete(store: &Arc<dyn Store>, key: &str) {
+    now(store.delete(key)).expect("deleted");
+}
+
+/// The store for those who look at it between two steps.
+pub(super) fn read_only(store: &Arc<dyn Store>) -> Arc<dyn Store> {
+    Arc::new(WithExpress::new(store.clone(), store.clone(), key::EXPRESS).read_only())
 }
 
 /// Time of the earliest due marker.
@@ -34,7 +56,7 @@ pub(super) fn next_due_ms(store: &Arc<dyn Store>) -> Option<u64> {
 }
 
 /// The manifests in both stores, without the pointers between them.
-fn stored_manifests(store: &Arc<dyn Store>) -> impl Iterator<Item = Manifest> {
+pub(super) fn stored_manifests(store: &Arc<dyn Store>) -> impl Iterator<Item = Manifest> {
     let listed = [list(store, key::MANIFESTS), list(store, "express/manifest/")].concat();
     let objects = listed.into_iter().filter_map(|listed| now(store.get(&listed.key)).expect("readable"));
     objects.filter_map(|object| Manifest::decode_any(&object.bytes).ok())
@@ -62,18 +84,24 @@ pub(super) fn check_sizes(store: &Arc<dyn Store>, plan: &Plan) {
 pub(super) fn expire_submissions(store: &Arc<dyn Store>, now_ms: u64) {
     for listed in [list(store, "inbox/"), list(store, "express/inbox/")].concat() {
         if listed.last_modified_ms + DAY < START_MS + now_ms {
-            now(store.delete(&listed.key)).expect("deleted");
+            delete(store, &listed.key);
         }
     }
 }
 
 pub(super) fn check(store: &Arc<dyn Store>) {
     let cluster = Cluster { store: store.clone(), ..Cluster::new() };
+    let streams = now(manifests(&cluster));
+    let exists = |incarnation| streams.iter().any(|stream| stream.header.incarnation == incarnation);
+    // No manifest names the objects of its index. `events::check_segments` looks closer at them.
+    for key in keys(store, "index/").into_iter().filter(|key| key.contains("events")) {
+        let incarnation = key.split('/').nth(2).and_then(Incarnation::parse).expect("an id");
+        assert!(exists(incarnation), "{key} has outlived its stream");
+        delete(store, &key);
+    }
     now(assert_tidy(&cluster));
     assert!(list(store, "due/catalog/").is_empty(), "a catalog was not checked");
     check_journals(store);
-    let streams = now(manifests(&cluster));
-    let exists = |incarnation| streams.iter().any(|stream| stream.header.incarnation == incarnation);
     for durable in streams.iter().filter_map(|stream| stream.log.durable.as_deref()) {
         let has_forks = durable.forks.iter().any(|fork| exists(fork.incarnation));
         assert!(durable.stage == Stage::Ready || has_forks, "a stream is kept without forks: {durable:?}");
@@ -101,7 +129,7 @@ pub(super) fn check_feeds(store: &Arc<dyn Store>) {
 pub(super) fn stream_of_feed(store: &Arc<dyn Store>, feed: Incarnation) -> Option<Incarnation> {
     let (id, name) = (feed.as_bytes(), FeedConfig::default().name);
     list(store, key::MANIFESTS).iter().find_map(|listed| {
-        let bytes = now(store.get(&listed.key)).expect("readable")?.bytes;
+        let bytes = get(store, &listed.key);
         let Manifest { header, identity, .. } = Manifest::decode_any(&bytes).ok()?;
         (identity?.name == name && bytes.windows(id.len()).any(|part| part == id))
             .then_some(header.incarnation)
@@ -109,7 +137,7 @@ pub(super) fn stream_of_feed(store: &Arc<dyn Store>, feed: Incarnation) -> Optio
 }
 
 fn manifest(store: &Arc<dyn Store>, key: &str) -> Manifest {
-    Manifest::decode_any(&now(store.get(key)).expect("readable").expect("listed").bytes).expect("whole")
+    Manifest::decode_any(&get(store, key)).expect("whole")
 }
 
 /// Checks that the journals have no records any more.

@@ -8,8 +8,9 @@ use leat::types::durable::{self, Closing, ContentType, Lifetime, Producer, State
 use leat::types::name::BucketName;
 use leat::types::stream::Provision;
 
-use super::history::{BUCKET, Batch, Clause, Client, Fork, Refusal, Request, Response, Status, body};
-use super::plan::{Kind, millis};
+use super::client::Client;
+use super::history::{BUCKET, Batch, Clause, Fork, Refusal, Request, Response, Status, body};
+use super::plan::{Kind, Plan, millis};
 use super::{SECOND, pick};
 use crate::cluster::name;
 
@@ -17,9 +18,8 @@ pub(super) fn bucket() -> BucketName {
     BucketName::try_from("test-bucket").expect("valid")
 }
 
-fn target(client: &Client, stream: usize) -> DurableRef {
-    let missing_bucket =
-        if client.plan.creates_on_use { MissingBucket::Create } else { MissingBucket::Refuse };
+pub(super) fn target(plan: &Plan, stream: usize) -> DurableRef {
+    let missing_bucket = if plan.creates_on_use { MissingBucket::Create } else { MissingBucket::Refuse };
     DurableRef { bucket: bucket(), name: name(&format!("s{stream}")), missing_bucket }
 }
 
@@ -102,13 +102,14 @@ impl From<Error> for Response {
             }
             Error::BucketNotEmpty(_) => Self::Failed(error.to_string()),
             Error::Other(error) => error.into(),
-            _ => panic!("no fault explains this error: {error}"),
+            _ => Self::Damage(error.to_string()),
         }
     }
 }
 
 pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Response {
-    let (service, target, kind) = (&client.service, target(client, stream), client.plan.streams[stream]);
+    let (service, target, kind) =
+        (&client.service, target(&client.plan, stream), client.plan.streams[stream]);
     let call = client.begin(stream, request.clone());
     let outcome = match request {
         Request::Create(batch, fork) => create(client, (call, stream), &batch, fork).await,
@@ -130,7 +131,7 @@ pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Re
         }),
         Request::Configure(..) | Request::CopyTo { .. } => panic!("Durable Streams have no {request:?}"),
     };
-    let response = outcome.unwrap_or_else(Response::from);
+    let response = client.judge(outcome.unwrap_or_else(Response::from));
     client.end(call, response.clone());
     response
 }
@@ -146,14 +147,18 @@ async fn create(
     let creation = Creation {
         content_type: Some(content_type(kind)),
         lifetime: Some(kind.idle_ms().map_or(Lifetime::Unlimited, |ms| Lifetime::IdleSecs(ms / SECOND))),
-        fork: fork.map(|Fork { source, at, beyond }| ForkOf { source: target(client, source), at, beyond }),
+        fork: fork.map(|Fork { source, at, beyond }| ForkOf {
+            source: target(&client.plan, source),
+            at,
+            beyond,
+        }),
         body,
         closing,
         producer,
         writer_seq,
         ..Creation::default()
     };
-    match (client.service.create_durable(&target(client, stream), &creation).await, fork) {
+    match (client.service.create_durable(&target(&client.plan, stream), &creation).await, fork) {
         (Ok((created, Provision::Created)), fork) => {
             if let Some(Fork { source, at, .. }) = fork {
                 let end = created.tail - batch.records.len() as u64;
@@ -182,7 +187,7 @@ async fn create(
 
 /// Reads the snapshot and all messages, or follows the stream from its tail.
 async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -> Result<Response> {
-    let target = target(client, stream);
+    let target = target(&client.plan, stream);
     let mut reader = if follow_ms > 0 {
         client.service.read_durable(&target, ReadFrom::Tail).await?
     } else {
@@ -198,7 +203,7 @@ async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -
         while !reader.is_at_tail() {
             let first = reader.next();
             match reader.messages(pick(&[2_000, 1_000_000])).await {
-                Ok(messages) => client.history.lock().note_read(incarnation, first, &messages),
+                Ok(messages) => client.note_read(call, incarnation, first, &messages),
                 Err(Error::Trimmed { start }) if start > first => {
                     return Ok(Response::Done(Status { start: Some(start), ..Status::default() }));
                 }

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
-use leat::service::{Error, Service};
+use leat::service::Error;
 use leat::types::config::{RetentionPolicy, StorageClass};
 use leat::types::error::describe;
 use leat::types::id::Incarnation;
 use leat::types::record::SequencedRecord;
-use parking_lot::Mutex;
 
+use super::events::Answers;
 use super::feed::Feeds;
-use super::network::Network;
-use super::plan::Plan;
-use super::world::{Host, time};
+use super::subscriptions::Deliveries;
+use super::world::time;
+use crate::erasure::secret;
 
 /// Identifies a record: a serial number, followed by four digits for its size.
 pub(super) type Mark = u32;
@@ -23,18 +22,36 @@ pub(super) const COMMAND: Mark = 0;
 /// Takes the place of a stream in calls that create and delete the bucket.
 pub(super) const BUCKET: usize = usize::MAX;
 
+/// Name of the metadata in which an event has its mark. A repeat has the data of another request, but a mark of its own.
+pub(super) const ORIGIN: &str = "origin";
+
 /// The body of a record, which is also a JSON value.
 pub(super) fn body(mark: Mark) -> String {
-    format!("\"{mark};{}\"", ".".repeat(mark as usize % 10_000))
+    format!("\"{}{}\"", secret(mark as usize), ".".repeat(mark as usize % 10_000))
 }
 
-pub(super) fn mark(record: &SequencedRecord) -> Mark {
+/// The marks in some bytes.
+pub(super) fn marks_in(bytes: &[u8]) -> Vec<Mark> {
+    let text = String::from_utf8_lossy(bytes);
+    text.split("<secret ").skip(1).filter_map(|rest| rest.split_once('>')?.0.parse().ok()).collect()
+}
+
+pub(super) fn header_values<'a>(
+    record: &'a SequencedRecord,
+    name: &'a str,
+) -> impl Iterator<Item = &'a [u8]> {
+    record.headers.iter().filter(move |header| header.name == name).map(|header| &*header.value)
+}
+
+/// The mark of a record; `None` if it does not have the content that a client has sent.
+pub(super) fn mark(record: &SequencedRecord) -> Option<Mark> {
     if record.headers.iter().any(|header| matches!(&header.value[..], b"trim" | b"fence")) {
-        return COMMAND;
+        return Some(COMMAND);
     }
-    let text = std::str::from_utf8(&record.body).unwrap_or_default();
-    let mark = text.split_once(';').and_then(|(mark, _)| mark.get(1..)?.parse().ok());
-    mark.filter(|mark| body(*mark) == text).unwrap_or_else(|| panic!("nobody has appended {record:?}"))
+    match header_values(record, ORIGIN).next() {
+        Some(origin) => marks_in(origin).pop(),
+        None => marks_in(&record.body).pop().filter(|mark| body(*mark) == record.body),
+    }
 }
 
 /// A condition or an effect of an append.
@@ -55,6 +72,11 @@ pub(super) enum Clause {
     },
     WriterSeq(u32),
     Close,
+}
+
+impl Clause {
+    /// A condition that always fails.
+    pub(super) const NEVER: Self = Self::AtTail(u64::MAX - 1);
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -146,6 +168,8 @@ pub(super) enum Response {
     Failed(String),
     /// The call may take effect at any time, or never.
     Unknown(String),
+    /// An error that only damage explains. The history notes it as unknown.
+    Damage(String),
 }
 
 impl Response {
@@ -175,7 +199,8 @@ impl From<Error> for Response {
             | Error::TransactionConflict(_)
             | Error::RateLimited(_)
             | Error::Unavailable { .. } => Self::Failed(describe(&error)),
-            _ => panic!("no fault explains this error: {}", describe(&error)),
+            _ if error.is_protected() => Self::Failed(describe(&error)),
+            _ => Self::Damage(describe(&error)),
         }
     }
 }
@@ -193,6 +218,10 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn is_unknown(&self) -> bool {
         matches!(self.response, Response::Unknown(_))
+    }
+
+    pub(super) fn may_delete(&self) -> bool {
+        self.request == Request::Delete && matches!(self.response, Response::Done(_) | Response::Unknown(_))
     }
 
     /// Whether the call has taken effect in this incarnation, or may have.
@@ -235,6 +264,10 @@ pub(super) struct History {
     pub(super) timestamps: BTreeMap<(Incarnation, u64), u64>,
     pub(super) read_starts: Vec<ReadStart>,
     pub(super) feeds: Feeds,
+    pub(super) answers: Answers,
+    pub(super) deliveries: Deliveries,
+    /// Whether a loss or a restore has ended the time in which a position has only one record.
+    pub(super) is_rewritten: bool,
 }
 
 impl History {
@@ -244,68 +277,12 @@ impl History {
 
     /// Notes a record. A position never has two.
     pub(super) fn note_record(&mut self, position: (Incarnation, u64), mark: Mark) {
-        assert_eq!(*self.records.entry(position).or_insert(mark), mark, "two records at {position:?}");
+        let known = *self.records.entry(position).or_insert(mark);
+        assert!(known == mark || self.is_rewritten, "two records at {position:?}: {known} and {mark}");
     }
 
     pub(super) fn note_timestamp(&mut self, position: (Incarnation, u64), timestamp: u64) {
         let known = *self.timestamps.entry(position).or_insert(timestamp);
-        assert_eq!(known, timestamp, "two timestamps at {position:?}");
-    }
-
-    /// Notes the records of a response, which must begin at `first` and have no gap.
-    pub(super) fn note_read(&mut self, incarnation: Incarnation, first: u64, records: &[SequencedRecord]) {
-        for (seq_num, record) in (first..).zip(records) {
-            assert_eq!(record.seq_num, seq_num, "a gap in a read of {incarnation}");
-            self.note_record((incarnation, seq_num), mark(record));
-            self.note_timestamp((incarnation, seq_num), record.timestamp);
-        }
-    }
-}
-
-/// Calls one process, and writes the history.
-#[derive(Clone)]
-pub(super) struct Client {
-    pub(super) service: Service,
-    pub(super) host: Arc<Host>,
-    pub(super) network: Arc<Network>,
-    pub(super) plan: Arc<Plan>,
-    pub(super) history: Arc<Mutex<History>>,
-}
-
-impl Client {
-    /// Notes the start of a call, and returns its index.
-    pub(super) fn begin(&self, stream: usize, request: Request) -> usize {
-        let (began_ms, response) = (self.host.now_ms(), Response::Unknown("no response yet".to_owned()));
-        let call = Call { stream, request, response, began_ms, ended_ms: u64::MAX };
-        self.network.trace.line(began_ms, format_args!("{} > {call}", self.host.name));
-        let calls = &mut self.history.lock().calls;
-        calls.push(call);
-        calls.len() - 1
-    }
-
-    /// Notes the response to a call.
-    pub(super) fn end(&self, call: usize, response: Response) {
-        let (now_ms, mut history) = (self.host.now_ms(), self.history.lock());
-        let call = &mut history.calls[call];
-        call.response = response;
-        call.ended_ms = if call.is_unknown() { u64::MAX } else { now_ms };
-        self.network.trace.line(now_ms, format_args!("{} < {call}", self.host.name));
-        if let Response::Done(Status { incarnation: Some(incarnation), tail: Some(tail), .. }) = call.response
-            && let Some(batch) = call.batch().cloned()
-        {
-            for (seq_num, mark) in (tail - batch.records.len() as u64..).zip(batch.records) {
-                history.note_record((incarnation, seq_num), mark);
-            }
-        }
-    }
-
-    /// Notes something else that has happened between the start of a call and now.
-    pub(super) fn imply(&self, call: usize, stream: usize, request: Request, response: Response) {
-        let implied = {
-            let calls = &mut self.history.lock().calls;
-            calls.push(Call { stream, request, ..calls[call].clone() });
-            calls.len() - 1
-        };
-        self.end(implied, response);
+        assert!(known == timestamp || self.is_rewritten, "two timestamps at {position:?}");
     }
 }

@@ -12,9 +12,12 @@ use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::types::config::{RetentionPolicy, StorageClass};
 use leat::types::encryption::Cipher;
 use leat::types::feed::FeedConfig;
+use leat::types::name::ContainerName;
 
-use super::{DAY, HOUR, MINUTE, SECOND, one_in, pick};
-use crate::cluster::SMALL;
+use super::events::{EventHarm, EventJob};
+use super::subscriptions::SubscriptionJob;
+use super::{DAY, HOUR, MINUTE, SECOND, durable, one_in, pick, subset};
+use crate::cluster::{SMALL, basin};
 use crate::journals::eager;
 
 /// Largest error of a wall clock.
@@ -48,6 +51,14 @@ impl Kind {
         matches!(self, Self::Durable { .. })
     }
 
+    pub(super) fn container(self) -> ContainerName {
+        if self.is_durable() {
+            ContainerName::Bucket(durable::bucket())
+        } else {
+            ContainerName::Basin(basin())
+        }
+    }
+
     pub(super) fn idle_ms(self) -> Option<u64> {
         match self {
             Self::Durable { idle_ms, .. } => idle_ms,
@@ -76,9 +87,18 @@ pub(super) enum Action {
     ReplaceFeed,
     ReadFeed,
     FollowFeed,
+    Protect,
+    /// Sends records that were just acknowledged again, with a condition that fails, beside another append.
+    Resend,
+    EraseTag,
+    ErasePositions,
+    DeleteAndErase,
+    /// This and the next action are for the first stream.
+    Events(EventJob),
+    Subscriptions(SubscriptionJob),
 }
 
-/// What happens to a process.
+/// What happens to a process or to the store, and what an operator does in a process.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Incident {
     Crash,
@@ -94,9 +114,19 @@ pub(super) enum Incident {
     HeldResponses,
     ClockStep,
     Sweep,
-    /// It makes a backup, and may prune earlier ones.
+    /// A client of it erases a tag.
+    Erase,
     Backup,
     Prune,
+    Verify,
+    Repair,
+    Restore,
+    /// An object of the store vanishes or flips a bit.
+    HarmStore,
+    HarmBackup,
+    /// The operator cannot reach the express store or the backup for a while, and may not know it.
+    Unmount,
+    HarmEvents(EventHarm),
 }
 
 /// What happens between the first two bursts.
@@ -128,6 +158,8 @@ pub(super) enum Fault {
 pub(super) struct Plan {
     pub(super) roles: Vec<Role>,
     pub(super) streams: Vec<Kind>,
+    /// So many of the last streams get one append and no other call.
+    pub(super) idle_streams: usize,
     /// Whether appends and reads create S2 streams, and creations create the bucket.
     pub(super) creates_on_use: bool,
     pub(super) cipher: Option<Cipher>,
@@ -147,6 +179,13 @@ pub(super) struct Plan {
     pub(super) record_sizes: &'static [u32],
     /// One of so many appends goes to any process, the others to the first.
     pub(super) appends_per_stray: u32,
+    /// Number of different tags.
+    pub(super) tags: u8,
+    pub(super) bursts: Range<u32>,
+    /// Whether the first burst has only appends, and no incidents.
+    pub(super) begins_with_appends: bool,
+    /// Upper bounds for the pause after a burst.
+    pub(super) pauses_ms: &'static [u64],
     /// Number of calls in a burst.
     pub(super) calls: Range<u32>,
     /// Longest time between two calls of a burst.
@@ -166,10 +205,6 @@ pub(super) struct Plan {
     pub(super) requests_per_fault: u32,
     /// Requests for keys that contain this text have more faults.
     pub(super) weak_keys: &'static str,
-}
-
-fn subset<T: Copy>(all: &[T]) -> Vec<T> {
-    all.iter().copied().filter(|_| one_in(2)).collect()
 }
 
 impl Plan {
@@ -268,6 +303,7 @@ impl Plan {
         Self {
             roles: (0..pick(&[2, 2, 3, 4])).map(role).collect(),
             streams: (0..pick(&[1, 2, 2, 3, 4])).map(kind).collect(),
+            idle_streams: 0,
             creates_on_use: one_in(2),
             cipher: one_in(8).then(|| pick(&[Cipher::Aegis256, Cipher::Aes256Gcm])),
             feed: None,
@@ -281,6 +317,10 @@ impl Plan {
             actions: [vec![Append; 10], vec![CheckTail, Read], frequent.repeat(2), rare].concat(),
             record_sizes: pick(&[&[0, 20][..], &[0, 20, 20, 100, 100, 400, 5_000], &[300, 1_200]]),
             appends_per_stray: pick(&[1, 5, 30]),
+            tags: 5,
+            bursts: 2..4,
+            begins_with_appends: false,
+            pauses_ms: &[20 * SECOND, 5 * MINUTE, 5 * HOUR, 5 * DAY, 100 * DAY],
             calls: 8..40,
             gap_ms_max: pick(&[30, 150, 150, 600]),
             cancels: one_in(4),
@@ -296,9 +336,39 @@ impl Plan {
         }
     }
 
-    /// Whether reads create S2 streams. Not with feeds: a reader that comes too early would take the name.
+    /// Whether reads create S2 streams. Not with feeds, where a reader that comes too early would take the name, nor if
+    /// the simulation itself reads them between two steps.
     pub(super) fn creates_on_read(&self) -> bool {
-        self.creates_on_use && self.feed.is_none()
+        self.creates_on_use && self.feed.is_none() && !self.has_events() && !self.has_damage()
+    }
+
+    pub(super) fn busy_streams(&self) -> Range<usize> {
+        0..self.streams.len() - self.idle_streams
+    }
+
+    pub(super) fn has_events(&self) -> bool {
+        self.actions.iter().any(|action| matches!(action, Action::Events(_)))
+    }
+
+    pub(super) fn has_subscriptions(&self) -> bool {
+        self.actions.iter().any(|action| matches!(action, Action::Subscriptions(_)))
+    }
+
+    pub(super) fn erases(&self) -> bool {
+        self.actions.contains(&Action::ErasePositions)
+    }
+
+    pub(super) fn has_damage(&self) -> bool {
+        self.incidents.contains(&Incident::Repair)
+    }
+
+    pub(super) fn has_only_failing_receivers(&self) -> bool {
+        self.faults.is_empty() && self.incidents.is_empty() && !self.cancels && !self.has_cold_readers
+    }
+
+    /// Whether the records of S2 streams have a type, tags and an id.
+    pub(super) fn has_terms(&self) -> bool {
+        self.has_events() || self.has_subscriptions() || self.erases()
     }
 
     /// Whether every request is answered in the usual time.

@@ -241,7 +241,7 @@ fn overlapping_backups(plan: Plan) -> Plan {
     Plan {
         calls: 8..20,
         gap_ms_max: 600,
-        incidents: vec![Backup, Prune, Prune],
+        incidents: vec![Backup, Backup, Prune, Prune, Prune, Prune, Prune],
         calls_per_incident: 2,
         ..plan
     }

@@ -1,32 +1,42 @@
 //! Sends requests for S2 streams.
 
+use leat::api::{self, ApiOptions};
 use leat::service::s2::{ReadEvent, StreamRef};
-use leat::service::{Error, Result};
+use leat::service::{Error, Result, Service};
 use leat::types::config::{BasinConfig, Patch, StreamConfigLayer, StreamConfigPatch};
 use leat::types::encryption::EncryptionKey;
+use leat::types::name::ContainerName;
 use leat::types::record::{
-    self, AppendAck, AppendInput, BeyondTail, FencingToken, Header, ReadRequest, Record,
+    self, AppendAck, AppendInput, BeyondTail, FencingToken, Header, ReadRequest, Record, SequencedRecord,
 };
 
-use super::history::{Batch, COMMAND, Clause, Client, ReadStart, Request, Response, Status, body};
-use super::plan::{Kind, millis};
+use super::client::Client;
+use super::history::{Batch, COMMAND, Clause, Mark, ReadStart, Request, Response, Status, body};
+use super::ledger::Terms;
+use super::plan::{Kind, Plan, millis};
 use super::{SECOND, one_in, pick};
 use crate::cluster::{self, basin};
 
-fn target(client: &Client, stream: usize) -> StreamRef {
-    let Kind::S2(retention) = client.plan.streams[stream] else { panic!("s{stream} is no S2 stream") };
+pub(super) fn target(plan: &Plan, stream: usize) -> StreamRef {
+    let Kind::S2(retention) = plan.streams[stream] else { panic!("s{stream} is no S2 stream") };
     let key = |_| EncryptionKey::new("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=").expect("valid");
     StreamRef {
         config: StreamConfigLayer { retention_policy: Some(retention), ..StreamConfigLayer::default() },
-        key: client.plan.cipher.map(key),
+        key: plan.cipher.map(key),
         ..cluster::target(&format!("s{stream}"))
     }
 }
 
-fn input(batch: &Batch) -> AppendInput {
-    let record = |mark: &u32| Record {
-        timestamp: one_in(4).then(|| fastrand::u64(..5_000)),
-        ..cluster::record(body(*mark).as_bytes())
+fn input(client: &Client, batch: &Batch) -> AppendInput {
+    let record = |mark: &Mark| {
+        let mut record = cluster::record(body(*mark).as_bytes());
+        record.timestamp = one_in(4).then(|| fastrand::u64(..5_000));
+        if client.plan.has_terms() {
+            let Terms { event_type, tags } = client.ledger.lock().sent[mark].terms.clone();
+            record = record.with_header("type", event_type).with_header("id", mark.to_string());
+            record = tags.into_iter().fold(record, |record, tag| record.with_header("tag", tag));
+        }
+        record
     };
     let command = |name: &'static str, body: &[u8]| Record {
         headers: vec![Header { name: "".into(), value: name.into() }],
@@ -54,7 +64,7 @@ fn acknowledged(client: &Client, ack: AppendAck) -> Response {
 }
 
 pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Response {
-    let (service, target) = (&client.service, target(client, stream));
+    let (service, target) = (&client.service, target(&client.plan, stream));
     let StreamRef { basin, name, config, .. } = &target;
     let call = client.begin(stream, request.clone());
     let outcome = match request {
@@ -62,7 +72,7 @@ pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Re
             Err(error @ Error::BasinNotFound(_)) => Ok(Response::Failed(error.to_string())),
             outcome => outcome.map(|_| Response::done()),
         },
-        Request::Append(batch) => service.append(&target, input(&batch)).await.map(|ack| {
+        Request::Append(batch) => service.append(&target, input(client, &batch)).await.map(|ack| {
             assert_eq!(ack.end.seq_num - ack.start.seq_num, batch.records.len() as u64);
             if ack.tail != ack.end {
                 let tail = Response::Done(Status::of(ack.incarnation, ack.tail.seq_num));
@@ -82,7 +92,7 @@ pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Re
         Request::Delete => service.delete_stream(basin, name).await.map(|()| Response::done()),
         Request::Snapshot(_) | Request::CopyTo { .. } => panic!("S2 has no {request:?}"),
     };
-    let response = outcome.unwrap_or_else(Response::from);
+    let response = client.judge(outcome.unwrap_or_else(Response::from));
     client.end(call, response.clone());
     response
 }
@@ -96,7 +106,7 @@ async fn read(
 ) -> Result<Response> {
     let (start, limits) = (record::ReadStart::SeqNum(from), record::ReadLimits::default());
     let request = ReadRequest { start, beyond_tail: BeyondTail::Clamp, limits, wait_secs: None };
-    let session = client.service.read_session(&target(client, stream), request).await?;
+    let session = client.service.read_session(&target(&client.plan, stream), request).await?;
     let mut session = session.in_batches_of(pick(&[2_000, u64::MAX]));
     let (incarnation, mut next) = (session.incarnation(), None);
     let mut note = |event| {
@@ -104,10 +114,14 @@ async fn read(
             ReadEvent::Batch(batch) => (batch.records[0].seq_num, batch.records, batch.tail),
             ReadEvent::Heartbeat(tail) => (tail.seq_num.max(next.unwrap_or(0)), Vec::new(), Some(tail)),
         };
-        assert!(next.is_none_or(|next| next <= first), "a reader of s{stream} goes back to {first}");
-        let (mut history, at_ms) = (client.history.lock(), client.host.now_ms());
-        history.read_starts.push(ReadStart { call, incarnation, from: next.unwrap_or(from), first, at_ms });
-        history.note_read(incarnation, first, &records);
+        assert!(
+            next.is_none_or(|next| next <= first) || !client.is_intact(),
+            "a reader of s{stream} goes back to {first}"
+        );
+        let start =
+            ReadStart { call, incarnation, from: next.unwrap_or(from), first, at_ms: client.host.now_ms() };
+        client.history.lock().read_starts.push(start);
+        client.note_read(call, incarnation, first, &records);
         next = Some(first + records.len() as u64);
         tail.map(|tail| Response::Done(Status::of(incarnation, tail.seq_num)))
     };
@@ -129,14 +143,14 @@ async fn read(
 /// Sends batches in one session, without waiting for their responses.
 pub(super) async fn session(client: &Client, stream: usize, batches: Vec<Batch>) {
     let opening = client.begin(stream, Request::CheckTail);
-    let session = match client.service.append_session(&target(client, stream)).await {
+    let session = match client.service.append_session(&target(&client.plan, stream)).await {
         Ok(session) => session,
         Err(error) => return client.end(opening, error.into()),
     };
     client.end(opening, Response::done());
     let mut responses = Vec::new();
     for batch in batches {
-        let prepared = session.prepare(input(&batch)).await;
+        let prepared = session.prepare(input(client, &batch)).await;
         let (call, client) = (client.begin(stream, Request::Append(batch)), client.clone());
         let outcome = session.append(prepared, None);
         responses.push(tokio::spawn(async move {
@@ -171,5 +185,32 @@ pub(super) async fn delete_basin(client: &Client) {
     let calls: Vec<_> = streams.map(|(stream, _)| client.begin(stream, Request::Delete)).collect();
     if let Err(error) = client.service.delete_basin(&basin()).await {
         calls.into_iter().for_each(|call| client.end(call, error.clone().into()));
+    }
+}
+
+/// Protects a basin or bucket against removals, or ends that.
+pub(super) async fn protect(client: &Client, container: &ContainerName) {
+    let path = format!("/v1/{}s/{}/protection", container.kind(), container.as_str());
+    let router = api::router(client.service.clone(), ApiOptions::default());
+    let body = format!(r#"{{"protected":{}}}"#, one_in(2));
+    let (status, ..) = crate::library::send(&router, http::Request::put(&path), &body).await;
+    client.trace(format_args!("< {path} {body}: {status}"));
+}
+
+/// The records of a stream or feed from a position on, without a trace in the history. An absent stream has none.
+pub(super) async fn records(
+    service: &Service,
+    target: &StreamRef,
+    mut from: u64,
+) -> Result<Vec<SequencedRecord>> {
+    let mut all = Vec::new();
+    loop {
+        let records = match service.read(target, cluster::from_seq(from)).await {
+            Err(Error::BeyondTail { .. } | Error::StreamNotFound(_)) => return Ok(all),
+            batch => batch?.records,
+        };
+        let Some(last) = records.last() else { return Ok(all) };
+        from = last.seq_num + 1;
+        all.extend(records);
     }
 }

@@ -1,11 +1,16 @@
 //! Chooses what clients do next, from what they have seen.
 
+use futures::FutureExt;
 use leat::types::config::StorageClass;
 
+use super::client::Client;
+use super::events::EventJob;
 use super::feed::FeedJob;
-use super::history::{Batch, COMMAND, Clause, Client, Fork, History, Refusal, Request, Response, Status};
+use super::history::{Batch, COMMAND, Clause, Fork, History, Refusal, Request, Response, Status};
+use super::ledger::{Ledger, Terms, Wanted};
 use super::plan::{Action, Kind, Plan, RETENTIONS, millis};
-use super::{SECOND, durable, one_in, pick, s2};
+use super::subscriptions::SubscriptionJob;
+use super::{SECOND, durable, erasure, one_in, pick, s2};
 
 /// Producer ids of each stream.
 pub(super) const PRODUCERS: usize = 3;
@@ -19,6 +24,14 @@ pub(super) enum Job {
     EnsureContainer,
     /// Calls for the feed of the container, one after the other.
     Feed(Vec<FeedJob>),
+    Protect,
+    /// An append, then its records again with a condition that fails, beside another append.
+    Resend(Batch, Batch),
+    Erase(Wanted),
+    /// With the tail that a scan has found.
+    Events(EventJob, u64),
+    /// With a batch that it may append.
+    Subscriptions(SubscriptionJob, Batch),
 }
 
 impl Job {
@@ -47,6 +60,17 @@ impl Job {
                     job.run(client, stream).await;
                 }
             }
+            Self::Protect => s2::protect(client, &client.plan.streams[stream].container()).boxed().await,
+            Self::Resend(first, other) => {
+                let again = Batch { clauses: vec![Clause::NEVER], ..first.clone() };
+                if let Response::Done(_) = call(client, stream, Request::Append(first)).await {
+                    let refused = call(client, stream, Request::Append(again));
+                    tokio::join!(refused, call(client, stream, Request::Append(other)));
+                }
+            }
+            Self::Erase(wanted) => erasure::erase(client, stream, wanted).boxed().await,
+            Self::Events(job, tail) => job.run(client, tail).boxed().await,
+            Self::Subscriptions(job, batch) => job.run(client, batch).boxed().await,
             Self::EnsureContainer if is_durable => durable::create_bucket(client).await,
             Self::EnsureContainer => drop(s2::ensure_basin(client).await),
         }
@@ -64,20 +88,35 @@ pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Re
 pub(super) struct Workload<'a> {
     pub(super) plan: &'a Plan,
     pub(super) history: &'a History,
+    pub(super) ledger: &'a mut Ledger,
     pub(super) stream: usize,
-    /// Number of the last record.
-    pub(super) serial: &'a mut u32,
+    pub(super) now_ms: u64,
+    /// Number of the records of this stream that the observer has scanned, if it observes the stream.
+    pub(super) scanned: Option<u64>,
+}
+
+pub(super) fn any_tag(plan: &Plan) -> String {
+    format!("tag{}", fastrand::u8(..plan.tags))
+}
+
+pub(super) fn any_type() -> String {
+    format!("type{}", fastrand::u8(..3))
+}
+
+pub(super) fn any_terms(plan: &Plan) -> Terms {
+    Terms { event_type: any_type(), tags: (0..pick(&[0, 1, 1, 1, 2])).map(|_| any_tag(plan)).collect() }
 }
 
 impl Workload<'_> {
-    pub(super) fn job(&mut self) -> Job {
+    /// The job for an action, or one that the stream needs first.
+    pub(super) fn job(&mut self, action: Action) -> Job {
         let last = self.history.calls_of(self.stream).rfind(|call| !call.is_unknown());
         // A stream that takes no appends is soon replaced.
         let action = match last.filter(|_| !one_in(3)).map(|call| (&call.request, &call.response)) {
             Some((Request::Create(..), Response::Failed(_))) => return Job::EnsureContainer,
             Some((_, Response::Absent) | (Request::Delete, Response::Done(_))) => Action::Create,
             Some((_, Response::Refused(Refusal::Closed, _))) => Action::Delete,
-            _ => pick(&self.plan.actions),
+            _ => action,
         };
         let is_durable = self.plan.streams[self.stream].is_durable();
         Job::Call(match action {
@@ -95,6 +134,18 @@ impl Workload<'_> {
             Action::FollowFeed => {
                 return Job::Feed(vec![FeedJob::Read { follow_ms: fastrand::u64(1..3 * SECOND) }]);
             }
+            Action::Protect => return Job::Protect,
+            Action::Resend if !is_durable => {
+                return Job::Resend(self.batch(Vec::new()), self.batch(Vec::new()));
+            }
+            Action::EraseTag if !is_durable => return Job::Erase(Wanted::Tag(any_tag(self.plan))),
+            Action::ErasePositions if !is_durable => return Job::Erase(self.some_positions()),
+            Action::DeleteAndErase if !is_durable => return Job::Erase(Wanted::Everything),
+            Action::Events(job) => {
+                let known = self.last_status(self.stream).tail;
+                return Job::Events(job, self.scanned.or(known).unwrap_or(0));
+            }
+            Action::Subscriptions(job) => return Job::Subscriptions(job, self.batch(Vec::new())),
             Action::CheckTail => Request::CheckTail,
             Action::Read => Request::Read { from: pick(&[0, self.near_tail(self.stream)]), follow_ms: 0 },
             Action::Follow => {
@@ -116,7 +167,11 @@ impl Workload<'_> {
             Action::AppendAtTail => vec![self.at_tail()],
             Action::FenceOrWriterSeq if one_in(3) => vec![Clause::Fence(fastrand::usize(..3))],
             Action::FenceOrWriterSeq => vec![Clause::Token(fastrand::usize(..3))],
-            Action::TrimOrSnapshot => vec![Clause::Trim(self.near_tail(self.stream) + pick(&[0, 0, 10]))],
+            Action::TrimOrSnapshot => match self.scanned {
+                // The observer must see each record before it is gone.
+                Some(tail) => vec![Clause::Trim(fastrand::u64(..=tail))],
+                None => vec![Clause::Trim(self.near_tail(self.stream) + pick(&[0, 0, 10]))],
+            },
             _ => Vec::new(),
         };
         Request::Append(self.batch(clauses))
@@ -128,7 +183,7 @@ impl Workload<'_> {
             (Action::TrimOrSnapshot, _) => return Request::Snapshot(self.near_tail(self.stream)),
             (Action::AppendAtTail, Some(known)) => vec![Clause::InIncarnation(known), self.at_tail()],
             (Action::SessionOrProducer, _) => vec![self.producer()],
-            (Action::FenceOrWriterSeq, _) => vec![Clause::WriterSeq(*self.serial / 8)],
+            (Action::FenceOrWriterSeq, _) => vec![Clause::WriterSeq(self.ledger.sent.len() as u32 / 8)],
             (Action::Close, _) if one_in(2) => vec![self.producer(), Clause::Close],
             (Action::Close, _) => vec![Clause::Close],
             _ => Vec::new(),
@@ -148,7 +203,7 @@ impl Workload<'_> {
             _ => None,
         };
         let producer = Clause::Producer { id: 0, epoch: 0, seq: 0 };
-        let clauses = [producer, Clause::WriterSeq(*self.serial / 8), Clause::Close];
+        let clauses = [producer, Clause::WriterSeq(self.ledger.sent.len() as u32 / 8), Clause::Close];
         let clauses = clauses.into_iter().filter(|_| one_in(8)).collect();
         Request::Create(if one_in(3) { Batch::default() } else { self.batch(clauses) }, fork)
     }
@@ -157,11 +212,18 @@ impl Workload<'_> {
         let is_text = matches!(self.plan.streams[self.stream], Kind::Durable { is_json: false, .. });
         let mut records = Vec::new();
         for _ in 0..if is_text { 1 } else { pick(&[1, 1, 2, 3]) } {
-            *self.serial += 1;
-            records.push(*self.serial * 10_000 + pick(self.plan.record_sizes));
+            let size = pick(self.plan.record_sizes);
+            records.push(self.ledger.add(self.stream, any_terms(self.plan), size, self.now_ms));
         }
         records.extend(matches!(clauses[..], [Clause::Fence(_) | Clause::Trim(_)]).then_some(COMMAND));
         Batch { records, clauses }
+    }
+
+    /// The newest position that was acknowledged, and perhaps others.
+    fn some_positions(&self) -> Wanted {
+        let mut positions = self.ledger.acknowledged(self.stream).rev().map(|(_, ack)| ack.position);
+        let newest = positions.next().unwrap_or(0);
+        Wanted::Positions([newest].into_iter().chain(positions.filter(|_| one_in(12))).collect())
     }
 
     fn session(&mut self) -> Vec<Batch> {

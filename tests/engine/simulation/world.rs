@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::{Arc, Once, mpsc};
 use std::time::Instant;
 
-use leat::service::{self, Service};
+use leat::service::Service;
 use leat::store::{Retrying, Store};
 use leat::types::machine::{Machine, simulate};
 use leat::types::time::{Clock, monotonic};
@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 
 use super::network::{Connection, Network, date_ms};
 use super::plan::{Role, millis};
+use super::subscriptions::Node;
 use super::{DAY, HOUR, MINUTE, SECOND};
 
 /// Wall time at the start: a day in 2026. All other times count from here.
@@ -102,6 +103,9 @@ pub(super) struct Process {
     pub(super) host: Arc<Host>,
     pub(super) service: Service,
     pub(super) store: Arc<dyn Store>,
+    pub(super) clock: Clock,
+    /// Its receivers and workers, if the seed has subscriptions.
+    pub(super) node: Option<Arc<Node>>,
     pub(super) runtime: Runtime,
     /// Time at which it continues.
     now_ms: u64,
@@ -152,6 +156,14 @@ fn watch_panics() {
     HAS_PANICKED.set(false);
 }
 
+/// A runtime with a paused clock, whose random choices follow from the seed.
+pub(super) fn seeded_runtime() -> Runtime {
+    let mut builder = Builder::new_current_thread();
+    #[cfg(tokio_unstable)]
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&fastrand::u64(..).to_le_bytes()));
+    builder.enable_time().start_paused(true).build().expect("a runtime")
+}
+
 pub(super) struct World {
     pub(super) network: Arc<Network>,
     pub(super) processes: Vec<Process>,
@@ -166,11 +178,9 @@ impl World {
     }
 
     /// Starts a process, and returns its index.
-    pub(super) fn start(&mut self, role: Role, options: service::Options) -> usize {
-        let mut builder = Builder::new_current_thread();
-        #[cfg(tokio_unstable)]
-        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&fastrand::u64(..).to_le_bytes()));
-        let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");
+    pub(super) fn start(&mut self, role: Role) -> usize {
+        let options = self.network.plan.options(role);
+        let runtime = seeded_runtime();
         let entered = runtime.enter();
         self.started += 1;
         let skew_ms = self.network.plan.skew_ms;
@@ -181,17 +191,26 @@ impl World {
             state: Mutex::new(HostState { uncounted_ms: self.now_ms, skew_ms, ..HostState::default() }),
             is_ahead: Notify::new(),
         });
-        let (service, store) = simulate(host.clone(), || {
+        let (service, store, clock) = simulate(host.clone(), || {
             let clock = Clock::system();
             // A process reads the record of the store when it starts.
             clock.expect_date()(date_ms(self.now_ms));
             let store =
                 Connection { network: self.network.clone(), host: host.clone(), clock: clock.clone() };
             let store = Arc::new(Retrying::new(Arc::new(store)));
-            (Service::new(store.clone(), clock, options), store)
+            (Service::new(store.clone(), clock.clone(), options), store, clock)
         });
         drop(entered);
-        self.processes.push(Process { host, service, store, runtime, now_ms: self.now_ms, jump_ms: 0 });
+        self.processes.push(Process {
+            host,
+            service,
+            store,
+            clock,
+            node: None,
+            runtime,
+            now_ms: self.now_ms,
+            jump_ms: 0,
+        });
         self.processes.len() - 1
     }
 

@@ -3,72 +3,96 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::FutureExt;
 use leat::backup::{Backup, Expired, Mode, Selection};
 use leat::inspect::Inspector;
-use leat::service::{Options, Service};
+use leat::service::{Error, Service, durable};
 use leat::storage::format::store_record::StoreRecord;
 use leat::storage::placement::Placement;
-use leat::store::{Store, WithExpress, list_all, memory};
+use leat::store::{Store, memory};
 use leat::types::id::Incarnation;
 use leat::types::time::{Clock, rfc3339_ms};
 
-use super::clients::Kind;
-use super::ledger::{Serials, serials};
+use super::BACKUP;
 use crate::faulty::Faulty;
 use crate::simulated_time;
+use crate::simulation::bucket::{get, keys, read_only};
+use crate::simulation::history::{COMMAND, mark, marks_in};
+use crate::simulation::ledger::Marks;
+use crate::simulation::network::Network;
+use crate::simulation::plan::{Plan, Role};
+use crate::simulation::s2;
 use crate::simulation::world::START_MS;
-
-/// The objects of the backup have these prefixes, in the same store as all others.
-pub(super) const BACKUP: [&str; 2] = ["generations/", "objects/"];
 
 /// What a restore of a generation yields.
 struct Restorable {
-    records: Serials,
+    records: Marks,
     /// The objects of the backup that it has read.
     objects: BTreeSet<String>,
 }
 
 pub(super) struct Audit {
     store: Arc<dyn Store>,
-    options: Options,
+    plan: Arc<Plan>,
     /// By the name of the generation.
     generations: BTreeMap<String, Restorable>,
 }
 
-pub(super) fn keys(store: &dyn Store, prefix: &str) -> Vec<String> {
-    let listed = list_all(store, prefix.to_owned()).now_or_never().expect("in memory").expect("listed");
-    listed.into_iter().map(|listed| listed.key).collect()
+pub(super) fn inspector(store: Arc<dyn Store>) -> Inspector {
+    Inspector::new(Arc::new(Placement::new(store)), StoreRecord::new(Incarnation::fresh(), 0, None))
 }
 
 impl Audit {
-    pub(super) fn new(store: &Arc<dyn Store>, options: Options) -> Self {
-        let store = Arc::new(WithExpress::new(store.clone(), store.clone(), "express/").read_only());
-        Self { store, options, generations: BTreeMap::new() }
+    pub(super) fn new(network: &Network) -> Self {
+        Self { store: read_only(&network.store), plan: network.plan.clone(), generations: BTreeMap::new() }
     }
 
     /// The records of each stream; `None` if it cannot be read.
-    pub(super) fn streams(&self, kind: Kind, count: usize, now_ms: u64) -> Vec<Option<Serials>> {
+    pub(super) fn streams(&self, now_ms: u64) -> Vec<Option<Marks>> {
         simulated_time::run(async {
-            let service =
-                Service::new(self.store.clone(), Clock::manual(START_MS + now_ms), self.options.clone());
-            futures::future::join_all((0..count).map(|stream| kind.read(&service, stream))).await
+            let clock = Clock::manual(START_MS + now_ms);
+            let service = Service::new(self.store.clone(), clock, self.plan.options(Role::Function));
+            let streams = 0..self.plan.streams.len();
+            futures::future::join_all(streams.map(|stream| self.read(&service, stream))).await
         })
+    }
+
+    async fn read(&self, service: &Service, stream: usize) -> Option<Marks> {
+        use durable::Error::{BucketNotFound, DeletedWithForks, StreamNotFound};
+        let mut records = Vec::new();
+        if self.plan.streams[stream].is_durable() {
+            let target = crate::simulation::durable::target(&self.plan, stream);
+            let mut reader = match service.snapshot(&target).await {
+                Err(StreamNotFound(_) | BucketNotFound(_) | DeletedWithForks(_)) => return Some(Marks::new()),
+                found => found.ok()?.1,
+            };
+            while !reader.is_at_tail() {
+                records.extend(reader.messages(1 << 20).await.ok()?);
+            }
+        } else {
+            records = match s2::records(service, &s2::target(&self.plan, stream), 0).await {
+                Err(Error::BasinNotFound(_) | Error::BasinDeletionPending(_)) => Vec::new(),
+                records => records.ok()?,
+            };
+        }
+        Some(records.iter().filter_map(mark).filter(|mark| *mark != COMMAND).collect())
     }
 
     /// For each problem that `leat inspect --verify` finds, the stream that it names.
     pub(super) fn problems(&self) -> Vec<Option<String>> {
         simulated_time::run(async {
-            let record = StoreRecord::new(Incarnation::fresh(), 0, None);
-            let inspector = Inspector::new(Arc::new(Placement::new(self.store.clone())), record);
-            let verified = inspector.verify(None, None).await.expect("in memory");
+            let verified = inspector(self.store.clone()).verify(None, None).await.expect("in memory");
             verified.problems.into_iter().map(|problem| problem.stream).collect()
         })
     }
 
+    /// The records that can be restored from any generation.
+    pub(super) fn restorable(&mut self) -> Marks {
+        self.generations().into_values().flatten().collect()
+    }
+
     /// The records that can be restored from each complete generation.
-    pub(super) fn generations(&mut self) -> BTreeMap<String, Serials> {
-        let objects: BTreeSet<_> = BACKUP.iter().flat_map(|prefix| keys(&*self.store, prefix)).collect();
+    pub(super) fn generations(&mut self) -> BTreeMap<String, Marks> {
+        let objects: BTreeSet<_> = BACKUP.iter().flat_map(|prefix| keys(&self.store, prefix)).collect();
         self.generations.retain(|_, restorable| restorable.objects.is_subset(&objects));
         simulated_time::run(async {
             let mut all = Backup::new(self.store.clone()).list().await.expect("in memory").generations;
@@ -89,29 +113,29 @@ impl Audit {
     }
 
     async fn restore(&self, name: &str) -> Restorable {
-        let (at_ms, backup, store) = (rfc3339_ms(name), Faulty::over(self.store.clone()), memory());
-        let mut options = self.options.clone();
+        let at_ms = rfc3339_ms(name);
+        let source = Faulty::over(self.store.clone());
+        let store = memory();
+        let mut options = self.plan.options(Role::Function);
         options.engine.has_express_store = false;
         let target = Service::new(store.clone(), Clock::manual(at_ms.expect("a time")), options);
         if let Ok(restore) =
-            Backup::new(Arc::new(backup.clone())).restore(&target, Selection::Store, at_ms).await
+            Backup::new(Arc::new(source.clone())).restore(&target, Selection::Store, at_ms).await
         {
             // A damaged generation gives a part.
             drop(restore.run(Expired::Keep, Mode::Apply).await);
         }
-        let mut records = Serials::new();
-        for key in [keys(&*store, "manifest/"), keys(&*store, "data/")].concat() {
-            records.extend(serials(&store.get(&key).await.expect("in memory").expect("listed").bytes));
+        let mut records = Marks::new();
+        for key in [keys(&store, "manifest/"), keys(&store, "data/")].concat() {
+            let bytes = get(&store, &key);
+            // Copies in a feed and among parked events do not bring a stream back.
+            let text = String::from_utf8_lossy(&bytes);
+            if !text.contains("leat-incarnation") && !text.contains("leat-parked") {
+                records.extend(marks_in(&bytes));
+            }
         }
-        let stored = keys(&*self.store, BACKUP[1]);
-        Restorable {
-            records,
-            objects: backup
-                .log()
-                .into_iter()
-                .map(|(_, key)| key)
-                .filter(|key| stored.contains(key))
-                .collect(),
-        }
+        let stored = keys(&self.store, BACKUP[1]);
+        let read = source.log().into_iter().map(|(_, key)| key);
+        Restorable { records, objects: read.filter(|key| stored.contains(key)).collect() }
     }
 }

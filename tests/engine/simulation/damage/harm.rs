@@ -1,12 +1,15 @@
 //! Objects that vanish or flip a bit.
 
+use std::sync::Arc;
+
 use futures::FutureExt;
 use leat::storage::cas::document::load;
 use leat::storage::format::journal::{Content, Entry, EntryId};
 use leat::store::Store;
 use leat::types::id::Incarnation;
 
-use super::audit::{BACKUP, keys};
+use super::BACKUP;
+use crate::simulation::bucket::{delete, get, keys, put};
 use crate::simulation::{one_in, pick};
 
 const IN_STORE: [&str; 15] = [
@@ -33,13 +36,9 @@ pub(super) enum Harm {
     Removed(Vec<String>),
 }
 
-fn now<T>(request: impl Future<Output = leat::store::Result<T>>) -> T {
-    request.now_or_never().expect("in memory").expect("done")
-}
-
 impl Harm {
     /// Chooses among the objects that have not been `harmed`.
-    pub(super) fn choose(store: &dyn Store, is_in_backup: bool, harmed: &[String]) -> Option<Self> {
+    pub(super) fn choose(store: &Arc<dyn Store>, is_in_backup: bool, harmed: &[String]) -> Option<Self> {
         let prefixes =
             if is_in_backup { vec![BACKUP[0], BACKUP[1], BACKUP[1], BACKUP[1]] } else { IN_STORE.to_vec() };
         let mut choices: Vec<_> = prefixes.into_iter().map(|prefix| keys(store, prefix)).collect();
@@ -70,7 +69,7 @@ impl Harm {
     }
 
     /// Whether it removes one entry of a journal after which there are no records. That leaves no trace.
-    pub(super) fn shortens_journal(&self, store: &dyn Store) -> bool {
+    pub(super) fn shortens_journal(&self, store: &Arc<dyn Store>) -> bool {
         let [key] = self.keys() else { return false };
         let Some((prefix, _)) = key.rsplit_once('/').filter(|_| self.removes("journal/")) else {
             return false;
@@ -78,21 +77,21 @@ impl Harm {
         let journal = prefix.rsplit('/').next().and_then(Incarnation::parse).expect("an id");
         let has_records = |later: &String| {
             let number = u64::from_str_radix(later.rsplit('/').next()?, 16).ok()?;
-            let entry = load::<Entry>(store, &EntryId { journal, number }).now_or_never()?.ok()??;
+            let entry = load::<Entry>(&**store, &EntryId { journal, number }).now_or_never()?.ok()??;
             matches!(entry.doc.content, Content::Append(_)).then_some(())
         };
         !keys(store, prefix).iter().any(|later| later > key && has_records(later).is_some())
     }
 
-    pub(super) fn apply(&self, store: &dyn Store) {
+    pub(super) fn apply(&self, store: &Arc<dyn Store>) {
         match self {
-            Self::Removed(keys) => keys.iter().for_each(|key| now(store.delete(key))),
+            Self::Removed(keys) => keys.iter().for_each(|key| delete(store, key)),
             Self::FlippedBit(key) => {
-                let mut bytes = now(store.get(key)).expect("listed").bytes.to_vec();
+                let mut bytes = get(store, key).to_vec();
                 if !bytes.is_empty() {
                     let bit = fastrand::usize(..bytes.len() * 8);
                     bytes[bit / 8] ^= 1 << (bit % 8);
-                    now(store.put(key, bytes.into()));
+                    put(store, key, bytes.into());
                 }
             }
         }

@@ -1,33 +1,23 @@
-//! Damage to a store and its backup, and the commands of an operator, beside writers and sweepers.
+//! Damage to a store and its backup, and the commands of an operator.
 //!
 //! | file | content |
 //! |---|---|
-//! | `scenario` | what happens when |
-//! | `clients`, `operator` | calls of users, and commands |
+//! | `operations` | starts harms and commands, and checks what they leave |
+//! | `operator` | the commands |
 //! | `harm` | objects that vanish or flip a bit |
-//! | `ledger`, `audit` | what must not disappear, and what the store and the backup really have |
+//! | `audit` | what the store and the backup really have |
 
 mod audit;
-mod clients;
 mod harm;
-mod ledger;
+mod operations;
 mod operator;
-mod scenario;
 
-use super::world::Trace;
+pub(super) use self::operations::Operations;
+pub(super) use self::operator::Command;
 
-fn run(seed: u64, trace: Trace) {
-    fastrand::seed(seed);
-    scenario::Scenario::new(trace).run();
-}
+/// The objects of the backup have these prefixes, in the same store as all others.
+const BACKUP: [&str; 2] = ["generations/", "objects/"];
 
-#[test]
-fn every_seed_passes_all_checks() {
-    super::check_seeds(run, "just simulate-damage");
-}
-
-#[test]
-#[cfg_attr(not(tokio_unstable), ignore = "tokio can only be seeded with `--cfg tokio_unstable`")]
-fn a_seed_gives_the_same_trace_twice() {
-    super::check_traces(run);
+pub(super) fn is_in_backup(key: &str) -> bool {
+    BACKUP.iter().any(|prefix| key.starts_with(prefix))
 }

@@ -1,38 +1,52 @@
-//! The commands of an operator, each in a process of its own.
+//! The commands of an operator. Each has a service of its own, and shares the faults and the fate of a process.
 
 use std::sync::Arc;
 
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
-use leat::inspect::Inspector;
 use leat::repair::Repairer;
-use leat::service::{Options, Service};
-use leat::storage::format::store_record::StoreRecord;
-use leat::storage::placement::Placement;
+use leat::service::Service;
 use leat::store::Store;
-use leat::sweeper::{self, Sweeper};
-use leat::types::id::Incarnation;
 use leat::types::time::{Clock, rfc3339_ms};
 
-use super::clients::{Kind, stream_name};
+use super::audit::inspector;
+use crate::cluster::name;
 use crate::mount::{self, Mount};
+use crate::simulation::client::Client;
+use crate::simulation::history::Request;
+use crate::simulation::plan::Role;
+use crate::simulation::site::sweep;
+use crate::simulation::{DAY, backup, one_in, pick};
 
 #[derive(Clone, Debug)]
-pub(super) enum Command {
+pub(in crate::simulation) enum Command {
     Backup {
         copies: Copies,
         pack_bytes: u64,
     },
+    /// Without an age, it prunes all that it may.
     Prune {
-        keep_ms: u64,
+        keep_ms: Option<u64>,
     },
-    /// Of one stream, or of the basin or bucket.
+    /// Of one stream, or of its whole basin or bucket.
     Restore {
-        stream: Option<usize>,
+        stream: usize,
+        with_container: bool,
         generation: Option<String>,
     },
     Verify,
     Repair,
     Sweep,
+}
+
+impl Command {
+    pub(in crate::simulation) fn any_backup() -> Self {
+        let copies = if one_in(5) { Copies::Everything } else { Copies::Changes };
+        Self::Backup { copies, pack_bytes: pick(&[200, 100_000]) }
+    }
+
+    pub(in crate::simulation) fn any_pruning() -> Self {
+        Self::Prune { keep_ms: pick(&[None, None, Some(0), Some(0), Some(3 * DAY)]) }
+    }
 }
 
 /// What a command reports.
@@ -54,9 +68,9 @@ impl Report {
 
 /// The stores, as the machine of the operator sees them.
 pub(super) struct Operator {
-    pub(super) kind: Kind,
+    pub(super) client: Client,
     pub(super) store: Arc<dyn Store>,
-    pub(super) options: Options,
+    pub(super) clock: Clock,
     pub(super) express: Mount,
     pub(super) backup: Mount,
 }
@@ -67,43 +81,56 @@ impl Operator {
     }
 
     async fn try_run(self, command: Command) -> Result<Report, Box<dyn std::error::Error + Send + Sync>> {
+        let Self { client, clock, .. } = self;
         let backup = Backup::new(self.backup.of(self.store.clone()));
-        let store = match self.options.engine.has_express_store {
-            true => mount::with_express(self.store, &self.express),
-            false => self.store,
-        };
-        let (clock, engine) = (Clock::system(), self.options.engine.clone());
-        let service = Service::new(store.clone(), clock.clone(), self.options);
+        let has_express_store = client.plan.has_express_store;
+        let store =
+            if has_express_store { mount::with_express(self.store, &self.express) } else { self.store };
+        let options = client.plan.options(Role::Function);
+        let service = Service::new(store.clone(), clock.clone(), options.clone());
         Ok(match command {
             Command::Backup { copies, pack_bytes } => {
+                // A generation counts as a read of every stream.
+                let streams = 0..client.plan.streams.len();
+                let reads: Vec<_> = streams.map(|stream| client.begin(stream, Request::CheckTail)).collect();
                 let saved = backup.with_pack_bytes(pack_bytes).save(&service, None, copies).await?;
+                if client.is_intact() {
+                    assert_eq!(saved.generation.damage.count, 0, "{saved}");
+                    backup::check_generation(&client, &saved.generation.started_at, &reads).await;
+                }
                 let report = Report::new(saved.generation.damage.count == 0, &saved);
                 Report { generation: Some(saved.generation.started_at), ..report }
             }
             Command::Prune { keep_ms } => {
-                Report::new(true, &backup.prune_older_than(keep_ms, clock.now_ms(), Mode::Apply).await?)
-            }
-            Command::Restore { stream, generation } => {
-                let selection = match stream {
-                    Some(stream) => Selection::Stream(self.kind.container(), stream_name(stream)),
-                    None => Selection::Container(self.kind.container()),
+                let pruned = match keep_ms {
+                    Some(keep_ms) => backup.prune_older_than(keep_ms, clock.now_ms(), Mode::Apply).await,
+                    None => backup.prune(u64::MAX, Mode::Apply).await,
                 };
-                let restore =
-                    backup.restore(&service, selection, generation.as_deref().and_then(rfc3339_ms)).await?;
+                if client.is_intact() {
+                    backup::verify(&client).await;
+                }
+                Report::new(true, &pruned?)
+            }
+            Command::Restore { stream, with_container, generation } => {
+                let container = client.plan.streams[stream].container();
+                let selection = if with_container {
+                    Selection::Container(container)
+                } else {
+                    Selection::Stream(container, name(&format!("s{stream}")))
+                };
+                let at_ms = generation.as_deref().and_then(rfc3339_ms);
+                let restore = backup.restore(&service, selection, at_ms).await?;
                 let restored = restore.run(Expired::Remove, Mode::Apply).await?;
                 let report = Report::new(restored.problems.count == 0, &restored);
                 Report { generation: Some(restored.generation), restored_streams: restored.streams, ..report }
             }
             Command::Verify => {
-                let record = StoreRecord::new(Incarnation::fresh(), 0, None);
-                let verified =
-                    Inspector::new(Arc::new(Placement::new(store)), record).verify(None, None).await?;
+                let verified = inspector(store).verify(None, None).await?;
                 Report::new(verified.problems.is_empty(), &verified)
             }
-            Command::Repair => repair(&Repairer::new(store, clock, engine)).await?,
+            Command::Repair => repair(&Repairer::new(store, clock, options.engine)).await?,
             Command::Sweep => {
-                let options = sweeper::Options { collect_every_ms: 0, ..sweeper::Options::default() };
-                let report = Sweeper::new(service, options).sweep(None).await?;
+                let report = sweep(service).await?;
                 Report::new(report.failures == 0, &report)
             }
         })

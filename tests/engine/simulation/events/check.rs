@@ -2,27 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use leat::service::Error;
-use leat::storage::format::manifest::Manifest;
 use leat::storage::key;
+use leat::store::Store;
 use leat::types::event::EventPage;
 use leat::{Appended, Declined, Direction, NewEvent, Query, QueryItem, SequencedRecord};
 
-use super::super::plan::{AGE_ERROR_MS_MAX, Incident, Plan};
-use super::super::world::{START_MS, World};
-use super::clients::{Append, Ledger, ORIGIN, Page, RETENTION_SECS};
-use super::observer::{Era, Observer, get, list};
+use super::STREAM;
+use super::clients::{Append, Page};
+use super::observer::{Era, Observer};
+use crate::simulation::bucket::{get, keys, stored_manifests};
+use crate::simulation::history::{History, header_values as values, mark};
+use crate::simulation::plan::{AGE_ERROR_MS_MAX, Incident, Plan};
+use crate::simulation::s2;
+use crate::simulation::world::{START_MS, World};
 
 /// Position of the writer version in a stored document, and the highest one of releases that know no conditions.
 const MIN_WRITER_AT: usize = 6;
 const EARLIER_WRITER: u8 = 6;
 
-fn values<'a>(record: &'a SequencedRecord, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
-    record.headers.iter().filter(move |header| header.name == name).map(|header| &*header.value)
-}
-
-fn matches(query: &Query, record: &SequencedRecord) -> bool {
+pub(super) fn matches(query: &Query, record: &SequencedRecord) -> bool {
     let has = |name, value: &String| values(record, name).any(|own| own == value.as_bytes());
     let item = |item: &QueryItem| {
         item.tags.iter().all(|tag| has("tag", tag))
@@ -33,10 +34,14 @@ fn matches(query: &Query, record: &SequencedRecord) -> bool {
         && (is_lost || query.items().is_empty() || query.items().iter().any(item))
 }
 
-/// The number of the append that has stored a record, and that of the record in it.
-fn origin(record: &SequencedRecord) -> Option<(usize, usize)> {
-    let mut words = str::from_utf8(values(record, ORIGIN).next()?).ok()?.split(' ');
-    Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
+fn is_erased(record: &SequencedRecord) -> bool {
+    values(record, "leat-erased").next().is_some()
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Data {
+    Kept,
+    MayBeErased,
 }
 
 impl Era {
@@ -63,12 +68,12 @@ impl Era {
 
     /// Number of records that may be trimmed or expired at a time.
     fn gone_max(&self, at_ms: u64) -> u64 {
-        let trims = self.within(0..self.tail_max(at_ms)).filter(|record| values(record, "").next().is_some());
+        let trims = self.within(0..self.tail_max(at_ms)).filter(|record| values(record, "").eq([b"trim"]));
         let trimmed = trims
             .map(|trim| u64::from_be_bytes(trim.body[..].try_into().expect("a trim")).min(trim.seq_num + 1))
             .max();
         let may_expire = |record: &&SequencedRecord| {
-            record.timestamp + RETENTION_SECS * 1_000 < START_MS + at_ms + AGE_ERROR_MS_MAX
+            record.timestamp + self.retention_ms_min < START_MS + at_ms + AGE_ERROR_MS_MAX
         };
         let expired = self.within(0..u64::MAX).rfind(may_expire).map(|last| last.seq_num + 1);
         // A placeholder may stand for a trim.
@@ -84,43 +89,47 @@ impl Era {
             .any(|record| values(record, "id").next() == id.map(String::as_bytes))
     }
 
-    /// Whether a position has an event with this id, type, set of tags and data.
-    fn has_event(&self, position: u64, event: &NewEvent) -> bool {
+    /// Whether a position has an event with this id, type, set of tags and data. Data that may be erased does not count.
+    fn has_event(&self, position: u64, event: &NewEvent, data: Data) -> bool {
         let tags: BTreeSet<_> = event.tags.iter().map(String::as_bytes).collect();
         self.has_id(position, event.id.as_ref())
             && self.within(position..position + 1).all(|record| {
                 values(record, "type").eq([event.event_type.as_bytes()])
                     && values(record, "tag").collect::<BTreeSet<_>>() == tags
-                    && record.body == event.data
+                    && (record.body == event.data || data == Data::MayBeErased)
             })
     }
 }
 
-pub(super) fn check(plan: &Plan, observer: &Observer, ledger: &Ledger) {
+pub(in crate::simulation) fn check(plan: &Plan, observer: &Observer, history: &History) {
+    let answers = &history.answers;
+    let data = if plan.erases() { Data::MayBeErased } else { Data::Kept };
     let is_excused = |error: &Error| observer.has_hidden_chunks || !matches!(error, Error::Storage { .. });
+    let appends: BTreeMap<_, _> = answers.appends.iter().map(|append| (append.marks[0], append)).collect();
     let mut stored = BTreeSet::new();
     for era in &observer.eras {
         for scanned in &era.records[era.inherited..] {
-            let Some((serial, 0)) = origin(&scanned.record) else { continue };
-            assert!(stored.insert(serial), "append {serial} is stored twice");
-            check_stored(era, scanned.record.seq_num, scanned.present_ms, (serial, &ledger.appends[serial]));
+            let Some((first, append)) = mark(&scanned.record).and_then(|mark| appends.get_key_value(&mark))
+            else {
+                continue;
+            };
+            assert!(stored.insert(first), "append {first} is stored twice");
+            check_stored(era, scanned.record.seq_num, scanned.present_ms, append);
         }
     }
-    for (serial, append) in ledger.appends.iter().enumerate() {
+    for (first, append) in &appends {
         let Some((received_ms, answer)) = &append.answer else { continue };
         let may_be_stored =
             matches!(answer, Ok(Ok(Appended { is_repeat: false, .. })) | Err(Error::Indefinite { .. }));
-        assert!(
-            may_be_stored || !stored.contains(&serial),
-            "append {serial} is stored in spite of {answer:?}"
-        );
+        assert!(may_be_stored || !stored.contains(first), "append {first} is stored in spite of {answer:?}");
         let mut eras = observer.eras.iter().filter(|era| era.overlaps(append.sent_ms, *received_ms));
         let is_right = answer.as_ref().map_or_else(is_excused, |answer| {
-            eras.any(|era| explains_answer(era, (serial, append), *received_ms, answer))
+            eras.any(|era| explains_answer(era, append, *received_ms, answer, data))
         });
-        assert!(is_right, "append {serial} got a wrong answer: {answer:?}");
+        let is_seen = observer.has_seen(append.sent_ms, *received_ms);
+        assert!(is_right || !is_seen, "append {first} got a wrong answer: {answer:?}");
     }
-    for page in &ledger.pages {
+    for page in &answers.pages {
         // A clock that is set back during a freeze hides its length.
         let is_age_known = page.read.max_age.is_zero() || !plan.incidents.contains(&Incident::ClockStep);
         let since_ms =
@@ -131,17 +140,20 @@ pub(super) fn check(plan: &Plan, observer: &Observer, ledger: &Ledger) {
             Err(Error::Invalid(why)) => eras.any(|era| explains_refusal(era, page, why)),
             Err(error) => is_excused(error),
         };
-        assert!(is_right, "a read differs from the scan: {page:?}");
+        assert!(
+            is_right || !observer.has_seen(since_ms, page.received_ms),
+            "a read differs from the scan: {page:?}"
+        );
     }
 }
 
 /// Checks that the condition of a stored append held at its position, and that it is whole and no repeat.
-fn check_stored(era: &Era, first: u64, at_ms: u64, (serial, append): (usize, &Append)) {
-    let count = append.events.len();
-    assert!(
-        era.within(first..first + count as u64).map(origin).eq((0..count).map(|n| Some((serial, n)))),
-        "append {serial} is not whole"
-    );
+fn check_stored(era: &Era, first: u64, at_ms: u64, append: &Append) {
+    let serial = append.marks[0];
+    let records: Vec<_> = era.within(first..first + append.marks.len() as u64).collect();
+    let is_own = |(record, own): (&&SequencedRecord, &u32)| mark(record) == Some(*own) || is_erased(record);
+    let is_whole = records.len() == append.marks.len() && records.iter().zip(&append.marks).all(is_own);
+    assert!(is_whole, "append {serial} is not whole");
     let from = append.condition.as_ref().and_then(|condition| condition.after).map_or(0, |after| after + 1);
     if let Some(condition) = &append.condition {
         assert!(from <= first, "append {serial} is stored at {first}, before the position of its condition");
@@ -155,7 +167,7 @@ fn check_stored(era: &Era, first: u64, at_ms: u64, (serial, append): (usize, &Ap
             "append {serial} is stored at {first}, although its condition matches {matched:?}"
         );
     }
-    if let Some(id) = append.events[0].id.as_ref().filter(|_| !append.is_plain) {
+    if let Some(id) = append.events[0].id.as_ref() {
         let from = if append.condition.is_some() { from } else { era.gone_max(at_ms) };
         assert!(
             !(from..first).any(|position| era.has_id(position, Some(id))),
@@ -166,14 +178,16 @@ fn check_stored(era: &Era, first: u64, at_ms: u64, (serial, append): (usize, &Ap
 
 fn explains_answer(
     era: &Era,
-    (serial, append): (usize, &Append),
+    append: &Append,
     received_ms: u64,
     answer: &Result<Appended, Declined>,
+    data: Data,
 ) -> bool {
     let (condition, tail) = (append.condition.as_ref(), era.tail_max(received_ms));
     let from = condition.and_then(|condition| condition.after).map_or(0, |after| after + 1);
-    let has_events =
-        |first: u64| (first..).zip(&append.events).all(|(position, event)| era.has_event(position, event));
+    let has_events = |first: u64, data| {
+        (first..).zip(&append.events).all(|(position, event)| era.has_event(position, event, data))
+    };
     let has_first_id = |position| {
         append.events[0].id.is_some()
             && (from..tail).contains(&position)
@@ -181,9 +195,11 @@ fn explains_answer(
     };
     match *answer {
         Ok(Appended { first, last, is_repeat, .. }) => {
-            let is_own = era.within(first..first + 1).any(|record| origin(record) == Some((serial, 0)));
+            let is_own = era
+                .within(first..first + 1)
+                .any(|record| mark(record) == Some(append.marks[0]) || is_erased(record));
             last + 1 - first == append.events.len() as u64
-                && if is_repeat { has_first_id(first) && has_events(first) } else { is_own }
+                && if is_repeat { has_first_id(first) && has_events(first, data) } else { is_own }
         }
         Err(Declined::ConditionFailed { position }) => {
             let first = era
@@ -194,7 +210,7 @@ fn explains_answer(
         }
         Err(Declined::IdInUse { position }) => {
             has_first_id(position)
-                && (!has_events(position)
+                && (!has_events(position, Data::Kept)
                     || position + append.events.len() as u64 > era.tail_min(append.sent_ms))
         }
         Err(Declined::BeyondEnd { .. }) => from > era.tail_min(append.sent_ms),
@@ -236,11 +252,12 @@ fn explains_page(
     if !is_forwards {
         expected.reverse();
     }
-    let is_same = page
-        .events
-        .iter()
-        .map(|event| (event.position, &event.data))
-        .eq(expected.iter().map(|record| (record.seq_num, &record.body)));
+    let is_same = page.events.len() == expected.len()
+        && page.events.iter().zip(expected).all(|(event, record)| {
+            // The scan and the read may lie on different sides of an erasure.
+            let is_erased = event.is_erased || is_erased(record);
+            event.position == record.seq_num && (event.data == record.body || is_erased)
+        });
     // A bound may come from a process that knows more, so no maximum age excuses a page that ends before it.
     let since_ms = if read.before.is_some() { *sent_ms } else { since_ms };
     let may_skip = read.after.is_none() || after >= before || !is_forwards && page.has_more;
@@ -256,34 +273,35 @@ fn explains_page(
 }
 
 /// Checks that an earlier release cannot commit a stream with segments, or a submission with a condition.
-pub(super) fn check_writers(world: &World) {
-    for listed in [list(world, "inbox/"), list(world, "express/inbox/")].concat() {
-        let bytes = get(world, &listed.key);
+pub(super) fn check_writers(store: &Arc<dyn Store>) {
+    for key in [keys(store, "inbox/"), keys(store, "express/inbox/")].concat() {
+        let bytes = get(store, &key);
         let has_query = bytes.windows(6).any(|part| part == b"\"tags\"");
         assert!(
             !has_query || bytes[MIN_WRITER_AT] > EARLIER_WRITER,
-            "an earlier release would drop the condition in {}",
-            listed.key
+            "an earlier release would drop the condition in {key}"
         );
     }
 }
 
 /// After the last sweeps, checks that the store has exactly the largest segments of the current index.
-pub(super) fn check_segments(observer: &Observer, world: &World) {
-    let manifest =
-        Manifest::decode_any(&get(world, &list(world, key::MANIFESTS)[0].key)).expect("in the main store");
+pub(in crate::simulation) fn check_segments(observer: &Observer, world: &World) {
+    let store = &world.network.store;
+    let name = s2::target(&world.network.plan, STREAM).name;
+    let mut manifests = stored_manifests(store).filter(|manifest| manifest.header.is_live());
+    let manifest = manifests.find(|it| it.identity.as_ref().is_some_and(|identity| identity.name == name));
+    let manifest = manifest.expect("the stream exists");
     assert!(
         manifest.header.min_writer > EARLIER_WRITER,
         "an earlier release could append without checking conditions"
     );
     let (mut indexes, mut shards) = (BTreeSet::new(), BTreeMap::<(u64, u32), u64>::new());
-    for listed in list(world, "index/") {
-        let Some((stream, rest)) = listed.key.split_once("/events/") else { continue };
-        assert!(
-            stream.ends_with(&manifest.header.incarnation.to_string()),
-            "{} has outlived its stream",
-            listed.key
-        );
+    // Fine segments and blocks exist or not, depending on the sizes of the events.
+    let depends_on_sizes = |key: &str| key.contains("-m") || key.ends_with(".blocks");
+    for key in keys(store, &key::pages(&manifest.hash, manifest.header.incarnation)) {
+        let Some((_, rest)) = key.split_once("/events/").filter(|(_, rest)| !depends_on_sizes(rest)) else {
+            continue;
+        };
         let [index, _, start, level, _] = rest.split(['/', '-']).collect::<Vec<_>>()[..] else {
             panic!("unknown key {rest}")
         };

@@ -1,29 +1,28 @@
 //! Scans the stream without its index, and harms it. All that takes no simulated time.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use leat::repair::Repairer;
-use leat::service::{Error, Service};
+use leat::service::Service;
 use leat::storage::key;
 use leat::storage::placement::Placement;
-use leat::store::{Listed, list_all};
-use leat::types::config::{BasinConfig, RetentionPolicy};
 use leat::types::machine::{Machine, simulate};
 use leat::types::time::{Clock, monotonic};
 use leat::{EventRead, History, SequencedRecord};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 
-use super::super::plan::Role;
-use super::super::world::{START_MS, World};
-use super::super::{one_in, pick};
-use super::clients::{RETENTION_SECS, STREAM};
-use crate::cluster::{basin, from_seq, name, target};
+use super::STREAM;
+use crate::simulation::bucket::{delete, get, keys, put, read_only};
+use crate::simulation::history::{self, Call};
+use crate::simulation::plan::Role;
+use crate::simulation::world::{START_MS, World, seeded_runtime};
+use crate::simulation::{DAY, SECOND, one_in, pick, s2};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Harm {
+pub(in crate::simulation) enum EventHarm {
     /// A segment, or the object with its blocks, vanishes, flips a bit, or gets the content of another one.
     Segment,
     /// A chunk is missing for a while.
@@ -32,20 +31,32 @@ pub(super) enum Harm {
     LoseChunk,
     /// The express store loses everything, and the stream is recovered from an earlier copy.
     LoseExpressStore,
-    Delete,
 }
 
-impl Harm {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Segment, Self::HideChunk, Self::LoseChunk, Self::LoseExpressStore, Self::Delete];
+impl EventHarm {
+    /// About half of the harms. Frequent ones occur several times.
+    pub(in crate::simulation) fn some() -> Vec<Self> {
+        let all =
+            [(Self::Segment, 6), (Self::HideChunk, 2), (Self::LoseChunk, 1), (Self::LoseExpressStore, 1)];
+        crate::simulation::subset(&all).into_iter().flat_map(|(harm, times)| vec![harm; times]).collect()
+    }
 
-    /// It follows one of so many calls.
-    pub(super) fn rarity(self) -> u32 {
+    /// The objects that it can hit.
+    fn objects(self, world: &World) -> Vec<String> {
+        let store = &world.network.store;
         match self {
-            Self::Segment => 2,
-            Self::HideChunk => 6,
-            Self::LoseChunk | Self::LoseExpressStore | Self::Delete => 15,
+            Self::Segment => {
+                keys(store, "index/").into_iter().filter(|key| key.contains("/events/")).collect()
+            }
+            Self::HideChunk | Self::LoseChunk => keys(store, "data/"),
+            // Only the stream of events is recovered.
+            Self::LoseExpressStore if keys(store, key::MANIFESTS).len() > 1 => Vec::new(),
+            Self::LoseExpressStore => keys(store, key::EXPRESS),
         }
+    }
+
+    pub(super) fn is_possible(self, world: &World) -> bool {
+        !self.objects(world).is_empty()
     }
 }
 
@@ -68,14 +79,32 @@ pub(super) struct Era {
     pub(super) records: Vec<Scanned>,
     /// Number of those that an earlier era has left.
     pub(super) inherited: usize,
+    /// The shortest retention that the stream can have.
+    pub(super) retention_ms_min: u64,
 }
 
-pub(super) struct Observer {
+impl Era {
+    fn new(world: &World, from_ms: u64) -> Self {
+        let retention = s2::target(&world.network.plan, STREAM).config.retention_policy;
+        let age_secs = retention.and_then(|retention| retention.age_secs());
+        Self {
+            from_ms,
+            retention_ms_min: age_secs.map_or(DAY, |secs| DAY.min(secs * SECOND)),
+            ..Self::default()
+        }
+    }
+}
+
+pub(in crate::simulation) struct Observer {
     runtime: Runtime,
     /// Its clock stands at the beginning, so that it sees expired records.
     scanner: Service,
     scanned_ms: u64,
     pub(super) eras: Vec<Era>,
+    /// Times between two scans in which the stream may have been deleted, with records that no scan has seen.
+    unseen: Vec<RangeInclusive<u64>>,
+    /// Whether a scan has come too late, so that later answers cannot be explained.
+    pub(in crate::simulation) is_blind: bool,
     hidden: Vec<(String, Bytes)>,
     pub(super) has_hidden_chunks: bool,
 }
@@ -93,45 +122,22 @@ impl Machine for Operator {
     }
 }
 
-/// Lists objects. It leaves out fine segments and blocks, which exist or not depending on the sizes of the events.
-pub(super) fn list(world: &World, prefix: &str) -> Vec<Listed> {
-    let depends_on_sizes =
-        |key: &str| key.contains("/events/") && (key.contains("-m") || key.ends_with(".blocks"));
-    list_everything(world, prefix).into_iter().filter(|listed| !depends_on_sizes(&listed.key)).collect()
-}
-
-fn list_everything(world: &World, prefix: &str) -> Vec<Listed> {
-    list_all(&*world.network.store, prefix.to_owned()).now_or_never().expect("in memory").expect("listed")
-}
-
-pub(super) fn get(world: &World, key: &str) -> Bytes {
-    world.network.store.get(key).now_or_never().expect("in memory").expect("readable").expect("listed").bytes
-}
-
-fn put(world: &World, key: &str, bytes: Bytes) {
-    world.network.store.put(key, bytes).now_or_never().expect("in memory").expect("written");
-}
-
-fn delete(world: &World, key: &str) {
-    world.network.store.delete(key).now_or_never().expect("in memory").expect("deleted");
-}
-
-fn service(world: &World, clock: Clock) -> Service {
-    Service::new(world.network.store.clone(), clock, world.network.plan.options(Role::Function))
+fn scanner(runtime: &Runtime, world: &World) -> Service {
+    let _entered = runtime.enter();
+    let options = world.network.plan.options(Role::Function);
+    Service::new(read_only(&world.network.store), Clock::manual(START_MS), options)
 }
 
 impl Observer {
-    pub(super) fn new(world: &World) -> Self {
-        let mut builder = Builder::new_current_thread();
-        #[cfg(tokio_unstable)]
-        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&fastrand::u64(..).to_le_bytes()));
-        let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");
-        let scanner = runtime.block_on(async { service(world, Clock::manual(START_MS)) });
+    pub(in crate::simulation) fn new(world: &World) -> Self {
+        let runtime = seeded_runtime();
         Self {
+            scanner: scanner(&runtime, world),
             runtime,
-            scanner,
             scanned_ms: 0,
-            eras: vec![Era::default()],
+            eras: vec![Era::new(world, 0)],
+            unseen: Vec::new(),
+            is_blind: false,
             hidden: Vec::new(),
             has_hidden_chunks: false,
         }
@@ -142,119 +148,131 @@ impl Observer {
         simulate(Arc::new(Operator(world.now_ms, started)), || self.runtime.block_on(Box::pin(work)))
     }
 
-    pub(super) fn create_basin(&self, world: &World) {
-        let mut config = BasinConfig::event_store();
-        config.default_stream_config.retention_policy =
-            Some(if one_in(3) { RetentionPolicy::Age(RETENTION_SECS) } else { RetentionPolicy::Infinite });
-        self.operate(world, async { service(world, Clock::system()).ensure_basin(&basin(), config).await })
-            .expect("created");
-    }
-
-    pub(super) fn era(&self) -> &Era {
+    fn era(&self) -> &Era {
         self.eras.last().expect("there is one")
     }
 
-    pub(super) fn tail(&self) -> u64 {
+    pub(in crate::simulation) fn tail(&self) -> u64 {
         self.era().records.len() as u64
     }
 
-    /// The records from a position on, by plain reads.
-    fn read(&self, world: &World, mut from: u64) -> Vec<SequencedRecord> {
-        self.operate(world, async {
-            let mut all = Vec::new();
-            loop {
-                match self.scanner.read(&target(STREAM), from_seq(from)).await {
-                    Ok(batch) if !batch.records.is_empty() => all.extend(batch.records),
-                    Ok(_) | Err(Error::BeyondTail { .. } | Error::StreamNotFound(_)) => return all,
-                    Err(error) => panic!("the stream cannot be scanned: {error:?}"),
-                }
-                from = all.last().map_or(from, |last| last.seq_num + 1);
-            }
-        })
+    /// Whether the scans show everything that a call between these times can have met.
+    pub(super) fn has_seen(&self, from_ms: u64, until_ms: u64) -> bool {
+        !self.unseen.iter().any(|times| *times.start() <= until_ms && from_ms <= *times.end())
     }
 
-    /// Adds the new records to the current era.
-    pub(super) fn scan(&mut self, world: &World) {
-        self.hidden.iter().for_each(|(key, bytes)| put(world, key, bytes.clone()));
-        let (records, history) =
-            (self.read(world, self.tail()), self.era().history.or_else(|| self.history(world)));
-        self.hidden.iter().for_each(|(key, _)| delete(world, key));
-        let (absent_ms, present_ms) = (std::mem::replace(&mut self.scanned_ms, world.now_ms), world.now_ms);
+    /// The records from a position on, by plain reads.
+    fn read(&self, world: &World, from: u64) -> Vec<SequencedRecord> {
+        let target = s2::target(&world.network.plan, STREAM);
+        self.operate(world, s2::records(&self.scanner, &target, from)).expect("the stream can be scanned")
+    }
+
+    fn history(&self, world: &World) -> Option<History> {
+        let target = s2::target(&world.network.plan, STREAM);
+        let read =
+            async { self.scanner.events().read(&target, EventRead::default()).await?.next_page(0).await };
+        match self.operate(world, read) {
+            Err(leat::service::Error::StreamNotFound(_)) => None,
+            page => page.expect("readable").history,
+        }
+    }
+
+    /// Adds the new records to the current era, or begins another one after a deletion.
+    pub(in crate::simulation) fn scan(&mut self, world: &World, calls: &mut history::History) {
+        let store = &world.network.store;
+        if calls.calls_of(STREAM).next().is_none() {
+            // The basin may not exist yet.
+            return;
+        }
+        let absent_ms = std::mem::replace(&mut self.scanned_ms, world.now_ms);
+        self.hidden.iter().for_each(|(key, bytes)| put(store, key, bytes.clone()));
+        let known = self.era().history;
+        let may_be_deleted = calls.calls_of(STREAM).any(Call::may_delete);
+        let history =
+            if may_be_deleted { self.history(world) } else { known.or_else(|| self.history(world)) };
+        if may_be_deleted && (history != known || history.is_none()) {
+            self.unseen.push(absent_ms..=world.now_ms);
+            if known.is_some() {
+                self.eras.last_mut().expect("there is one").until_ms = Some(world.now_ms);
+                self.eras.push(Era::new(world, absent_ms));
+            }
+        }
+        let records = self.read(world, self.tail());
+        self.note_records(world, &records, calls);
+        self.hidden.iter().for_each(|(key, _)| delete(store, key));
         let era = self.eras.last_mut().expect("there is one");
         era.history = history;
+        // A slow trim can reach a later stream of the name, and remove records that no scan has seen.
+        if may_be_deleted && records.first().is_some_and(|first| first.seq_num > era.records.len() as u64) {
+            self.unseen.push(absent_ms..=u64::MAX);
+            self.is_blind = true;
+            return;
+        }
         for record in records {
             assert_eq!(
                 record.seq_num,
                 era.records.len() as u64,
                 "records were removed before they were scanned"
             );
-            era.records.push(Scanned { record, absent_ms, present_ms });
+            era.records.push(Scanned { record, absent_ms, present_ms: world.now_ms });
         }
-        super::check::check_writers(world);
+        super::check::check_writers(store);
     }
 
-    fn history(&self, world: &World) -> Option<History> {
-        let read = async {
-            self.scanner.events().read(&target(STREAM), EventRead::default()).await?.next_page(0).await
-        };
-        self.operate(world, read).expect("readable").history
+    /// The answers about events name no incarnation, so the search for an order of the calls needs these records.
+    fn note_records(&self, world: &World, records: &[SequencedRecord], calls: &mut history::History) {
+        let Some(first) = records.first() else { return };
+        let target = s2::target(&world.network.plan, STREAM);
+        let session = self.scanner.read_session(&target, crate::cluster::from_seq(first.seq_num));
+        let incarnation = self.operate(world, session).expect("it was just read").incarnation();
+        for record in records {
+            if let Some(mark) = history::mark(record) {
+                calls.note_record((incarnation, record.seq_num), mark);
+            }
+        }
     }
 
-    pub(super) fn return_chunks(&mut self, world: &World) {
-        self.hidden.drain(..).for_each(|(key, bytes)| put(world, &key, bytes));
+    pub(in crate::simulation) fn return_chunks(&mut self, world: &World) {
+        self.hidden.drain(..).for_each(|(key, bytes)| put(&world.network.store, &key, bytes));
     }
 
     /// Follows a scan. Returns whether there was something to harm.
-    pub(super) fn harm(&mut self, world: &World, harm: Harm) -> bool {
-        let prefix = if harm == Harm::Segment { "index/" } else { "data/" };
-        let objects: Vec<_> = list_everything(world, prefix)
-            .into_iter()
-            .map(|listed| listed.key)
-            .filter(|key| harm != Harm::Segment || key.contains("/events/"))
-            .collect();
-        let victim = (!objects.is_empty()).then(|| pick(&objects));
-        world.network.trace.line(world.now_ms, format_args!("! {harm:?} {victim:?}"));
-        if !matches!(harm, Harm::Segment | Harm::HideChunk) || one_in(3) {
+    pub(super) fn harm(&mut self, world: &World, harm: EventHarm) -> bool {
+        let store = &world.network.store;
+        if !matches!(harm, EventHarm::Segment | EventHarm::HideChunk) || one_in(3) {
             self.return_chunks(world);
         }
-        match (harm, victim) {
-            (Harm::Segment, Some(key)) => {
-                let mut bytes = get(world, &pick(&[key.clone(), key.clone(), pick(&objects)])).to_vec();
+        let objects = harm.objects(world);
+        let key = pick(&objects);
+        world.network.trace.line(world.now_ms, format_args!("! {harm:?} {key}"));
+        match harm {
+            EventHarm::Segment => {
+                let mut bytes = get(store, &pick(&[key.clone(), key.clone(), pick(&objects)])).to_vec();
                 let at = fastrand::usize(..bytes.len());
                 bytes[at] ^= u8::from(!one_in(3));
-                if one_in(2) { delete(world, &key) } else { put(world, &key, bytes.into()) }
+                if one_in(2) { delete(store, &key) } else { put(store, &key, bytes.into()) }
             }
-            (Harm::HideChunk, Some(key)) => {
-                self.hidden.push((key.clone(), get(world, &key)));
-                delete(world, &key);
+            EventHarm::HideChunk => {
+                self.hidden.push((key.clone(), get(store, &key)));
+                delete(store, &key);
                 self.has_hidden_chunks = true;
             }
-            (Harm::LoseChunk, Some(key)) if self.era().history.is_some() => {
-                return self.lose_chunk(world, &key);
-            }
-            (Harm::LoseExpressStore, _) => return self.lose_express_store(world),
-            (Harm::Delete, _) if self.era().history.is_some() => {
-                self.operate(world, async {
-                    service(world, Clock::system()).delete_stream(&basin(), &name(STREAM)).await
-                })
-                .expect("deleted");
-                self.begin_era(world, Vec::new());
-            }
-            _ => return false,
+            EventHarm::LoseChunk => return self.era().history.is_some() && self.lose_chunk(world, &key),
+            EventHarm::LoseExpressStore => return self.lose_express_store(world, &objects),
         }
         true
     }
 
     fn lose_chunk(&mut self, world: &World, key: &str) -> bool {
-        let bytes = get(world, key);
-        delete(world, key);
+        let store = &world.network.store;
+        let bytes = get(store, key);
+        delete(store, key);
         let is_repaired = self.operate(world, async {
-            let repairer = Repairer::new(
-                world.network.store.clone(),
-                Clock::system(),
-                world.network.plan.options(Role::Function).engine,
-            );
-            let plan = repairer.plan(Some(&(&basin()).into()), Some(&name(STREAM))).await.expect("planned");
+            let options = world.network.plan.options(Role::Function);
+            let repairer = Repairer::new(store.clone(), Clock::system(), options.engine);
+            let target = s2::target(&world.network.plan, STREAM);
+            let plan =
+                repairer.plan(Some(&(&target.basin).into()), Some(&target.name)).await.expect("planned");
             let has_work = plan.to_string().contains("replace 1 object");
             if has_work {
                 repairer.apply(&plan).await;
@@ -262,8 +280,8 @@ impl Observer {
             has_work
         });
         if !is_repaired {
-            // No version names it yet.
-            put(world, key, bytes);
+            // No version of this stream names it.
+            put(store, key, bytes);
             return false;
         }
         self.has_hidden_chunks = true;
@@ -271,30 +289,24 @@ impl Observer {
         true
     }
 
-    fn lose_express_store(&mut self, world: &World) -> bool {
-        let (manifests, placement) =
-            (list(world, key::MANIFESTS), Placement::new(world.network.store.clone()));
-        let objects: Vec<_> = list(world, key::EXPRESS)
-            .into_iter()
-            .map(|listed| (get(world, &listed.key), listed.key))
-            .collect();
-        objects.iter().for_each(|(_, key)| delete(world, key));
-        let is_restored = self.operate(world, async {
-            let lost = placement.find_lost(&manifests.first()?.key).await.expect("readable")?;
+    fn lose_express_store(&mut self, world: &World, lost_keys: &[String]) -> bool {
+        let store = &world.network.store;
+        let placement = Placement::new(store.clone());
+        let objects: Vec<_> = lost_keys.iter().map(|key| (key, get(store, key))).collect();
+        lost_keys.iter().for_each(|key| delete(store, key));
+        let recovered_tail = self.operate(world, async {
+            let lost = placement.find_lost(keys(store, key::MANIFESTS).first()?).await.expect("readable")?;
             // After a loss during the creation, or of a chunk that the copy names, the stream needs more than a recovery.
-            let chunks = lost
-                .copy
-                .levels
-                .iter()
-                .flatten()
-                .map(|r| r.key(&lost.copy.hash, lost.copy.header.incarnation));
-            let is_whole =
-                lost.copy.header.is_live() && chunks.into_iter().all(|key| !list(world, &key).is_empty());
-            is_whole.then_some(())?;
-            placement.restore(&lost).await.expect("restored").then_some(lost.copy.log.next_seq_num)
+            let copy = &lost.copy;
+            let mut chunks =
+                copy.levels.iter().flatten().map(|it| it.key(&copy.hash, copy.header.incarnation));
+            let is_whole = copy.header.is_live() && chunks.all(|key| !keys(store, &key).is_empty());
+            let is_recovered =
+                is_whole && self.era().history.is_some() && placement.restore(&lost).await.expect("restored");
+            is_recovered.then_some(copy.log.next_seq_num)
         });
-        let Some(tail) = is_restored else {
-            objects.into_iter().for_each(|(bytes, key)| put(world, &key, bytes));
+        let Some(tail) = recovered_tail else {
+            objects.into_iter().for_each(|(key, bytes)| put(store, key, bytes));
             return false;
         };
         self.begin_era(world, self.era().records[..tail as usize].to_vec());
@@ -303,13 +315,14 @@ impl Observer {
 
     /// Begins an era with these records, as the stream has them now.
     fn begin_era(&mut self, world: &World, mut records: Vec<Scanned>) {
-        self.scanner = self.runtime.block_on(async { service(world, Clock::manual(START_MS)) });
+        self.scanner = scanner(&self.runtime, world);
         for record in self.read(world, 0) {
             let position = record.seq_num as usize;
             records[position].record = record;
         }
         self.eras.last_mut().expect("there is one").until_ms = Some(world.now_ms);
-        let (history, inherited) = (self.history(world), records.len());
-        self.eras.push(Era { from_ms: world.now_ms, until_ms: None, history, records, inherited });
+        let inherited = records.len();
+        let history = self.history(world);
+        self.eras.push(Era { history, records, inherited, ..Era::new(world, world.now_ms) });
     }
 }

@@ -99,7 +99,13 @@ impl Change {
             (Step::Record(seq_num), _, Some(batch)) => {
                 match history.records.get(&(self.incarnation, seq_num)) {
                     Some(mark) => batch.records.contains(mark),
-                    None => call.is_unknown() && batch.records.iter().any(|mark| *mark != COMMAND),
+                    // The answer to an append of events names no incarnation.
+                    None => match call.response.status().tail {
+                        Some(tail) => {
+                            (tail.saturating_sub(batch.records.len() as u64)..tail).contains(&seq_num)
+                        }
+                        None => call.is_unknown() && batch.records.iter().any(|mark| *mark != COMMAND),
+                    },
                 }
             }
             (Step::Closed, _, Some(batch)) => batch.clauses.contains(&Clause::Close),

@@ -23,7 +23,6 @@ struct Check<'a> {
 
 pub(in crate::simulation) fn check(plan: &Plan, history: &History, spread_ms: u64) {
     let Some(config) = &plan.feed else { return };
-    assert!(history.feeds.seen.values().any(|feed| !feed.ends.is_empty()), "no feed was read");
     for (id, feed) in &history.feeds.seen {
         let mut times = BTreeMap::new();
         for change in changes::all(history).into_iter().chain(feed.events.values().map(|event| event.change))

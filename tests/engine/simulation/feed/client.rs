@@ -12,8 +12,10 @@ use super::changes::{Change, Step};
 use super::{Enabling, End, Event, Feed};
 use crate::cluster::basin;
 use crate::simulation::bucket::stream_of_feed;
+use crate::simulation::client::Client;
 use crate::simulation::durable::bucket;
-use crate::simulation::history::{COMMAND, Client, Response, mark};
+use crate::simulation::history::{COMMAND, Response};
+use crate::simulation::ledger::Sighting;
 use crate::simulation::plan::{AGE_ERROR_MS_MAX, millis};
 use crate::simulation::{SECOND, one_in, pick};
 
@@ -36,8 +38,7 @@ impl FeedJob {
     pub(in crate::simulation) async fn run(self, client: &Client, stream: usize) -> Response {
         let Some(config) = &client.plan.feed else { return Response::done() };
         let (is_durable, began_ms) = (client.plan.streams[stream].is_durable(), client.host.now_ms());
-        let container =
-            if is_durable { ContainerName::Bucket(bucket()) } else { ContainerName::Basin(basin()) };
+        let container = client.plan.streams[stream].container();
         let call = FeedCall { client, config, is_durable, began_ms };
         call.trace(format_args!("> {self:?}"));
         let outcome = match self {
@@ -46,7 +47,7 @@ impl FeedJob {
             Self::Read { follow_ms } if is_durable => Box::pin(call.read_durable(follow_ms)).await,
             Self::Read { follow_ms } => Box::pin(call.read_s2(follow_ms)).await,
         };
-        let response = outcome.map_or_else(Response::from, |()| Response::done());
+        let response = client.judge(outcome.map_or_else(Response::from, |()| Response::done()));
         call.trace(format_args!("< {self:?}: {response:?}"));
         response
     }
@@ -61,9 +62,8 @@ struct FeedCall<'a> {
 
 impl FeedCall<'_> {
     fn trace(&self, text: std::fmt::Arguments<'_>) {
-        let Client { host, network, .. } = self.client;
         let container = if self.is_durable { "bucket" } else { "basin" };
-        network.trace.line(host.now_ms(), format_args!("{} feed of {container} {text}", host.name));
+        self.client.trace(format_args!("feed of {container} {text}"));
     }
 
     /// Changes what is known of a feed that is active.
@@ -172,7 +172,7 @@ impl FeedCall<'_> {
         let has_expired = retention.is_some_and(|secs| secs * SECOND <= age_ms_max);
         let is_restored = self.client.history.lock().feeds.is_restored;
         assert!(
-            first <= from || has_expired || is_restored,
+            first <= from || has_expired || is_restored || !self.client.is_intact(),
             "a read of {id} skips the events {from}..{first}"
         );
     }
@@ -195,30 +195,41 @@ impl FeedCall<'_> {
             let event = Event { change, read_ms: self.client.host.now_ms() };
             self.trace(format_args!("{id} event {at}: {:?}", event.change));
             let known = self.note(id, |feed| feed.events.entry(at).or_insert(event).change);
-            assert_eq!(known, event.change, "two events at {at} of {id}");
+            assert!(known == event.change || !self.client.is_intact(), "two events at {at} of {id}");
         }
     }
 
     /// The change of an event. Its copy of a record counts as a read of that record.
     fn note_change(&self, record: &SequencedRecord) -> Option<Change> {
-        let event = FeedEvent::parse(record).unwrap_or_else(|| panic!("{record:?} is no event"));
+        let is_exact = self.client.is_intact();
+        let event = FeedEvent::parse(record);
+        assert!(event.is_some() || !is_exact, "{record:?} is no event");
+        let event = event?;
         let FeedEvent { kind, incarnation, seq_num, timestamp, .. } = event;
-        if self.client.history.lock().feeds.is_restored && event.stream.as_str().starts_with("$former-feed-")
-        {
-            return None;
-        }
-        let stream = event.stream.as_str()[1..].parse().expect("a stream of the plan");
+        let name = event.stream.as_str();
+        let is_restored = self.client.history.lock().feeds.is_restored;
+        let stream = name[1..].parse().ok();
+        assert!(
+            stream.is_some() || !is_exact || is_restored && name.starts_with("$former-feed-"),
+            "{event:?}"
+        );
+        let stream = stream?;
         let has_bodies = self.config.bodies && (self.is_durable || self.client.plan.cipher.is_none());
+        let content = self.content(record);
+        let sighting = Sighting { stream, position: seq_num, record: &content, began_ms: self.began_ms };
         let (step, mark) = match kind {
             EventKind::Created => (Step::Created, None),
             EventKind::Closed => (Step::Closed, None),
             EventKind::Deleted => (Step::Deleted, None),
-            EventKind::Record if has_bodies => (Step::Record(seq_num), Some(mark(&self.content(record)))),
-            EventKind::Reference if !has_bodies && self.content(record).body.is_empty() => {
+            EventKind::Record if has_bodies => (Step::Record(seq_num), self.client.see(&sighting)),
+            EventKind::Reference if !has_bodies && content.body.is_empty() => (Step::Record(seq_num), None),
+            // An erased record of an encrypted stream is a trim, too.
+            EventKind::Trim if self.client.plan.cipher.is_some() && self.client.plan.erases() => {
                 (Step::Record(seq_num), None)
             }
             EventKind::Fence | EventKind::Trim => (Step::Record(seq_num), Some(COMMAND)),
-            _ => panic!("no fault explains {event:?}"),
+            _ if is_exact => panic!("no fault explains {event:?}"),
+            _ => return None,
         };
         let mut history = self.client.history.lock();
         if let Some(mark) = mark {
@@ -235,7 +246,7 @@ impl FeedCall<'_> {
         if !self.is_durable {
             return event.clone();
         }
-        let message: serde_json::Value = serde_json::from_slice(&event.body).expect("JSON");
+        let message: serde_json::Value = serde_json::from_slice(&event.body).unwrap_or_default();
         let body = match message.get("data") {
             Some(data) => data.to_string().into_bytes(),
             None => BASE64_STANDARD.decode(message["data_base64"].as_str().unwrap_or("")).expect("Base64"),

@@ -1,4 +1,4 @@
-//! Writers, receivers and workers of the simulation of subscriptions, and what they have seen.
+//! Receivers and workers of subscriptions, and what they have seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,34 +8,33 @@ use async_trait::async_trait;
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use leat::api::{ApiOptions, router};
-use leat::service::{
-    Service,
-    subscriptions::{Answer, Call, Webhooks},
-};
+use leat::service::subscriptions::{Answer, Call, Webhooks};
 use leat::types::{name::ContainerName, secret::SigningKey, time::Deadline};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, MutexGuard};
 use serde_json::{Value, json};
-use tokio::{sync::watch, time::sleep};
+use tokio::{runtime::Runtime, sync::watch, time::sleep};
 use tower::ServiceExt;
 
 use super::single::{self, Single};
+use crate::simulation::client::Client;
 use crate::simulation::plan::{Role, millis};
-use crate::simulation::{MINUTE, SECOND, one_in, pick, world::Process};
+use crate::simulation::{MINUTE, SECOND, one_in, pick};
 
-const BASIN: &str = "sim-basin";
+const BASIN: &str = "test-basin";
 const WAKES: &str = "stream/__ds/subscriptions";
 /// The last one is named, the others match the pattern.
 const STREAMS: [&str; 4] = ["chats/a", "chats/b", "chats/c", "chats/x/named"];
 
 /// What all clients have seen.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(in crate::simulation) struct Deliveries {
     /// Whether receivers and workers have stopped failing.
-    pub(super) is_calm: bool,
+    pub(in crate::simulation) is_calm: bool,
     /// Events in the order in which they were first confirmed: position and body.
     events: Vec<(u64, Value)>,
+    /// Position at which the subscription of the feed began.
+    feed_start: u64,
     repeats: usize,
-    acknowledged_records: Vec<Value>,
     /// Messages that each subscription has processed.
     messages: BTreeSet<(&'static str, u64)>,
     /// Id of each generation of each subscription.
@@ -46,16 +45,13 @@ pub(super) struct Ledger {
     pub(super) single: Single,
 }
 
-/// The clients of one process. They crash with it.
-#[derive(Debug)]
-pub(super) struct Node {
-    role: Role,
-    service: Service,
+/// A client that speaks HTTP. Each process also has one for its receivers, which crashes with it.
+pub(in crate::simulation) struct Node {
+    pub(super) client: Client,
     router: Router,
-    pub(super) ledger: Arc<Mutex<Ledger>>,
     /// Number of the last chain of invocations of a function.
     chains: AtomicU64,
-    _stop: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
 }
 
 pub(super) fn items(list: &Value) -> &[Value] {
@@ -71,17 +67,27 @@ pub(super) fn number(value: &Value) -> u64 {
 }
 
 impl Node {
-    pub(super) fn start(process: &Process, ledger: Arc<Mutex<Ledger>>) -> Arc<Self> {
-        let (role, service, (stop, stopped)) =
-            (process.host.role, process.service.clone(), watch::channel(false));
-        if role == Role::Server {
-            process.runtime.spawn(service.clone().run_deliveries(stopped));
+    pub(super) fn new(client: Client) -> Self {
+        let router = router(client.service.clone(), ApiOptions::default());
+        Self { client, router, chains: AtomicU64::new(0), stop: watch::Sender::new(false) }
+    }
+
+    /// Gives a process its receivers, and lets a server deliver.
+    pub(in crate::simulation) fn start(client: Client, runtime: &Runtime) -> Arc<Self> {
+        let node = Arc::new_cyclic(|node| {
+            // The router would set other receivers, and only the first ones count.
+            client.service.set_webhooks(Arc::new(Receiver(node.clone())));
+            Self::new(client)
+        });
+        let Client { service, host, .. } = &node.client;
+        if host.role == Role::Server {
+            runtime.spawn(service.clone().run_deliveries(node.stop.subscribe()));
         }
-        Arc::new_cyclic(|node| {
-            service.set_webhooks(Arc::new(Receiver(node.clone())));
-            let router = router(service.clone(), ApiOptions::default());
-            Self { role, service, router, ledger, chains: AtomicU64::new(0), _stop: stop }
-        })
+        node
+    }
+
+    pub(super) fn seen(&self) -> MappedMutexGuard<'_, Deliveries> {
+        MutexGuard::map(self.client.history.lock(), |history| &mut history.deliveries)
     }
 
     pub(super) async fn send(&self, method: &str, path: &str, token: &str, body: Value) -> (u16, Value) {
@@ -102,19 +108,20 @@ impl Node {
     }
 
     pub(super) fn fails(&self, once_in: u32) -> bool {
-        !self.ledger.lock().is_calm && one_in(once_in)
+        !self.seen().is_calm && one_in(once_in)
     }
 
     /// Does what the queue of a function does after a notification.
-    pub(super) async fn deliver_if_function(&self) {
+    pub(in crate::simulation) async fn deliver_if_function(&self) {
         let chain = self.chains.fetch_add(1, Ordering::Relaxed) + 1;
         let deliver = |container: ContainerName| async move {
             let end = Deadline::after(millis(3 * MINUTE));
-            while self.role == Role::Function
+            while self.client.host.role == Role::Function
                 && self.chains.load(Ordering::Relaxed) == chain
                 && !end.has_passed()
             {
-                let remaining = self.service.deliver(&container, Deadline::after(millis(MINUTE))).await;
+                let remaining =
+                    self.client.service.deliver(&container, Deadline::after(millis(MINUTE))).await;
                 match remaining.map(|remaining| remaining.pause(millis(SECOND))) {
                     Ok(None) => return,
                     again => sleep(again.ok().flatten().unwrap_or_default() + millis(5 * SECOND)).await,
@@ -125,12 +132,10 @@ impl Node {
             .await;
     }
 
-    pub(super) async fn set_up(self: Arc<Self>) {
+    pub(super) async fn set_up(&self) {
         let wakes = |kind, field: &str, target| json!({"type": kind, field: target, "pattern": "chats/*", "streams": [STREAMS[3]], "lease_ttl_ms": 2_000});
-        let events = json!({"url": "events", "prefix": "a", "timeout_ms": 2_000, "batch_events": pick(&[1, 3, 1_000])});
+        let events = json!({"url": "events", "prefix": "s0", "timeout_ms": 2_000, "batch_events": pick(&[1, 3, 1_000])});
         let requests = [
-            (format!("basins/{BASIN}"), json!({"config": {"create_stream_on_append": true}})),
-            (format!("basins/{BASIN}/feed"), Value::Null),
             (format!("basins/{BASIN}/subscriptions/events"), events),
             ("stream/chats/wakes".to_owned(), Value::Null),
             (format!("{WAKES}/hook"), wakes("webhook", "webhook", json!({"url": "hook"}))),
@@ -140,44 +145,36 @@ impl Node {
             let (status, answer) = self.send("PUT", &path, "", body).await;
             assert!(status < 300, "{path}: {answer}");
         }
+        let (_, shown) = self.get(&format!("basins/{BASIN}/subscriptions/events")).await;
+        self.seen().feed_start = number(&shown["position"]);
     }
 
-    pub(super) async fn append_record(self: Arc<Self>, number: u64) {
-        let (stream, body) = (pick(&["a1", "a2", "b"]), json!(number.to_string()));
-        let (status, _) = self
-            .send("POST", &format!("streams/{stream}/records"), "", json!({"records": [{"body": body}]}))
-            .await;
-        if status == 200 && stream != "b" {
-            self.ledger.lock().acknowledged_records.push(body);
-        }
-    }
-
-    pub(super) async fn append_message(self: Arc<Self>, number: u64) {
+    pub(super) async fn append_message(&self, number: u64) {
         let path = format!("stream/{}", pick(&STREAMS));
         if self.send("POST", &path, "", json!(number)).await.0 == 404 {
             self.send("PUT", &path, "", json!(number)).await;
         }
     }
 
-    pub(super) async fn delete_stream(self: Arc<Self>) {
+    pub(super) async fn delete_stream(&self) {
         self.send("DELETE", &format!("stream/{}", pick(&STREAMS)), "", Value::Null).await;
     }
 
     /// Claims only after a new wake event, so that a missing one leaves work undone.
-    pub(super) async fn work(self: Arc<Self>) -> Option<()> {
+    pub(super) async fn work(&self) -> Option<()> {
         let count = items(&self.get("stream/chats/wakes").await.1).len();
-        if count <= self.ledger.lock().wake_events {
+        if count <= self.seen().wake_events {
             return None;
         }
         let (status, wake) =
             self.send("POST", &format!("{WAKES}/pull/claim"), "", json!({"worker": "w"})).await;
         if matches!(status, 200 | 409) {
-            let known = &mut self.ledger.lock().wake_events;
+            let known = &mut self.seen().wake_events;
             *known = count.max(*known);
         }
         let generation = wake["generation"].as_u64()?;
-        let earlier = self.ledger.lock().wakes.insert(("pull", generation), wake["wake_id"].clone());
-        assert_eq!(earlier, None, "generation {generation} was claimed twice");
+        let earlier = self.seen().wakes.insert(("pull", generation), wake["wake_id"].clone());
+        assert!(earlier.is_none() || !self.client.is_intact(), "generation {generation} was claimed twice");
         let acks = self.process("pull", &wake).await?;
         self.report("pull", &wake, text(&wake["token"]), acks).await;
         Some(())
@@ -188,15 +185,14 @@ impl Node {
         let mut acks = Vec::new();
         for stream in items(&wake["streams"]) {
             let path = text(&stream["path"]);
-            assert!(STREAMS.contains(&path), "{path} has caused a wake");
+            assert!(STREAMS.contains(&path) || !self.client.is_intact(), "{path} has caused a wake");
             let [from, to] = ["acked_offset", "tail_offset"]
                 .map(|field| usize::from_str_radix(text(&stream[field]), 16).expect("hex"));
             let (status, messages) = self.get(&format!("stream/{path}")).await;
             if !matches!(status, 200 | 404) || self.fails(20) {
                 return None;
             }
-            self.ledger
-                .lock()
+            self.seen()
                 .messages
                 .extend(items(&messages).iter().take(to).skip(from).map(|message| (name, number(message))));
             acks.push(json!({"stream": path, "offset": stream["tail_offset"]}));
@@ -209,23 +205,28 @@ impl Node {
     async fn report(&self, name: &'static str, wake: &Value, token: &str, mut acks: Vec<Value>) {
         acks.retain(|_| !self.fails(5));
         let generation = number(&wake["generation"]);
-        let is_stale = self.ledger.lock().wakes.keys().any(|(of, later)| *of == name && *later > generation);
+        let is_stale = self.seen().wakes.keys().any(|(of, later)| *of == name && *later > generation);
         let body = json!({"wake_id": wake["wake_id"], "generation": generation, "acks": acks, "done": true});
         let path = format!("{WAKES}/{name}/ack");
         for (status, answer) in
             futures::future::join_all([(); 2].map(|()| self.send("POST", &path, token, body.clone()))).await
         {
+            // A loss can end the subscription, and a restore can take it back to an earlier wake.
+            if !self.client.is_intact() {
+                return;
+            }
             assert!(matches!(status, 200 | 409 | 429 | 500 | 503), "{answer}");
             let is_only_end =
-                status != 200 || (!is_stale && self.ledger.lock().ended_wakes.insert((name, generation)));
+                status != 200 || (!is_stale && self.seen().ended_wakes.insert((name, generation)));
             assert!(is_only_end, "generation {generation} of {name} was acknowledged after its end");
         }
     }
 
     async fn receive_wake(self: Arc<Self>, wake: Value) -> Option<Bytes> {
         let earlier =
-            self.ledger.lock().wakes.insert(("hook", number(&wake["generation"])), wake["wake_id"].clone());
-        assert!(earlier.is_none_or(|id| id == wake["wake_id"]), "two wakes have the same generation");
+            self.seen().wakes.insert(("hook", number(&wake["generation"])), wake["wake_id"].clone());
+        let is_unique = earlier.is_none_or(|id| id == wake["wake_id"]);
+        assert!(is_unique || !self.client.is_intact(), "two wakes have the same generation");
         if self.fails(3) {
             return None;
         }
@@ -246,16 +247,17 @@ impl Node {
         if self.fails(3) {
             return None;
         }
-        let mut ledger = self.ledger.lock();
+        let mut ledger = self.seen();
         for event in items(&batch["events"]) {
             let event = (number(&event["position"]), event["body"].clone());
-            if ledger.events.contains(&event) { ledger.repeats += 1 } else { ledger.events.push(event) }
+            let is_repeat = ledger.events.iter().any(|(position, _)| *position == event.0);
+            if is_repeat { ledger.repeats += 1 } else { ledger.events.push(event) }
         }
         Some(Bytes::new())
     }
 
-    /// Compares what was delivered with what the streams have. Yields the number of repeated events.
-    pub(super) async fn check(self: Arc<Self>) -> usize {
+    /// Checks that every message of the existing streams was processed.
+    pub(super) async fn check_wakes(&self) {
         for path in STREAMS {
             let (status, messages) = self.get(&format!("stream/{path}")).await;
             assert!(matches!(status, 200 | 404), "{messages}");
@@ -263,27 +265,37 @@ impl Node {
                 .iter()
                 .flat_map(|message| ["hook", "pull"].map(|name| (name, number(message))))
             {
-                assert!(self.ledger.lock().messages.contains(&seen), "{seen:?} of {path} was not processed");
+                assert!(self.seen().messages.contains(&seen), "{seen:?} of {path} was not processed");
             }
         }
-        for path in
-            [format!("{WAKES}/hook"), format!("{WAKES}/pull"), format!("basins/{BASIN}/subscriptions/events")]
-        {
-            let (_, shown) = self.get(&path).await;
-            assert!(shown["lag_ms"] == 0 && shown["status"] == "active", "{shown}");
+        self.check_no_lag(&format!("{WAKES}/hook")).await;
+        self.check_no_lag(&format!("{WAKES}/pull")).await;
+    }
+
+    async fn check_no_lag(&self, path: &str) {
+        let (_, shown) = self.get(path).await;
+        assert!(shown["lag_ms"] == 0 && shown["status"] == "active", "{shown}");
+    }
+
+    /// Compares what was delivered with what the feed has. Yields the number of repeated events.
+    pub(super) async fn check_feed(&self) -> usize {
+        self.check_no_lag(&format!("basins/{BASIN}/subscriptions/events")).await;
+        let (_, shown) = self.get(&format!("basins/{BASIN}/subscriptions/events")).await;
+        let feed =
+            crate::simulation::s2::records(&self.client.service, &crate::cluster::target("$all"), 0).await;
+        let mut selected = feed.expect("no faults");
+        let seen = self.seen();
+        selected.retain(|event| event.headers[1].value == "s0" && event.seq_num >= seen.feed_start);
+        let delivered: Vec<_> = seen.events.iter().map(|(position, _)| *position).collect();
+        let expected: Vec<_> = selected.iter().map(|event| event.seq_num).collect();
+        assert_eq!(delivered, expected, "the receiver did not get the feed: {shown}");
+        for ((_, body), event) in seen.events.iter().zip(selected) {
+            let is_same = body.as_str().unwrap_or("") == String::from_utf8_lossy(&event.body);
+            let is_erased = event.headers.iter().any(|header| header.name == "leat-erased");
+            let is_command = ["trim", "fence"].iter().any(|kind| event.headers[0].value == kind.as_bytes());
+            assert!(is_same || is_erased || is_command, "{event:?} was delivered with {body}");
         }
-        let (_, feed) = self.get("streams/$all/records?seq_num=0").await;
-        let selected =
-            items(&feed["records"]).iter().filter(|event| text(&event["headers"][1][1]).starts_with('a'));
-        let expected: Vec<_> = selected
-            .map(|event| (number(&event["seq_num"]), json!(event["body"].as_str().unwrap_or(""))))
-            .collect();
-        let ledger = self.ledger.lock();
-        assert_eq!(ledger.events, expected, "the receiver did not get the feed");
-        assert!(
-            ledger.acknowledged_records.iter().all(|body| expected.iter().any(|(_, found)| found == body))
-        );
-        ledger.repeats
+        seen.repeats
     }
 }
 

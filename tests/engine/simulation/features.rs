@@ -1,0 +1,226 @@
+//! Adds features to a plan, and names the subsets in which the races of one feature are frequent.
+
+use leat::types::config::RetentionPolicy;
+use leat::types::feed::FeedConfig;
+
+use super::events::{EventHarm, EventJob};
+use super::plan::Action::{self, *};
+use super::plan::Incident::*;
+use super::plan::{FirstPause, Kind, Plan, RETENTIONS};
+use super::subscriptions::SubscriptionJob;
+use super::{DAY, HOUR, MINUTE, SECOND, one_in, pick, races, subset};
+
+const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
+
+/// Any combination of all features and faults.
+pub(super) fn everything() -> Plan {
+    let mut plan = if one_in(4) { Plan::random() } else { Plan::mixed() };
+    if one_in(2) {
+        plan = plan.with_feeds();
+    }
+    if one_in(2) {
+        plan = with_erasure(plan);
+    }
+    if one_in(2) {
+        plan = with_events(plan);
+    }
+    if one_in(5) {
+        plan = with_subscriptions(plan);
+    }
+    if one_in(2) {
+        plan = with_damage(plan);
+    }
+    plan
+}
+
+/// Both APIs, feeds and backups. Half of the seeds are narrowed down to one kind of race.
+pub(super) fn streams() -> Plan {
+    let has_race = one_in(2);
+    let mut plan = if has_race { Plan::mixed() } else { Plan::random() };
+    if plan.incidents.contains(&Backup) {
+        plan.incidents.push(Prune);
+    }
+    if one_in(2) {
+        plan = plan.with_feeds();
+    }
+    if has_race { races::random(plan) } else { plan }
+}
+
+/// Commands of an operator and damage, between a few calls.
+pub(super) fn damage() -> Plan {
+    let mut plan = Plan::random();
+    let kind =
+        pick(&[KEPT, KEPT, KEPT, Kind::S2(RETENTIONS[1]), Kind::Durable { is_json: true, idle_ms: None }]);
+    plan.streams = vec![kind; pick(&[1, 2, 3])];
+    plan.creates_on_use = true;
+    plan.cipher = None;
+    plan.has_cold_readers = false;
+    plan.actions = [vec![Append; 30], vec![Delete, Delete, TrimOrSnapshot]].concat();
+    plan.actions.extend(one_in(8).then_some(DeleteContainer));
+    plan.record_sizes = pick(&[&[0][..], &[0, 0, 300], &[0, 1_100]]);
+    plan.appends_per_stray = 10;
+    plan.bursts = 3..6;
+    plan.calls = 6..16;
+    plan.gap_ms_max = 400;
+    plan.incidents = vec![Crash];
+    Plan { calls_per_incident: 2, ..with_damage(plan) }
+}
+
+/// One stream with many appends and reads of events.
+pub(super) fn events() -> Plan {
+    let mut plan = Plan::mixed();
+    plan.streams = vec![if one_in(3) { Kind::S2(RETENTIONS[0]) } else { KEPT }];
+    plan.creates_on_use = true;
+    plan.actions = [vec![Append; 3], subset(&[TrimOrSnapshot, ConfigureOrFork, Delete])].concat();
+    plan.record_sizes = &[0, 30, 300];
+    plan.has_small_manifests = !one_in(10);
+    plan.calls = 15..50;
+    plan.gap_ms_max = pick(&[10, 30, 150]);
+    plan.pauses_ms = &[20 * SECOND, 5 * MINUTE, 5 * HOUR, 3 * DAY];
+    plan.begins_with_appends = one_in(4);
+    if one_in(3) {
+        // Records expire, and stay in the store.
+        plan.first_pause = FirstPause::WithoutSweeps;
+    }
+    plan.incidents.retain(|incident| *incident != Backup);
+    plan.weak_keys = pick(&["events/", "events/", "data/", "manifest/", "journal/", "inbox/"]);
+    let mut plan = with_events(plan);
+    plan.incidents.extend(EventHarm::some().into_iter().map(HarmEvents));
+    plan.calls_per_incident = pick(&[2, 3, 10]);
+    plan
+}
+
+/// Erasures beside appends, rolls, merges, journals, collections and backups.
+pub(super) fn erasure() -> Plan {
+    let mut plan = Plan::mixed();
+    // Unchanged rows make it worthwhile for generations to share a pack.
+    plan.idle_streams = pick(&[0, 6, 6]);
+    plan.streams = vec![KEPT; pick(&[1, 2]) + plan.idle_streams];
+    plan.creates_on_use = true;
+    plan.actions = [vec![Append; 14], vec![Read; 3], subset(&[TrimOrSnapshot, Delete])].concat();
+    plan.has_small_manifests = !one_in(10);
+    plan.record_sizes = pick(&[&[20][..], &[20, 100, 900, 1_200]]);
+    plan.bursts = 2..3;
+    plan.calls = 15..40;
+    plan.gap_ms_max = pick(&[10, 150, 600]);
+    plan.pauses_ms = &[SECOND, 20 * MINUTE, 2 * DAY];
+    plan.weak_keys = pick(&["data/", "manifest/", "journal/", "erasure", "due/"]);
+    if !one_in(4) {
+        plan.feed =
+            Some(FeedConfig { retention_policy: Some(RetentionPolicy::Infinite), ..FeedConfig::default() });
+        plan.actions.push(ReadFeed);
+    }
+    if one_in(4) {
+        // Enough chunks for a merge, which is due when an erasure begins.
+        plan.has_many_refs = true;
+        plan.record_sizes = &[20, 1_200, 1_200];
+        plan.begins_with_appends = true;
+        plan.calls = 45..55;
+        plan.gap_ms_max = 1_000;
+        plan.first_pause = FirstPause::WithoutSweeps;
+        plan.opening = vec![Erase, Sweep];
+    }
+    with_erasure(plan)
+}
+
+/// Subscriptions of all types. In a quarter of the seeds, only receivers and workers fail.
+pub(super) fn subscriptions() -> Plan {
+    let mut plan = Plan::random();
+    plan.streams = vec![if one_in(3) { Kind::S2(RetentionPolicy::Age(5)) } else { KEPT }, KEPT];
+    plan.actions = vec![Append; 8];
+    plan.has_cold_readers = false;
+    plan.record_sizes = &[0, 20];
+    plan.calls = 30..45;
+    plan.gap_ms_max = pick(&[400, 1_500]);
+    plan.weak_keys = "subscriptions/";
+    plan.incidents.retain(|incident| *incident != Backup);
+    if one_in(4) {
+        plan.faults.clear();
+        plan.incidents.clear();
+        plan.cancels = false;
+    }
+    with_subscriptions(plan)
+}
+
+/// Makes the first stream one whose records can be searched. The product refuses that for encrypted streams.
+fn with_searches(mut plan: Plan) -> Plan {
+    if plan.streams[0].is_durable() {
+        plan.streams[0] = KEPT;
+    }
+    if plan.cipher.take().is_some() && plan.erases() {
+        plan.actions.push(EraseTag);
+    }
+    plan
+}
+
+fn with_events(plan: Plan) -> Plan {
+    use EventJob::*;
+    let mut plan = with_searches(plan);
+    let mut jobs = [Decide, Decide, Decide, Guess, Repeat, Read].repeat(3);
+    jobs.extend([NextPage; 5]);
+    jobs.extend(one_in(2).then_some(Index));
+    if plan.feed.is_some() {
+        jobs.extend([QueryFeed; 2]);
+    } else if one_in(5) {
+        jobs.push(Large);
+    }
+    plan.actions.extend(jobs.into_iter().map(Events));
+    plan.tags = 12;
+    if one_in(3) {
+        // A chunk that returns after a cleanup would bring its erased content back.
+        let harms =
+            EventHarm::some().into_iter().filter(|harm| *harm != EventHarm::HideChunk || !plan.erases());
+        plan.incidents.extend(harms.map(HarmEvents).collect::<Vec<_>>());
+    }
+    plan
+}
+
+fn with_erasure(mut plan: Plan) -> Plan {
+    if plan.streams[0].is_durable() {
+        plan.streams[0] = KEPT;
+    }
+    plan.actions.extend([ErasePositions, Resend, Resend, Resend]);
+    plan.actions.extend(plan.cipher.is_none().then_some(EraseTag));
+    plan.actions.extend(one_in(3).then_some(DeleteAndErase));
+    if plan.cipher.is_some() {
+        plan.opening.retain(|incident| *incident != Erase);
+    }
+    plan
+}
+
+fn with_subscriptions(plan: Plan) -> Plan {
+    use SubscriptionJob::*;
+    let mut plan = with_searches(plan);
+    let feed = plan.feed.take().unwrap_or_default();
+    plan.feed = Some(FeedConfig { retention_policy: Some(RetentionPolicy::Infinite), ..feed });
+    // A subscription needs its feed from the start, and ends with its feed or stream.
+    let endings: &[Action] =
+        if one_in(4) { &[] } else { &[Delete, DeleteAndErase, DeleteContainer, ReplaceFeed] };
+    plan.actions.retain(|action| {
+        !endings.contains(action) && !matches!(action, EnableFeed | Events(EventJob::Large))
+    });
+    let jobs = [vec![AppendMessage; 4], vec![Work; 4], vec![DeleteMessages, Pause, Rewind, ParkOrResend]];
+    plan.actions.extend(jobs.concat().into_iter().map(Subscriptions));
+    // Servers that deliver are never idle, so long pauses would take long to simulate.
+    plan.pauses_ms =
+        if plan.has_only_failing_receivers() { &[20 * SECOND] } else { &[20 * SECOND, 5 * MINUTE] };
+    plan
+}
+
+fn with_damage(mut plan: Plan) -> Plan {
+    if one_in(2) {
+        plan.faults.clear();
+    }
+    plan.requests_per_fault = plan.requests_per_fault.max(100);
+    plan.actions.extend(one_in(3).then_some(Protect));
+    plan.incidents.extend([HarmStore, Backup, Prune].repeat(3));
+    plan.incidents.extend([Repair, Repair, Restore, Restore, Verify, HarmBackup, Unmount]);
+    plan.calls_per_incident = pick(&[3, 6]);
+    plan.begins_with_appends = !plan.erases() || one_in(2);
+    plan.bursts.end += u32::from(plan.begins_with_appends);
+    plan.opening.push(Backup);
+    if !plan.has_subscriptions() {
+        plan.pauses_ms = &[SECOND, 2 * HOUR, 3 * DAY, 20 * DAY];
+    }
+    plan
+}
