@@ -174,6 +174,37 @@ async fn a_deletion_that_makes_room_for_a_restore_gives_up_no_reported_loss() {
 }
 
 #[apply(simulated_test!)]
+async fn a_basin_that_is_replaced_during_a_backup_gives_up_no_loss() {
+    for change in ["created after a loss", "lost and created", "deleted after a loss"] {
+        let cluster = small();
+        let process = keeping(&cluster).await;
+        process.append("s", &["saved"]).await.expect("appended");
+        process.save().await;
+        match change {
+            "created after a loss" => lose(&cluster, "basins/").await,
+            "deleted after a loss" => lose(&cluster, "manifest/").await,
+            _ => {}
+        }
+        let operator = cluster.process();
+        operator.faults.hold(Operation::List, "catalog/");
+        let replace = async {
+            operator.faults.seen(1, Operation::List, "catalog/").await;
+            match change {
+                "deleted after a loss" => delete_basin(&process).await,
+                "lost and created" => lose(&cluster, "basins/").await,
+                _ => {}
+            }
+            keeping(&cluster).await;
+            operator.faults.release();
+        };
+        let (saved, ()) = tokio::join!(operator.save(), replace);
+        assert!(saved.to_string().contains("replaced during the backup"), "{change}: {saved}");
+        save_and_prune(&cluster).await;
+        assert!(saved_states(&cluster).await.contains(&vec!["saved".to_owned()]), "{change}");
+    }
+}
+
+#[apply(simulated_test!)]
 async fn an_earlier_generation_takes_the_place_of_a_kept_one_that_is_gone() {
     let cluster = small();
     let process = keeping(&cluster).await;

@@ -125,6 +125,11 @@ impl Generation {
         self.may_have_older_row(key) || self.damage.iter().any(is_of_container)
     }
 
+    /// Whether it reports damage in the basin or bucket with this key, or may do so.
+    pub(crate) fn has_damage_in(&self, container: &str) -> bool {
+        self.damage.iter().any(|damage| damage.key.starts_with(container)) || self.may_have_damage(container)
+    }
+
     /// Whether the row with this key may come from an earlier generation, because the run could not read its subject.
     pub(crate) fn may_have_older_row(&self, key: &str) -> bool {
         self.damage.iter().any(|damage| damage.key == key)

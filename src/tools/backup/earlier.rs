@@ -63,8 +63,7 @@ impl Earlier {
 
     /// Whether the newest of them reports damage in a basin or bucket, or may do so.
     pub(super) fn has_damage_in(&self, container: &str) -> bool {
-        let is_in = |of: &Generation| of.damage.iter().any(|damage| damage.key.starts_with(container));
-        self.tables.first().is_some_and(|(of, _)| is_in(of) || of.may_have_damage(container))
+        self.tables.first().is_some_and(|(generation, _)| generation.has_damage_in(container))
     }
 
     /// Time at which the newest of them began.

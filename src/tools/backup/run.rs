@@ -227,13 +227,31 @@ impl Run {
             self.wait_until_fewer_than(STREAMS_AT_ONCE).await?;
         }
         self.wait_until_fewer_than(1).await?;
-        // What a deletion has left must not pass for the whole basin.
-        match Container::load(&**self.source.store(), &name).await.map_err(Error::from) {
-            Ok(Some(now)) if !now.is_open() || now.header().incarnation != container.header().incarnation => {
-                self.table.generation.deleted.push(container_key(&name));
-            }
+        self.check_still_there(container).await
+    }
+
+    /// Marks a basin or bucket that was deleted while it was saved: what a deletion has left must not pass for the whole.
+    /// After a loss, its rows may be the last copies. Then they stay in use, and the generation reports that.
+    async fn check_still_there(&mut self, saved: &Container) -> Result<()> {
+        let store = self.source.store().clone();
+        let now = match Container::load(&*store, &saved.name()).await.map_err(Error::from) {
+            Ok(Some(now)) => now,
             Err(error) if !error.is_damage() => return Err(error),
-            Ok(_) | Err(_) => {}
+            Ok(None) | Err(_) => return Ok(()),
+        };
+        let id = saved.header().incarnation;
+        let is_replaced = now.header().incarnation != id;
+        if now.is_open() && !is_replaced {
+            return Ok(());
+        }
+        let key = container_key(&saved.name());
+        // A deletion removes all streams before the name is free again.
+        let has_lost_record = is_replaced && walk::has_streams(&*store, saved.kind(), id).await?;
+        if has_lost_record || self.table.generation.has_damage_in(&key) {
+            let loss = "after a loss, it was deleted or replaced during the backup; streams may be missing";
+            self.note_damage(&key, loss.to_owned());
+        } else {
+            self.table.generation.deleted.push(key);
         }
         Ok(())
     }
