@@ -9,7 +9,10 @@ use std::io::{Write, stdout};
 use leat::{BasinConfig, EventKind, FeedConfig, FeedFilter, Leat, Record};
 
 #[tokio::main]
-#[allow(clippy::disallowed_methods, reason = "this program reads its own arguments")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "this program reads its own arguments"
+)]
 async fn main() -> Result<(), Box<dyn Error>> {
     let leat = Leat::open(std::env::args().nth(1).as_deref().unwrap_or("memory:")).await?;
     let basin = leat.basin("embedded-orders")?;
@@ -19,9 +22,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Each append names the version that it expects, and fails if another writer came first.
     let order = basin.stream(&format!("order-{}", feed.end().await?))?;
     let placed = order.append_at(0, [Record::new("placed")]).await?;
-    order.append_at(placed.end.seq_num, [Record::new("paid")]).await?;
+    order
+        .append_at(placed.end.seq_num, [Record::new("paid")])
+        .await?;
 
-    let filter = FeedFilter { prefix: "order-".to_owned(), ..FeedFilter::default() };
+    let filter = FeedFilter {
+        prefix: "order-".to_owned(),
+        ..FeedFilter::default()
+    };
     let mut events = feed.with_filter(filter).read(0).await?;
     let mut states = BTreeMap::new();
     while let Some(event) = events.next().await? {

@@ -56,7 +56,8 @@ pub mod types;
 #[doc(hidden)]
 pub use crate::compat::root::*;
 pub use library::{
-    AppendError, Basin, Builder, Event, Events, Feed, FeedError, Leat, Matches, OpenError, Records, Stream,
+    AppendError, Basin, Builder, Event, Events, Feed, FeedError, Leat, Matches, OpenError, Records,
+    Stream,
 };
 #[doc(inline)]
 pub use service::{Error, Result};
@@ -66,7 +67,8 @@ pub use types::{
     encryption::Cipher,
     erasure::{Erase, Erased},
     event::{
-        Appended, Condition, Declined, Direction, EventRead, History, IndexStatus, NewEvent, StoredEvent,
+        Appended, Condition, Declined, Direction, EventRead, History, IndexStatus, NewEvent,
+        StoredEvent,
     },
     feed::{EventKind, FeedConfig, FeedEvent, FeedFilter, FeedInfo, FeedState},
     id::Incarnation,

@@ -2,7 +2,11 @@
 //!
 //! This test reads the source files as text. It does not link the crate, so it runs within a second. The second half
 //! tests the rules themselves.
-#![allow(clippy::indexing_slicing, unreachable_pub, reason = "a test may fail loudly")]
+#![allow(
+    clippy::indexing_slicing,
+    unreachable_pub,
+    reason = "a test may fail loudly"
+)]
 
 #[path = "tidy/rules.rs"]
 mod rules;
@@ -21,14 +25,23 @@ fn root() -> &'static Path {
 /// The files that git tracks or would add. Without git, all files except build output.
 fn files() -> Vec<PathBuf> {
     let listed = Command::new("git")
-        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        .args([
+            "ls-files",
+            "-z",
+            "--cached",
+            "--others",
+            "--exclude-standard",
+        ])
         .current_dir(root())
         .output();
     match listed {
         Ok(output) if output.status.success() && !output.stdout.is_empty() => {
             let text = String::from_utf8_lossy(&output.stdout);
-            let mut files: Vec<_> =
-                text.split('\0').filter(|name| !name.is_empty()).map(PathBuf::from).collect();
+            let mut files: Vec<_> = text
+                .split('\0')
+                .filter(|name| !name.is_empty())
+                .map(PathBuf::from)
+                .collect();
             // Git also lists deleted files until the deletion is committed.
             files.retain(|file| root().join(file).is_file());
             files
@@ -39,10 +52,16 @@ fn files() -> Vec<PathBuf> {
 
 fn walk(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(root().join(folder)).expect("the tree can be read").flatten() {
+    for entry in fs::read_dir(root().join(folder))
+        .expect("the tree can be read")
+        .flatten()
+    {
         let path = folder.join(entry.file_name());
         let name = entry.file_name();
-        if ["target", "node_modules", ".git", "leat-data"].iter().any(|skipped| name == *skipped) {
+        if ["target", "node_modules", ".git", "leat-data"]
+            .iter()
+            .any(|skipped| name == *skipped)
+        {
             continue;
         }
         if entry.path().is_dir() {
@@ -68,8 +87,14 @@ fn sources() -> Vec<Source> {
 
 /// Removes files that are compiled for tests only.
 fn without_tests(sources: Vec<Source>) -> Vec<Source> {
-    let tests: Vec<_> = sources.iter().flat_map(|source| source.test_files.clone()).collect();
-    sources.into_iter().filter(|source| !tests.contains(&source.path)).collect()
+    let tests: Vec<_> = sources
+        .iter()
+        .flat_map(|source| source.test_files.clone())
+        .collect();
+    sources
+        .into_iter()
+        .filter(|source| !tests.contains(&source.path))
+        .collect()
 }
 
 #[test]
@@ -77,7 +102,12 @@ fn the_source_follows_the_architecture_rules() {
     let sources = sources();
     assert!(sources.len() > 10, "the source files were not found");
     let broken = rules::check(&sources);
-    assert!(broken.is_empty(), "{} violations:\n{}", broken.len(), broken.join("\n"));
+    assert!(
+        broken.is_empty(),
+        "{} violations:\n{}",
+        broken.len(),
+        broken.join("\n")
+    );
 }
 
 #[test]
@@ -96,12 +126,20 @@ fn tracked_files_contain_no_machine_paths_and_no_registry_hosts() {
 #[test]
 fn the_resources_for_subscriptions_depend_on_their_condition() {
     let template = fs::read_to_string(root().join("template.yaml")).expect("readable");
-    let section =
-        template.lines().skip_while(|line| *line != "Resources:").take_while(|line| *line != "Outputs:");
-    let lines: Vec<_> = section.filter(|line| !line.trim_start().starts_with('#')).collect();
+    let section = template
+        .lines()
+        .skip_while(|line| *line != "Resources:")
+        .take_while(|line| *line != "Outputs:");
+    let lines: Vec<_> = section
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .collect();
     let is_for_subscriptions = |resource: &&[&str]| {
-        ["  Delivery", "  Subscription"].iter().any(|name| resource[0].starts_with(name))
-            || resource.iter().any(|line| line.contains("Type: AWS::SQS") || line.contains("Type: SQS"))
+        ["  Delivery", "  Subscription"]
+            .iter()
+            .any(|name| resource[0].starts_with(name))
+            || resource
+                .iter()
+                .any(|line| line.contains("Type: AWS::SQS") || line.contains("Type: SQS"))
     };
     let resources: Vec<_> = lines
         .chunk_by(|_, next| next.is_empty() || next.starts_with("   "))
@@ -109,27 +147,41 @@ fn the_resources_for_subscriptions_depend_on_their_condition() {
         .collect();
     assert!(resources.len() >= 6, "the resources were not found");
     for resource in resources {
-        assert!(resource.contains(&"    Condition: HasSubscriptions"), "{}", resource[0]);
+        assert!(
+            resource.contains(&"    Condition: HasSubscriptions"),
+            "{}",
+            resource[0]
+        );
     }
 }
 
 /// Contributors find their way by the files and functions that the documents name.
 #[test]
 fn files_and_functions_in_the_documents_exist() {
-    let files: Vec<_> = files().iter().map(|path| format!("/{}", path.display())).collect();
+    let files: Vec<_> = files()
+        .iter()
+        .map(|path| format!("/{}", path.display()))
+        .collect();
     let code: String = (files.iter().filter(|file| file.ends_with(".rs")))
         .map(|file| fs::read_to_string(root().join(&file[1..])).expect("sources are UTF-8"))
         .collect();
     let mut missing = Vec::new();
     for document in files.iter().filter(|file| file.ends_with(".md")) {
         let text = fs::read_to_string(root().join(&document[1..])).expect("documents are UTF-8");
-        for name in text.lines().flat_map(|line| line.split('`').skip(1).step_by(2)) {
+        for name in text
+            .lines()
+            .flat_map(|line| line.split('`').skip(1).step_by(2))
+        {
             let exists = match name.split_once("::") {
                 Some((owner, item)) if owner.starts_with(char::is_uppercase) => {
                     code.contains(&format!("fn {item}(")) || code.contains(&format!("fn {item}<"))
                 }
                 // A module, or a file with tests.
-                Some(_) if name.bytes().all(|byte| byte.is_ascii_lowercase() || b":_".contains(&byte)) => {
+                Some(_)
+                    if name
+                        .bytes()
+                        .all(|byte| byte.is_ascii_lowercase() || b":_".contains(&byte)) =>
+                {
                     let path = name.replace("::", "/");
                     let has = |file: &String| {
                         ["src", "tests"].iter().any(|top| {
@@ -140,7 +192,9 @@ fn files_and_functions_in_the_documents_exist() {
                     };
                     files.iter().any(has)
                 }
-                None if name.ends_with(".rs") => files.iter().any(|file| file.ends_with(&format!("/{name}"))),
+                None if name.ends_with(".rs") => {
+                    files.iter().any(|file| file.ends_with(&format!("/{name}")))
+                }
                 _ => true,
             };
             if !exists {
@@ -159,14 +213,21 @@ fn source(path: &str, code: &str) -> Source {
 
 /// The lines and paths that are found in a file.
 fn paths(source: &Source) -> Vec<String> {
-    source.paths().iter().map(|named| format!("{} {}", named.line, named.segments.join("::"))).collect()
+    source
+        .paths()
+        .iter()
+        .map(|named| format!("{} {}", named.line, named.segments.join("::")))
+        .collect()
 }
 
 /// Asserts that there is exactly one violation, at this place, with this text.
 #[track_caller]
 fn breaks(broken: &[String], place: &str, word: &str) {
     assert_eq!(broken.len(), 1, "{broken:#?}");
-    assert!(broken[0].starts_with(place) && broken[0].contains(word), "{broken:?}");
+    assert!(
+        broken[0].starts_with(place) && broken[0].contains(word),
+        "{broken:?}"
+    );
 }
 
 #[test]
@@ -203,7 +264,10 @@ fn test_files_are_not_checked() {
         source("src/api/other_tests.rs", ""),
     ]);
     let kept: Vec<_> = kept.iter().map(|source| source.path.as_str()).collect();
-    assert_eq!(kept, ["src/api/mod.rs", "src/api/s2.rs", "src/api/other_tests.rs"]);
+    assert_eq!(
+        kept,
+        ["src/api/mod.rs", "src/api/s2.rs", "src/api/other_tests.rs"]
+    );
 }
 
 #[test]
@@ -225,22 +289,50 @@ fn use_trees_and_relative_paths_are_resolved() {
 #[test]
 fn imports_of_higher_layers_and_forbidden_imports_are_violations() {
     for (path, code, place, why) in [
-        ("src/store/mod.rs", "\nuse crate::engine::Engine;\n", "src/store/mod.rs:3", "not a lower layer"),
-        ("src/types/x.rs", "fn f() { crate::runtime::g(); }\n", "src/types/x.rs:2", "not a lower layer"),
+        (
+            "src/store/mod.rs",
+            "\nuse crate::engine::Engine;\n",
+            "src/store/mod.rs:3",
+            "not a lower layer",
+        ),
+        (
+            "src/types/x.rs",
+            "fn f() { crate::runtime::g(); }\n",
+            "src/types/x.rs:2",
+            "not a lower layer",
+        ),
         (
             "src/store/s3.rs",
             "use super::super::service::S;\n",
             "src/store/s3.rs:2",
             "may not import `service`",
         ),
-        ("src/api/s2/x.rs", "use crate::storage::manifest::M;\n", "src/api/s2/x.rs:2", "service only"),
-        ("src/api/http/x.rs", "use crate::api::s2::error::E;\n", "src/api/http/x.rs:2", "depends on neither"),
-        ("src/store/mod.rs", "use crate::types::{limits, record::R};\n", "src/store/mod.rs:2", "not records"),
+        (
+            "src/api/s2/x.rs",
+            "use crate::storage::manifest::M;\n",
+            "src/api/s2/x.rs:2",
+            "service only",
+        ),
+        (
+            "src/api/http/x.rs",
+            "use crate::api::s2::error::E;\n",
+            "src/api/http/x.rs:2",
+            "depends on neither",
+        ),
+        (
+            "src/store/mod.rs",
+            "use crate::types::{limits, record::R};\n",
+            "src/store/mod.rs:2",
+            "not records",
+        ),
         ("src/helpers.rs", "", "src/helpers.rs:1", "LAYERS"),
     ] {
         breaks(&rules::check_layers(&source(path, code)), place, why);
     }
-    let down = source("src/engine/mod.rs", "use crate::{storage::key::Key, types::name::StreamName};\n");
+    let down = source(
+        "src/engine/mod.rs",
+        "use crate::{storage::key::Key, types::name::StreamName};\n",
+    );
     assert_eq!(rules::check_layers(&down), Vec::<String>::new());
 }
 
@@ -249,7 +341,10 @@ fn a_module_may_offer_its_released_items_from_compat() {
     let tree = [
         source("src/types/name.rs", "pub use crate::compat::name::*;\n"),
         source("src/compat/mod.rs", "pub(crate) mod name;\n"),
-        source("src/compat/name.rs", "use crate::types::name::StreamName;\n"),
+        source(
+            "src/compat/name.rs",
+            "use crate::types::name::StreamName;\n",
+        ),
     ];
     assert_eq!(rules::check(&tree), Vec::<String>::new());
 }
@@ -265,7 +360,11 @@ fn any_other_use_of_compat_is_a_violation() {
         "fn f() { crate::compat::store::g(); }",
     ] {
         for path in ["src/store/mod.rs", "src/lib.rs"] {
-            breaks(&rules::check_layers(&source(path, code)), &format!("{path}:2"), "use of `compat`");
+            breaks(
+                &rules::check_layers(&source(path, code)),
+                &format!("{path}:2"),
+                "use of `compat`",
+            );
         }
     }
 }
@@ -273,29 +372,77 @@ fn any_other_use_of_compat_is_a_violation() {
 #[test]
 fn a_crate_outside_its_files_is_a_violation() {
     for (path, code, place, name) in [
-        ("src/service/mod.rs", "\nuse http::StatusCode;\n", "src/service/mod.rs:3", "`http`"),
-        ("src/engine/x.rs", "fn f() { object_store::path::g(); }\n", "src/engine/x.rs:2", "`object_store`"),
-        ("src/store/mod.rs", "use std::{env, fmt};\n", "src/store/mod.rs:2", "`std::env`"),
-        ("src/engine/x.rs", "use std::time::{Duration, SystemTime};\n", "src/engine/x.rs:2", "SystemTime"),
+        (
+            "src/service/mod.rs",
+            "\nuse http::StatusCode;\n",
+            "src/service/mod.rs:3",
+            "`http`",
+        ),
+        (
+            "src/engine/x.rs",
+            "fn f() { object_store::path::g(); }\n",
+            "src/engine/x.rs:2",
+            "`object_store`",
+        ),
+        (
+            "src/store/mod.rs",
+            "use std::{env, fmt};\n",
+            "src/store/mod.rs:2",
+            "`std::env`",
+        ),
+        (
+            "src/engine/x.rs",
+            "use std::time::{Duration, SystemTime};\n",
+            "src/engine/x.rs:2",
+            "SystemTime",
+        ),
     ] {
         breaks(&rules::check_confinement(&source(path, code)), place, name);
     }
-    let fine = source("src/api/mod.rs", "use axum::Router;\nuse tokio::time::sleep;\n");
+    let fine = source(
+        "src/api/mod.rs",
+        "use axum::Router;\nuse tokio::time::sleep;\n",
+    );
     assert_eq!(rules::check_confinement(&fine), Vec::<String>::new());
 }
 
 #[test]
 fn io_clocks_and_async_in_a_pure_file_are_violations() {
     const FILE: &str = "src/types/tail.rs";
-    let tree =
-        |code: &str| [source(FILE, code), source("src/storage/mod.rs", ""), source("src/types/name.rs", "")];
+    let tree = |code: &str| {
+        [
+            source(FILE, code),
+            source("src/storage/mod.rs", ""),
+            source("src/types/name.rs", ""),
+        ]
+    };
     let line = format!("{FILE}:2");
-    breaks(&rules::check_purity(&tree("use crate::storage::load;\n")), &line, "not pure");
-    breaks(&rules::check_purity(&tree("use std::fs;\n")), &line, "std::fs");
-    breaks(&rules::check_purity(&tree("async fn f() {}\n")), &line, "async");
-    breaks(&rules::check_purity(&tree("use std::time::Instant;\n")), &line, "Instant");
+    breaks(
+        &rules::check_purity(&tree("use crate::storage::load;\n")),
+        &line,
+        "not pure",
+    );
+    breaks(
+        &rules::check_purity(&tree("use std::fs;\n")),
+        &line,
+        "std::fs",
+    );
+    breaks(
+        &rules::check_purity(&tree("async fn f() {}\n")),
+        &line,
+        "async",
+    );
+    breaks(
+        &rules::check_purity(&tree("use std::time::Instant;\n")),
+        &line,
+        "Instant",
+    );
     let marked = Source::new("src/engine/plan.rs", "//! Plans (*pure*).\nuse std::fs;\n");
-    breaks(&rules::check_purity(&[marked]), "src/engine/plan.rs:2", "std::fs");
+    breaks(
+        &rules::check_purity(&[marked]),
+        "src/engine/plan.rs:2",
+        "std::fs",
+    );
     let fine = tree("use crate::types::name::StreamName;\nuse super::tail::Tail;\n");
     assert_eq!(rules::check_purity(&fine), Vec::<String>::new());
 }
@@ -307,14 +454,24 @@ fn an_import_cycle_is_a_violation() {
         source("src/engine/b.rs", "use super::c::C;\n"),
         source("src/engine/c.rs", "use crate::engine::a::A;\n"),
     ];
-    breaks(&rules::check_cycles(&siblings), "src/engine/a.rs:2", "a -> b -> c -> a");
+    breaks(
+        &rules::check_cycles(&siblings),
+        "src/engine/a.rs:2",
+        "a -> b -> c -> a",
+    );
     let modules = [
         source("src/engine/a.rs", "use crate::storage::K;\n"),
         source("src/storage/mod.rs", "use crate::engine::a::A;\n"),
     ];
-    breaks(&rules::check_cycles(&modules), "src/engine/a.rs:2", "engine -> storage -> engine");
-    let parent =
-        [source("src/engine/mod.rs", "use self::a::A;\n"), source("src/engine/a.rs", "use super::E;\n")];
+    breaks(
+        &rules::check_cycles(&modules),
+        "src/engine/a.rs:2",
+        "engine -> storage -> engine",
+    );
+    let parent = [
+        source("src/engine/mod.rs", "use self::a::A;\n"),
+        source("src/engine/a.rs", "use super::E;\n"),
+    ];
     assert_eq!(rules::check_cycles(&parent), Vec::<String>::new());
 }
 
@@ -322,28 +479,61 @@ fn an_import_cycle_is_a_violation() {
 fn missing_headlines_long_files_and_unfinished_work_are_violations() {
     let bare = Source::new("src/types/x.rs", "use std::fmt;\n");
     breaks(&rules::check_shape(&bare), "src/types/x.rs:1", "//!");
-    let long = source("src/types/x.rs", &"const A: u8 = 0;\n// Why.\n\n".repeat(401));
-    breaks(&rules::check_shape(&long), "src/types/x.rs:1", "has 401 lines");
-    let tested = source("src/types/x.rs", &format!("#[cfg(test)]\nmod tests {{\n{}}}\n", "\n".repeat(500)));
+    let long = source(
+        "src/types/x.rs",
+        &"const A: u8 = 0;\n// Why.\n\n".repeat(401),
+    );
+    breaks(
+        &rules::check_shape(&long),
+        "src/types/x.rs:1",
+        "has 401 lines",
+    );
+    let tested = source(
+        "src/types/x.rs",
+        &format!("#[cfg(test)]\nmod tests {{\n{}}}\n", "\n".repeat(500)),
+    );
     assert_eq!(rules::check_shape(&tested), Vec::<String>::new());
-    let mark = source("src/types/x.rs", &format!("// {}: later\n", concat!("TO", "DO")));
-    breaks(&rules::check_shape(&mark), "src/types/x.rs:2", "finish the work");
+    let mark = source(
+        "src/types/x.rs",
+        &format!("// {}: later\n", concat!("TO", "DO")),
+    );
+    breaks(
+        &rules::check_shape(&mark),
+        "src/types/x.rs:2",
+        "finish the work",
+    );
     let macro_call = source("src/types/x.rs", "fn f() {\n    todo!()\n}\n");
-    breaks(&rules::check_shape(&macro_call), "src/types/x.rs:3", "todo!");
-    let unwrap = source("src/types/x.rs", "fn f(x: Option<u8>) -> u8 { x.unwrap() }\n");
+    breaks(
+        &rules::check_shape(&macro_call),
+        "src/types/x.rs:3",
+        "todo!",
+    );
+    let unwrap = source(
+        "src/types/x.rs",
+        "fn f(x: Option<u8>) -> u8 { x.unwrap() }\n",
+    );
     breaks(&rules::check_shape(&unwrap), "src/types/x.rs:2", "unwrap");
-    let in_test =
-        source("src/types/x.rs", "#[cfg(test)]\nmod tests { fn f(x: Option<u8>) { x.unwrap(); } }\n");
+    let in_test = source(
+        "src/types/x.rs",
+        "#[cfg(test)]\nmod tests { fn f(x: Option<u8>) { x.unwrap(); } }\n",
+    );
     assert_eq!(rules::check_shape(&in_test), Vec::<String>::new());
 }
 
 #[test]
 fn machine_paths_and_registry_hosts_are_violations() {
     let path = format!("see {}{}", "/wo", "rk/x");
-    breaks(&rules::check_text("README.md", &path), "README.md:1", "machine");
+    breaks(
+        &rules::check_text("README.md", &path),
+        "README.md:1",
+        "machine",
+    );
     let host = format!("a\nhttps://{}.{}/x\n", "py\u{70}i", "org");
     breaks(&rules::check_text("a.toml", &host), "a.toml:2", "registry");
     let relative = format!("a{}rk/b", "/wo");
-    assert_eq!(rules::check_text("README.md", &relative), Vec::<String>::new());
+    assert_eq!(
+        rules::check_text("README.md", &relative),
+        Vec::<String>::new()
+    );
     assert_eq!(rules::check_text("Cargo.lock", &host), Vec::<String>::new());
 }

@@ -66,14 +66,24 @@ struct Args {
 
 fn main() {
     let args = Args::parse();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
     let is_json = args.json;
     // On a worker thread, like the request handlers of a server.
-    let reports = runtime.block_on(runtime.spawn(run(args))).expect("the measurements do not panic");
+    let reports = runtime
+        .block_on(runtime.spawn(run(args)))
+        .expect("the measurements do not panic");
     if is_json {
-        println!("{}", serde_json::Value::Array(reports.iter().map(Report::json).collect()));
+        println!(
+            "{}",
+            serde_json::Value::Array(reports.iter().map(Report::json).collect())
+        );
     } else {
-        reports.iter().for_each(|report| println!("{}", report.table()));
+        reports
+            .iter()
+            .for_each(|report| println!("{}", report.table()));
     }
 }
 
@@ -89,13 +99,21 @@ async fn run(args: Args) -> Vec<Report> {
             None => tempfile::tempdir(),
         }
         .expect("a temporary folder");
-        let url: StoreUrl =
-            format!("file://{}", folder.path().display()).parse().expect("a folder is a store");
+        let url: StoreUrl = format!("file://{}", folder.path().display())
+            .parse()
+            .expect("a folder is a store");
         let store = open(&url, &S3Options::default()).expect("a new folder opens");
         reports.push(measure("file:// with fsync", store, time).await);
     }
     if wanted("slow") {
-        reports.push(measure("memory, each request 30 ms late", Arc::new(Slow(memory())), time).await);
+        reports.push(
+            measure(
+                "memory, each request 30 ms late",
+                Arc::new(Slow(memory())),
+                time,
+            )
+            .await,
+        );
     }
     if is_only("memory") {
         reports.push(measure("memory", memory(), time).await);
@@ -113,8 +131,14 @@ struct Process {
 impl Process {
     fn over(store: Arc<dyn Store>) -> Self {
         let store = Metered::new(store);
-        let engine = engine::Options { write_timeout: WRITE_TIMEOUT, ..engine::Options::default() };
-        let options = Options { engine, ..Options::default() };
+        let engine = engine::Options {
+            write_timeout: WRITE_TIMEOUT,
+            ..engine::Options::default()
+        };
+        let options = Options {
+            engine,
+            ..Options::default()
+        };
         let service = Service::new(Arc::new(store.clone()), Clock::system(), options);
         Self { store, service }
     }
@@ -122,8 +146,15 @@ impl Process {
 
 async fn measure(name: &'static str, store: Arc<dyn Store>, time: Duration) -> Report {
     let process = Process::over(store.clone());
-    let basin = BasinConfig { create_stream_on_append: true, ..BasinConfig::default() };
-    process.service.ensure_basin(&target("").basin, basin).await.expect("a basin");
+    let basin = BasinConfig {
+        create_stream_on_append: true,
+        ..BasinConfig::default()
+    };
+    process
+        .service
+        .ensure_basin(&target("").basin, basin)
+        .await
+        .expect("a basin");
     let (raw, raw_large, append) = measure_single(&process, time).await;
     let mut loads = Vec::new();
     for (clients, batch_records) in LOADS {
@@ -131,20 +162,36 @@ async fn measure(name: &'static str, store: Arc<dyn Store>, time: Duration) -> R
     }
     // With empty caches.
     let mut reads = Vec::new();
-    for (name, (clients, batch_records)) in
-        [("read, small chunks", LOADS[1]), ("read, large chunks", LOADS[3])]
-    {
+    for (name, (clients, batch_records)) in [
+        ("read, small chunks", LOADS[1]),
+        ("read, large chunks", LOADS[3]),
+    ] {
         let process = Process::over(store.clone());
-        reads.push((name, measure_read(&process, &load_name(clients, batch_records)).await));
+        reads.push((
+            name,
+            measure_read(&process, &load_name(clients, batch_records)).await,
+        ));
     }
-    Report { store: name, raw, raw_large, append, loads, reads, memory: Memory::now() }
+    Report {
+        store: name,
+        raw,
+        raw_large,
+        append,
+        loads,
+        reads,
+        memory: Memory::now(),
+    }
 }
 
 /// Measures small PUTs, appends and large PUTs in turns, so that changes of the machine's speed affect all of them.
 async fn measure_single(process: &Process, time: Duration) -> (Latencies, Latencies, Latencies) {
     let (stream, content) = (target("single"), body());
     for _ in 0..WARM_UP_APPENDS {
-        process.service.append(&stream, batch(&content, 1)).await.expect("appended");
+        process
+            .service
+            .append(&stream, batch(&content, 1))
+            .await
+            .expect("appended");
     }
     let large = Bytes::from(content.repeat(MANIFEST_BYTES / RECORD_BYTES));
     let mut small_put = RawPut::new(process, "bench/small", content.clone()).await;
@@ -155,7 +202,11 @@ async fn measure_single(process: &Process, time: Duration) -> (Latencies, Latenc
         small_put.replace(process).await;
         let input = batch(&content, 1);
         let started = monotonic();
-        process.service.append(&stream, input).await.expect("appended");
+        process
+            .service
+            .append(&stream, input)
+            .await
+            .expect("appended");
         append.0.push(started.elapsed());
         large_put.replace(process).await;
     }
@@ -172,22 +223,43 @@ struct RawPut {
 
 impl RawPut {
     async fn new(process: &Process, key: &'static str, content: Bytes) -> Self {
-        let etag = process.store.create(key, content.clone()).await.expect("created");
-        Self { key, content, etag, latencies: Latencies::default() }
+        let etag = process
+            .store
+            .create(key, content.clone())
+            .await
+            .expect("created");
+        Self {
+            key,
+            content,
+            etag,
+            latencies: Latencies::default(),
+        }
     }
 
     async fn replace(&mut self, process: &Process) {
         let started = monotonic();
-        let replaced = process.store.replace(self.key, self.content.clone(), &self.etag).await;
+        let replaced = process
+            .store
+            .replace(self.key, self.content.clone(), &self.etag)
+            .await;
         self.latencies.0.push(started.elapsed());
         self.etag = replaced.expect("replaced");
     }
 }
 
 /// Measures clients that append to one stream. Each sends its next batch after the last acknowledgement.
-async fn measure_load(process: &Process, clients: usize, batch_records: usize, time: Duration) -> Load {
+async fn measure_load(
+    process: &Process,
+    clients: usize,
+    batch_records: usize,
+    time: Duration,
+) -> Load {
     let (stream, content) = (target(&load_name(clients, batch_records)), body());
-    process.service.append(&stream, batch(&content, 1)).await.expect("created");
+    process
+        .service
+        .append(&stream, batch(&content, 1))
+        .await
+        .expect("created");
     let (before, cpu, started) = (process.store.counts(), cpu_time(), monotonic());
     let deadline = Deadline::after(time);
     let tasks: Vec<_> = (0..clients)
@@ -199,7 +271,11 @@ async fn measure_load(process: &Process, clients: usize, batch_records: usize, t
                 while (latencies.len() as u64) < batches_max && !deadline.has_passed() {
                     let input = batch(&content, batch_records);
                     let started = monotonic();
-                    process.service.append(&stream, input).await.expect("appended");
+                    process
+                        .service
+                        .append(&stream, input)
+                        .await
+                        .expect("appended");
                     latencies.push(started.elapsed());
                 }
                 latencies
@@ -208,11 +284,23 @@ async fn measure_load(process: &Process, clients: usize, batch_records: usize, t
         .collect();
     let mut latencies = Latencies::default();
     for task in tasks {
-        latencies.0.extend(task.await.expect("the client does not panic"));
+        latencies
+            .0
+            .extend(task.await.expect("the client does not panic"));
     }
     let records = latencies.0.len() * batch_records;
-    let flow = Flow { records, took: started.elapsed(), cpu: cpu_time().saturating_sub(cpu) };
-    Load { clients, batch_records, flow, latencies, requests: process.store.counts() - before }
+    let flow = Flow {
+        records,
+        took: started.elapsed(),
+        cpu: cpu_time().saturating_sub(cpu),
+    };
+    Load {
+        clients,
+        batch_records,
+        flow,
+        latencies,
+        requests: process.store.counts() - before,
+    }
 }
 
 /// Measures a read session from the beginning of a stream to its tail.
@@ -224,14 +312,22 @@ async fn measure_read(process: &Process, stream: &str) -> Flow {
         wait_secs: Some(0),
     };
     let (cpu, started) = (cpu_time(), monotonic());
-    let mut session = process.service.read_session(&target(stream), request).await.expect("readable");
+    let mut session = process
+        .service
+        .read_session(&target(stream), request)
+        .await
+        .expect("readable");
     let mut records = 0;
     while let Some(event) = session.next().await {
         if let ReadEvent::Batch(batch) = event.expect("readable") {
             records += batch.records.len();
         }
     }
-    Flow { records, took: started.elapsed(), cpu: cpu_time().saturating_sub(cpu) }
+    Flow {
+        records,
+        took: started.elapsed(),
+        cpu: cpu_time().saturating_sub(cpu),
+    }
 }
 
 fn load_name(clients: usize, batch_records: usize) -> String {
@@ -239,15 +335,21 @@ fn load_name(clients: usize, batch_records: usize) -> String {
 }
 
 fn target(stream: &str) -> StreamRef {
-    let name = StreamName::try_from(if stream.is_empty() { "none" } else { stream }).expect("valid");
+    let name =
+        StreamName::try_from(if stream.is_empty() { "none" } else { stream }).expect("valid");
     StreamRef::new(BasinName::try_from("bench-basin").expect("valid"), name)
 }
 
 fn body() -> Bytes {
-    (0..RECORD_BYTES).map(|i| (i * 31 % 251).to_le_bytes()[0]).collect()
+    (0..RECORD_BYTES)
+        .map(|i| (i * 31 % 251).to_le_bytes()[0])
+        .collect()
 }
 
 fn batch(body: &Bytes, records: usize) -> AppendInput {
-    let record = Record { body: body.clone(), ..Record::default() };
+    let record = Record {
+        body: body.clone(),
+        ..Record::default()
+    };
     AppendInput::new(vec![record; records], None, None).expect("within the limits")
 }

@@ -35,7 +35,9 @@ impl Latencies {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
         let at = (sorted.len() * percent / 100).min(sorted.len().saturating_sub(1));
-        sorted.get(at).map_or(f64::NAN, |took| took.as_secs_f64() * 1e3)
+        sorted
+            .get(at)
+            .map_or(f64::NAN, |took| took.as_secs_f64() * 1e3)
     }
 
     fn json(&self) -> serde_json::Value {
@@ -109,10 +111,20 @@ impl Memory {
     pub(crate) fn now() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let mib = |field: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap_or_default();
-            line.trim().trim_end_matches(" kB").parse::<f64>().unwrap_or_default() / 1_024.0
+            let line = status
+                .lines()
+                .find_map(|line| line.strip_prefix(field))
+                .unwrap_or_default();
+            line.trim()
+                .trim_end_matches(" kB")
+                .parse::<f64>()
+                .unwrap_or_default()
+                / 1_024.0
         };
-        Self { now: mib("VmRSS:"), peak: mib("VmHWM:") }
+        Self {
+            now: mib("VmRSS:"),
+            peak: mib("VmHWM:"),
+        }
     }
 }
 
@@ -121,7 +133,11 @@ pub(crate) fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // User and system time are fields 14 and 15, in hundredths of a second. The process name before them may contain spaces.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let ticks = after_name.split_whitespace().skip(11).take(2).filter_map(|field| field.parse::<u64>().ok());
+    let ticks = after_name
+        .split_whitespace()
+        .skip(11)
+        .take(2)
+        .filter_map(|field| field.parse::<u64>().ok());
     Duration::from_millis(10 * ticks.sum::<u64>())
 }
 
@@ -146,8 +162,9 @@ impl Report {
 
     pub(crate) fn table(&self) -> String {
         let mut out = format!("{}\n", self.store);
-        let mut line =
-            |text: std::fmt::Arguments<'_>| writeln!(out, "  {text}").expect("a String accepts all text");
+        let mut line = |text: std::fmt::Arguments<'_>| {
+            writeln!(out, "  {text}").expect("a String accepts all text")
+        };
         let pair = |name, l: &Latencies| {
             format!(
                 "{name:<22}p50 {:>7.2} ms   p99 {:>7.2} ms   max {:>7.1} ms   {} calls",
@@ -198,7 +215,10 @@ impl Report {
             ));
         }
         let Memory { now, peak } = self.memory;
-        line(format_args!("{:<22}{now:.0} MiB, at most {peak:.0} MiB", "resident memory"));
+        line(format_args!(
+            "{:<22}{now:.0} MiB, at most {peak:.0} MiB",
+            "resident memory"
+        ));
         out
     }
 }

@@ -30,9 +30,17 @@ impl FromRequest<Api> for Deletion {
 
     async fn from_request(request: Request, api: &Api) -> Result<Self, Infallible> {
         let (parts, body) = request.into_parts();
-        let body = body::read(&parts.headers, body, api.options.body_limits(EMPTY_BODY_BYTES_MAX)).await;
+        let body = body::read(
+            &parts.headers,
+            body,
+            api.options.body_limits(EMPTY_BODY_BYTES_MAX),
+        )
+        .await;
         let is_empty = body.is_ok_and(|bytes| EMPTY_BODIES.contains(&bytes.trim_ascii()));
-        Ok(Self { parts, has_body: !is_empty })
+        Ok(Self {
+            parts,
+            has_body: !is_empty,
+        })
     }
 }
 
@@ -47,8 +55,7 @@ impl Deletion {
 
     pub(crate) fn check_no_body(&self) -> Result<(), HttpError> {
         if self.has_body {
-            let why =
-                "a `DELETE` takes no body, so nothing was deleted: it has neither a filter nor a dry run";
+            let why = "a `DELETE` takes no body, so nothing was deleted: it has neither a filter nor a dry run";
             return Err(HttpError::new(Code::BadJson, why));
         }
         Ok(())
@@ -62,7 +69,11 @@ pub(crate) fn check_query(uri: &Uri, known: &[&str]) -> Result<(), HttpError> {
     let Some(unknown) = names.find(|name| name != "link" && !known.contains(&name.as_str())) else {
         return Ok(());
     };
-    let taken = if known.is_empty() { "none".to_owned() } else { format!("only `{}`", known.join("`, `")) };
+    let taken = if known.is_empty() {
+        "none".to_owned()
+    } else {
+        format!("only `{}`", known.join("`, `"))
+    };
     let why = format!(
         "unknown query parameter `{}`: this request can destroy data, and takes {taken}",
         echo(&unknown)
@@ -71,7 +82,11 @@ pub(crate) fn check_query(uri: &Uri, known: &[&str]) -> Result<(), HttpError> {
 }
 
 /// Like [`check_query`], for a stream of this basin. The parameter `basin` must not contradict the header `s2-basin`.
-pub(crate) fn check_query_in(basin: &BasinName, uri: &Uri, known: &[&str]) -> Result<(), HttpError> {
+pub(crate) fn check_query_in(
+    basin: &BasinName,
+    uri: &Uri,
+    known: &[&str],
+) -> Result<(), HttpError> {
     check_query(uri, &[known, &["basin"]].concat())?;
     let named = Query::new(uri.query().unwrap_or_default()).text("basin");
     let named = named.map_err(|why| HttpError::new(Code::BadQuery, why.to_string()))?;

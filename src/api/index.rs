@@ -9,7 +9,15 @@ use crate::api::http::{auth::Auth, uri::origin};
 use crate::api::state::Api;
 
 /// Paths of the page: the root, and the prefixes of both APIs.
-pub(crate) const PATHS: [&str; 7] = ["/", "/v1", "/v1/", "/v1/stream", "/v1/stream/", "/ds", "/ds/"];
+pub(crate) const PATHS: [&str; 7] = [
+    "/",
+    "/v1",
+    "/v1/",
+    "/v1/stream",
+    "/v1/stream/",
+    "/ds",
+    "/ds/",
+];
 
 /// `GET /`. The answer needs no token, so it must not contain anything about the data.
 pub(crate) async fn show(State(api): State<Api>, Parts { uri, headers, .. }: Parts) -> Response {
@@ -48,11 +56,19 @@ pub(crate) async fn show(State(api): State<Api>, Parts { uri, headers, .. }: Par
          The documentation is part of the source code. Start with README.md.\n",
         version = env!("CARGO_PKG_VERSION"),
     );
-    with_vary(([(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))], text).into_response())
+    with_vary(
+        (
+            [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))],
+            text,
+        )
+            .into_response(),
+    )
 }
 
 /// Tells caches that the answer depends on what the client accepts.
 fn with_vary(mut response: Response) -> Response {
-    response.headers_mut().append(header::VARY, HeaderValue::from_static("accept"));
+    response
+        .headers_mut()
+        .append(header::VARY, HeaderValue::from_static("accept"));
     response
 }

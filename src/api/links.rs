@@ -45,14 +45,19 @@ pub(crate) async fn create(
     let limits = api.options.body_limits(REQUEST_BODY_BYTES_MAX);
     let bytes = body::read(&headers, body, limits).await;
     let bytes = bytes.map_err(|error| HttpError::new(Code::Invalid, error.to_string()))?;
-    let CreateLink { basin, stream, prefix, expires_in } =
-        parse_json(&bytes).map_err(|e| HttpError::new(Code::BadJson, format!("body: {e}")))?;
+    let CreateLink {
+        basin,
+        stream,
+        prefix,
+        expires_in,
+    } = parse_json(&bytes).map_err(|e| HttpError::new(Code::BadJson, format!("body: {e}")))?;
     let invalid = |why: String| HttpError::new(Code::Invalid, why);
-    let container = ContainerName::try_from(basin.as_str()).map_err(|e| invalid(format!("`basin`: {e}")))?;
+    let container =
+        ContainerName::try_from(basin.as_str()).map_err(|e| invalid(format!("`basin`: {e}")))?;
     match (&stream, &prefix) {
         (Some(stream), None) => {
-            let name =
-                StreamName::try_from(stream.as_str()).map_err(|e| invalid(format!("`stream`: {e}")))?;
+            let name = StreamName::try_from(stream.as_str())
+                .map_err(|e| invalid(format!("`stream`: {e}")))?;
             access.stream(&[Operation::Read], container, &name)?;
         }
         // Each read checks whether the token permits that stream.
@@ -60,17 +65,38 @@ pub(crate) async fn create(
             StreamNamePart::parse(prefix, "prefix").map_err(|e| invalid(e.to_string()))?;
             access.basin(Operation::Read, container)?;
         }
-        _ => return Err(invalid("the body must contain either `stream` or `prefix`".to_owned())),
+        _ => {
+            return Err(invalid(
+                "the body must contain either `stream` or `prefix`".to_owned(),
+            ));
+        }
     }
     let (usual, longest) = LIFETIME_SECS;
     let expires_in = expires_in.unwrap_or(usual);
     if !(1..=longest).contains(&expires_in) {
-        return Err(invalid(format!("`expires_in` must be 1 to {longest} seconds, got {expires_in}")));
+        return Err(invalid(format!(
+            "`expires_in` must be 1 to {longest} seconds, got {expires_in}"
+        )));
     }
     let exp = api.options.clock.now_ms() / 1_000 + expires_in;
     let signer = access.issuer().map(|issuer| &issuer.token.id);
     // A server without a token does not check links.
     let key = SigningKey::of_token(bearer(&headers).unwrap_or_default());
-    let link = sign(&key, signer, &Claims { basin, stream, prefix, exp });
-    Ok(json(StatusCode::CREATED, &CreatedLink { link, expires_at: rfc3339(exp * 1_000) }))
+    let link = sign(
+        &key,
+        signer,
+        &Claims {
+            basin,
+            stream,
+            prefix,
+            exp,
+        },
+    );
+    Ok(json(
+        StatusCode::CREATED,
+        &CreatedLink {
+            link,
+            expires_at: rfc3339(exp * 1_000),
+        },
+    ))
 }

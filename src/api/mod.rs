@@ -52,7 +52,10 @@ use crate::types::access::Operation;
 
 /// Creates the router with all routes.
 pub fn router(service: Service, options: ApiOptions) -> Router {
-    service.set_webhooks(Arc::new(HttpWebhooks::new(options.auth.clone(), Receivers::default())));
+    service.set_webhooks(Arc::new(HttpWebhooks::new(
+        options.auth.clone(),
+        Receivers::default(),
+    )));
     let api = Api::new(service, options);
     let mut routes = s2::routes()
         .merge(durable::routes())
@@ -79,11 +82,20 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
         token_age_max: api.options.token_age_max,
         is_public,
     };
-    let exposed =
-        [&[REQUEST_ID, RETRY_AFTER_MS][..], &s2::EXPOSED_HEADERS, &durable::EXPOSED_HEADERS].concat();
+    let exposed = [
+        &[REQUEST_ID, RETRY_AFTER_MS][..],
+        &s2::EXPOSED_HEADERS,
+        &durable::EXPOSED_HEADERS,
+    ]
+    .concat();
     let cors = Cors::new(api.options.browsers.clone(), &exposed);
     let (authentication, log) = (Arc::new(authentication), RequestLog::new(is_public));
-    let middleware = Arc::new(Middleware { api: api.clone(), authentication, cors, log });
+    let middleware = Arc::new(Middleware {
+        api: api.clone(),
+        authentication,
+        cors,
+        log,
+    });
     let layer = layer_fn(move |route: Route| {
         // The router clones this service for each request.
         let shared = Arc::new((middleware.clone(), route));
@@ -134,7 +146,11 @@ fn is_public(request: &Request) -> bool {
 }
 
 /// Rejects requests for data while the server shuts down.
-fn reject_while_draining(api: &Api, request: Request, next: impl Next) -> impl Future<Output = Response> {
+fn reject_while_draining(
+    api: &Api,
+    request: Request,
+    next: impl Next,
+) -> impl Future<Output = Response> {
     let path = request.uri().path();
     if *api.options.draining.borrow() && (path.starts_with("/v1/") || path.starts_with("/ds/")) {
         return answer(HttpError::draining());
@@ -174,7 +190,12 @@ async fn ready(State(api): State<Api>, headers: HeaderMap) -> Response {
         Ok(()) => "OK".into_response(),
         Err(error) => {
             let retry_after = [(header::RETRY_AFTER, HeaderValue::from_static("1"))];
-            (StatusCode::SERVICE_UNAVAILABLE, retry_after, error.to_string()).into_response()
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                retry_after,
+                error.to_string(),
+            )
+                .into_response()
         }
     }
 }
@@ -192,7 +213,10 @@ async fn metrics(State(api): State<Api>, access: Access) -> Result<Response, Htt
         .metrics
         .as_ref()
         .ok_or_else(|| HttpError::new(Code::NotFound, "this server does not record metrics"))?;
-    let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
+    let content_type = [(
+        header::CONTENT_TYPE,
+        "text/plain; version=0.0.4; charset=utf-8",
+    )];
     Ok((content_type, handle.render()).into_response())
 }
 
@@ -224,15 +248,23 @@ fn unknown_path(uri: &Uri) -> HttpError {
             echo(uri.path().splitn(5, '/').last().unwrap_or_default())
         ),
         _ if may_have_slash_in_name(uri.path()) => "write a `/` in a name as `%2F`",
-        ["ds", _, _, _, ..] => "for a stream with a `/` in its name, use `/v1/stream/{bucket}/{stream}`",
+        ["ds", _, _, _, ..] => {
+            "for a stream with a `/` in its name, use `/v1/stream/{bucket}/{stream}`"
+        }
         _ => "`GET /` shows what this server offers",
     };
-    HttpError::new(Code::NotFound, format!("the path `{}` does not exist; {advice}", echo(uri.path())))
+    HttpError::new(
+        Code::NotFound,
+        format!("the path `{}` does not exist; {advice}", echo(uri.path())),
+    )
 }
 
 async fn unsupported_method(method: Method) -> HttpError {
     let method = echo(method.as_str());
-    HttpError::new(Code::MethodNotAllowed, format!("this path does not support the method `{method}`"))
+    HttpError::new(
+        Code::MethodNotAllowed,
+        format!("this path does not support the method `{method}`"),
+    )
 }
 
 #[cfg(test)]

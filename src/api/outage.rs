@@ -35,7 +35,10 @@ pub(crate) enum Opened<B> {
 
 /// A response whose stream is not open yet, and then its body.
 enum Delayed<B> {
-    Opening { opened: BoxFuture<'static, Opened<B>>, comment_after: Duration },
+    Opening {
+        opened: BoxFuture<'static, Opened<B>>,
+        comment_after: Duration,
+    },
     Open(B),
     Ended,
 }
@@ -70,7 +73,11 @@ where
             () = api.end_of_wait(gateway) => Opened::End(last),
         }
     };
-    Delayed::Opening { opened: opened.boxed(), comment_after: Duration::ZERO }.respond("text/event-stream")
+    Delayed::Opening {
+        opened: opened.boxed(),
+        comment_after: Duration::ZERO,
+    }
+    .respond("text/event-stream")
 }
 
 /// Waits before the next attempt of a response that has already begun.
@@ -83,7 +90,11 @@ pub(crate) async fn pause(api: &Api, gateway: Option<GatewayLimits>) {
 
 impl<B: StreamedBody> StreamedBody for Delayed<B> {
     async fn next(&mut self) -> Option<Bytes> {
-        if let Self::Opening { opened, comment_after } = self {
+        if let Self::Opening {
+            opened,
+            comment_after,
+        } = self
+        {
             let Ok(opened) = tokio::time::timeout(*comment_after, opened).await else {
                 *comment_after = COMMENT_INTERVAL;
                 return Some(COMMENT);

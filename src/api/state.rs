@@ -63,7 +63,11 @@ impl Default for ApiOptions {
 impl ApiOptions {
     /// Limits for reading a request body of this size.
     pub(crate) fn body_limits(&self, bytes_max: usize) -> BodyLimits {
-        BodyLimits { idle_timeout: self.body_idle_timeout, total_timeout: self.body_total_timeout, bytes_max }
+        BodyLimits {
+            idle_timeout: self.body_idle_timeout,
+            total_timeout: self.body_total_timeout,
+            bytes_max,
+        }
     }
 }
 
@@ -82,7 +86,12 @@ impl Api {
     pub(crate) fn new(service: Service, options: ApiOptions) -> Self {
         let events = Arc::new(SharedEvents::new(service.memory()));
         let beyond_budget = Arc::new(Semaphore::new(1));
-        Self { service: Protected::new(service), options: Arc::new(options), events, beyond_budget }
+        Self {
+            service: Protected::new(service),
+            options: Arc::new(options),
+            events,
+            beyond_budget,
+        }
     }
 
     /// Completes when a request must stop waiting: at its gateway's deadline, or when the server shuts down.

@@ -23,7 +23,14 @@ fn service() -> Service {
 }
 
 fn service_with(engine: engine::Options) -> Service {
-    Service::new(crate::store::memory(), Clock::system(), Options { engine, ..Options::default() })
+    Service::new(
+        crate::store::memory(),
+        Clock::system(),
+        Options {
+            engine,
+            ..Options::default()
+        },
+    )
 }
 
 /// A complete response.
@@ -36,7 +43,12 @@ struct Answer {
 impl Answer {
     /// Returns the code of an error, which must be JSON with a code and a message.
     fn code(&self) -> String {
-        assert_eq!(self.headers[header::CONTENT_TYPE], "application/json", "{}", self.body);
+        assert_eq!(
+            self.headers[header::CONTENT_TYPE],
+            "application/json",
+            "{}",
+            self.body
+        );
         let body: serde_json::Value = serde_json::from_str(&self.body).unwrap();
         assert!(!body["message"].as_str().unwrap().is_empty());
         body["code"].as_str().unwrap().to_owned()
@@ -76,7 +88,15 @@ async fn metrics_answer_404_without_a_recorder() {
 
 #[tokio::test]
 async fn the_index_describes_the_server_at_the_address_of_the_client() {
-    for path in ["/", "/v1", "/v1/", "/v1/stream", "/v1/stream/", "/ds", "/ds/"] {
+    for path in [
+        "/",
+        "/v1",
+        "/v1/",
+        "/v1/stream",
+        "/v1/stream/",
+        "/ds",
+        "/ds/",
+    ] {
         let answer = send("GET", path, &["host: leat.example:8080"], "").await;
         assert_eq!(answer.status, 200, "{path}");
         for part in [
@@ -90,7 +110,13 @@ async fn the_index_describes_the_server_at_the_address_of_the_client() {
         }
     }
     let answer = send("GET", "/v2/basins", &[], "").await;
-    assert!(answer.body.contains("`GET /` shows what this server offers"), "{}", answer.body);
+    assert!(
+        answer
+            .body
+            .contains("`GET /` shows what this server offers"),
+        "{}",
+        answer.body
+    );
 }
 
 /// Every request type with the mistakes that must not be ignored. Each row is a method, a path, a body and a part of the
@@ -98,18 +124,78 @@ async fn the_index_describes_the_server_at_the_address_of_the_client() {
 #[tokio::test]
 async fn misspelled_and_misplaced_fields_are_rejected() {
     for (method, uri, body, part) in [
-        ("POST", "/v1/basins", r#"{"basin":"orders-eu","Config":{}}"#, "`Config`: did you mean `config`?"),
-        ("PUT", BASIN, r#"{"config":{"createStreamOnRead":true}}"#, "`create_stream_on_read`?"),
-        ("PUT", BASIN, r#"{"create_stream_on_read":true}"#, "it belongs in `config`"),
-        ("PATCH", BASIN, r#"{"create_stream_onread":true}"#, "`create_stream_on_read`?"),
-        ("PATCH", BASIN, r#"{"config":{}}"#, "unknown field `config`, expected one of"),
-        ("POST", "/v1/streams", r#"{"stream":"a","config":{"storageClass":"express"}}"#, "`storage_class`?"),
-        ("PUT", STREAM, r#"{"retention-policy":{"age":1}}"#, "`retention_policy`?"),
-        ("PUT", STREAM, r#"{"delete_on_empty":{"minAgeSecs":1}}"#, "`min_age_secs`?"),
-        ("PUT", STREAM, r#"{"config":{}}"#, "unknown field `config`, expected one of `storage_class`"),
-        ("PATCH", STREAM, r#"{"timestamping":{"Mode":"arrival"}}"#, "`timestamping`: unknown field `Mode`"),
-        ("PATCH", STREAM, r#"{"config":{}}"#, "unknown field `config`, expected one of"),
-        ("PATCH", STREAM, r#"{"retention":{"age":1}}"#, "did you mean `retention_policy`?"),
+        (
+            "POST",
+            "/v1/basins",
+            r#"{"basin":"orders-eu","Config":{}}"#,
+            "`Config`: did you mean `config`?",
+        ),
+        (
+            "PUT",
+            BASIN,
+            r#"{"config":{"createStreamOnRead":true}}"#,
+            "`create_stream_on_read`?",
+        ),
+        (
+            "PUT",
+            BASIN,
+            r#"{"create_stream_on_read":true}"#,
+            "it belongs in `config`",
+        ),
+        (
+            "PATCH",
+            BASIN,
+            r#"{"create_stream_onread":true}"#,
+            "`create_stream_on_read`?",
+        ),
+        (
+            "PATCH",
+            BASIN,
+            r#"{"config":{}}"#,
+            "unknown field `config`, expected one of",
+        ),
+        (
+            "POST",
+            "/v1/streams",
+            r#"{"stream":"a","config":{"storageClass":"express"}}"#,
+            "`storage_class`?",
+        ),
+        (
+            "PUT",
+            STREAM,
+            r#"{"retention-policy":{"age":1}}"#,
+            "`retention_policy`?",
+        ),
+        (
+            "PUT",
+            STREAM,
+            r#"{"delete_on_empty":{"minAgeSecs":1}}"#,
+            "`min_age_secs`?",
+        ),
+        (
+            "PUT",
+            STREAM,
+            r#"{"config":{}}"#,
+            "unknown field `config`, expected one of `storage_class`",
+        ),
+        (
+            "PATCH",
+            STREAM,
+            r#"{"timestamping":{"Mode":"arrival"}}"#,
+            "`timestamping`: unknown field `Mode`",
+        ),
+        (
+            "PATCH",
+            STREAM,
+            r#"{"config":{}}"#,
+            "unknown field `config`, expected one of",
+        ),
+        (
+            "PATCH",
+            STREAM,
+            r#"{"retention":{"age":1}}"#,
+            "did you mean `retention_policy`?",
+        ),
         (
             "POST",
             "/v1/access-tokens",
@@ -122,11 +208,25 @@ async fn misspelled_and_misplaced_fields_are_rejected() {
             r#"{"records":[{}],"match_seqnum":1}"#,
             "`match_seqnum`: did you mean `match_seq_num`?",
         ),
-        ("POST", RECORDS, r#"{"records":[{}],"fencingToken":""}"#, "did you mean `fencing_token`?"),
-        ("POST", RECORDS, r#"{"records":[{"body":"x"},{"bdy":"x"}]}"#, "`records[1]`: unknown field `bdy`"),
+        (
+            "POST",
+            RECORDS,
+            r#"{"records":[{}],"fencingToken":""}"#,
+            "did you mean `fencing_token`?",
+        ),
+        (
+            "POST",
+            RECORDS,
+            r#"{"records":[{"body":"x"},{"bdy":"x"}]}"#,
+            "`records[1]`: unknown field `bdy`",
+        ),
     ] {
         let answer = send(method, uri, &["content-type: application/json"], body).await;
-        assert_eq!((answer.status, answer.code().as_str()), (400, "bad_json"), "{method} {uri} {body}");
+        assert_eq!(
+            (answer.status, answer.code().as_str()),
+            (400, "bad_json"),
+            "{method} {uri} {body}"
+        );
         assert!(answer.body.contains(part), "{part} in {}", answer.body);
     }
     for (uri, right) in [
@@ -136,12 +236,28 @@ async fn misspelled_and_misplaced_fields_are_rejected() {
         ("/v1/streams/a/records?tailOffset=1", "tail_offset"),
     ] {
         let answer = send("GET", uri, &[], "").await;
-        assert_eq!((answer.status, answer.code().as_str()), (400, "bad_query"), "{uri}");
-        assert!(answer.body.contains(&format!("did you mean `{right}`?")), "{}", answer.body);
+        assert_eq!(
+            (answer.status, answer.code().as_str()),
+            (400, "bad_query"),
+            "{uri}"
+        );
+        assert!(
+            answer.body.contains(&format!("did you mean `{right}`?")),
+            "{}",
+            answer.body
+        );
     }
-    for uri in ["/v1/stream/a?Offset=-1", "/ds/abcd/a?offset=-1&LIVE=sse", "/ds/abcd/streams?Limit=1"] {
+    for uri in [
+        "/v1/stream/a?Offset=-1",
+        "/ds/abcd/a?offset=-1&LIVE=sse",
+        "/ds/abcd/streams?Limit=1",
+    ] {
         let answer = send("GET", uri, &[], "").await;
-        assert_eq!((answer.status, answer.code().as_str()), (400, "bad_request"), "{uri}");
+        assert_eq!(
+            (answer.status, answer.code().as_str()),
+            (400, "bad_request"),
+            "{uri}"
+        );
     }
 }
 
@@ -150,17 +266,38 @@ async fn misspelled_and_misplaced_fields_are_rejected() {
 async fn unknown_fields_and_parameters_are_ignored() {
     let app = router(service(), ApiOptions::default());
     for (method, uri, body, status) in [
-        ("POST", "/v1/basins", r#"{"basin":"orders-eu","new":1,"config":{"new":{}}}"#, 201),
+        (
+            "POST",
+            "/v1/basins",
+            r#"{"basin":"orders-eu","new":1,"config":{"new":{}}}"#,
+            201,
+        ),
         ("PUT", BASIN, r#"{"config":{"new":{}},"new":1}"#, 200),
         ("PATCH", BASIN, r#"{"new":1}"#, 200),
-        ("POST", "/v1/streams?new=1", r#"{"stream":"a","new":1}"#, 201),
+        (
+            "POST",
+            "/v1/streams?new=1",
+            r#"{"stream":"a","new":1}"#,
+            201,
+        ),
         ("PUT", STREAM, r#"{"new":{"config":{}}}"#, 200),
         ("PATCH", STREAM, r#"{"new":1,"config":1}"#, 200),
-        ("POST", RECORDS, r#"{"records":[{"body":"x","new":1},{}],"new":1}"#, 200),
+        (
+            "POST",
+            RECORDS,
+            r#"{"records":[{"body":"x","new":1},{}],"new":1}"#,
+            200,
+        ),
         ("GET", "/v1/streams/a/records?seq_num=0&new=1", "", 200),
     ] {
-        let request = ::http::Request::builder().method(method).uri(uri).header("s2-basin", "orders-eu");
-        let request = request.header("content-type", "application/json").body(Body::from(body)).unwrap();
+        let request = ::http::Request::builder()
+            .method(method)
+            .uri(uri)
+            .header("s2-basin", "orders-eu");
+        let request = request
+            .header("content-type", "application/json")
+            .body(Body::from(body))
+            .unwrap();
         let response = app.clone().oneshot(request).await.unwrap();
         assert_eq!(response.status(), status, "{method} {uri} {body}");
     }
@@ -170,28 +307,51 @@ async fn unknown_fields_and_parameters_are_ignored() {
 async fn a_read_without_a_start_answers_416_with_a_hint() {
     let app = app_with_memory(100).await;
     assert_eq!(acks(append_session(&app, 1).await).await, 1);
-    for (query, has_hint) in
-        [("", true), ("?count=1", true), ("?tail_offset=0", false), ("?seq_num=1", false)]
-    {
+    for (query, has_hint) in [
+        ("", true),
+        ("?count=1", true),
+        ("?tail_offset=0", false),
+        ("?seq_num=1", false),
+    ] {
         let request = Request::get(format!("{RECORDS}{query}")).header("s2-basin", "orders-eu");
-        let response = app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        let response = app
+            .clone()
+            .oneshot(request.body(Body::empty()).unwrap())
+            .await
+            .unwrap();
         assert_eq!(response.status(), 416, "{query}");
-        let hint = response.headers().get("leat-hint").map(|hint| hint.to_str().unwrap().to_owned());
-        assert_eq!(hint.is_some_and(|hint| hint.contains("seq_num=0")), has_hint, "{query}");
+        let hint = response
+            .headers()
+            .get("leat-hint")
+            .map(|hint| hint.to_str().unwrap().to_owned());
+        assert_eq!(
+            hint.is_some_and(|hint| hint.contains("seq_num=0")),
+            has_hint,
+            "{query}"
+        );
         let body = response.into_body().collect().await.unwrap().to_bytes();
-        assert!(body.starts_with(br#"{"tail":{"seq_num":1,"timestamp":"#), "{body:?}");
+        assert!(
+            body.starts_with(br#"{"tail":{"seq_num":1,"timestamp":"#),
+            "{body:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_server_that_shuts_down_rejects_requests_and_fails_its_health_check() {
     let (sender, draining) = watch::channel(false);
-    let options = ApiOptions { draining, ..Default::default() };
+    let options = ApiOptions {
+        draining,
+        ..Default::default()
+    };
     sender.send(true).unwrap();
     let get = |uri: &str| Request::get(uri).body(Body::empty()).unwrap();
     for uri in ["/v1/basins", RECORDS, "/v1/nowhere"] {
         let answer = send_to(options.clone(), get(uri)).await;
-        assert_eq!((answer.status, answer.code().as_str()), (503, "server_draining"));
+        assert_eq!(
+            (answer.status, answer.code().as_str()),
+            (503, "server_draining")
+        );
     }
     assert_eq!(send_to(options.clone(), get("/health")).await.status, 503);
     assert_eq!(send_to(options.clone(), get("/ready")).await.status, 503);
@@ -205,14 +365,24 @@ async fn a_panic_is_answered_with_an_error_and_the_common_headers() {
     }
     let api = Api::new(service(), ApiOptions::default());
     let router = with_middleware(Router::new().route("/ds/{bucket}", get(defect)), api);
-    let response = router.oneshot(Request::get("/ds/abcd").body(Body::empty()).unwrap()).await.unwrap();
+    let response = router
+        .oneshot(Request::get("/ds/abcd").body(Body::empty()).unwrap())
+        .await
+        .unwrap();
     assert_eq!(response.status(), 500);
-    for name in ["x-request-id", "x-content-type-options", "access-control-allow-origin"] {
+    for name in [
+        "x-request-id",
+        "x-content-type-options",
+        "access-control-allow-origin",
+    ] {
         assert!(response.headers().contains_key(name), "{name}");
     }
     let body = response.into_body().collect().await.unwrap().to_bytes();
     let body = String::from_utf8(body.to_vec()).unwrap();
-    assert!(body.starts_with(r#"{"code":"other""#) && !body.contains("secret"), "{body}");
+    assert!(
+        body.starts_with(r#"{"code":"other""#) && !body.contains("secret"),
+        "{body}"
+    );
 }
 
 /// Starts an append session that sends inputs of about 400 bytes of memory each. Returns the body of the response.
@@ -220,24 +390,40 @@ async fn append_session(app: &Router, inputs: usize) -> Body {
     let mut frame = vec![0, 0, 55, 0, 0x0a, 52, 0x1a, 50];
     frame.extend([b'x'; 50]);
     let frames = stream::iter(vec![frame; inputs].into_iter().map(Ok::<_, std::io::Error>));
-    let request = Request::post(RECORDS).version(::http::Version::HTTP_2).header("s2-basin", "orders-eu");
-    let request = request.header("content-type", "s2s/proto").body(Body::from_stream(frames)).unwrap();
+    let request = Request::post(RECORDS)
+        .version(::http::Version::HTTP_2)
+        .header("s2-basin", "orders-eu");
+    let request = request
+        .header("content-type", "s2s/proto")
+        .body(Body::from_stream(frames))
+        .unwrap();
     let response = app.clone().oneshot(request).await.unwrap();
     assert_eq!(response.status(), 200);
     response.into_body()
 }
 
 async fn app_with_memory(bytes: usize) -> Router {
-    let engine = engine::Options { memory: Budget::new(bytes), ..Default::default() };
+    let engine = engine::Options {
+        memory: Budget::new(bytes),
+        ..Default::default()
+    };
     let service = service_with(engine);
-    let config = crate::types::config::BasinConfig { create_stream_on_append: true, ..Default::default() };
-    service.ensure_basin(&"orders-eu".try_into().unwrap(), config).await.unwrap();
+    let config = crate::types::config::BasinConfig {
+        create_stream_on_append: true,
+        ..Default::default()
+    };
+    service
+        .ensure_basin(&"orders-eu".try_into().unwrap(), config)
+        .await
+        .unwrap();
     router(service, ApiOptions::default())
 }
 
 /// Counts the acknowledgements until the end of the session.
 async fn acks(body: Body) -> usize {
-    let body = tokio::time::timeout(Duration::from_secs(10), body.collect()).await.unwrap();
+    let body = tokio::time::timeout(Duration::from_secs(10), body.collect())
+        .await
+        .unwrap();
     let body = body.unwrap().to_bytes();
     let (mut rest, mut acks) = (&body[..], 0);
     while let [0, 0, length, 0, after @ ..] = rest {
@@ -253,7 +439,10 @@ async fn a_client_that_reads_no_acknowledgements_does_not_block_others() {
     use futures::FutureExt;
     let app = app_with_memory(1_600).await;
     let mut unread = append_session(&app, 4).await;
-    assert!(unread.frame().now_or_never().is_none(), "the inputs are accepted, but not acknowledged yet");
+    assert!(
+        unread.frame().now_or_never().is_none(),
+        "the inputs are accepted, but not acknowledged yet"
+    );
     assert_eq!(acks(append_session(&app, 20).await).await, 20);
     assert_eq!(acks(unread).await, 4);
 }
@@ -296,12 +485,26 @@ async fn without_the_token_only_public_paths_and_preflight_requests_succeed() {
         ("GET", "/nothing"),
         ("GET", "/health/"),
     ] {
-        for token in [None, Some("Bearer fedcba9876543210"), Some("Basic 0123456789abcdef")] {
+        for token in [
+            None,
+            Some("Bearer fedcba9876543210"),
+            Some("Basic 0123456789abcdef"),
+        ] {
             let answer = ask(method, path, token).await;
-            assert_eq!((answer.status, answer.code().as_str()), (401, "authn"), "{method} {path}");
+            assert_eq!(
+                (answer.status, answer.code().as_str()),
+                (401, "authn"),
+                "{method} {path}"
+            );
             assert_eq!(answer.headers[header::WWW_AUTHENTICATE], "Bearer");
         }
-        assert_ne!(ask(method, path, Some("Bearer 0123456789abcdef")).await.status, 401, "{method} {path}");
+        assert_ne!(
+            ask(method, path, Some("Bearer 0123456789abcdef"))
+                .await
+                .status,
+            401,
+            "{method} {path}"
+        );
     }
 }
 
@@ -316,7 +519,13 @@ async fn a_refused_request_ends_although_its_body_never_does() {
         Ok::<_, std::io::Error>("x")
     });
     let started = monotonic();
-    let answer = send_to(options, Request::post(RECORDS).body(Body::from_stream(drip)).unwrap()).await;
+    let answer = send_to(
+        options,
+        Request::post(RECORDS)
+            .body(Body::from_stream(drip))
+            .unwrap(),
+    )
+    .await;
     assert_eq!(answer.status, 401);
     assert_eq!(monotonic().duration_since(started).as_secs(), 5);
 }
@@ -325,22 +534,33 @@ async fn a_refused_request_ends_although_its_body_never_does() {
 async fn a_response_is_compressed_if_the_client_accepts_it() {
     const LONG: usize = 100_000;
     async fn messages(axum::extract::Path(bytes): axum::extract::Path<usize>) -> Response {
-        let tag = [(header::CONTENT_TYPE, "text/plain"), (header::ETAG, "\"tag\"")];
+        let tag = [
+            (header::CONTENT_TYPE, "text/plain"),
+            (header::ETAG, "\"tag\""),
+        ];
         (tag, "a".repeat(bytes)).into_response()
     }
     async fn events() -> Response {
         let pieces = stream::iter([Ok::<_, std::io::Error>("data: x\n\n".repeat(LONG))]);
-        ([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(pieces)).into_response()
+        (
+            [(header::CONTENT_TYPE, "text/event-stream")],
+            Body::from_stream(pieces),
+        )
+            .into_response()
     }
     let ask = async |path: &str, accept: Option<&str>| {
         let api = Api::new(service(), ApiOptions::default());
-        let routes = Router::new().route("/messages/{bytes}", get(messages)).route("/events", get(events));
+        let routes = Router::new()
+            .route("/messages/{bytes}", get(messages))
+            .route("/events", get(events));
         let mut request = ::http::Request::builder().uri(path);
         if let Some(accept) = accept {
             request = request.header("accept-encoding", accept);
         }
-        let response =
-            with_middleware(routes, api).oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        let response = with_middleware(routes, api)
+            .oneshot(request.body(Body::empty()).unwrap())
+            .await
+            .unwrap();
         let (parts, body) = response.into_parts();
         (parts.headers, body.collect().await.unwrap().to_bytes())
     };
@@ -354,15 +574,33 @@ async fn a_response_is_compressed_if_the_client_accepts_it() {
             assert_eq!(headers[header::ETAG], "W/\"tag\"");
             assert_eq!(headers[header::CONTENT_LENGTH], body.len().to_string());
             assert!(body.len() < 1_000, "{}", body.len());
-            assert!(headers.get_all(header::VARY).iter().any(|vary| vary == "accept-encoding"));
-            assert_eq!(http::compression::decompress(coding, &body, LONG).unwrap(), "a".repeat(bytes));
+            assert!(
+                headers
+                    .get_all(header::VARY)
+                    .iter()
+                    .any(|vary| vary == "accept-encoding")
+            );
+            assert_eq!(
+                http::compression::decompress(coding, &body, LONG).unwrap(),
+                "a".repeat(bytes)
+            );
         }
     }
     for accept in [None, Some("identity"), Some("br"), Some("gzip;q=0")] {
         let (headers, body) = ask(&format!("/messages/{LONG}"), accept).await;
-        assert_eq!((body.len(), headers.get(header::CONTENT_ENCODING)), (LONG, None), "{accept:?}");
+        assert_eq!(
+            (body.len(), headers.get(header::CONTENT_ENCODING)),
+            (LONG, None),
+            "{accept:?}"
+        );
         assert_eq!(headers[header::ETAG], "\"tag\"");
-        assert!(headers.get_all(header::VARY).iter().any(|vary| vary == "accept-encoding"), "{accept:?}");
+        assert!(
+            headers
+                .get_all(header::VARY)
+                .iter()
+                .any(|vary| vary == "accept-encoding"),
+            "{accept:?}"
+        );
     }
     for path in ["/messages/1000", "/events"] {
         let (headers, _) = ask(path, Some("gzip")).await;
@@ -375,9 +613,17 @@ async fn a_response_is_compressed_if_the_client_accepts_it() {
 async fn responses_that_nobody_reads_leave_memory_for_others() {
     let app = app_with_memory(16 * 1024 * 1024).await;
     let send = async |method: &str, uri: &str, body: String, memory: &Share| {
-        let request = ::http::Request::builder().method(method).uri(uri).header("s2-basin", "orders-eu");
-        let request = request.header("content-type", "application/json").extension(memory.clone());
-        app.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap()
+        let request = ::http::Request::builder()
+            .method(method)
+            .uri(uri)
+            .header("s2-basin", "orders-eu");
+        let request = request
+            .header("content-type", "application/json")
+            .extension(memory.clone());
+        app.clone()
+            .oneshot(request.body(Body::from(body)).unwrap())
+            .await
+            .unwrap()
     };
     let budget = Budget::new(16 * 1024 * 1024);
     let (hostile, other) = (budget.share(), budget.share());
@@ -388,11 +634,17 @@ async fn responses_that_nobody_reads_leave_memory_for_others() {
     for _ in 0..20 {
         unread.push(send("GET", read, String::new(), &hostile).await);
     }
-    let refused = unread.iter().filter(|response| response.status() == 429).count();
+    let refused = unread
+        .iter()
+        .filter(|response| response.status() == 429)
+        .count();
     assert!((8..20).contains(&refused), "{refused} of 20 refused");
     let answer = send("GET", read, String::new(), &other).await;
     assert_eq!(answer.status(), 200);
     assert!(answer.into_body().collect().await.unwrap().to_bytes().len() > 1_000_000);
     drop(unread);
-    assert_eq!(send("GET", read, String::new(), &hostile).await.status(), 200);
+    assert_eq!(
+        send("GET", read, String::new(), &hostile).await.status(),
+        200
+    );
 }

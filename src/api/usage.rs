@@ -17,9 +17,15 @@ pub(crate) fn count_request(request: Request, next: impl Next) -> impl Future<Ou
     next.run(request).map(move |response| {
         let has_failed = response.status().is_client_error() || response.status().is_server_error();
         if let Some(access) = access.filter(|_| !has_failed) {
-            let content_type =
-                response.headers().get(header::CONTENT_TYPE).map_or(&b""[..], |of| of.as_bytes());
-            access.count(STREAMED.iter().any(|streamed| content_type.starts_with(streamed)));
+            let content_type = response
+                .headers()
+                .get(header::CONTENT_TYPE)
+                .map_or(&b""[..], |of| of.as_bytes());
+            access.count(
+                STREAMED
+                    .iter()
+                    .any(|streamed| content_type.starts_with(streamed)),
+            );
         }
         response
     })

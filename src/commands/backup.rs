@@ -26,17 +26,32 @@ const CACHES_BYTES: usize = 64 * 1024 * 1024;
 pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
     let (format, clock) = (config.format, Clock::system());
     let problems = match &config.action {
-        Action::Save { scope, copies, keep_ms, accepts_losses, .. } => {
+        Action::Save {
+            scope,
+            copies,
+            keep_ms,
+            accepts_losses,
+            ..
+        } => {
             let source = service(stores, OpenMode::ReadOnly).await?;
             let backup = open_to_save(&config, stores, &clock).await?;
-            let backup = Box::pin(backup.probed())
-                .await
-                .map_err(|error| ErrorWithCause::new(format!("cannot write to `{}`", config.url), error))?;
-            let backup = if *accepts_losses { backup.accepting_losses() } else { backup };
+            let backup = Box::pin(backup.probed()).await.map_err(|error| {
+                ErrorWithCause::new(format!("cannot write to `{}`", config.url), error)
+            })?;
+            let backup = if *accepts_losses {
+                backup.accepting_losses()
+            } else {
+                backup
+            };
             let saved = backup.save(&source, scope.as_ref(), *copies).await?;
             report(format, &saved)?;
             if let Some(keep_ms) = keep_ms {
-                report(format, &backup.prune_older_than(*keep_ms, clock.now_ms(), Mode::Apply).await?)?;
+                report(
+                    format,
+                    &backup
+                        .prune_older_than(*keep_ms, clock.now_ms(), Mode::Apply)
+                        .await?,
+                )?;
             }
             saved.generation.damage.count
         }
@@ -47,7 +62,13 @@ pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCod
                     return Ok(None);
                 }
                 let source = service(stores, OpenMode::ReadOnly).await?;
-                Ok(schedule.step(&open_to_save(&config, stores, &clock).await?, &source, deadline).await?)
+                Ok(schedule
+                    .step(
+                        &open_to_save(&config, stores, &clock).await?,
+                        &source,
+                        deadline,
+                    )
+                    .await?)
             };
             lambda::run_backups(step).await?;
             0
@@ -62,18 +83,34 @@ pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCod
         }
         Action::Prune { keep_ms, mode } => {
             let backup = open(&config, &clock).await?;
-            report(format, &backup.prune_older_than(*keep_ms, clock.now_ms(), *mode).await?).map(|()| 0)?
+            report(
+                format,
+                &backup
+                    .prune_older_than(*keep_ms, clock.now_ms(), *mode)
+                    .await?,
+            )
+            .map(|()| 0)?
         }
         Action::Restore(settings) => {
             check_apart(&config, stores).await?;
-            return Box::pin(restore(&open(&config, &clock).await?, settings, stores, format)).await;
+            return Box::pin(restore(
+                &open(&config, &clock).await?,
+                settings,
+                stores,
+                format,
+            ))
+            .await;
         }
     };
     Ok(exit_code(problems))
 }
 
 fn exit_code(problems: u64) -> ExitCode {
-    if problems == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if problems == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// Says what would be restored, asks, and restores it.
@@ -88,12 +125,26 @@ async fn restore(
         true => service(stores, OpenMode::ReadOnly).await?,
         false => Service::new(store::memory(), Clock::system(), Options::default()),
     };
-    let restore = backup.restore(&current, config.selection.clone(), config.at_ms).await?;
-    let restore = if config.undoes_erasures { restore.undoing_erasures() } else { restore };
+    let restore = backup
+        .restore(&current, config.selection.clone(), config.at_ms)
+        .await?;
+    let restore = if config.undoes_erasures {
+        restore.undoing_erasures()
+    } else {
+        restore
+    };
     let plan = restore.run(config.expired, Mode::DryRun).await?;
-    let mut dialog: Box<dyn Write> =
-        if format == OutputFormat::Text { Box::new(Stdout) } else { Box::new(io::stderr()) };
-    writeln!(dialog, "Store: {}{}", stores.main, if exists { "" } else { " (new, empty)" })?;
+    let mut dialog: Box<dyn Write> = if format == OutputFormat::Text {
+        Box::new(Stdout)
+    } else {
+        Box::new(io::stderr())
+    };
+    writeln!(
+        dialog,
+        "Store: {}{}",
+        stores.main,
+        if exists { "" } else { " (new, empty)" }
+    )?;
     if config.dry_run {
         report(format, &plan)?;
         return Ok(exit_code(plan.problems.count));
@@ -107,7 +158,10 @@ async fn restore(
         }
         let may_keep = !config.yes && plan.expired.count > 0 && expired == Expired::Remove;
         if may_keep
-            && confirm(&mut dialog, "Keep what has expired, by removing the time limits of its streams?")?
+            && confirm(
+                &mut dialog,
+                "Keep what has expired, by removing the time limits of its streams?",
+            )?
         {
             expired = Expired::Keep;
         }
@@ -117,7 +171,10 @@ async fn restore(
     let restored = restore.through(&target).run(expired, Mode::Apply).await;
     drop(tokio::time::timeout(USAGE_TIMEOUT, target.write_usage()).await);
     let restored = restored.map_err(|error| {
-        ErrorWithCause::new("the restore is not complete; run it again to continue", error)
+        ErrorWithCause::new(
+            "the restore is not complete; run it again to continue",
+            error,
+        )
     })?;
     report(format, &restored)?;
     Ok(exit_code(restored.problems.count))
@@ -134,7 +191,11 @@ async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
 /// Opens a backup that exists.
 async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> {
     let store = connect(config, clock).await?;
-    let first = ListQuery { prefix: GENERATIONS.to_owned(), start_after: None, limit: 1 };
+    let first = ListQuery {
+        prefix: GENERATIONS.to_owned(),
+        start_after: None,
+        limit: 1,
+    };
     if store.list(first).await?.is_empty() {
         return Err(format!("there is no backup at `{}`", config.url).into());
     }
@@ -142,13 +203,28 @@ async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> 
 }
 
 /// Opens a backup after checking that its place keeps what is written. It only reads: writes need [`Backup::probed`].
-async fn open_to_save(config: &BackupConfig, stores: &Stores, clock: &Clock) -> Result<Backup, BoxError> {
+async fn open_to_save(
+    config: &BackupConfig,
+    stores: &Stores,
+    clock: &Clock,
+) -> Result<Backup, BoxError> {
     check_apart(config, stores).await?;
     let store = connect(config, clock).await?;
-    Box::pin(setup::check_kept(&config.url, config.profile.as_deref(), &[GENERATIONS, OBJECTS])).await?;
+    Box::pin(setup::check_kept(
+        &config.url,
+        config.profile.as_deref(),
+        &[GENERATIONS, OBJECTS],
+    ))
+    .await?;
     let backup = Backup::new(store).with_progress();
     let url = stores.main.without_links();
-    if !matches!(config.action, Action::Save { has_moved: true, .. }) {
+    if !matches!(
+        config.action,
+        Action::Save {
+            has_moved: true,
+            ..
+        }
+    ) {
         check_not_a_copy(&backup, &url).await?;
     }
     Ok(backup.with_source_url(url.to_string()))
@@ -157,7 +233,9 @@ async fn open_to_save(config: &BackupConfig, stores: &Stores, clock: &Clock) -> 
 /// Fails if the backup is that of a store which is still at another URL. A plain copy has the id of its original, and would push
 /// out its generations.
 async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxError> {
-    let Some((id, url)) = backup.last_source().await? else { return Ok(()) };
+    let Some((id, url)) = backup.last_source().await? else {
+        return Ok(());
+    };
     let url: StoreUrl = url.parse()?;
     if url == *store || store::Place::of(&url, None).await == store::Place::of(store, None).await {
         return Ok(());
@@ -169,11 +247,13 @@ async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxEr
     let advice = "use another folder or prefix for the backup of a copy. If the store has moved, run `leat backup --moved` once";
     match stores::is_at(&url, &id).await {
         Ok(false) => Ok(()),
-        Ok(true) => {
-            Err(format!("this is the backup of the store `{url}`, which still exists: {advice}").into())
-        }
+        Ok(true) => Err(format!(
+            "this is the backup of the store `{url}`, which still exists: {advice}"
+        )
+        .into()),
         Err(error) => {
-            let why = format!("this is the backup of the store `{url}`, which may still exist: {advice}");
+            let why =
+                format!("this is the backup of the store `{url}`, which may still exist: {advice}");
             Err(ErrorWithCause::new(why, error).into())
         }
     }
@@ -181,10 +261,17 @@ async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxEr
 
 /// Fails if the backup lies in the store or the express store, or one of them in the backup. They would share their fate.
 async fn check_apart(config: &BackupConfig, stores: &Stores) -> Result<(), BoxError> {
-    let Some(backup) = store::Place::of(&config.url, config.profile.as_deref()).await else { return Ok(()) };
-    for (name, url) in [("store", Some(&stores.main)), ("express store", stores.separate_express())] {
+    let Some(backup) = store::Place::of(&config.url, config.profile.as_deref()).await else {
+        return Ok(());
+    };
+    for (name, url) in [
+        ("store", Some(&stores.main)),
+        ("express store", stores.separate_express()),
+    ] {
         let Some(url) = url else { continue };
-        let Some(place) = store::Place::of(url, None).await else { continue };
+        let Some(place) = store::Place::of(url, None).await else {
+            continue;
+        };
         let relation = match (backup.is_within(&place), place.is_within(&backup)) {
             (true, _) => "is within",
             (_, true) => "contains",
@@ -208,11 +295,19 @@ async fn connect(
         Some(_) => S3Options::new(&store::profile_config(profile.as_deref()).await),
         None => S3Options::default(),
     };
-    let store = store::open(url, &S3Options { clock: Some(clock.clone()), ..options })?;
+    let store = store::open(
+        url,
+        &S3Options {
+            clock: Some(clock.clone()),
+            ..options
+        },
+    )?;
     let store = Retrying::new(Arc::new(Metered::new(store)));
     match store.get(key::STORE).await {
         Ok(None) => Ok(Arc::new(store)),
         Ok(Some(_)) => Err(format!("`{url}` is a store, not a backup").into()),
-        Err(error) => Err(ErrorWithCause::new(format!("cannot open the backup `{url}`"), error).into()),
+        Err(error) => {
+            Err(ErrorWithCause::new(format!("cannot open the backup `{url}`"), error).into())
+        }
     }
 }

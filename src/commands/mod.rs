@@ -51,12 +51,16 @@ pub fn main() -> ExitCode {
         Ok(config) => config,
         Err(UsageError::CommandLine(error)) => {
             return usage(
-                &advice(&error).map_or(UsageError::CommandLine(error), |line| UsageError::Values(vec![line])),
+                &advice(&error).map_or(UsageError::CommandLine(error), |line| {
+                    UsageError::Values(vec![line])
+                }),
             );
         }
         Err(error) => return usage(&error),
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(run(config)),
         Err(error) => Err(error.into()),
@@ -66,14 +70,24 @@ pub fn main() -> ExitCode {
 
 async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
     serve::install_crypto();
-    let LogConfig { format, filter, otlp_endpoint } = &config.log;
+    let LogConfig {
+        format,
+        filter,
+        otlp_endpoint,
+    } = &config.log;
     let traces = telemetry::start_log(*format, filter, otlp_endpoint.as_deref())?;
     for line in environment::misspelled_variables() {
         tracing::warn!("{line}");
     }
     let outcome = match config.command {
         Command::Role(role) => {
-            Box::pin(run_role(*role, &config.stores, config.subscriptions, traces.clone())).await
+            Box::pin(run_role(
+                *role,
+                &config.stores,
+                config.subscriptions,
+                traces.clone(),
+            ))
+            .await
         }
         Command::Tool(tool) => Box::pin(run_tool(*tool, &config.stores)).await,
     };
@@ -90,17 +104,17 @@ async fn run_role(
     traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     match role {
-        Role::Serve(serve) => {
-            run_server(serve, stores, subscriptions.receivers).await.map(|ended| match ended {
+        Role::Serve(serve) => run_server(serve, stores, subscriptions.receivers)
+            .await
+            .map(|ended| match ended {
                 Ended::Drained => ExitCode::SUCCESS,
-                Ended::TimedOut(connections) => {
-                    fail(&format!("the requests of {connections} connections did not finish in time"))
-                }
-                Ended::Interrupted(connections) => {
-                    fail(&format!("stopped by a second signal, with {connections} open connections"))
-                }
-            })
-        }
+                Ended::TimedOut(connections) => fail(&format!(
+                    "the requests of {connections} connections did not finish in time"
+                )),
+                Ended::Interrupted(connections) => fail(&format!(
+                    "stopped by a second signal, with {connections} open connections"
+                )),
+            }),
         Role::Lambda(lambda) => Box::pin(run_lambda(lambda, stores, subscriptions, traces)).await,
         Role::Health(address) => {
             serve::check_health(&address).await?;
@@ -120,12 +134,20 @@ async fn run_tool(tool: Tool, stores: &Stores) -> Result<ExitCode, BoxError> {
         Tool::Completions(script) => Ok(Stdout.write_all(&script).map(|()| ExitCode::SUCCESS)?),
         Tool::Export(config) => Box::pin(transfer::export(config, stores)).await,
         Tool::Import(config) => Box::pin(transfer::import(config, stores)).await,
-        Tool::Retention(config) => Box::pin(retention::run(config, stores)).await.map(|()| ExitCode::SUCCESS),
-        Tool::Repair(config) => Box::pin(repair::run(config, stores)).await.map(|()| ExitCode::SUCCESS),
+        Tool::Retention(config) => Box::pin(retention::run(config, stores))
+            .await
+            .map(|()| ExitCode::SUCCESS),
+        Tool::Repair(config) => Box::pin(repair::run(config, stores))
+            .await
+            .map(|()| ExitCode::SUCCESS),
     }
 }
 
-async fn run_server(config: ServeConfig, stores: &Stores, receivers: Vec<String>) -> Result<Ended, BoxError> {
+async fn run_server(
+    config: ServeConfig,
+    stores: &Stores,
+    receivers: Vec<String>,
+) -> Result<Ended, BoxError> {
     let mut limits = serve::Limits::of_process();
     let metrics = telemetry::start_metrics()?;
     let signals = serve::signals()?;
@@ -133,26 +155,60 @@ async fn run_server(config: ServeConfig, stores: &Stores, receivers: Vec<String>
     let auth = root_token::load(config.service.auth).await?;
 
     let clock = Clock::system();
-    let certificate = config.tls.map(|files| Certificate::load(files.cert, files.key, clock.clone()));
+    let certificate = config
+        .tls
+        .map(|files| Certificate::load(files.cert, files.key, clock.clone()));
     let certificate = certificate.transpose()?;
-    let tls = certificate.as_ref().map(Certificate::acceptor).transpose()?;
-    let process = Process::Server { sweep_interval: config.sweep_interval };
+    let tls = certificate
+        .as_ref()
+        .map(Certificate::acceptor)
+        .transpose()?;
+    let process = Process::Server {
+        sweep_interval: config.sweep_interval,
+    };
     let (store, opened) = open(stores, process.open_mode(), &clock).await?;
     let listener = serve::listen(&config.listen).await?;
     let own_address = listener.local_addr()?;
     let mut options = config.service.options;
-    if let Some(journal) = options.engine.journal.as_mut().filter(|_| stores.main.bucket().is_some()) {
-        journal.address = journal.address.take().or_else(|| address_for_others(own_address, tls.is_some()));
+    if let Some(journal) = options
+        .engine
+        .journal
+        .as_mut()
+        .filter(|_| stores.main.bucket().is_some())
+    {
+        journal.address = journal
+            .address
+            .take()
+            .or_else(|| address_for_others(own_address, tls.is_some()));
     }
     let leat = Leat::start(store, stores, clock, options, process);
     let is_local = matches!(auth, Auth::Open) && own_address.ip().is_loopback();
-    leat.allow_receivers(&auth, receivers, if is_local { Loopback::Allowed } else { Loopback::IfNamed });
+    leat.allow_receivers(
+        &auth,
+        receivers,
+        if is_local {
+            Loopback::Allowed
+        } else {
+            Loopback::IfNamed
+        },
+    );
     let (service, engine) = (leat.service(), leat.service().engine().options());
-    let address = engine.journal.as_ref().and_then(|journal| journal.address.clone());
-    let forwarder = address
-        .map(|address| Forwarder::new(address, opened.record.id.to_string(), &auth, engine.write_timeout));
+    let address = engine
+        .journal
+        .as_ref()
+        .and_then(|journal| journal.address.clone());
+    let forwarder = address.map(|address| {
+        Forwarder::new(
+            address,
+            opened.record.id.to_string(),
+            &auth,
+            engine.write_timeout,
+        )
+    });
     let forwarder = forwarder.transpose()?;
-    let others = forwarder.clone().map(|forwarder| tokio::spawn(forwarder.find_others(service.clone())));
+    let others = forwarder
+        .clone()
+        .map(|forwarder| tokio::spawn(forwarder.find_others(service.clone())));
     let scheme = if tls.is_some() { "https" } else { "http" };
     let options = ApiOptions {
         metrics: Some(metrics.clone()),
@@ -173,8 +229,11 @@ async fn run_server(config: ServeConfig, stores: &Stores, receivers: Vec<String>
     let metrics_task = tokio::spawn(maintain_metrics(metrics));
     let certificate_task = certificate.map(|certificate| tokio::spawn(certificate.maintain()));
     let token_task = tokio::spawn(root_token::maintain(auth));
-    let shutdown =
-        Shutdown { signals, draining: leat.draining().clone(), drain_timeout: config.drain_timeout };
+    let shutdown = Shutdown {
+        signals,
+        draining: leat.draining().clone(),
+        drain_timeout: config.drain_timeout,
+    };
     limits.memory = service.memory().clone();
     let ended = serve::run(listener, app, tls, limits, shutdown).await;
     others.iter().for_each(JoinHandle::abort);
@@ -182,7 +241,10 @@ async fn run_server(config: ServeConfig, stores: &Stores, receivers: Vec<String>
     if !matches!(ended, Ended::Interrupted(_)) {
         leat.hand_over().await;
     }
-    [metrics_task, token_task].iter().chain(&certificate_task).for_each(JoinHandle::abort);
+    [metrics_task, token_task]
+        .iter()
+        .chain(&certificate_task)
+        .for_each(JoinHandle::abort);
     Ok(ended)
 }
 
@@ -193,14 +255,23 @@ fn address_for_others(own: SocketAddr, has_certificate: bool) -> Option<String> 
 }
 
 /// Web pages must not use a server that everybody on the machine may use.
-fn browser_access(auth: &Auth, address: SocketAddr, hosts: Vec<String>, origins: Allowed) -> BrowserAccess {
+fn browser_access(
+    auth: &Auth,
+    address: SocketAddr,
+    hosts: Vec<String>,
+    origins: Allowed,
+) -> BrowserAccess {
     match auth {
         Auth::Token(_) => BrowserAccess::default(),
-        Auth::Open if address.ip().is_loopback() => {
-            BrowserAccess { hosts: Allowed::LocalAnd(hosts), origins }
-        }
+        Auth::Open if address.ip().is_loopback() => BrowserAccess {
+            hosts: Allowed::LocalAnd(hosts),
+            origins,
+        },
         // The names of a server in a network are not known.
-        Auth::Open => BrowserAccess { hosts: Allowed::All, origins },
+        Auth::Open => BrowserAccess {
+            hosts: Allowed::All,
+            origins,
+        },
     }
 }
 
@@ -213,14 +284,29 @@ async fn run_lambda(
 ) -> Result<ExitCode, BoxError> {
     let metrics = lambda::EmbeddedMetrics::start(config.name)?;
     let clock = Clock::system();
-    let auth = async { root_token::load(config.service.auth).await.map_err(BoxError::from) };
+    let auth = async {
+        root_token::load(config.service.auth)
+            .await
+            .map_err(BoxError::from)
+    };
     let open = Box::pin(open(stores, Process::Function.open_mode(), &clock));
     let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
-    let leat = Leat::start(store, stores, clock.clone(), config.service.options, Process::Function);
+    let leat = Leat::start(
+        store,
+        stores,
+        clock.clone(),
+        config.service.options,
+        Process::Function,
+    );
     leat.allow_receivers(&auth, subscriptions.receivers, Loopback::Never);
     let service = leat.service().clone();
-    service.subscriptions().set_delivery_queue(Arc::new(lambda::Queue(subscriptions.queue.clone())));
-    if let Some(queue) = subscriptions.queue.filter(|_| subscriptions.is_delivery_function) {
+    service
+        .subscriptions()
+        .set_delivery_queue(Arc::new(lambda::Queue(subscriptions.queue.clone())));
+    if let Some(queue) = subscriptions
+        .queue
+        .filter(|_| subscriptions.is_delivery_function)
+    {
         Box::pin(lambda::run_deliveries(service, queue, clock, &metrics)).await?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -231,8 +317,23 @@ async fn run_lambda(
         ..leat.api_options()
     };
     let app = api::router(service.clone(), options);
-    let LambdaConfig { responses, concurrency_max, .. } = config;
-    lambda::run(app, service, clock, lambda::Options { responses, concurrency_max, metrics, traces }).await?;
+    let LambdaConfig {
+        responses,
+        concurrency_max,
+        ..
+    } = config;
+    lambda::run(
+        app,
+        service,
+        clock,
+        lambda::Options {
+            responses,
+            concurrency_max,
+            metrics,
+            traces,
+        },
+    )
+    .await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -242,8 +343,16 @@ async fn run_sweep_function(
     queue: Option<String>,
 ) -> Result<ExitCode, BoxError> {
     // The sweep can run before the first request creates the store.
-    lambda::run_sweeps(sweeper(config, stores, OpenMode::ReuseProbe, Some(lambda::Queue(queue))).await?)
-        .await?;
+    lambda::run_sweeps(
+        sweeper(
+            config,
+            stores,
+            OpenMode::ReuseProbe,
+            Some(lambda::Queue(queue)),
+        )
+        .await?,
+    )
+    .await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -265,19 +374,38 @@ async fn run_setup(config: SetupConfig, stores: &Stores) -> Result<ExitCode, Box
             Err(error) => setup.probed(Err(error))?,
         }
     }
-    Ok(if setup.end()? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if setup.end()? {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 async fn run_sweep(config: SweepConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
-    let mode = if config.dry_run { OpenMode::ReadOnly } else { OpenMode::Existing };
-    let done = sweeper(config, stores, mode, None).await?.sweep_once(None).await?;
+    let mode = if config.dry_run {
+        OpenMode::ReadOnly
+    } else {
+        OpenMode::Existing
+    };
+    let done = sweeper(config, stores, mode, None)
+        .await?
+        .sweep_once(None)
+        .await?;
     report(config.format, &done)?;
-    Ok(if done.is_successful() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if done.is_successful() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 async fn run_recover(config: RecoverConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
-    let Both { store, main, express, .. } =
-        open_both(stores, [OpenMode::ReuseProbe; 2], &Clock::system()).await?;
+    let Both {
+        store,
+        main,
+        express,
+        ..
+    } = open_both(stores, [OpenMode::ReuseProbe; 2], &Clock::system()).await?;
     let express = express.transpose()?;
     if let Some(express) = &express {
         main.claim(express, &express.record)?;
@@ -301,16 +429,25 @@ async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode
     let inspector = Inspector::new(Arc::new(Placement::new(store)), opened.record);
     if config.verify {
         let progress = Progress::show("Verifying", "streams");
-        let verification = inspector.verify_with_progress(container, stream, progress).await?;
+        let verification = inspector
+            .verify_with_progress(container, stream, progress)
+            .await?;
         report(config.format, &verification)?;
-        return Ok(if verification.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        return Ok(if verification.problems.is_empty() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        });
     }
     report(config.format, &inspector.overview(container, stream).await?)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Writes a report to stdout.
-fn report<R: std::fmt::Display + serde::Serialize>(format: OutputFormat, report: &R) -> io::Result<()> {
+fn report<R: std::fmt::Display + serde::Serialize>(
+    format: OutputFormat,
+    report: &R,
+) -> io::Result<()> {
     let text = match format {
         OutputFormat::Text => report.to_string(),
         OutputFormat::Json => serde_json::to_string(report)? + "\n",
@@ -323,7 +460,10 @@ struct Stdout;
 
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()) {
+        match io::stdout()
+            .write_all(bytes)
+            .and_then(|()| io::stdout().flush())
+        {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
             _ => Ok(bytes.len()),
         }
@@ -346,8 +486,16 @@ async fn sweeper(
     if let Some(queue) = queue {
         service.subscriptions().set_delivery_queue(Arc::new(queue));
     }
-    let SweepConfig { dry_run, visits_max, .. } = config;
-    let options = sweeper::Options { dry_run, visits_max, ..sweeper::Options::default() };
+    let SweepConfig {
+        dry_run,
+        visits_max,
+        ..
+    } = config;
+    let options = sweeper::Options {
+        dry_run,
+        visits_max,
+        ..sweeper::Options::default()
+    };
     Ok(Sweeper::new(service, options))
 }
 

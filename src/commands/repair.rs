@@ -17,13 +17,24 @@ const PLANS_MAX: usize = 12;
 /// Fails unless the last verification has found no problem.
 pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
     let (clock, out) = (Clock::system(), &mut Stdout);
-    let mode = if config.dry_run { OpenMode::ReadOnly } else { OpenMode::Existing };
+    let mode = if config.dry_run {
+        OpenMode::ReadOnly
+    } else {
+        OpenMode::Existing
+    };
     let (store, _) = open(stores, mode, &clock).await?;
-    let repairer =
-        Repairer::new(Arc::new(Retrying::new(store)), clock, engine::Options::default()).with_progress();
+    let repairer = Repairer::new(
+        Arc::new(Retrying::new(store)),
+        clock,
+        engine::Options::default(),
+    )
+    .with_progress();
     let mut previous = None;
     for _ in 0..PLANS_MAX {
-        let plan = match repairer.plan(config.container.as_ref(), config.stream.as_ref()).await {
+        let plan = match repairer
+            .plan(config.container.as_ref(), config.stream.as_ref())
+            .await
+        {
             Err(inspect::Error::StreamNotFound(..)) if previous.is_some() => {
                 return Ok(writeln!(out, "The stream was removed.")?);
             }
@@ -37,12 +48,20 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
             break;
         }
         if config.dry_run {
-            return Err("the store has problems: run the command without --dry-run to repair them".into());
+            return Err(
+                "the store has problems: run the command without --dry-run to repair them".into(),
+            );
         }
-        if plan.has_losses() && !config.yes && !confirm(out, "Give up what is marked as LOST, and repair?")? {
+        if plan.has_losses()
+            && !config.yes
+            && !confirm(out, "Give up what is marked as LOST, and repair?")?
+        {
             return Err("these repairs were not carried out".into());
         }
-        writeln!(out, "Repairing. Damaged objects are kept below `{SET_ASIDE}`.")?;
+        writeln!(
+            out,
+            "Repairing. Damaged objects are kept below `{SET_ASIDE}`."
+        )?;
         for failure in repairer.apply(&plan).await {
             writeln!(out, "Not completed: {failure}")?;
         }

@@ -9,8 +9,15 @@ use crate::tools::{question::confirm, retention::Plan};
 use crate::types::display::count;
 
 pub(super) async fn run(config: RetentionConfig, stores: &Stores) -> Result<(), BoxError> {
-    let service =
-        service(stores, if config.dry_run { OpenMode::ReadOnly } else { OpenMode::Existing }).await?;
+    let service = service(
+        stores,
+        if config.dry_run {
+            OpenMode::ReadOnly
+        } else {
+            OpenMode::Existing
+        },
+    )
+    .await?;
     let plan = Box::pin(Plan::new(&service, &config.basin, config.retention)).await?;
     write!(Stdout, "{plan}")?;
     plan.check_protection()?;
@@ -21,7 +28,11 @@ pub(super) async fn run(config: RetentionConfig, stores: &Stores) -> Result<(), 
         return Err("nothing was changed".into());
     }
     let changed = Box::pin(plan.apply()).await?;
-    writeln!(Stdout, "Changed {}. The whole basin has this retention now.", count(changed, "stream"))?;
+    writeln!(
+        Stdout,
+        "Changed {}. The whole basin has this retention now.",
+        count(changed, "stream")
+    )?;
     if plan.lengthens() && stores.main.bucket().is_some() {
         writeln!(
             Stdout,

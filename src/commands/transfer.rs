@@ -38,43 +38,73 @@ pub(super) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, 
 
 pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
     // The follower of a feed collects its changes.
-    let mode = if config.follow { OpenMode::Existing } else { OpenMode::ReadOnly };
+    let mode = if config.follow {
+        OpenMode::Existing
+    } else {
+        OpenMode::ReadOnly
+    };
     let service = service(stores, mode).await?;
     let export = Export::open(&service, &config).await?;
     let cannot_write = |error: &io::Error| match &config.output {
         Some(path) => format!("cannot write `{}`: {error}", path.display()),
         None => format!("cannot write the export: {error}"),
     };
-    let create = if config.follow { Output::in_place } else { Output::create };
-    let output = config.output.as_deref().map(create).transpose().map_err(|why| cannot_write(&why))?;
+    let create = if config.follow {
+        Output::in_place
+    } else {
+        Output::create
+    };
+    let output = config
+        .output
+        .as_deref()
+        .map(create)
+        .transpose()
+        .map_err(|why| cannot_write(&why))?;
     let out: Box<dyn Write> = match &output {
         Some(output) => Box::new(&output.file),
         None => Box::new(io::stdout()),
     };
     let shows_records = config.output.is_none() && io::stdout().is_terminal();
-    let progress = if shows_records { Progress::default() } else { Progress::show("Exporting", "records") };
+    let progress = if shows_records {
+        Progress::default()
+    } else {
+        Progress::show("Exporting", "records")
+    };
     let mut out = BufWriter::new(out);
     let exported = match config.scope.stream.as_ref().filter(|_| config.follow) {
-        Some(stream) => export.follow(stream, &mut out, progress, serve::signals()?.recv()).await,
+        Some(stream) => {
+            export
+                .follow(stream, &mut out, progress, serve::signals()?.recv())
+                .await
+        }
         None => export.run(&mut out, progress).await,
     };
     let summary = match exported {
         Ok(summary) => summary,
         Err(error) => match error.downcast_ref::<io::Error>() {
             // The reader has enough, as in `leat export … | head`.
-            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
+            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                return Ok(ExitCode::SUCCESS);
+            }
             Some(error) => return Err(cannot_write(error).into()),
             None => return Err(error),
         },
     };
     if summary.is_complete() {
-        output.iter().try_for_each(Output::finish).map_err(|why| cannot_write(&why))?;
+        output
+            .iter()
+            .try_for_each(Output::finish)
+            .map_err(|why| cannot_write(&why))?;
         drop(write!(io::stderr(), "{summary}"));
         return Ok(ExitCode::SUCCESS);
     }
     drop(write!(io::stderr(), "{summary}"));
     if let Some(partial) = output.as_ref().and_then(Output::partial) {
-        writeln!(io::stderr(), "The incomplete export is in `{}`.", partial.display())?;
+        writeln!(
+            io::stderr(),
+            "The incomplete export is in `{}`.",
+            partial.display()
+        )?;
     }
     Ok(ExitCode::FAILURE)
 }
@@ -82,8 +112,8 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
 pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
     let mut reader: Box<dyn BufRead> = match &config.input {
         Some(path) => {
-            let file =
-                File::open(path).map_err(|error| format!("cannot read `{}`: {error}", path.display()))?;
+            let file = File::open(path)
+                .map_err(|error| format!("cannot read `{}`: {error}", path.display()))?;
             Box::new(BufReader::new(file))
         }
         None if io::stdin().is_terminal() => {
@@ -92,8 +122,13 @@ pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<Exit
         None => Box::new(io::stdin().lock()),
     };
     let service = service(stores, OpenMode::ReuseProbe).await?;
-    let (summary, outcome) =
-        import::run(&service, &config, &mut reader, Progress::show("Importing", "records")).await;
+    let (summary, outcome) = import::run(
+        &service,
+        &config,
+        &mut reader,
+        Progress::show("Importing", "records"),
+    )
+    .await;
     write!(Stdout, "{summary}")?;
     drop(tokio::time::timeout(USAGE_TIMEOUT, service.write_usage()).await);
     outcome.map(|()| ExitCode::SUCCESS)

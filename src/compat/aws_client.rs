@@ -53,8 +53,9 @@ impl AwsClient {
     /// `service` is the name in signatures and host names, `service_id` the name in the AWS configuration.
     pub async fn new(service: &'static str, service_id: &str) -> Result<Self, AwsError> {
         let config = sdk_config().await;
-        let provider =
-            config.credentials_provider().ok_or_else(|| AwsError("no AWS credentials".to_owned()))?;
+        let provider = config
+            .credentials_provider()
+            .ok_or_else(|| AwsError("no AWS credentials".to_owned()))?;
         let options = ClientOptions::new()
             .with_connect_timeout(CONNECT_TIMEOUT)
             .with_timeout(REQUEST_TIMEOUT)
@@ -66,7 +67,9 @@ impl AwsClient {
             credentials: CredentialCache::new(provider, Clock::system()),
             service,
             host: service,
-            region: config.region().map_or_else(|| DEFAULT_REGION.to_owned(), ToString::to_string),
+            region: config
+                .region()
+                .map_or_else(|| DEFAULT_REGION.to_owned(), ToString::to_string),
             endpoint: endpoint(&config, service_id),
         })
     }
@@ -93,19 +96,30 @@ impl AwsClient {
     }
 
     fn host(&self) -> String {
-        format!("{}.{}.{}", self.host, self.region, Partition::of(&self.region).domain)
+        format!(
+            "{}.{}.{}",
+            self.host,
+            self.region,
+            Partition::of(&self.region).domain
+        )
     }
 
     /// Signs and sends a request. Repeats it after temporary errors.
     pub async fn send(&self, request: Request<String>) -> Result<AwsResponse, AwsError> {
-        let credential = self.credentials.get_credential().await.map_err(|error| match error {
-            object_store::Error::Unauthenticated { source, .. } => AwsError(source.to_string()),
-            error => AwsError(error.to_string()),
-        })?;
+        let credential = self
+            .credentials
+            .get_credential()
+            .await
+            .map_err(|error| match error {
+                object_store::Error::Unauthenticated { source, .. } => AwsError(source.to_string()),
+                error => AwsError(error.to_string()),
+            })?;
         let mut attempt = 1;
         loop {
             let outcome = self.send_once(&request, &credential).await;
-            let is_temporary = outcome.as_ref().map_or(true, |r| matches!(r.status, 429 | 500 | 502..=504));
+            let is_temporary = outcome
+                .as_ref()
+                .map_or(true, |r| matches!(r.status, 429 | 500 | 502..=504));
             if !is_temporary || attempt == ATTEMPTS_MAX {
                 return outcome;
             }
@@ -122,14 +136,29 @@ impl AwsClient {
         let (parts, body) = request.clone().into_parts();
         let mut request = HttpRequest::from_parts(parts, body.into());
         let signer = AwsAuthorizer::new(credential, self.service, &self.region);
-        signer.try_authorize(&mut request, None).map_err(|error| AwsError(error.to_string()))?;
+        signer
+            .try_authorize(&mut request, None)
+            .map_err(|error| AwsError(error.to_string()))?;
         let failed = |error: object_store::client::HttpError| {
-            AwsError(format!("no response from {}: {}", self.url(), root_cause(&error)))
+            AwsError(format!(
+                "no response from {}: {}",
+                self.url(),
+                root_cause(&error)
+            ))
         };
-        let (parts, body) = self.http.execute(request).await.map_err(failed)?.into_parts();
+        let (parts, body) = self
+            .http
+            .execute(request)
+            .await
+            .map_err(failed)?
+            .into_parts();
         let body = body.bytes().await.map_err(failed)?;
         let body = String::from_utf8_lossy(&body).into_owned();
-        Ok(AwsResponse { status: parts.status.as_u16(), headers: parts.headers, body })
+        Ok(AwsResponse {
+            status: parts.status.as_u16(),
+            headers: parts.headers,
+            body,
+        })
     }
 }
 

@@ -46,6 +46,7 @@ impl Inspector {
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
     ) -> Result<Verification> {
-        self.verify_with_progress(container, stream, Progress::default()).await
+        self.verify_with_progress(container, stream, Progress::default())
+            .await
     }
 }

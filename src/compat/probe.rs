@@ -9,7 +9,9 @@ use crate::types::time::Deadline;
 pub async fn probe(store: &dyn Store, id: &str, deadline: Deadline) -> Result<u64, ProbeError> {
     let (store_ms, quirks) = probe_with_workarounds(store, id, deadline).await?;
     if quirks.needs_unquoted_etags {
-        return Err(ProbeError::RejectsTrueCondition { operation: Operation::Replace });
+        return Err(ProbeError::RejectsTrueCondition {
+            operation: Operation::Replace,
+        });
     }
     Ok(store_ms)
 }

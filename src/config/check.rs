@@ -32,8 +32,12 @@ const LAMBDA_MEMORY: &str = "AWS_LAMBDA_FUNCTION_MEMORY_SIZE";
 /// Name of the function.
 const LAMBDA_NAME: &str = "AWS_LAMBDA_FUNCTION_NAME";
 /// Variables that the Lambda runtime client needs.
-const LAMBDA_VARIABLES: [&str; 4] =
-    ["AWS_LAMBDA_RUNTIME_API", LAMBDA_NAME, "AWS_LAMBDA_FUNCTION_VERSION", LAMBDA_MEMORY];
+const LAMBDA_VARIABLES: [&str; 4] = [
+    "AWS_LAMBDA_RUNTIME_API",
+    LAMBDA_NAME,
+    "AWS_LAMBDA_FUNCTION_VERSION",
+    LAMBDA_MEMORY,
+];
 
 /// Variables whose values become a part of an address or a header.
 const AWS_WORDS: [&str; 6] = [
@@ -62,12 +66,22 @@ pub(crate) struct Checker<'a> {
 
 impl<'a> Checker<'a> {
     pub(crate) fn new(folder: &'a Path, lookup: Lookup<'a>) -> Self {
-        Self { folder, lookup, problems: Vec::new(), webhook_hosts: None, subscription_queues: None }
+        Self {
+            folder,
+            lookup,
+            problems: Vec::new(),
+            webhook_hosts: None,
+            subscription_queues: None,
+        }
     }
 
     /// Returns the configuration, or all errors.
     pub(crate) fn finish<T>(self, config: T) -> Result<T, Vec<String>> {
-        if self.problems.is_empty() { Ok(config) } else { Err(self.problems) }
+        if self.problems.is_empty() {
+            Ok(config)
+        } else {
+            Err(self.problems)
+        }
     }
 
     /// Adds an error.
@@ -80,11 +94,28 @@ impl<'a> Checker<'a> {
 
     /// Settings of all roles.
     pub(crate) fn common(&mut self, args: CommonArgs) -> (Stores, LogConfig) {
-        let folder = format!("file://{}", self.folder.join(STORE_FOLDER_DEFAULT).display());
-        let names = ["--store (LEAT_STORE)", "--express-store (LEAT_EXPRESS_STORE)"];
-        let stores = self.stores(names, &args.store.unwrap_or(folder), args.express_store.as_deref());
+        let folder = format!(
+            "file://{}",
+            self.folder.join(STORE_FOLDER_DEFAULT).display()
+        );
+        let names = [
+            "--store (LEAT_STORE)",
+            "--express-store (LEAT_EXPRESS_STORE)",
+        ];
+        let stores = self.stores(
+            names,
+            &args.store.unwrap_or(folder),
+            args.express_store.as_deref(),
+        );
         let format = self.format("--log-format", &args.log_format);
-        (stores, LogConfig { format, filter: self.log_filter(args.log), otlp_endpoint: None })
+        (
+            stores,
+            LogConfig {
+                format,
+                filter: self.log_filter(args.log),
+                otlp_endpoint: None,
+            },
+        )
     }
 
     /// The main store and the express store. `names` are those of their settings.
@@ -104,16 +135,26 @@ impl<'a> Checker<'a> {
             }
         };
         let stores = Stores { main, express };
-        if stores.main.bucket().or_else(|| stores.separate_express()?.bucket()).is_some() {
+        if stores
+            .main
+            .bucket()
+            .or_else(|| stores.separate_express()?.bucket())
+            .is_some()
+        {
             self.aws();
         }
         stores
     }
 
     /// Settings of the roles that answer requests. `default_auth` applies if neither a mode nor a token is set.
-    pub(crate) fn service(&mut self, args: ServiceArgs, default_auth: Option<AuthConfig>) -> ServiceConfig {
+    pub(crate) fn service(
+        &mut self,
+        args: ServiceArgs,
+        default_auth: Option<AuthConfig>,
+    ) -> ServiceConfig {
         let token = self.token(args.root_token_file, args.root_token_secret);
-        (self.webhook_hosts, self.subscription_queues) = (args.webhook_hosts, args.subscription_queues);
+        (self.webhook_hosts, self.subscription_queues) =
+            (args.webhook_hosts, args.subscription_queues);
         ServiceConfig {
             location: self.location(args.location),
             options: service::Options {
@@ -128,8 +169,16 @@ impl<'a> Checker<'a> {
                     &USAGE_INTERVAL_MS,
                 ),
                 engine: engine::Options {
-                    flush_standard: self.millis("--flush-standard-ms", &args.flush_standard_ms, &FLUSH_MS),
-                    flush_express: self.millis("--flush-express-ms", &args.flush_express_ms, &FLUSH_MS),
+                    flush_standard: self.millis(
+                        "--flush-standard-ms",
+                        &args.flush_standard_ms,
+                        &FLUSH_MS,
+                    ),
+                    flush_express: self.millis(
+                        "--flush-express-ms",
+                        &args.flush_express_ms,
+                        &FLUSH_MS,
+                    ),
                     write_timeout: self.millis(
                         "--append-timeout-ms",
                         &args.append_timeout_ms,
@@ -150,7 +199,11 @@ impl<'a> Checker<'a> {
         if let Some(text) = text {
             let mib = text.parse().ok().filter(|mib| MEMORY_MIB.contains(mib));
             if mib.is_none() {
-                let allowed = format!("a number from {} to {}", MEMORY_MIB.start(), MEMORY_MIB.end());
+                let allowed = format!(
+                    "a number from {} to {}",
+                    MEMORY_MIB.start(),
+                    MEMORY_MIB.end()
+                );
                 self.refuse("--memory-mib", text, &allowed);
             }
             return mib.unwrap_or(*MEMORY_MIB.start()) * MIB;
@@ -164,7 +217,12 @@ impl<'a> Checker<'a> {
     fn token(&mut self, file: Option<String>, secret: Option<String>) -> Option<AuthConfig> {
         // There is no flag for it, because other users of the machine can read flags.
         let text = (self.lookup)("LEAT_ROOT_TOKEN");
-        if [text.is_some(), file.is_some(), secret.is_some()].into_iter().filter(|given| *given).count() > 1 {
+        if [text.is_some(), file.is_some(), secret.is_some()]
+            .into_iter()
+            .filter(|given| *given)
+            .count()
+            > 1
+        {
             self.problem(
                 "more than one root token is set: use only one of LEAT_ROOT_TOKEN, --root-token-file and \
                  --root-token-secret",
@@ -179,12 +237,16 @@ impl<'a> Checker<'a> {
                 }
             };
         }
-        for (flag, value) in [("--root-token-file", &file), ("--root-token-secret", &secret)] {
+        for (flag, value) in [
+            ("--root-token-file", &file),
+            ("--root-token-secret", &secret),
+        ] {
             if value.as_deref() == Some("") {
                 self.refuse(flag, "", "the name of a file or secret, or not set");
             }
         }
-        file.map(|file| AuthConfig::TokenFile(file.into())).or(secret.map(AuthConfig::TokenSecret))
+        file.map(|file| AuthConfig::TokenFile(file.into()))
+            .or(secret.map(AuthConfig::TokenSecret))
     }
 
     fn auth(
@@ -230,14 +292,26 @@ impl<'a> Checker<'a> {
     }
 
     pub(crate) fn responses(&mut self, text: &str) -> Responses {
-        self.choose("--responses", text, [("stream", Responses::Stream), ("buffer", Responses::Buffer)])
+        self.choose(
+            "--responses",
+            text,
+            [("stream", Responses::Stream), ("buffer", Responses::Buffer)],
+        )
     }
 
     pub(crate) fn format(&mut self, flag: &str, text: &str) -> OutputFormat {
-        self.choose(flag, text, [("text", OutputFormat::Text), ("json", OutputFormat::Json)])
+        self.choose(
+            flag,
+            text,
+            [("text", OutputFormat::Text), ("json", OutputFormat::Json)],
+        )
     }
 
-    pub(crate) fn container(&mut self, text: Option<&str>, is_bucket: bool) -> Option<ContainerName> {
+    pub(crate) fn container(
+        &mut self,
+        text: Option<&str>,
+        is_bucket: bool,
+    ) -> Option<ContainerName> {
         let container = match (text, is_bucket) {
             (None, false) => return None,
             (None, true) => Err(Invalid("--bucket needs the name of a bucket".to_owned())),
@@ -250,11 +324,15 @@ impl<'a> Checker<'a> {
             }
             _ => String::new(),
         };
-        container.map_err(|error| self.problem(format!("{error}{advice}"))).ok()
+        container
+            .map_err(|error| self.problem(format!("{error}{advice}")))
+            .ok()
     }
 
     pub(crate) fn stream(&mut self, text: Option<&str>) -> Option<StreamName> {
-        StreamName::try_from(text?).map_err(|error| self.problem(error.to_string())).ok()
+        StreamName::try_from(text?)
+            .map_err(|error| self.problem(error.to_string()))
+            .ok()
     }
 
     pub(crate) fn sweep_interval(&mut self, text: &str) -> Option<Duration> {
@@ -262,7 +340,10 @@ impl<'a> Checker<'a> {
     }
 
     pub(crate) fn visits_max(&mut self, text: &str) -> usize {
-        let visits = text.parse().ok().filter(|visits| SWEEP_VISITS.contains(visits));
+        let visits = text
+            .parse()
+            .ok()
+            .filter(|visits| SWEEP_VISITS.contains(visits));
         visits.unwrap_or_else(|| {
             self.problem(format!(
                 "--visits-max (LEAT_SWEEP_VISITS_MAX) is `{text}`; it must be a number from 1 to 1000000"
@@ -280,36 +361,60 @@ impl<'a> Checker<'a> {
     pub(crate) fn lambda_environment(&mut self) -> u32 {
         for name in LAMBDA_VARIABLES {
             if (self.lookup)(name).is_none() {
-                self.problem(format!("{name} is not set: `leat lambda` only runs inside AWS Lambda"));
+                self.problem(format!(
+                    "{name} is not set: `leat lambda` only runs inside AWS Lambda"
+                ));
             }
         }
         if let Some(text) = (self.lookup)(LAMBDA_MEMORY)
             && text.parse::<u16>().is_err()
         {
-            self.problem(format!("{LAMBDA_MEMORY} is `{text}`; it must be a number of megabytes"));
+            self.problem(format!(
+                "{LAMBDA_MEMORY} is `{text}`; it must be a number of megabytes"
+            ));
         }
-        let concurrency_max = (self.lookup)("AWS_LAMBDA_MAX_CONCURRENCY").and_then(|text| text.parse().ok());
+        let concurrency_max =
+            (self.lookup)("AWS_LAMBDA_MAX_CONCURRENCY").and_then(|text| text.parse().ok());
         concurrency_max.unwrap_or(1).max(1)
     }
 
     /// Settings of the journal, unless it is turned off.
-    pub(crate) fn journal(&mut self, mode: &str, address: Option<String>) -> Option<JournalOptions> {
+    pub(crate) fn journal(
+        &mut self,
+        mode: &str,
+        address: Option<String>,
+    ) -> Option<JournalOptions> {
         if let Some(address) = &address {
-            let rest = address.strip_prefix("http://").or_else(|| address.strip_prefix("https://"));
+            let rest = address
+                .strip_prefix("http://")
+                .or_else(|| address.strip_prefix("https://"));
             if rest.is_none_or(|host| host.is_empty() || host.contains('/')) {
-                self.refuse("--advertise", address, "`http://HOST:PORT` or `https://HOST:PORT`");
+                self.refuse(
+                    "--advertise",
+                    address,
+                    "`http://HOST:PORT` or `https://HOST:PORT`",
+                );
             }
         }
         let is_used = self.choose("--journal", mode, [("auto", true), ("off", false)]);
-        is_used.then(|| JournalOptions { address, ..JournalOptions::default() })
+        is_used.then(|| JournalOptions {
+            address,
+            ..JournalOptions::default()
+        })
     }
 
     /// URL of the collector for traces.
     pub(crate) fn otlp_endpoint(&mut self, url: Option<&str>) -> Option<String> {
         let url = url?;
-        let rest = ["http://", "https://"].into_iter().find_map(|scheme| url.strip_prefix(scheme));
+        let rest = ["http://", "https://"]
+            .into_iter()
+            .find_map(|scheme| url.strip_prefix(scheme));
         if rest.is_none_or(|rest| rest.is_empty() || !rest.bytes().all(|b| b.is_ascii_graphic())) {
-            self.refuse("--otlp-endpoint", url, "a URL such as `http://localhost:4318`");
+            self.refuse(
+                "--otlp-endpoint",
+                url,
+                "a URL such as `http://localhost:4318`",
+            );
         }
         Some(url.to_owned())
     }
@@ -320,15 +425,25 @@ impl<'a> Checker<'a> {
 
     /// Adds an error that names the flag and the variable, because either can have set the value.
     fn refuse(&mut self, flag: &str, value: &str, allowed: &str) {
-        let variable = flag.trim_start_matches('-').replace('-', "_").to_uppercase();
-        self.problems.push(format!("{flag} (LEAT_{variable}) is `{value}`; it must be {allowed}"));
+        let variable = flag
+            .trim_start_matches('-')
+            .replace('-', "_")
+            .to_uppercase();
+        self.problems.push(format!(
+            "{flag} (LEAT_{variable}) is `{value}`; it must be {allowed}"
+        ));
     }
 
     pub(crate) fn address(&mut self, flag: &str, text: String) -> String {
-        let valid =
-            text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+        let valid = text
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
         if !valid {
-            self.refuse(flag, &text, "an address and a port, such as 127.0.0.1:4437 or [::1]:4437");
+            self.refuse(
+                flag,
+                &text,
+                "an address and a port, such as 127.0.0.1:4437 or [::1]:4437",
+            );
         }
         text
     }
@@ -336,9 +451,16 @@ impl<'a> Checker<'a> {
     pub(crate) fn hosts(&mut self, text: Option<&str>) -> Vec<String> {
         let is_name = |name: &str| {
             !name.is_empty()
-                && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+                && name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
         };
-        self.list("--host", text, is_name, "names without port, separated by commas, such as leat.test")
+        self.list(
+            "--host",
+            text,
+            is_name,
+            "names without port, separated by commas, such as leat.test",
+        )
     }
 
     pub(crate) fn origins(&mut self, text: Option<&str>) -> Allowed {
@@ -346,11 +468,14 @@ impl<'a> Checker<'a> {
             return Allowed::All;
         }
         let is_origin = |origin: &str| {
-            let authority = origin.strip_prefix("http://").or(origin.strip_prefix("https://"));
+            let authority = origin
+                .strip_prefix("http://")
+                .or(origin.strip_prefix("https://"));
             origin == "null"
                 || authority.is_some_and(|rest| !rest.is_empty() && !rest.contains(['/', '*', ' ']))
         };
-        let allowed = "`*`, or origins without path, separated by commas, such as https://app.example";
+        let allowed =
+            "`*`, or origins without path, separated by commas, such as https://app.example";
         Allowed::LocalAnd(self.list("--cors-origin", text, is_origin, allowed))
     }
 
@@ -362,7 +487,11 @@ impl<'a> Checker<'a> {
         is_valid: impl Fn(&str) -> bool,
         allowed: &str,
     ) -> Vec<String> {
-        let values: Vec<_> = text.iter().flat_map(|text| text.split(',')).map(str::trim).collect();
+        let values: Vec<_> = text
+            .iter()
+            .flat_map(|text| text.split(','))
+            .map(str::trim)
+            .collect();
         if values.iter().any(|value| !is_valid(value)) {
             self.refuse(flag, text.unwrap_or_default(), allowed);
         }
@@ -372,9 +501,10 @@ impl<'a> Checker<'a> {
     pub(crate) fn tls(&mut self, cert: Option<String>, key: Option<String>) -> Option<TlsFiles> {
         match (cert, key) {
             (None, None) => None,
-            (Some(cert), Some(key)) if !cert.is_empty() && !key.is_empty() => {
-                Some(TlsFiles { cert: cert.into(), key: key.into() })
-            }
+            (Some(cert), Some(key)) if !cert.is_empty() && !key.is_empty() => Some(TlsFiles {
+                cert: cert.into(),
+                key: key.into(),
+            }),
             _ => {
                 let text = "TLS needs two files: set both --tls-cert (LEAT_TLS_CERT) and --tls-key (LEAT_TLS_KEY), or none";
                 self.problems.push(text.to_owned());
@@ -384,9 +514,16 @@ impl<'a> Checker<'a> {
     }
 
     fn millis(&mut self, flag: &str, text: &str, range: &RangeInclusive<u64>) -> Duration {
-        let millis = text.parse::<u64>().ok().filter(|millis| range.contains(millis));
+        let millis = text
+            .parse::<u64>()
+            .ok()
+            .filter(|millis| range.contains(millis));
         if millis.is_none() {
-            let allowed = format!("a number of milliseconds from {} to {}", range.start(), range.end());
+            let allowed = format!(
+                "a number of milliseconds from {} to {}",
+                range.start(),
+                range.end()
+            );
             self.refuse(flag, text, &allowed);
         }
         Duration::from_millis(millis.unwrap_or_default())
@@ -395,7 +532,11 @@ impl<'a> Checker<'a> {
     fn location(&mut self, text: String) -> String {
         let is_valid = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b':' | b'.' | b'-');
         if !(1..=LOCATION_BYTES_MAX).contains(&text.len()) || !text.bytes().all(is_valid) {
-            self.refuse("--location", &text, "1 to 64 letters, digits, `:`, `.` or `-`");
+            self.refuse(
+                "--location",
+                &text,
+                "1 to 64 letters, digits, `:`, `.` or `-`",
+            );
         }
         text
     }
@@ -414,16 +555,28 @@ impl<'a> Checker<'a> {
 
     pub(crate) fn store(&mut self, flag: &str, url: &str) -> StoreUrl {
         // A name alone could also be that of a bucket.
-        let is_path = ["/", ".", ".."].iter().any(|start| Path::new(url).starts_with(start));
+        let is_path = ["/", ".", ".."]
+            .iter()
+            .any(|start| Path::new(url).starts_with(start));
         let folder: PathBuf = self.folder.join(url).components().collect();
-        let url = if is_path { &format!("file://{}", folder.display()) } else { url };
-        let refused = if url.strip_prefix("s3://").is_some_and(|rest| rest.contains('@')) {
+        let url = if is_path {
+            &format!("file://{}", folder.display())
+        } else {
+            url
+        };
+        let refused = if url
+            .strip_prefix("s3://")
+            .is_some_and(|rest| rest.contains('@'))
+        {
             // The URL is not repeated, so that the credentials do not appear in logs.
-            "the URL contains credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead".to_owned()
+            "the URL contains credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead"
+                .to_owned()
         } else {
             match url.parse() {
                 Ok(url) => return url,
-                Err(Invalid(why)) if url.starts_with(char::is_alphanumeric) && !url.contains(':') => {
+                Err(Invalid(why))
+                    if url.starts_with(char::is_alphanumeric) && !url.contains(':') =>
+                {
                     format!("{why}; for a folder in the working directory, write `./{url}`")
                 }
                 Err(Invalid(why)) => why,
@@ -446,7 +599,9 @@ impl<'a> Checker<'a> {
         ];
         for (name, other) in together {
             if get(name).is_some() && get(other).is_none() {
-                self.problem(format!("{name} is set, but {other} is not: set both or none"));
+                self.problem(format!(
+                    "{name} is set, but {other} is not: set both or none"
+                ));
             }
         }
         for name in AWS_WORDS {
@@ -458,7 +613,9 @@ impl<'a> Checker<'a> {
         for name in ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"] {
             let Some(endpoint) = get(name) else { continue };
             if !endpoint.starts_with("http://") && !endpoint.starts_with("https://") {
-                self.problem(format!("{name} is `{endpoint}`; it must start with http:// or https://"));
+                self.problem(format!(
+                    "{name} is `{endpoint}`; it must start with http:// or https://"
+                ));
             }
         }
     }

@@ -10,8 +10,16 @@ use crate::config::command_line::CommandLine;
 use crate::types::spelling::correction;
 
 /// Beginnings of the names of variables that Leat or its libraries read.
-const PREFIXES: [&str; 8] =
-    ["LEAT_", "AWS_", "OTEL_", "SSL_CERT_", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
+const PREFIXES: [&str; 8] = [
+    "LEAT_",
+    "AWS_",
+    "OTEL_",
+    "SSL_CERT_",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "ALL_PROXY",
+    "NO_PROXY",
+];
 /// Variables that have no flag.
 const WITHOUT_FLAG: [&str; 5] = [
     "LEAT_ROOT_TOKEN",
@@ -41,7 +49,9 @@ pub(crate) fn trim_line_ends() -> Result<(), String> {
     }
     let (Ok(error) | Err(error)) =
         env::current_exe().map(|program| Command::new(program).args(args).envs(variables).exec());
-    Err(format!("a setting ends with a line end, and Leat cannot start again without it: {error}"))
+    Err(format!(
+        "a setting ends with a line end, and Leat cannot start again without it: {error}"
+    ))
 }
 
 fn is_setting(name: &OsStr) -> bool {
@@ -54,7 +64,9 @@ fn trimmed(value: &OsStr) -> Result<OsString, String> {
     let Some(text) = value.to_str().filter(|text| text.ends_with(['\r', '\n'])) else {
         return Ok(value.to_owned());
     };
-    if let Some(folder) = text.split_once("file:").map(|(_, url)| url.strip_prefix("//").unwrap_or(url))
+    if let Some(folder) = text
+        .split_once("file:")
+        .map(|(_, url)| url.strip_prefix("//").unwrap_or(url))
         && Path::new(folder).is_dir()
     {
         return Err(format!(
@@ -70,18 +82,35 @@ fn trimmed(value: &OsStr) -> Result<OsString, String> {
 /// `LEAT_URL`, and Kubernetes sets `LEAT_PORT` for a service with the name `leat`.
 pub(crate) fn misspelled_variables() -> Vec<String> {
     let command = CommandLine::command();
-    let flags = command.get_subcommands().flat_map(clap::Command::get_arguments);
-    let known: Vec<_> = flags.filter_map(|flag| flag.get_env()?.to_str()).chain(WITHOUT_FLAG).collect();
+    let flags = command
+        .get_subcommands()
+        .flat_map(clap::Command::get_arguments);
+    let known: Vec<_> = flags
+        .filter_map(|flag| flag.get_env()?.to_str())
+        .chain(WITHOUT_FLAG)
+        .collect();
     let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let describe = |name: String| {
-        let extends =
-            |long: &str, short: &str| long.strip_prefix(short).is_some_and(|rest| rest.starts_with('_'));
+        let extends = |long: &str, short: &str| {
+            long.strip_prefix(short)
+                .is_some_and(|rest| rest.starts_with('_'))
+        };
         let has_other_words =
             |known: &&str| name.contains('_') && (extends(&name, known) || extends(known, &name));
         let right = correction(&name, known.iter().copied()).or_else(|| {
-            known.iter().copied().filter(has_other_words).min_by_key(|known| known.len().abs_diff(name.len()))
+            known
+                .iter()
+                .copied()
+                .filter(has_other_words)
+                .min_by_key(|known| known.len().abs_diff(name.len()))
         })?;
-        Some(format!("the variable {} is ignored: did you mean {right}?", name.escape_debug()))
+        Some(format!(
+            "the variable {} is ignored: did you mean {right}?",
+            name.escape_debug()
+        ))
     };
-    names.filter(|name| !known.contains(&name.as_str())).filter_map(describe).collect()
+    names
+        .filter(|name| !known.contains(&name.as_str()))
+        .filter_map(describe)
+        .collect()
 }

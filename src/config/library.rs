@@ -24,9 +24,12 @@ impl LibraryConfig {
         let stores = checker.stores(["url", "express_store"], url, express_url);
         if let Some(mib) = memory_mib.filter(|mib| !MEMORY_MIB.contains(mib)) {
             let (min, max) = MEMORY_MIB.into_inner();
-            checker.problem(format!("memory_mib is {mib}; it must be a number from {min} to {max}"));
+            checker.problem(format!(
+                "memory_mib is {mib}; it must be a number from {min} to {max}"
+            ));
         }
-        let memory_bytes = memory_mib.map_or_else(|| checker.memory(None), |mib| mib.saturating_mul(MIB));
+        let memory_bytes =
+            memory_mib.map_or_else(|| checker.memory(None), |mib| mib.saturating_mul(MIB));
         checker.finish(Self {
             stores,
             memory_bytes,

@@ -271,12 +271,23 @@ pub(crate) enum Command {
 impl TryFrom<Invocation> for Config {
     type Error = UsageError;
 
-    fn try_from(Invocation { command, stores, log, .. }: Invocation) -> Result<Self, UsageError> {
+    fn try_from(
+        Invocation {
+            command,
+            stores,
+            log,
+            ..
+        }: Invocation,
+    ) -> Result<Self, UsageError> {
         match command {
-            Command::Role(role) => Ok(Self { role: *role, stores, log }),
-            Command::Tool(_) => {
-                Err(UsageError::Values(vec!["only the program `leat` has this command".to_owned()]))
-            }
+            Command::Role(role) => Ok(Self {
+                role: *role,
+                stores,
+                log,
+            }),
+            Command::Tool(_) => Err(UsageError::Values(vec![
+                "only the program `leat` has this command".to_owned(),
+            ])),
         }
     }
 }
@@ -290,38 +301,57 @@ impl Invocation {
     }
 
     /// Checks all values. The error has one line for each invalid value.
-    fn check(command_line: CommandLine, folder: &Path, lookup: Lookup<'_>) -> Result<Self, UsageError> {
+    fn check(
+        command_line: CommandLine,
+        folder: &Path,
+        lookup: Lookup<'_>,
+    ) -> Result<Self, UsageError> {
         let mut checker = Checker::new(folder, lookup);
         let Config { role, stores, log } = match command_line.role {
             Some(RoleArgs::Tool(args)) => return Self::of_tool(checker, args),
-            Some(RoleArgs::Completions { shell }) => return Ok(Self::of_completions(checker, shell)),
+            Some(RoleArgs::Completions { shell }) => {
+                return Ok(Self::of_completions(checker, shell));
+            }
             Some(RoleArgs::Serve(args)) => serve(&mut checker, args),
             Some(RoleArgs::Lambda(args)) => lambda(&mut checker, args),
             Some(RoleArgs::Setup(args)) => setup(&mut checker, args),
             Some(RoleArgs::Health(args)) => {
                 let (stores, log) = checker.common(variables_only()?);
-                Config { role: Role::Health(checker.address("--listen", args.listen)), stores, log }
+                Config {
+                    role: Role::Health(checker.address("--listen", args.listen)),
+                    stores,
+                    log,
+                }
             }
             Some(RoleArgs::Sweep(args)) => sweep(&mut checker, args, Role::Sweep),
             Some(RoleArgs::Recover(args)) => recover(&mut checker, args),
             Some(RoleArgs::Inspect(args)) => inspect(&mut checker, args),
             // All Lambda functions run the same binary without arguments.
-            None if lookup("AWS_LAMBDA_RUNTIME_API").is_some() => match lookup("LEAT_ROLE").as_deref() {
-                None | Some("lambda" | "deliver") => lambda(&mut checker, variables_only()?),
-                Some("sweep") => sweep(&mut checker, variables_only()?, Role::SweepFunction),
-                Some("backup") => return Self::of_tool(checker, ToolArgs::BackupFunction(variables_only()?)),
-                Some(other) => {
-                    checker.problem(format!(
+            None if lookup("AWS_LAMBDA_RUNTIME_API").is_some() => {
+                match lookup("LEAT_ROLE").as_deref() {
+                    None | Some("lambda" | "deliver") => lambda(&mut checker, variables_only()?),
+                    Some("sweep") => sweep(&mut checker, variables_only()?, Role::SweepFunction),
+                    Some("backup") => {
+                        return Self::of_tool(checker, ToolArgs::BackupFunction(variables_only()?));
+                    }
+                    Some(other) => {
+                        checker.problem(format!(
                         "LEAT_ROLE is `{other}`; it must be `lambda`, `sweep`, `backup` or `deliver`"
                     ));
-                    lambda(&mut checker, variables_only()?)
+                        lambda(&mut checker, variables_only()?)
+                    }
                 }
-            },
+            }
             None => serve(&mut checker, command_line.serve),
         };
         let subscriptions = SubscriptionConfig::check(&mut checker, lookup);
         checker
-            .finish(Self { command: Command::Role(Box::new(role)), stores, log, subscriptions })
+            .finish(Self {
+                command: Command::Role(Box::new(role)),
+                stores,
+                log,
+                subscriptions,
+            })
             .map_err(UsageError::Values)
     }
 
@@ -332,7 +362,11 @@ impl Invocation {
         Self {
             command: Command::Tool(Box::new(Tool::Completions(script))),
             stores: checker.stores([""; 2], "memory:", None),
-            log: LogConfig { format: OutputFormat::Text, filter: "off".to_owned(), otlp_endpoint: None },
+            log: LogConfig {
+                format: OutputFormat::Text,
+                filter: "off".to_owned(),
+                otlp_endpoint: None,
+            },
             subscriptions: SubscriptionConfig::default(),
         }
     }
@@ -351,7 +385,10 @@ impl Invocation {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "no other code reads the environment")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "no other code reads the environment"
+)]
 fn variable(name: &str) -> Option<String> {
     Some(std::env::var_os(name)?.to_string_lossy().into_owned())
 }
@@ -375,7 +412,11 @@ fn serve(checker: &mut Checker<'_>, args: ServeArgs) -> Config {
         service: checker.service(args.service, open),
     };
     config.service.options.engine.journal = checker.journal(&args.journal, args.advertise);
-    Config { role: Role::Serve(config), stores, log }
+    Config {
+        role: Role::Serve(config),
+        stores,
+        log,
+    }
 }
 
 fn lambda(checker: &mut Checker<'_>, args: LambdaArgs) -> Config {
@@ -387,13 +428,24 @@ fn lambda(checker: &mut Checker<'_>, args: LambdaArgs) -> Config {
         concurrency_max: checker.lambda_environment(),
         service: checker.service(args.service, None),
     };
-    Config { role: Role::Lambda(config), stores, log }
+    Config {
+        role: Role::Lambda(config),
+        stores,
+        log,
+    }
 }
 
 fn setup(checker: &mut Checker<'_>, args: SetupArgs) -> Config {
     let (stores, log) = checker.common(args.common);
-    let config = SetupConfig { dry_run: args.dry_run, format: checker.format("--format", &args.format) };
-    Config { role: Role::Setup(config), stores, log }
+    let config = SetupConfig {
+        dry_run: args.dry_run,
+        format: checker.format("--format", &args.format),
+    };
+    Config {
+        role: Role::Setup(config),
+        stores,
+        log,
+    }
 }
 
 fn sweep(checker: &mut Checker<'_>, args: SweepArgs, role: fn(SweepConfig) -> Role) -> Config {
@@ -403,16 +455,29 @@ fn sweep(checker: &mut Checker<'_>, args: SweepArgs, role: fn(SweepConfig) -> Ro
         visits_max: checker.visits_max(&args.visits_max),
         format: checker.format("--format", &args.format),
     };
-    Config { role: role(config), stores, log }
+    Config {
+        role: role(config),
+        stores,
+        log,
+    }
 }
 
 fn recover(checker: &mut Checker<'_>, args: RecoverArgs) -> Config {
     let (stores, log) = checker.common(args.common);
     if stores.separate_express().is_none() {
-        checker.problem("set --express-store to the new express store, or to the one that has lost data");
+        checker.problem(
+            "set --express-store to the new express store, or to the one that has lost data",
+        );
     }
-    let config = RecoverConfig { dry_run: args.dry_run, yes: args.yes };
-    Config { role: Role::Recover(config), stores, log }
+    let config = RecoverConfig {
+        dry_run: args.dry_run,
+        yes: args.yes,
+    };
+    Config {
+        role: Role::Recover(config),
+        stores,
+        log,
+    }
 }
 
 fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Config {
@@ -423,7 +488,11 @@ fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Config {
         verify: args.verify,
         format: checker.format("--format", &args.format),
     };
-    Config { role: Role::Inspect(config), stores, log }
+    Config {
+        role: Role::Inspect(config),
+        stores,
+        log,
+    }
 }
 
 /// Reads the settings of a role from variables only.
@@ -434,9 +503,14 @@ fn variables_only<A: clap::Args>() -> Result<A, UsageError> {
 /// Whether `address` (`host:port`) can be reached from this machine only.
 fn is_loopback(address: &str) -> bool {
     // An invalid address is reported elsewhere, without an additional error about the missing token.
-    let Some((host, _)) = address.rsplit_once(':') else { return true };
+    let Some((host, _)) = address.rsplit_once(':') else {
+        return true;
+    };
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    host == "localhost"
+        || host
+            .parse::<std::net::IpAddr>()
+            .is_ok_and(|ip| ip.is_loopback())
 }
 
 #[cfg(test)]

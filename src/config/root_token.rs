@@ -44,7 +44,11 @@ pub async fn load(config: AuthConfig) -> Result<Auth, ErrorWithCause> {
         AuthConfig::Token(token) => token,
         AuthConfig::TokenFile(path) => {
             // A pipe can be read only once.
-            let age_max = if path.is_file() { FILE_AGE_MAX } else { Duration::MAX };
+            let age_max = if path.is_file() {
+                FILE_AGE_MAX
+            } else {
+                Duration::MAX
+            };
             RootToken::load(File { path, age_max }, Clock::system()).await?
         }
         AuthConfig::TokenSecret(id) => RootToken::load(Secret { id }, Clock::system()).await?,
@@ -91,8 +95,9 @@ impl TokenSource for Secret {
         let origin = format!("the secret `{}`", self.id);
         let text = read_secret(&self.id).await.map_err(|error| {
             let permission = "secretsmanager:GetSecretValue";
-            let message =
-                format!("cannot read the root token from {origin}, which needs the permission {permission}");
+            let message = format!(
+                "cannot read the root token from {origin}, which needs the permission {permission}"
+            );
             ErrorWithCause::new(message, error)
         })?;
         parse(&origin, text.as_bytes())
@@ -105,19 +110,33 @@ impl TokenSource for Secret {
 
 /// Parses one or two lines with a token each.
 fn parse(origin: &str, bytes: &[u8]) -> Result<Tokens, ErrorWithCause> {
-    let invalid = |why: String| ErrorWithCause::new(format!("the root token from {origin} is invalid"), why);
+    let invalid =
+        |why: String| ErrorWithCause::new(format!("the root token from {origin} is invalid"), why);
     // Removes a byte order mark, and follows it: Windows PowerShell writes UTF-16.
     let (text, ..) = encoding_rs::UTF_8.decode(bytes);
-    let mut lines: Vec<_> = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty()).collect();
+    let mut lines: Vec<_> = text
+        .split(['\r', '\n'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
     // A token that was commented out must not stay valid with a `#` in front. A single one may begin with any character.
     if lines.len() > 1 {
         lines.retain(|line| !line.starts_with('#'));
     }
     let token = |line: &str| TokenText::new(line).map_err(|error| invalid(error.to_string()));
     match lines.as_slice() {
-        [first] => Ok(Tokens { first: token(first)?, second: None }),
-        [first, second] => Ok(Tokens { first: token(first)?, second: Some(token(second)?) }),
-        _ => Err(invalid(format!("there must be one or two lines with a token, got {}", lines.len()))),
+        [first] => Ok(Tokens {
+            first: token(first)?,
+            second: None,
+        }),
+        [first, second] => Ok(Tokens {
+            first: token(first)?,
+            second: Some(token(second)?),
+        }),
+        _ => Err(invalid(format!(
+            "there must be one or two lines with a token, got {}",
+            lines.len()
+        ))),
     }
 }
 
@@ -131,8 +150,15 @@ mod tests {
 
     #[track_caller]
     fn assert_tokens(bytes: &[u8], expected: &[&str]) {
-        let expected: Vec<_> = expected.iter().map(|text| TokenText::new(text).unwrap()).collect();
-        assert!(parse("f", bytes).unwrap().iter().eq(&expected), "{}", bytes.escape_ascii());
+        let expected: Vec<_> = expected
+            .iter()
+            .map(|text| TokenText::new(text).unwrap())
+            .collect();
+        assert!(
+            parse("f", bytes).unwrap().iter().eq(&expected),
+            "{}",
+            bytes.escape_ascii()
+        );
     }
 
     #[test]
@@ -143,7 +169,10 @@ mod tests {
                 let text = format!("\u{feff}{}{end}", tokens.join(end));
                 assert_tokens(text.as_bytes(), tokens);
                 for order in [u16::to_le_bytes, u16::to_be_bytes] {
-                    assert_tokens(&text.encode_utf16().flat_map(order).collect::<Vec<_>>(), tokens);
+                    assert_tokens(
+                        &text.encode_utf16().flat_map(order).collect::<Vec<_>>(),
+                        tokens,
+                    );
                 }
             }
         }
@@ -172,11 +201,20 @@ mod tests {
     async fn a_server_with_two_tokens_trusts_servers_with_either() {
         let with = async |tokens: &[&str]| {
             let file = tempfile::NamedTempFile::new().unwrap();
-            tokio::fs::write(file.path(), tokens.join("\n")).await.unwrap();
-            load(AuthConfig::TokenFile(file.path().into())).await.unwrap()
+            tokio::fs::write(file.path(), tokens.join("\n"))
+                .await
+                .unwrap();
+            load(AuthConfig::TokenFile(file.path().into()))
+                .await
+                .unwrap()
         };
-        let (before, during, after) = (with(&[OLD]).await, with(&[OLD, NEW]).await, with(&[NEW]).await);
-        let trusts = |own: &Auth, other: &Auth| own.has_signed(b"m", &other.signing_key().sign(b"m"));
+        let (before, during, after) = (
+            with(&[OLD]).await,
+            with(&[OLD, NEW]).await,
+            with(&[NEW]).await,
+        );
+        let trusts =
+            |own: &Auth, other: &Auth| own.has_signed(b"m", &other.signing_key().sign(b"m"));
         assert!(trusts(&before, &during) && trusts(&during, &before) && trusts(&during, &after));
         assert!(!trusts(&after, &before));
     }

@@ -26,19 +26,39 @@ pub(crate) async fn open(
     mode: OpenMode,
     clock: &Clock,
 ) -> Result<(Arc<dyn Store>, OpenedStore), BoxError> {
-    let express_mode = if mode == OpenMode::ReadOnly { mode } else { OpenMode::Existing };
-    let Both { store, main, opened, express } = open_both(stores, [mode, express_mode], clock).await?;
+    let express_mode = if mode == OpenMode::ReadOnly {
+        mode
+    } else {
+        OpenMode::Existing
+    };
+    let Both {
+        store,
+        main,
+        opened,
+        express,
+    } = open_both(stores, [mode, express_mode], clock).await?;
     let url = stores.separate_express().map(ToString::to_string);
     match (express, &main.record.express) {
         // Other streams must work during an outage of the express store.
         (Some(Err(error)), Some(known)) if url.as_ref() == Some(&known.url) => {
             let error = error::describe(&*error);
-            tracing::error!(error, "the express store cannot be used, so requests for its streams fail");
+            tracing::error!(
+                error,
+                "the express store cannot be used, so requests for its streams fail"
+            );
         }
         (express, _) => startup::check_express(&main, express.transpose()?.as_ref(), mode).await?,
     }
-    let has_folder = stores.main.is_folder() || stores.separate_express().is_some_and(StoreUrl::is_folder);
-    Ok((if has_folder { Arc::new(FolderGuard(store)) } else { store }, opened))
+    let has_folder =
+        stores.main.is_folder() || stores.separate_express().is_some_and(StoreUrl::is_folder);
+    Ok((
+        if has_folder {
+            Arc::new(FolderGuard(store))
+        } else {
+            store
+        },
+        opened,
+    ))
 }
 
 /// Adds what follows from the stores.
@@ -63,7 +83,10 @@ pub(crate) async fn exists(stores: &Stores) -> Result<bool, BoxError> {
 /// Whether the store with this id is at a URL.
 pub(crate) async fn is_at(url: &StoreUrl, id: &str) -> Result<bool, BoxError> {
     let store = Retrying::new(connect(url, &Clock::system()).await?.store);
-    let record = store.get(key::STORE).await?.and_then(|found| StoreRecord::decode(&found.bytes).ok());
+    let record = store
+        .get(key::STORE)
+        .await?
+        .and_then(|found| StoreRecord::decode(&found.bytes).ok());
     Ok(record.is_some_and(|record| record.id.to_string() == id))
 }
 
@@ -87,14 +110,25 @@ pub(crate) async fn open_both(
     let Some(url) = stores.separate_express() else {
         let opened = connected.open(mode).await?;
         let main = connected.named(&opened);
-        return Ok(Both { store: main.store.clone(), main, opened, express: None });
+        return Ok(Both {
+            store: main.store.clone(),
+            main,
+            opened,
+            express: None,
+        });
     };
     let express = connect(url, &Clock::system()).await?;
-    let (opened, mut opened_express) =
-        tokio::join!(Box::pin(connected.open(mode)), Box::pin(express.open(express_mode)));
+    let (opened, mut opened_express) = tokio::join!(
+        Box::pin(connected.open(mode)),
+        Box::pin(express.open(express_mode))
+    );
     let opened = opened?;
     let main = connected.named(&opened);
-    let is_named = main.record.express.as_ref().is_some_and(|known| known.url == url.to_string());
+    let is_named = main
+        .record
+        .express
+        .as_ref()
+        .is_some_and(|known| known.url == url.to_string());
     if opened_express.is_err() && express_mode == OpenMode::Existing && !is_named {
         opened_express = Box::pin(express.open(OpenMode::ReuseProbe)).await;
     }
@@ -103,10 +137,15 @@ pub(crate) async fn open_both(
         Ok(named) => named.store.clone(),
         Err(_) if express.endpoint == connected.endpoint => opened.with_workarounds(express.store),
         // It is used when its outage ends, and its quirks are unknown. Assume the one that could lose data.
-        Err(_) => Quirks { replaces_missing: true, ..Quirks::default() }.work_around(express.store),
+        Err(_) => Quirks {
+            replaces_missing: true,
+            ..Quirks::default()
+        }
+        .work_around(express.store),
     };
     // It multiplies the requests for missing objects. So a server needs a reason for it, unlike the commands that look for damage.
-    let is_in_doubt = named_express.is_err() || matches!(mode, OpenMode::Existing | OpenMode::ReadOnly);
+    let is_in_doubt =
+        named_express.is_err() || matches!(mode, OpenMode::Existing | OpenMode::ReadOnly);
     let express_store = match main.record.express.as_ref().filter(|_| is_in_doubt) {
         Some(known) => Arc::new(Identified::new(express_store, known.id.clone())),
         None => express_store,
@@ -116,7 +155,11 @@ pub(crate) async fn open_both(
         main,
         opened,
         express: Some(named_express),
-        store: Arc::new(if mode == OpenMode::ReadOnly { both.read_only() } else { both }),
+        store: Arc::new(if mode == OpenMode::ReadOnly {
+            both.read_only()
+        } else {
+            both
+        }),
     })
 }
 
@@ -135,18 +178,32 @@ async fn connect<'a>(url: &'a StoreUrl, clock: &Clock) -> Result<Connected<'a>, 
     };
     options.clock = Some(clock.clone());
     let store = Arc::new(Metered::new(store::open(url, &options)?));
-    Ok(Connected { url, endpoint: url.endpoint(&options), store, clock: clock.clone() })
+    Ok(Connected {
+        url,
+        endpoint: url.endpoint(&options),
+        store,
+        clock: clock.clone(),
+    })
 }
 
 impl Connected<'_> {
     fn named(&self, opened: &OpenedStore) -> NamedStore {
         let store = opened.with_workarounds(self.store.clone());
-        NamedStore { store, record: opened.record.clone(), url: self.url.to_string() }
+        NamedStore {
+            store,
+            record: opened.record.clone(),
+            url: self.url.to_string(),
+        }
     }
 
     /// Opens the store and sets the clock to its time.
     pub(crate) async fn open(&self, mode: OpenMode) -> Result<OpenedStore, BoxError> {
-        let Self { url, endpoint, store, clock } = self;
+        let Self {
+            url,
+            endpoint,
+            store,
+            clock,
+        } = self;
         // The first read must not take longer than a function has to start.
         let patient = Retrying::new(store.clone());
         let mut opened = startup::open(&patient, endpoint, mode, clock).await;
@@ -154,8 +211,14 @@ impl Connected<'_> {
             && error.is_out_of_space()
         {
             tracing::warn!(store = %url, "the disk is full: appends fail until you delete streams or other files");
-            let mode = if mode == OpenMode::Probe { OpenMode::ReuseProbe } else { mode };
-            opened = Purpose::Reclaim.scope(Box::pin(startup::open(&patient, endpoint, mode, clock))).await;
+            let mode = if mode == OpenMode::Probe {
+                OpenMode::ReuseProbe
+            } else {
+                mode
+            };
+            opened = Purpose::Reclaim
+                .scope(Box::pin(startup::open(&patient, endpoint, mode, clock)))
+                .await;
         }
         let opened = match opened {
             Err(StartupError::NotFound) => {
@@ -178,13 +241,19 @@ impl Connected<'_> {
 /// Fails if a store still has another express store than the one that is to replace it. Otherwise streams would lose records
 /// that nobody has lost.
 pub(crate) async fn check_is_lost(main: &NamedStore, express: &NamedStore) -> Result<(), BoxError> {
-    let Some(known) = &main.record.express else { return Ok(()) };
-    let Ok(url) = known.url.parse() else { return Ok(()) };
+    let Some(known) = &main.record.express else {
+        return Ok(());
+    };
+    let Ok(url) = known.url.parse() else {
+        return Ok(());
+    };
     if known.id == express.record.id.to_string() {
         return Ok(());
     }
     let clock = Clock::system();
-    let Ok(connected) = connect(&url, &clock).await else { return Ok(()) };
+    let Ok(connected) = connect(&url, &clock).await else {
+        return Ok(());
+    };
     match connected.open(OpenMode::ReadOnly).await {
         // A new store may have the URL of the lost one.
         Ok(opened)
@@ -223,10 +292,28 @@ mod tests {
     fn only_a_folder_has_a_small_cache_of_chunks_whatever_the_memory() {
         let cache_mib = |url: &str, memory_mib: usize| {
             let engine = crate::engine::Options::default().with_memory(memory_mib << 20);
-            let stores = Stores { main: url.parse().unwrap(), express: ExpressStore::Main };
-            for_stores(Options { engine, ..Options::default() }, &stores).engine.cache_bytes_max >> 20
+            let stores = Stores {
+                main: url.parse().unwrap(),
+                express: ExpressStore::Main,
+            };
+            for_stores(
+                Options {
+                    engine,
+                    ..Options::default()
+                },
+                &stores,
+            )
+            .engine
+            .cache_bytes_max
+                >> 20
         };
-        assert_eq!([cache_mib("file:///data", 4_096), cache_mib("file:///data", 64)], [64, 16]);
+        assert_eq!(
+            [
+                cache_mib("file:///data", 4_096),
+                cache_mib("file:///data", 64)
+            ],
+            [64, 16]
+        );
         assert_eq!(cache_mib("s3://bucket", 4_096), 1_024);
     }
 }

@@ -21,11 +21,19 @@ impl SubscriptionConfig {
         let queue = of_function("LEAT_DELIVERY_QUEUE");
         let is_delivery_function = of_function("LEAT_ROLE").is_some_and(|role| role == "deliver");
         let is_url = |text: &str| text.starts_with("https://") || text.starts_with("http://");
-        if queue.as_deref().map_or(is_delivery_function, |queue| !is_url(queue)) {
-            checker
-                .problem("LEAT_DELIVERY_QUEUE must be the URL of a queue of Amazon SQS, not its name or ARN");
+        if queue
+            .as_deref()
+            .map_or(is_delivery_function, |queue| !is_url(queue))
+        {
+            checker.problem(
+                "LEAT_DELIVERY_QUEUE must be the URL of a queue of Amazon SQS, not its name or ARN",
+            );
         }
-        Self { receivers: check_receivers(checker), queue, is_delivery_function }
+        Self {
+            receivers: check_receivers(checker),
+            queue,
+            is_delivery_function,
+        }
     }
 }
 
@@ -36,7 +44,11 @@ fn check_receivers(checker: &mut Checker<'_>) -> Vec<String> {
         .inspect_err(|why| checker.problem(format!("--webhook-hosts (LEAT_WEBHOOK_HOSTS) {why}")))
         .unwrap_or_default();
     let queues = checker.subscription_queues.take().unwrap_or_default();
-    for queue in queues.split(',').map(str::trim).filter(|queue| !queue.is_empty()) {
+    for queue in queues
+        .split(',')
+        .map(str::trim)
+        .filter(|queue| !queue.is_empty())
+    {
         let why = "which is not the URL or ARN of a queue";
         match queue_url(queue) {
             Some(url) => receivers.push(url),

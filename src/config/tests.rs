@@ -23,7 +23,8 @@ fn check(args: &[&str], variables: &[(&str, &str)]) -> Result<Config, Vec<String
         let found = variables.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| (*value).to_owned())
     };
-    match Invocation::check(command_line, Path::new("/somewhere/my data"), &lookup).and_then(Config::try_from)
+    match Invocation::check(command_line, Path::new("/somewhere/my data"), &lookup)
+        .and_then(Config::try_from)
     {
         Ok(config) => Ok(config),
         Err(UsageError::Values(lines)) => Err(lines),
@@ -45,10 +46,18 @@ fn the_default_is_a_server_on_a_local_folder() {
     assert_eq!(server.tls, None);
     assert_eq!(server.drain_timeout, Duration::from_secs(10));
     assert!(matches!(server.service.auth, AuthConfig::Open));
-    let service::Options { default_storage_class, usage_interval, engine, .. } = server.service.options;
+    let service::Options {
+        default_storage_class,
+        usage_interval,
+        engine,
+        ..
+    } = server.service.options;
     assert_eq!(usage_interval, Duration::from_secs(60));
     let config = check(&[], &[]).expect("the flags are valid");
-    assert_eq!(config.stores.main.to_string(), "file:///somewhere/my data/leat-data");
+    assert_eq!(
+        config.stores.main.to_string(),
+        "file:///somewhere/my data/leat-data"
+    );
     assert_eq!(default_storage_class, StorageClass::Standard);
     assert_eq!(engine.flush_standard, Duration::from_millis(20));
     assert_eq!(engine.flush_express, Duration::from_millis(2));
@@ -59,7 +68,10 @@ fn the_default_is_a_server_on_a_local_folder() {
 
 #[test]
 fn serve_is_the_default_command() {
-    for args in [&["serve", "--listen", "[::1]:0"][..], &["--listen", "[::1]:0"][..]] {
+    for args in [
+        &["serve", "--listen", "[::1]:0"][..],
+        &["--listen", "[::1]:0"][..],
+    ] {
         assert_eq!(serve(args, &[]).listen, "[::1]:0");
     }
 }
@@ -71,42 +83,80 @@ fn lambda_is_the_default_command_inside_a_lambda_environment() {
     let role = |args: &[&str], variables: &[(&str, &str)]| {
         check(args, &[&FUNCTION[1..], variables].concat()).map(|config| config.role)
     };
-    let Ok(Role::Lambda(config)) = role(&[], &[inside, token]) else { panic!("another role") };
-    assert_eq!((config.responses, config.concurrency_max), (Responses::Stream, 1));
+    let Ok(Role::Lambda(config)) = role(&[], &[inside, token]) else {
+        panic!("another role")
+    };
+    assert_eq!(
+        (config.responses, config.concurrency_max),
+        (Responses::Stream, 1)
+    );
     for (many, expected) in [("8", 8), ("1", 1), ("0", 1), ("many", 1)] {
         let many = ("AWS_LAMBDA_MAX_CONCURRENCY", many);
-        let Ok(Role::Lambda(config)) = role(&[], &[inside, token, many]) else { panic!("{many:?}") };
+        let Ok(Role::Lambda(config)) = role(&[], &[inside, token, many]) else {
+            panic!("{many:?}")
+        };
         assert_eq!(config.concurrency_max, expected, "{many:?}");
     }
-    assert!(matches!(role(&["lambda"], &[inside, token]), Ok(Role::Lambda(_))));
-    assert!(role(&["lambda"], &[token]).is_err_and(|lines| lines[0].contains("AWS_LAMBDA_RUNTIME_API")));
-    assert!(matches!(role(&["serve"], &[inside]), Ok(Role::Serve(_))));
-    assert!(matches!(role(&[], &[inside, token, ("LEAT_ROLE", "lambda")]), Ok(Role::Lambda(_))));
+    assert!(matches!(
+        role(&["lambda"], &[inside, token]),
+        Ok(Role::Lambda(_))
+    ));
     assert!(
-        role(&[], &[inside, token, ("LEAT_ROLE", "cook")]).is_err_and(|lines| lines[0].contains("`cook`"))
+        role(&["lambda"], &[token]).is_err_and(|lines| lines[0].contains("AWS_LAMBDA_RUNTIME_API"))
+    );
+    assert!(matches!(role(&["serve"], &[inside]), Ok(Role::Serve(_))));
+    assert!(matches!(
+        role(&[], &[inside, token, ("LEAT_ROLE", "lambda")]),
+        Ok(Role::Lambda(_))
+    ));
+    assert!(
+        role(&[], &[inside, token, ("LEAT_ROLE", "cook")])
+            .is_err_and(|lines| lines[0].contains("`cook`"))
     );
     assert!(
-        role(&["lambda", "--responses=fax"], &[inside, token]).is_err_and(|lines| lines[0].contains("`fax`"))
+        role(&["lambda", "--responses=fax"], &[inside, token])
+            .is_err_and(|lines| lines[0].contains("`fax`"))
     );
 }
 
 #[test]
 fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
-    let Ok(Role::Sweep(config)) = check(&["sweep"], &[]).map(|config| config.role) else { panic!() };
-    assert_eq!((config.dry_run, config.visits_max, config.format), (false, 1_000_000, OutputFormat::Text));
+    let Ok(Role::Sweep(config)) = check(&["sweep"], &[]).map(|config| config.role) else {
+        panic!()
+    };
+    assert_eq!(
+        (config.dry_run, config.visits_max, config.format),
+        (false, 1_000_000, OutputFormat::Text)
+    );
     let args = ["sweep", "--dry-run", "--visits-max=5", "--format=json"];
-    let Ok(Role::Sweep(config)) = check(&args, &[]).map(|config| config.role) else { panic!() };
-    assert_eq!((config.dry_run, config.visits_max, config.format), (true, 5, OutputFormat::Json));
-    for bad in ["--visits-max=0", "--visits-max=1000001", "--visits-max=all", "--format=xml"] {
+    let Ok(Role::Sweep(config)) = check(&args, &[]).map(|config| config.role) else {
+        panic!()
+    };
+    assert_eq!(
+        (config.dry_run, config.visits_max, config.format),
+        (true, 5, OutputFormat::Json)
+    );
+    for bad in [
+        "--visits-max=0",
+        "--visits-max=1000001",
+        "--visits-max=all",
+        "--format=xml",
+    ] {
         assert!(check(&["sweep", bad], &[]).is_err(), "{bad}");
     }
     let inside = [("AWS_LAMBDA_RUNTIME_API", "x"), ("LEAT_ROLE", "sweep")];
     let role = check(&[], &inside).map(|config| config.role);
     assert!(matches!(role, Ok(Role::SweepFunction(_))), "{role:?}");
-    assert_eq!(serve(&[], &[]).sweep_interval, Some(Duration::from_secs(600)));
+    assert_eq!(
+        serve(&[], &[]).sweep_interval,
+        Some(Duration::from_secs(600))
+    );
     assert_eq!(serve(&["--sweep-interval-ms=0"], &[]).sweep_interval, None);
     for bad in ["999", "86400001", "often"] {
-        assert!(check(&[&format!("--sweep-interval-ms={bad}")], &[]).is_err(), "{bad}");
+        assert!(
+            check(&[&format!("--sweep-interval-ms={bad}")], &[]).is_err(),
+            "{bad}"
+        );
     }
 }
 
@@ -117,61 +167,121 @@ fn inspect_shows_the_store_a_basin_a_bucket_or_a_stream() {
         Ok(other) => panic!("{other:?}"),
         Err(lines) => Err(lines),
     };
-    assert_eq!(inspect(&["inspect"]).map(|config| (config.container, config.verify)), Ok((None, false)));
-    let config =
-        inspect(&["inspect", "demo-basin", "a/b", "--verify", "--format=json"]).expect("the flags are valid");
-    assert_eq!(config.container, BasinName::try_from("demo-basin").map(ContainerName::Basin).ok());
+    assert_eq!(
+        inspect(&["inspect"]).map(|config| (config.container, config.verify)),
+        Ok((None, false))
+    );
+    let config = inspect(&["inspect", "demo-basin", "a/b", "--verify", "--format=json"])
+        .expect("the flags are valid");
+    assert_eq!(
+        config.container,
+        BasinName::try_from("demo-basin")
+            .map(ContainerName::Basin)
+            .ok()
+    );
     assert_eq!(config.stream, StreamName::try_from("a/b").ok());
     assert!(config.verify && config.format == OutputFormat::Json);
     let bad = inspect(&["inspect", "Demo", ".."]).expect_err("both names are invalid");
     assert_eq!(bad.len(), 2, "{bad:?}");
-    let config = inspect(&["inspect", "--bucket", "some_bucket", "a/b"]).expect("the flags are valid");
-    assert_eq!(config.container, BucketName::try_from("some_bucket").map(ContainerName::Bucket).ok());
+    let config =
+        inspect(&["inspect", "--bucket", "some_bucket", "a/b"]).expect("the flags are valid");
+    assert_eq!(
+        config.container,
+        BucketName::try_from("some_bucket")
+            .map(ContainerName::Bucket)
+            .ok()
+    );
     let error = inspect(&["inspect", "chats"]).expect_err("the name is too short for a basin");
     assert!(error[0].contains("`--bucket chats`"), "{error:?}");
-    assert_eq!(inspect(&["inspect", "--bucket"]).expect_err("the name is missing").len(), 1);
+    assert_eq!(
+        inspect(&["inspect", "--bucket"])
+            .expect_err("the name is missing")
+            .len(),
+        1
+    );
 }
 
 #[test]
 fn a_token_is_required_unless_only_this_machine_can_connect() {
     let token = ("LEAT_ROOT_TOKEN", "0123456789abcdef");
     let auth = |args: &[&str], variables: &[(&str, &str)]| {
-        let function = if args.contains(&"lambda") { &FUNCTION[..] } else { &[] };
+        let function = if args.contains(&"lambda") {
+            &FUNCTION[..]
+        } else {
+            &[]
+        };
         check(args, &[function, variables].concat()).map(|config| match config.role {
             Role::Serve(config) => config.service.auth,
             Role::Lambda(config) => config.service.auth,
             other => panic!("{other:?}"),
         })
     };
-    for local in ["--listen=127.0.0.1:0", "--listen=127.1.2.3:0", "--listen=[::1]:0", "--listen=localhost:0"]
-    {
-        assert!(matches!(auth(&[local], &[]), Ok(AuthConfig::Open)), "{local}");
-        assert!(matches!(auth(&[local], &[token]), Ok(AuthConfig::Token(_))), "{local}");
+    for local in [
+        "--listen=127.0.0.1:0",
+        "--listen=127.1.2.3:0",
+        "--listen=[::1]:0",
+        "--listen=localhost:0",
+    ] {
+        assert!(
+            matches!(auth(&[local], &[]), Ok(AuthConfig::Open)),
+            "{local}"
+        );
+        assert!(
+            matches!(auth(&[local], &[token]), Ok(AuthConfig::Token(_))),
+            "{local}"
+        );
         assert!(auth(&[local, "--auth=token"], &[]).is_err(), "{local}");
     }
-    for open in [&["--listen=0.0.0.0:0"][..], &["--listen=[::]:0"], &["--listen=leat.example:0"], &["lambda"]]
-    {
+    for open in [
+        &["--listen=0.0.0.0:0"][..],
+        &["--listen=[::]:0"],
+        &["--listen=leat.example:0"],
+        &["lambda"],
+    ] {
         let errors = auth(open, &[]).expect_err("a token is required");
-        assert!(errors[0].contains("LEAT_ROOT_TOKEN") && errors[0].contains("--auth none"), "{errors:?}");
+        assert!(
+            errors[0].contains("LEAT_ROOT_TOKEN") && errors[0].contains("--auth none"),
+            "{errors:?}"
+        );
         assert!(matches!(auth(open, &[token]), Ok(AuthConfig::Token(_))));
         let told: Vec<_> = open.iter().copied().chain(["--auth=none"]).collect();
         assert!(matches!(auth(&told, &[]), Ok(AuthConfig::Open)));
-        assert!(auth(&told, &[token]).is_err(), "the settings contradict each other");
+        assert!(
+            auth(&told, &[token]).is_err(),
+            "the settings contradict each other"
+        );
     }
-    assert!(matches!(auth(&["--root-token-file=t"], &[]), Ok(AuthConfig::TokenFile(_))));
-    assert!(matches!(auth(&["--root-token-secret=t"], &[]), Ok(AuthConfig::TokenSecret(_))));
-    for bad in
-        [&["--root-token-file=t", "--root-token-secret=t"][..], &["--root-token-file="], &["--auth=maybe"]]
-    {
+    assert!(matches!(
+        auth(&["--root-token-file=t"], &[]),
+        Ok(AuthConfig::TokenFile(_))
+    ));
+    assert!(matches!(
+        auth(&["--root-token-secret=t"], &[]),
+        Ok(AuthConfig::TokenSecret(_))
+    ));
+    for bad in [
+        &["--root-token-file=t", "--root-token-secret=t"][..],
+        &["--root-token-file="],
+        &["--auth=maybe"],
+    ] {
         assert!(auth(bad, &[]).is_err(), "{bad:?}");
     }
     let errors = auth(&[], &[("LEAT_ROOT_TOKEN", "too short")]).expect_err("refused");
-    assert!(errors[0].contains("LEAT_ROOT_TOKEN") && !errors[0].contains("too short"), "{errors:?}");
+    assert!(
+        errors[0].contains("LEAT_ROOT_TOKEN") && !errors[0].contains("too short"),
+        "{errors:?}"
+    );
 }
 
 #[test]
 fn other_hosts_and_origins_are_lists() {
-    let server = serve(&["--host=leat.test, b", "--cors-origin=https://a.example,null"], &[]);
+    let server = serve(
+        &[
+            "--host=leat.test, b",
+            "--cors-origin=https://a.example,null",
+        ],
+        &[],
+    );
     assert_eq!(server.hosts, ["leat.test", "b"]);
     let origins = ["https://a.example", "null"].map(str::to_owned).to_vec();
     assert_eq!(server.origins, Allowed::LocalAnd(origins));
@@ -213,11 +323,24 @@ fn all_invalid_values_are_reported_together() {
         ("--default-storage-class", "LEAT_DEFAULT_STORAGE_CLASS"),
         ("--store", "LEAT_STORE"),
     ] {
-        assert!(problems.iter().any(|line| line.contains(flag) && line.contains(variable)), "{flag}");
+        assert!(
+            problems
+                .iter()
+                .any(|line| line.contains(flag) && line.contains(variable)),
+            "{flag}"
+        );
     }
-    assert!(problems.iter().any(|line| line.contains("`standard` or `express`")));
+    assert!(
+        problems
+            .iter()
+            .any(|line| line.contains("`standard` or `express`"))
+    );
     assert!(problems.iter().any(|line| line.contains("from 0 to 1000")));
-    assert!(problems.iter().any(|line| line.contains("s3://bucket[/prefix]")));
+    assert!(
+        problems
+            .iter()
+            .any(|line| line.contains("s3://bucket[/prefix]"))
+    );
 }
 
 #[test]
@@ -230,14 +353,31 @@ fn an_empty_store_url_is_an_error() {
 #[test]
 fn setup_has_a_dry_run_and_a_report_format() {
     let setup = |args: &[&str]| check(args, &[]).map(|config| config.role);
-    let Ok(Role::Setup(config)) = setup(&["setup", "--store=s3://bucket"]) else { panic!("another role") };
-    assert_eq!(config, SetupConfig { dry_run: false, format: OutputFormat::Text });
+    let Ok(Role::Setup(config)) = setup(&["setup", "--store=s3://bucket"]) else {
+        panic!("another role")
+    };
+    assert_eq!(
+        config,
+        SetupConfig {
+            dry_run: false,
+            format: OutputFormat::Text
+        }
+    );
     let Ok(Role::Setup(config)) = setup(&["setup", "--dry-run", "--format=json"]) else {
         panic!("another role")
     };
-    assert_eq!(config, SetupConfig { dry_run: true, format: OutputFormat::Json });
+    assert_eq!(
+        config,
+        SetupConfig {
+            dry_run: true,
+            format: OutputFormat::Json
+        }
+    );
     let errors = setup(&["setup", "--format=xml"]).expect_err("refused");
-    assert!(errors[0].contains("--format (LEAT_FORMAT) is `xml`"), "{errors:?}");
+    assert!(
+        errors[0].contains("--format (LEAT_FORMAT) is `xml`"),
+        "{errors:?}"
+    );
 }
 
 #[test]
@@ -251,43 +391,81 @@ fn invalid_aws_variables_are_reported_for_s3_stores_only() {
     ];
     let problems = check(&["--store=s3://bucket"], &variables).expect_err("four are invalid");
     assert_eq!(problems.len(), 4, "{problems:#?}");
-    assert!(problems.iter().any(|line| line.contains("AWS_SECRET_ACCESS_KEY is not")));
-    assert!(problems.iter().any(|line| line.contains("AWS_ROLE_ARN is not")));
-    assert!(problems.iter().any(|line| line.contains("AWS_ENDPOINT_URL is `localhost:9000`")));
-    assert!(problems.iter().any(|line| line.contains("AWS_ENDPOINT_URL_S3 is `ftp://localhost`")));
+    assert!(
+        problems
+            .iter()
+            .any(|line| line.contains("AWS_SECRET_ACCESS_KEY is not"))
+    );
+    assert!(
+        problems
+            .iter()
+            .any(|line| line.contains("AWS_ROLE_ARN is not"))
+    );
+    assert!(
+        problems
+            .iter()
+            .any(|line| line.contains("AWS_ENDPOINT_URL is `localhost:9000`"))
+    );
+    assert!(
+        problems
+            .iter()
+            .any(|line| line.contains("AWS_ENDPOINT_URL_S3 is `ftp://localhost`"))
+    );
     assert!(check(&["--store=memory:"], &variables).is_ok());
-    let empty = [("AWS_ACCESS_KEY_ID", ""), ("AWS_ENDPOINT_URL", ""), ("AWS_ROLE_ARN", "role")];
+    let empty = [
+        ("AWS_ACCESS_KEY_ID", ""),
+        ("AWS_ENDPOINT_URL", ""),
+        ("AWS_ROLE_ARN", "role"),
+    ];
     assert!(check(&["--store=s3://bucket"], &empty).is_ok());
 }
 
 #[test]
 fn credentials_in_the_store_url_are_rejected_and_not_printed() {
     let problems = check(&["--store=s3://id:hush@bucket"], &[]).expect_err("refused");
-    assert!(problems.iter().all(|line| !line.contains("hush")), "{problems:?}");
+    assert!(
+        problems.iter().all(|line| !line.contains("hush")),
+        "{problems:?}"
+    );
 }
 
 #[test]
 fn the_endpoint_for_traces_must_be_a_url() {
-    let endpoint = |url| check(&["--otlp-endpoint", url], &[]).map(|config| config.log.otlp_endpoint);
+    let endpoint =
+        |url| check(&["--otlp-endpoint", url], &[]).map(|config| config.log.otlp_endpoint);
     let good = "https://collector.example:4318";
     assert_eq!(endpoint(good).expect("valid").as_deref(), Some(good));
     for bad in ["", "localhost:4318", "http://", "http://a b"] {
-        assert!(endpoint(bad).is_err_and(|lines| lines[0].contains("LEAT_OTLP_ENDPOINT")), "{bad}");
+        assert!(
+            endpoint(bad).is_err_and(|lines| lines[0].contains("LEAT_OTLP_ENDPOINT")),
+            "{bad}"
+        );
     }
 }
 
 /// Rows of the tables in `docs/configuration.md`: flag, variable, default and meaning, without markup.
 fn documented_settings() -> Vec<[String; 4]> {
     let page = include_str!("../../docs/configuration.md");
-    let cells = |line: &str| line.trim_matches('|').split('|').map(plain_text).collect::<Vec<_>>();
-    let rows = page.lines().filter_map(|line| <[String; 4]>::try_from(cells(line)).ok());
-    rows.filter(|[flag, ..]| flag.starts_with("--") && flag != "---").collect()
+    let cells = |line: &str| {
+        line.trim_matches('|')
+            .split('|')
+            .map(plain_text)
+            .collect::<Vec<_>>()
+    };
+    let rows = page
+        .lines()
+        .filter_map(|line| <[String; 4]>::try_from(cells(line)).ok());
+    rows.filter(|[flag, ..]| flag.starts_with("--") && flag != "---")
+        .collect()
 }
 
 /// Removes code marks and the addresses of links.
 fn plain_text(markdown: &str) -> String {
     let mut text = markdown.replace(['`', '['], "");
-    while let Some((start, end)) = text.find("](").and_then(|at| Some((at, at + text[at..].find(')')?))) {
+    while let Some((start, end)) = text
+        .find("](")
+        .and_then(|at| Some((at, at + text[at..].find(')')?)))
+    {
         text.replace_range(start..=end, "");
     }
     text.trim().to_owned()
@@ -308,10 +486,15 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
     let mut flags = BTreeMap::new();
     let command = CommandLine::command();
     for command in command.get_subcommands().chain([&command]) {
-        for arg in command.get_arguments().filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version"))
+        for arg in command
+            .get_arguments()
+            .filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version"))
         {
             let Some(flag) = arg.get_long() else { continue };
-            let variable = arg.get_env().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+            let variable = arg
+                .get_env()
+                .map(|name| name.to_string_lossy().into_owned())
+                .unwrap_or_default();
             let (meaning, default) =
                 documented_form(&arg.get_help().expect("every flag has help").to_string());
             let default = default.unwrap_or_else(|| match arg.get_default_values() {
@@ -325,7 +508,11 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
     for (flag, [variable, default, meaning]) in &flags {
         let row = documented.iter().find(|row| row[0] == *flag);
         let row = row.unwrap_or_else(|| panic!("docs/configuration.md does not list {flag}"));
-        assert_eq!((&row[1], &row[2]), (variable, default), "variable and default of {flag}");
+        assert_eq!(
+            (&row[1], &row[2]),
+            (variable, default),
+            "variable and default of {flag}"
+        );
         // A meaning can start with the names of the commands that have the flag.
         assert!(
             row[3].ends_with(meaning),
@@ -334,17 +521,34 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
         );
     }
     let documented: BTreeSet<_> = documented.into_iter().map(|[flag, ..]| flag).collect();
-    let unknown: Vec<_> = documented.iter().filter(|flag| !flags.contains_key(*flag)).collect();
-    assert!(unknown.is_empty(), "docs/configuration.md lists flags that do not exist: {unknown:?}");
+    let unknown: Vec<_> = documented
+        .iter()
+        .filter(|flag| !flags.contains_key(*flag))
+        .collect();
+    assert!(
+        unknown.is_empty(),
+        "docs/configuration.md lists flags that do not exist: {unknown:?}"
+    );
 }
 
 #[test]
 fn the_documentation_lists_every_command_with_its_help_text() {
     let page = include_str!("../../docs/configuration.md");
     for command in CommandLine::command().get_subcommands() {
-        let (meaning, _) = documented_form(&command.get_about().expect("every command has help").to_string());
+        let (meaning, _) = documented_form(
+            &command
+                .get_about()
+                .expect("every command has help")
+                .to_string(),
+        );
         let name = format!("| `leat {}", command.get_name());
-        let row = page.lines().find(|line| line.starts_with(&name)).expect("the command has a row");
-        assert!(row.ends_with(&format!("| {meaning} |")), "docs: {row}\n help: {meaning}");
+        let row = page
+            .lines()
+            .find(|line| line.starts_with(&name))
+            .expect("the command has a row");
+        assert!(
+            row.ends_with(&format!("| {meaning} |")),
+            "docs: {row}\n help: {meaning}"
+        );
     }
 }

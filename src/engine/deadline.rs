@@ -20,10 +20,19 @@ pub(super) fn in_time<T>(
 
 /// Does not continue a step after its deadline. A timeout does that once more, so that a process that was frozen for days would
 /// start uploads that nothing removes.
-pub(super) async fn unless_late<T>(deadline: Deadline, step: impl Future<Output = Result<T>>) -> Result<T> {
+pub(super) async fn unless_late<T>(
+    deadline: Deadline,
+    step: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let mut step = pin!(step);
-    poll_fn(|cx| if deadline.has_passed() { Poll::Ready(Err(too_slow())) } else { step.as_mut().poll(cx) })
-        .await
+    poll_fn(|cx| {
+        if deadline.has_passed() {
+            Poll::Ready(Err(too_slow()))
+        } else {
+            step.as_mut().poll(cx)
+        }
+    })
+    .await
 }
 
 fn too_slow() -> Error {

@@ -64,7 +64,10 @@ impl From<Rejection> for Error {
 impl From<storage::Error> for Error {
     fn from(error: storage::Error) -> Self {
         if error.is_indefinite() {
-            Self::Indefinite { why: "the outcome of the commit is unknown", source: Some(Arc::new(error)) }
+            Self::Indefinite {
+                why: "the outcome of the commit is unknown",
+                source: Some(Arc::new(error)),
+            }
         } else {
             Self::Storage(Arc::new(error))
         }
@@ -91,6 +94,10 @@ impl Error {
 
     /// A state that the code should rule out. Nothing was committed.
     pub(crate) fn invariant(what: &str, why: impl Into<String>) -> Self {
-        storage::Error::Invariant { key: what.to_owned(), why: why.into() }.into()
+        storage::Error::Invariant {
+            key: what.to_owned(),
+            why: why.into(),
+        }
+        .into()
     }
 }

@@ -22,7 +22,10 @@ impl Ticket {
     /// A ticket that is later than all before.
     pub(crate) fn take() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Self { number: NEXT.fetch_add(1, Ordering::SeqCst), taken: monotonic() }
+        Self {
+            number: NEXT.fetch_add(1, Ordering::SeqCst),
+            taken: monotonic(),
+        }
     }
 }
 
@@ -45,6 +48,8 @@ impl Freshness {
     /// Whether what is known was current so short a time ago. The time of a freeze may not count, so only costs and waiting
     /// times may depend on this.
     pub(crate) fn is_known_within(&self, time: Duration) -> bool {
-        self.0.lock().is_some_and(|sent| monotonic().saturating_duration_since(sent.taken) <= time)
+        self.0
+            .lock()
+            .is_some_and(|sent| monotonic().saturating_duration_since(sent.taken) <= time)
     }
 }

@@ -116,15 +116,25 @@ impl Shared {
         stream: &StreamHash,
         deadline: Deadline,
     ) -> std::result::Result<u64, storage::Error> {
-        self.arrivals.measure(&*self.store, deadline).await.map_err(storage::Error::Store)?;
+        self.arrivals
+            .measure(&*self.store, deadline)
+            .await
+            .map_err(storage::Error::Store)?;
         Ok(self.arrivals.take(Some(stream)))
     }
 
     /// Follows the load of a stream. Its caller decides by the clock what has expired, and responses of an express store do not
     /// set that.
-    async fn measure_after_jump(&self, longest: Duration) -> std::result::Result<(), storage::Error> {
+    async fn measure_after_jump(
+        &self,
+        longest: Duration,
+    ) -> std::result::Result<(), storage::Error> {
         if self.options.has_express_store && self.clock.has_jumped() {
-            let measured = Box::pin(self.arrivals.measure(&*self.store, Deadline::after(longest))).await;
+            let measured = Box::pin(
+                self.arrivals
+                    .measure(&*self.store, Deadline::after(longest)),
+            )
+            .await;
             measured.map_err(storage::Error::Store)?;
         }
         Ok(())
@@ -160,13 +170,24 @@ impl Engine {
     pub fn new(store: Arc<dyn Store>, clock: Clock, options: Options) -> Self {
         let streams = Arc::new(Registry::new(options.streams_bytes_max));
         let objects = Arc::new(ObjectCache::new(options.cache_bytes_max));
-        let meter = ContainerMeter { meter: Meter::new(clock.clone()), container: INTERNAL };
-        let counted = Arc::new(CountedStore { inner: store.clone(), meter: meter.clone() });
+        let meter = ContainerMeter {
+            meter: Meter::new(clock.clone()),
+            container: INTERNAL,
+        };
+        let counted = Arc::new(CountedStore {
+            inner: store.clone(),
+            meter: meter.clone(),
+        });
         let latency = Arc::new(PutLatency::new(PutLatency::STANDARD));
         let places = Places::new(counted, latency.clone(), &options);
         let tasks = TaskTracker::new();
-        let journals =
-            Arc::new(Journals::new(places.clone(), clock.clone(), objects.clone(), tasks.clone(), &options));
+        let journals = Arc::new(Journals::new(
+            places.clone(),
+            clock.clone(),
+            objects.clone(),
+            tasks.clone(),
+            &options,
+        ));
         let shared = Arc::new(Shared {
             store: places.store(),
             places,
@@ -184,7 +205,12 @@ impl Engine {
             followed_appends: broadcast::Sender::new(FEED_CHANGES_MAX),
             tasks,
         });
-        Self { store, shared, containers: Arc::default(), streams }
+        Self {
+            store,
+            shared,
+            containers: Arc::default(),
+            streams,
+        }
     }
 
     /// The object store, for requests that belong to no basin or bucket.
@@ -210,10 +236,21 @@ impl Engine {
             return self.shared.clone();
         }
         self.containers.get(container, || {
-            let meter = ContainerMeter { container, ..self.shared.meter.clone() };
-            let counted = CountedStore { inner: self.store.clone(), meter: meter.clone() };
+            let meter = ContainerMeter {
+                container,
+                ..self.shared.meter.clone()
+            };
+            let counted = CountedStore {
+                inner: self.store.clone(),
+                meter: meter.clone(),
+            };
             let places = self.shared.places.through(Arc::new(counted));
-            Shared { store: places.store(), places, meter, ..(*self.shared).clone() }
+            Shared {
+                store: places.store(),
+                places,
+                meter,
+                ..(*self.shared).clone()
+            }
         })
     }
 
@@ -224,7 +261,10 @@ impl Engine {
     }
 
     /// The arrival time of a change to a stream.
-    pub(crate) async fn arrival_ms(&self, stream: &StreamHash) -> std::result::Result<u64, storage::Error> {
+    pub(crate) async fn arrival_ms(
+        &self,
+        stream: &StreamHash,
+    ) -> std::result::Result<u64, storage::Error> {
         self.shared.arrival_ms(stream, self.shared.deadline()).await
     }
 
@@ -285,7 +325,8 @@ impl Engine {
     /// The handle of a stream, which need not exist. Sends no request.
     #[must_use]
     pub fn stream(&self, identity: &Identity) -> Arc<Stream> {
-        self.streams.get(identity, || self.shared_of(identity.container))
+        self.streams
+            .get(identity, || self.shared_of(identity.container))
     }
 
     /// The handle of the stream with this hash, if this process has used it recently. Sends no request.
@@ -299,12 +340,16 @@ impl Engine {
             return Ok(FoundByHash::Stream(stream));
         }
         let key = key::manifest(hash);
-        let Some(object) = self.store().get(&key).await? else { return Ok(FoundByHash::Nothing) };
+        let Some(object) = self.store().get(&key).await? else {
+            return Ok(FoundByHash::Nothing);
+        };
         let manifest =
             Manifest::decode_any(&object.bytes).map_err(|why| storage::Error::damaged(key, why))?;
         Ok(manifest
             .identity
-            .map_or(FoundByHash::Tombstone, |identity| FoundByHash::Stream(self.stream(&identity))))
+            .map_or(FoundByHash::Tombstone, |identity| {
+                FoundByHash::Stream(self.stream(&identity))
+            }))
     }
 
     /// Receives the incarnation of the basin or bucket whenever this process commits a change for a feed.
@@ -319,6 +364,12 @@ impl Engine {
 
     /// The current version of a stream, which does not stay in memory.
     pub async fn load_stream(&self, identity: &Identity) -> Result<Option<Arc<ManifestVersion>>> {
-        Versions::new(self.shared_of(identity.container), identity.clone(), Box::new(|| ())).refresh().await
+        Versions::new(
+            self.shared_of(identity.container),
+            identity.clone(),
+            Box::new(|| ()),
+        )
+        .refresh()
+        .await
     }
 }

@@ -63,7 +63,12 @@ impl Options {
     #[must_use]
     pub fn with_memory(self, bytes: usize) -> Self {
         let cache_bytes_max = bytes as u64 / 4;
-        Self { memory: Budget::new(bytes / 2), streams_bytes_max: cache_bytes_max, cache_bytes_max, ..self }
+        Self {
+            memory: Budget::new(bytes / 2),
+            streams_bytes_max: cache_bytes_max,
+            cache_bytes_max,
+            ..self
+        }
     }
 
     pub(super) fn flush_interval(&self, class: StorageClass) -> Duration {

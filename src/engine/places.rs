@@ -34,19 +34,35 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    pub(crate) fn new(inner: Arc<dyn Store>, main_latency: Arc<PutLatency>, options: &Options) -> Self {
+    pub(crate) fn new(
+        inner: Arc<dyn Store>,
+        main_latency: Arc<PutLatency>,
+        options: &Options,
+    ) -> Self {
         let express_latency = Arc::new(PutLatency::new(PutLatency::EXPRESS));
-        Self { inner, has_express_store: options.has_express_store, main_latency, express_latency }
+        Self {
+            inner,
+            has_express_store: options.has_express_store,
+            main_latency,
+            express_latency,
+        }
     }
 
     /// These places through another view of the store.
     pub(crate) fn through(&self, inner: Arc<dyn Store>) -> Self {
-        Self { inner, ..self.clone() }
+        Self {
+            inner,
+            ..self.clone()
+        }
     }
 
     /// A store that finds each manifest, wherever it is.
     pub(crate) fn store(&self) -> Arc<dyn Store> {
-        if self.has_express_store { Arc::new(self.placement()) } else { self.inner.clone() }
+        if self.has_express_store {
+            Arc::new(self.placement())
+        } else {
+            self.inner.clone()
+        }
     }
 
     fn placement(&self) -> Placement {
@@ -56,7 +72,11 @@ impl Places {
     /// Store that appends to a stream with this configuration go to.
     pub(super) fn of_appends(&self, config: &StreamConfig) -> Place {
         let is_express = self.has_express_store && config.storage_class == StorageClass::Express;
-        if is_express { Place::Express } else { Place::Main }
+        if is_express {
+            Place::Express
+        } else {
+            Place::Main
+        }
     }
 
     /// Whether a version should lie in the express store after a creation or an append. After any other change, the newest
@@ -67,13 +87,20 @@ impl Places {
 
     /// Duration of conditional PUTs to one of the two stores.
     pub(super) fn latency(&self, place: Place) -> &Arc<PutLatency> {
-        if place == Place::Express { &self.express_latency } else { &self.main_latency }
+        if place == Place::Express {
+            &self.express_latency
+        } else {
+            &self.main_latency
+        }
     }
 
     /// Prefix of the inbox of a stream.
     pub(crate) fn inbox(&self, manifest: &Manifest) -> String {
-        let inbox =
-            if self.of_appends(&manifest.config) == Place::Express { key::express_inbox } else { key::inbox };
+        let inbox = if self.of_appends(&manifest.config) == Place::Express {
+            key::express_inbox
+        } else {
+            key::inbox
+        };
         inbox(&manifest.hash, manifest.header.incarnation)
     }
 
@@ -106,7 +133,11 @@ impl Places {
     }
 
     /// Removes what earlier versions of a manifest have left in the express store.
-    pub(crate) async fn remove_outdated(&self, manifest: &Manifest, now_ms: u64) -> store::Result<()> {
+    pub(crate) async fn remove_outdated(
+        &self,
+        manifest: &Manifest,
+        now_ms: u64,
+    ) -> store::Result<()> {
         // A process may have died before it could note that in the manifest.
         let may_be_express = manifest.has_used_express()
             || !manifest.header.is_live()
@@ -114,10 +145,17 @@ impl Places {
         if !self.has_express_store || !may_be_express {
             return Ok(());
         }
-        match self.placement().remove_outdated(&key::manifest(&manifest.hash), now_ms).await {
+        match self
+            .placement()
+            .remove_outdated(&key::manifest(&manifest.hash), now_ms)
+            .await
+        {
             // An outage of the express store must not stop the visits to other streams.
             Err(error) if !manifest.has_used_express() => {
-                tracing::warn!(error = describe(&error), "looking for remains in the express store failed");
+                tracing::warn!(
+                    error = describe(&error),
+                    "looking for remains in the express store failed"
+                );
                 Ok(())
             }
             done => done,
@@ -134,7 +172,10 @@ impl CopySaver {
     pub(super) fn committed(&self, shared: &Shared, base: &Manifest, next: &Manifest) {
         let mut copied_at = self.0.lock();
         let is_recent = |at: Instant| monotonic().saturating_duration_since(at) < COPY_EVERY;
-        if next.place != Place::Express || next.levels == base.levels || copied_at.is_some_and(is_recent) {
+        if next.place != Place::Express
+            || next.levels == base.levels
+            || copied_at.is_some_and(is_recent)
+        {
             return;
         }
         *copied_at = Some(monotonic());
@@ -153,8 +194,20 @@ impl CopySaver {
 /// Removes the snapshots and producer pages that a committed version does not name any more. The copy of an express stream may
 /// still name them, so that the sweeper removes those later.
 pub(super) fn discard_replaced(shared: &Shared, base: &Manifest, next: &Manifest) {
-    let Some(durable) = base.log.durable.as_ref().filter(|_| base.place != Place::Express) else { return };
-    let kept: Vec<_> = next.log.durable.iter().flat_map(|durable| durable.objects()).collect();
+    let Some(durable) = base
+        .log
+        .durable
+        .as_ref()
+        .filter(|_| base.place != Place::Express)
+    else {
+        return;
+    };
+    let kept: Vec<_> = next
+        .log
+        .durable
+        .iter()
+        .flat_map(|durable| durable.objects())
+        .collect();
     for object in durable.objects().filter(|object| !kept.contains(object)) {
         discard(shared, object.key(&base.hash, base.header.incarnation));
     }

@@ -61,13 +61,18 @@ pub(crate) fn bytes_max(gateway: Gateway) -> usize {
 pub(crate) fn headers(headers: &HeaderMap) -> HeaderMap {
     let mut joined = HeaderMap::new();
     for name in headers.keys().filter(|name| !is_set_by_gateway(name)) {
-        let values: Vec<&str> =
-            headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).collect();
+        let values: Vec<&str> = headers
+            .get_all(name)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .collect();
         if let (false, Ok(value)) = (values.is_empty(), HeaderValue::from_str(&values.join(", "))) {
             joined.insert(name, value);
         }
     }
-    joined.entry(header::CONTENT_TYPE).or_insert(DEFAULT_CONTENT_TYPE);
+    joined
+        .entry(header::CONTENT_TYPE)
+        .or_insert(DEFAULT_CONTENT_TYPE);
     joined
 }
 
@@ -88,19 +93,28 @@ fn is_set_by_gateway(name: &HeaderName) -> bool {
 /// Converts a complete response.
 pub(crate) fn whole(gateway: Gateway, parts: &Parts, body: &[u8]) -> Result<Answer, TooLong> {
     let headers = headers(&parts.headers);
-    let text = std::str::from_utf8(body).ok().filter(|_| body.is_empty() || is_text(&headers));
+    let text = std::str::from_utf8(body)
+        .ok()
+        .filter(|_| body.is_empty() || is_text(&headers));
     let mut answer = empty(gateway, parts.status, &headers);
     let head = serde_json::to_vec(&answer).map_or(0, |json| json.len());
     let bytes_max = bytes_max(gateway);
     let base64_bytes = head + body.len().div_ceil(3) * 4;
     match text {
-        Some(text) if fits(text, bytes_max.saturating_sub(head)) => text.clone_into(&mut answer.body),
+        Some(text) if fits(text, bytes_max.saturating_sub(head)) => {
+            text.clone_into(&mut answer.body)
+        }
         // Text with many escaped characters can be longer than base64.
         _ if base64_bytes <= bytes_max => {
             answer.is_base64_encoded = true;
             answer.body = BASE64_STANDARD.encode(body);
         }
-        _ => return Err(TooLong { bytes: base64_bytes, bytes_max }),
+        _ => {
+            return Err(TooLong {
+                bytes: base64_bytes,
+                bytes_max,
+            });
+        }
     }
     Ok(answer)
 }
@@ -112,13 +126,20 @@ fn fits(text: &str, bytes_max: usize) -> bool {
 }
 
 fn empty(gateway: Gateway, status: StatusCode, headers: &HeaderMap) -> Answer {
-    let pairs =
-        headers.iter().filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
+    let pairs = headers
+        .iter()
+        .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
     let is_balancer = matches!(gateway, Gateway::Balancer { .. });
     let status_description = is_balancer.then(|| status.to_string());
-    let mut answer = Answer { status_code: status.as_u16(), status_description, ..Answer::default() };
+    let mut answer = Answer {
+        status_code: status.as_u16(),
+        status_description,
+        ..Answer::default()
+    };
     match gateway {
-        Gateway::Balancer { multi_value_headers: true } => {
+        Gateway::Balancer {
+            multi_value_headers: true,
+        } => {
             answer.multi_value_headers = pairs.map(|(name, value)| (name, [value])).collect();
         }
         _ => answer.headers = pairs.collect(),
@@ -128,11 +149,20 @@ fn empty(gateway: Gateway, status: StatusCode, headers: &HeaderMap) -> Answer {
 
 /// Whether the headers describe text that is not compressed.
 fn is_text(headers: &HeaderMap) -> bool {
-    let Some(kind) = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()) else {
+    let Some(kind) = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+    else {
         return false;
     };
-    let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let is_text = kind.starts_with("text/") || kind == "application/json" || kind.ends_with("+json");
+    let kind = kind
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase();
+    let is_text =
+        kind.starts_with("text/") || kind == "application/json" || kind.ends_with("+json");
     is_text && !headers.contains_key(header::CONTENT_ENCODING)
 }
 
@@ -189,32 +219,64 @@ mod tests {
             ("", b"", false),
         ];
         for (kind, body, is_base64) in table {
-            let headers: &[(&str, &str)] = if kind.is_empty() { &[] } else { &[("content-type", kind)] };
+            let headers: &[(&str, &str)] = if kind.is_empty() {
+                &[]
+            } else {
+                &[("content-type", kind)]
+            };
             let answer = json(Gateway::HttpApi, &parts(200, headers), body);
             assert_eq!(answer["isBase64Encoded"], is_base64, "{kind}");
             let sent = answer["body"].as_str().unwrap();
-            let sent =
-                if is_base64 { BASE64_STANDARD.decode(sent).unwrap() } else { sent.as_bytes().to_vec() };
+            let sent = if is_base64 {
+                BASE64_STANDARD.decode(sent).unwrap()
+            } else {
+                sent.as_bytes().to_vec()
+            };
             assert_eq!(sent, body, "{kind}");
         }
-        let compressed = parts(200, &[("content-type", "text/plain"), ("content-encoding", "gzip")]);
-        assert_eq!(json(Gateway::RestApi, &compressed, b"x")["isBase64Encoded"], true);
+        let compressed = parts(
+            200,
+            &[("content-type", "text/plain"), ("content-encoding", "gzip")],
+        );
+        assert_eq!(
+            json(Gateway::RestApi, &compressed, b"x")["isBase64Encoded"],
+            true
+        );
     }
 
     #[test]
     fn a_response_without_a_content_type_is_not_labelled_as_json() {
-        let answer = json(Gateway::FunctionUrl, &parts(202, &[("content-length", "0")]), b"");
-        assert_eq!(answer["headers"], serde_json::json!({ "content-type": "application/octet-stream" }));
-        assert_eq!((&answer["body"], &answer["isBase64Encoded"]), (&"".into(), &false.into()));
+        let answer = json(
+            Gateway::FunctionUrl,
+            &parts(202, &[("content-length", "0")]),
+            b"",
+        );
+        assert_eq!(
+            answer["headers"],
+            serde_json::json!({ "content-type": "application/octet-stream" })
+        );
+        assert_eq!(
+            (&answer["body"], &answer["isBase64Encoded"]),
+            (&"".into(), &false.into())
+        );
     }
 
     #[test]
     fn a_load_balancer_gets_the_header_format_of_its_target_group() {
         for multi_value_headers in [false, true] {
-            let answer = json(Gateway::Balancer { multi_value_headers }, &parts(404, &[]), b"");
+            let answer = json(
+                Gateway::Balancer {
+                    multi_value_headers,
+                },
+                &parts(404, &[]),
+                b"",
+            );
             assert_eq!(answer["statusDescription"], "404 Not Found");
             assert_eq!(answer.get("headers").is_none(), multi_value_headers);
-            assert_eq!(answer.get("multiValueHeaders").is_some(), multi_value_headers);
+            assert_eq!(
+                answer.get("multiValueHeaders").is_some(),
+                multi_value_headers
+            );
         }
     }
 
@@ -224,7 +286,12 @@ mod tests {
         let bytes = parts(200, &[("content-type", "application/protobuf")]);
         for (gateway, bytes_max) in [
             (Gateway::FunctionUrl, BYTES_MAX),
-            (Gateway::Balancer { multi_value_headers: false }, BALANCER_BYTES_MAX),
+            (
+                Gateway::Balancer {
+                    multi_value_headers: false,
+                },
+                BALANCER_BYTES_MAX,
+            ),
         ] {
             for len in [bytes_max / 8, bytes_max / 2, bytes_max * 3 / 4 - 1_000] {
                 for (parts, body) in [
@@ -238,8 +305,14 @@ mod tests {
                 }
             }
             assert!(whole(gateway, &text, &vec![b'a'; bytes_max - 1_000]).is_ok());
-            for (parts, body) in [(&text, vec![b'"'; bytes_max]), (&bytes, vec![0; bytes_max * 3 / 4])] {
-                let TooLong { bytes, bytes_max: told } = whole(gateway, parts, &body).unwrap_err();
+            for (parts, body) in [
+                (&text, vec![b'"'; bytes_max]),
+                (&bytes, vec![0; bytes_max * 3 / 4]),
+            ] {
+                let TooLong {
+                    bytes,
+                    bytes_max: told,
+                } = whole(gateway, parts, &body).unwrap_err();
                 assert!(bytes > told && told == bytes_max, "{bytes}");
             }
         }

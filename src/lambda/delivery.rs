@@ -51,7 +51,9 @@ impl DeliveryQueue for Queue {
 
     async fn request_after_append(&self, topic: &Topic) {
         let now_ms = Clock::system().local_ms();
-        let Some(delay_secs) = ANNOUNCED.lock().delay_secs(topic, now_ms) else { return };
+        let Some(delay_secs) = ANNOUNCED.lock().delay_secs(topic, now_ms) else {
+            return;
+        };
         if self.send(topic, delay_secs).await.is_some() {
             ANNOUNCED.lock().add(topic, now_ms, delay_secs);
         }
@@ -100,7 +102,9 @@ pub(crate) async fn run_deliveries(
         metrics.write_store_cost();
         outcome
     });
-    lambda_runtime::run(handler).await.map_err(Error::RuntimeApi)
+    lambda_runtime::run(handler)
+        .await
+        .map_err(Error::RuntimeApi)
 }
 
 struct Delivery {
@@ -119,7 +123,11 @@ impl Delivery {
         let turn = Deadline::after(TURN.min(end.remaining() / 2));
         let (mut topics, mut outcomes) = (Vec::new(), Vec::new());
         for message in event.payload.messages() {
-            let poll_min = if matches!(message, Message::Marker(_)) { FIRST_POLL } else { Duration::ZERO };
+            let poll_min = if matches!(message, Message::Marker(_)) {
+                FIRST_POLL
+            } else {
+                Duration::ZERO
+            };
             match self.topic(message).await {
                 Ok(Some(topic)) if topics.iter().all(|(other, _)| *other != topic) => {
                     topics.push((topic, poll_min));
@@ -128,7 +136,12 @@ impl Delivery {
             }
         }
         outcomes.extend(
-            join_all(topics.iter().map(|(topic, poll_min)| self.deliver(topic, turn, *poll_min))).await,
+            join_all(
+                topics
+                    .iter()
+                    .map(|(topic, poll_min)| self.deliver(topic, turn, *poll_min)),
+            )
+            .await,
         );
         self.service.write_usage_if_due();
         // AWS freezes the process after the response.
@@ -147,11 +160,18 @@ impl Delivery {
                 return Ok(Some(topic).filter(is_open));
             }
         };
-        let Some(topic) = self.container_of(feed).await?.map(Topic::feed).filter(is_open) else {
+        let Some(topic) = self
+            .container_of(feed)
+            .await?
+            .map(Topic::feed)
+            .filter(is_open)
+        else {
             return Ok(None);
         };
         let now_ms = self.clock.local_ms();
-        let Some(delay_secs) = self.markers.lock().delay_secs(&topic, now_ms) else { return Ok(None) };
+        let Some(delay_secs) = self.markers.lock().delay_secs(&topic, now_ms) else {
+            return Ok(None);
+        };
         if delay_secs > 0 {
             send_message(&self.queue, Message::encode(&topic, 0), delay_secs).await?;
         }
@@ -165,20 +185,35 @@ impl Delivery {
         }
         // A reader of the feed may have removed its markers already.
         let listed = list_all(&**self.service.engine().store(), ENTRIES.to_owned()).await?;
-        let mut containers: Vec<_> =
-            listed.iter().filter_map(|listed| Some(Entry::parse(&listed.key)?.container)).collect();
+        let mut containers: Vec<_> = listed
+            .iter()
+            .filter_map(|listed| Some(Entry::parse(&listed.key)?.container))
+            .collect();
         containers.dedup();
         for part in containers.chunks(LOADS_AT_ONCE) {
-            let feeds =
-                join_all(part.iter().map(|container| self.service.feeds().open_feed(container))).await;
-            if let Some(feed) = feeds.into_iter().flatten().flatten().find(|feed| feed.id() == id) {
+            let feeds = join_all(
+                part.iter()
+                    .map(|container| self.service.feeds().open_feed(container)),
+            )
+            .await;
+            if let Some(feed) = feeds
+                .into_iter()
+                .flatten()
+                .flatten()
+                .find(|feed| feed.id() == id)
+            {
                 return Ok(Some(feed.container().clone()));
             }
         }
         Ok(None)
     }
 
-    async fn deliver(&self, topic: &Topic, turn: Deadline, poll_min: Duration) -> Result<(), Source> {
+    async fn deliver(
+        &self,
+        topic: &Topic,
+        turn: Deadline,
+        poll_min: Duration,
+    ) -> Result<(), Source> {
         let container = &topic.container;
         let remaining =
             deliver_topic(self.service.subscriptions(), topic, turn).await.unwrap_or_else(|error| {
@@ -187,8 +222,16 @@ impl Delivery {
                 Remaining { due: error.is_outage().then_some(OUTAGE_PAUSE), needs_poll: false }
             });
         let pause = if remaining.needs_poll {
-            let feed = self.service.feeds().open_feed(container).await.ok().flatten();
-            let tail = feed.and_then(|feed| feed.stream().known()).map(|known| known.doc.log.next_seq_num);
+            let feed = self
+                .service
+                .feeds()
+                .open_feed(container)
+                .await
+                .ok()
+                .flatten();
+            let tail = feed
+                .and_then(|feed| feed.stream().known())
+                .map(|known| known.doc.log.next_seq_num);
             remaining.pause(self.polls.lock().next_pause(topic, tail).max(poll_min))
         } else {
             self.polls.lock().end(topic);
@@ -202,11 +245,16 @@ impl Delivery {
 
     /// Makes sure that a message for this feed or stream arrives, at the latest after this time.
     async fn remind(&self, topic: &Topic, after: Duration) -> Result<(), Source> {
-        let secs =
-            u16::try_from(after.as_millis().div_ceil(1_000)).unwrap_or(u16::MAX).clamp(1, DELAY_SECS_MAX);
+        let secs = u16::try_from(after.as_millis().div_ceil(1_000))
+            .unwrap_or(u16::MAX)
+            .clamp(1, DELAY_SECS_MAX);
         let now_ms = self.clock.local_ms();
         let due_ms = now_ms + u64::from(secs) * 1_000;
-        if !self.reminders.lock().covers(topic, now_ms, due_ms + LATE_MS_MAX) {
+        if !self
+            .reminders
+            .lock()
+            .covers(topic, now_ms, due_ms + LATE_MS_MAX)
+        {
             send_message(&self.queue, Message::encode(topic, due_ms), secs).await?;
             self.reminders.lock().add(topic, now_ms, due_ms);
         }

@@ -39,10 +39,20 @@ impl Batch {
     /// reported them would make the function trigger itself.
     pub(super) fn messages(&self) -> Vec<Message> {
         let mut messages = Vec::new();
-        for body in self.records.iter().filter_map(|record| serde_json::from_str::<Value>(&record.body).ok())
+        for body in self
+            .records
+            .iter()
+            .filter_map(|record| serde_json::from_str::<Value>(&record.body).ok())
         {
-            let notifications = body.get("Records").and_then(Value::as_array).into_iter().flatten();
-            for message in notifications.filter_map(Message::marker).chain(Message::request(&body)) {
+            let notifications = body
+                .get("Records")
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten();
+            for message in notifications
+                .filter_map(Message::marker)
+                .chain(Message::request(&body))
+            {
                 if !messages.contains(&message) {
                     messages.push(message);
                 }
@@ -56,15 +66,21 @@ impl Message {
     /// Body of a request.
     pub(super) fn encode(Topic { container, stream }: &Topic, due_ms: u64) -> String {
         let stream = stream.map(|hash| hash.to_string());
-        json!({ container.kind(): container.as_str(), "stream": stream, "due_ms": due_ms }).to_string()
+        json!({ container.kind(): container.as_str(), "stream": stream, "due_ms": due_ms })
+            .to_string()
     }
 
     fn request(body: &Value) -> Option<Self> {
         let container = match body.get("basin") {
             Some(name) => ContainerName::Basin(BasinName::try_from(name.as_str()?).ok()?),
-            None => ContainerName::Bucket(BucketName::try_from(body.get("bucket")?.as_str()?).ok()?),
+            None => {
+                ContainerName::Bucket(BucketName::try_from(body.get("bucket")?.as_str()?).ok()?)
+            }
         };
-        let stream = body.get("stream").and_then(Value::as_str).and_then(StreamHash::parse);
+        let stream = body
+            .get("stream")
+            .and_then(Value::as_str)
+            .and_then(StreamHash::parse);
         Some(Self::Request {
             topic: Topic { container, stream },
             due_ms: body.get("due_ms").and_then(Value::as_u64).unwrap_or(0),
@@ -73,7 +89,10 @@ impl Message {
 
     fn marker(notification: &Value) -> Option<Self> {
         // Keys are URL-encoded, by some stores also their slashes.
-        let key = notification.pointer("/s3/object/key")?.as_str()?.replace("%2F", "/");
+        let key = notification
+            .pointer("/s3/object/key")?
+            .as_str()?
+            .replace("%2F", "/");
         let (feed, _) = key.rsplit_once(FEED_MARKERS)?.1.split_once('/')?;
         Incarnation::parse(feed).map(Self::Marker)
     }
@@ -87,7 +106,10 @@ impl Polls {
     /// Time until the next poll. A marker goes a few seconds after its stream's last change. One of a damaged stream or of an
     /// idle journal stays, so the time then grows to half a minute.
     pub(super) fn next_pause(&mut self, topic: &Topic, tail: Option<u64>) -> Duration {
-        let same = self.0.iter().find(|(own, known, _)| (own, *known) == (topic, tail));
+        let same = self
+            .0
+            .iter()
+            .find(|(own, known, _)| (own, *known) == (topic, tail));
         let quiet = same.map_or(0, |(.., quiet)| quiet.saturating_add(1));
         self.end(topic);
         self.0.push((topic.clone(), tail, quiet));
@@ -109,7 +131,9 @@ pub(super) struct Reminders(Vec<(Topic, u64)>);
 impl Reminders {
     /// Whether a message becomes due after the first time, and at the latest at the second.
     pub(super) fn covers(&self, topic: &Topic, now_ms: u64, due_ms: u64) -> bool {
-        self.0.iter().any(|(own, at_ms)| own == topic && (now_ms + 1..=due_ms).contains(at_ms))
+        self.0
+            .iter()
+            .any(|(own, at_ms)| own == topic && (now_ms + 1..=due_ms).contains(at_ms))
     }
 
     /// Whether a message becomes due so soon that work can wait for it.
@@ -124,7 +148,8 @@ impl Reminders {
 
     /// Forgets a message that has arrived. By the clock of this process, it may be early.
     pub(super) fn remove(&mut self, topic: &Topic, due_ms: u64) {
-        self.0.retain(|(own, at_ms)| (own, *at_ms) != (topic, due_ms));
+        self.0
+            .retain(|(own, at_ms)| (own, *at_ms) != (topic, due_ms));
     }
 }
 
@@ -140,13 +165,20 @@ impl Pace {
 
     /// Seconds until the delivery for a change. `None` if one follows anyway.
     pub(super) fn delay_secs(&self, topic: &Topic, now_ms: u64) -> Option<u16> {
-        (!self.0.is_near(topic, now_ms))
-            .then(|| self.0.covers(topic, now_ms.saturating_sub(SHARED_MS), now_ms).into())
+        (!self.0.is_near(topic, now_ms)).then(|| {
+            self.0
+                .covers(topic, now_ms.saturating_sub(SHARED_MS), now_ms)
+                .into()
+        })
     }
 
     /// Records a delivery that is sure to begin, not before this delay.
     pub(super) fn add(&mut self, topic: &Topic, now_ms: u64, delay_secs: u16) {
-        self.0.add(topic, now_ms.saturating_sub(SHARED_MS), now_ms + u64::from(delay_secs) * 1_000);
+        self.0.add(
+            topic,
+            now_ms.saturating_sub(SHARED_MS),
+            now_ms + u64::from(delay_secs) * 1_000,
+        );
     }
 }
 
@@ -157,8 +189,10 @@ mod tests {
     #[test]
     fn a_lone_change_is_delivered_at_once_and_busy_ones_share_a_later_delivery() {
         let (mut pace, topic) = (Pace::new(), Topic::feed("test-basin".try_into().unwrap()));
-        let delays = [5_000, 5_100, 6_099, 6_100, 6_500, 8_100]
-            .map(|now_ms| pace.delay_secs(&topic, now_ms).inspect(|secs| pace.add(&topic, now_ms, *secs)));
+        let delays = [5_000, 5_100, 6_099, 6_100, 6_500, 8_100].map(|now_ms| {
+            pace.delay_secs(&topic, now_ms)
+                .inspect(|secs| pace.add(&topic, now_ms, *secs))
+        });
         assert_eq!(delays, [Some(0), Some(1), None, Some(1), None, Some(0)]);
     }
 }

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{
-    Counter, CounterFn, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SetRecorderError,
-    SharedString, Unit,
+    Counter, CounterFn, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
+    SetRecorderError, SharedString, Unit,
 };
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
@@ -113,8 +113,11 @@ impl EmbeddedMetrics {
 
     /// Returns an entry with what was counted, and starts again at 0.
     fn take(&self, now_ms: u64) -> Option<Value> {
-        let durations =
-            std::mem::replace(&mut *self.0.durations.lock(), Sample::new(SAMPLE_VALUES_MAX)).items;
+        let durations = std::mem::replace(
+            &mut *self.0.durations.lock(),
+            Sample::new(SAMPLE_VALUES_MAX),
+        )
+        .items;
         let count = |counter: &AtomicU64| match counter.swap(0, Ordering::Relaxed) {
             0 => Value::Null,
             count => count.into(),
@@ -135,17 +138,25 @@ impl EmbeddedMetrics {
         if names.is_empty() {
             return None;
         }
-        let directive = json!({"Namespace": "Leat", "Dimensions": [["FunctionName"]], "Metrics": names});
+        let directive =
+            json!({"Namespace": "Leat", "Dimensions": [["FunctionName"]], "Metrics": names});
         entry.insert(STORE_DOLLARS.to_owned(), self.take_store_dollars().into());
         entry.insert("FunctionName".to_owned(), self.0.function.as_str().into());
-        entry.insert("_aws".to_owned(), json!({"Timestamp": now_ms, "CloudWatchMetrics": [directive]}));
+        entry.insert(
+            "_aws".to_owned(),
+            json!({"Timestamp": now_ms, "CloudWatchMetrics": [directive]}),
+        );
         Some(entry.into())
     }
 }
 
 /// Writes in one piece, so that it is one entry. A log that cannot be written must not stop the function.
 fn write_entry(entry: &Value) {
-    drop(io::stdout().lock().write_all(format!("{entry}\n").as_bytes()));
+    drop(
+        io::stdout()
+            .lock()
+            .write_all(format!("{entry}\n").as_bytes()),
+    );
 }
 
 impl Recorder for EmbeddedMetrics {
@@ -154,11 +165,18 @@ impl Recorder for EmbeddedMetrics {
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        let label = |name| key.labels().find(|label| label.key() == name).map(metrics::Label::value);
+        let label = |name| {
+            key.labels()
+                .find(|label| label.key() == name)
+                .map(metrics::Label::value)
+        };
         let counter = match (key.name(), label("outcome")) {
             (STORE_REQUESTS, _) => {
                 let microdollars = price_per_million(label("operation").unwrap_or_default());
-                return Counter::from_arc(Arc::new(StoreRequests { counted: self.0.clone(), microdollars }));
+                return Counter::from_arc(Arc::new(StoreRequests {
+                    counted: self.0.clone(),
+                    microdollars,
+                }));
             }
             (COMMITS, Some("committed")) => &self.0.commits,
             (COMMITS, Some("conflict")) => &self.0.conflicts,
@@ -173,7 +191,9 @@ impl Recorder for EmbeddedMetrics {
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
         match key.name() {
-            STORE_REQUEST_DURATION => Histogram::from_arc(Arc::new(Durations(self.0.durations.clone()))),
+            STORE_REQUEST_DURATION => {
+                Histogram::from_arc(Arc::new(Durations(self.0.durations.clone())))
+            }
             _ => Histogram::noop(),
         }
     }
@@ -199,7 +219,9 @@ struct StoreRequests {
 
 impl CounterFn for StoreRequests {
     fn increment(&self, requests: u64) {
-        self.counted.store_requests.fetch_add(requests, Ordering::Relaxed);
+        self.counted
+            .store_requests
+            .fetch_add(requests, Ordering::Relaxed);
         *self.counted.store_microdollars.lock() += requests as f64 * self.microdollars;
     }
 

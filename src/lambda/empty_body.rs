@@ -17,19 +17,30 @@ pub(super) struct EmptyBody {
 
 impl EmptyBody {
     pub(super) fn for_request<B>(request: &Request<B>) -> Self {
-        Self { method: request.method().clone(), coding: accepted_coding(request.headers()) }
+        Self {
+            method: request.method().clone(),
+            coding: accepted_coding(request.headers()),
+        }
     }
 
     /// Returns the bytes to send, and adjusts the status or the headers to them.
     pub(super) fn replace(self, response: &mut Parts) -> Bytes {
-        let Parts { status, headers, extensions, .. } = response;
-        if self.method == Method::HEAD || matches!(*status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+        let Parts {
+            status,
+            headers,
+            extensions,
+            ..
+        } = response;
+        if self.method == Method::HEAD
+            || matches!(*status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
         {
             return Bytes::new();
         }
         let is_live = extensions.get::<Streamed>().is_some();
-        let is_events =
-            is_live && headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+        let is_events = is_live
+            && headers
+                .get(header::CONTENT_TYPE)
+                .is_some_and(|kind| kind == "text/event-stream");
         // Only reads return content, and an empty line is no event.
         if self.method != Method::GET || *status != StatusCode::OK || is_events {
             return Bytes::from_static(b"\n");
@@ -38,7 +49,10 @@ impl EmptyBody {
         match self.coding {
             // In a read session, the coding applies to each frame, not to the body.
             Some(coding) if !is_live => {
-                headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding.as_str()));
+                headers.insert(
+                    header::CONTENT_ENCODING,
+                    HeaderValue::from_static(coding.as_str()),
+                );
                 compress(coding, &[]).into()
             }
             _ => {

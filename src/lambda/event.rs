@@ -31,8 +31,13 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::api::MalformedRequest;
 
 /// Characters to encode in a segment of a decoded path: all that are not valid in a segment.
-const SEGMENT: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'+').remove(b':');
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'+')
+    .remove(b':');
 
 /// Prefix of the paths of the API.
 const API: &str = "/v1/";
@@ -63,7 +68,9 @@ struct Context {
 impl Context {
     /// What precedes every path at the address that AWS gives an API. Addresses in responses need it.
     fn stage_prefix(&self) -> Option<HeaderValue> {
-        self.domain_name.as_ref().filter(|domain| domain.contains(".execute-api."))?;
+        self.domain_name
+            .as_ref()
+            .filter(|domain| domain.contains(".execute-api."))?;
         let stage = self.stage.as_ref().filter(|stage| *stage != "$default")?;
         HeaderValue::try_from(format!("/{stage}")).ok()
     }
@@ -105,7 +112,10 @@ pub(crate) struct NotHttp {
 }
 
 fn of(source: &Option<String>) -> String {
-    source.as_ref().map(|source| format!(" of `{source}`")).unwrap_or_default()
+    source
+        .as_ref()
+        .map(|source| format!(" of `{source}`"))
+        .unwrap_or_default()
 }
 
 impl Incoming {
@@ -113,12 +123,21 @@ impl Incoming {
     pub(crate) fn parse(json: &[u8]) -> Result<Self, NotHttp> {
         let sender: Sender = serde_json::from_slice(json).unwrap_or_default();
         let (Some(gateway), Some(context)) = (sender.gateway(), sender.request_context) else {
-            return Err(NotHttp { source_name: sender.source });
+            return Err(NotHttp {
+                source_name: sender.source,
+            });
         };
         let event = Event::parse(json, &context);
-        let headers = event.as_ref().map(|event| event.headers.clone()).unwrap_or_default();
+        let headers = event
+            .as_ref()
+            .map(|event| event.headers.clone())
+            .unwrap_or_default();
         let request = event.and_then(|event| event.into_request(gateway, &context));
-        Ok(Self { gateway, headers, request })
+        Ok(Self {
+            gateway,
+            headers,
+            request,
+        })
     }
 }
 
@@ -132,7 +151,9 @@ impl Sender {
                 _ => Gateway::FunctionUrl,
             }
         } else if context.elb.is_some() {
-            Gateway::Balancer { multi_value_headers: self.multi_value_headers.is_some() }
+            Gateway::Balancer {
+                multi_value_headers: self.multi_value_headers.is_some(),
+            }
         } else if self.version.as_deref() == Some("1.0") {
             Gateway::HttpApi
         } else {
@@ -155,7 +176,12 @@ impl Event {
             let mut event: ApiGatewayV2httpRequest = deserialize(json)?;
             let body = decode(event.body.take(), event.is_base64_encoded);
             let (headers, raw_query) = (event.headers.clone(), event.raw_query_string.take());
-            Ok(Self { head: LambdaRequest::ApiGatewayV2(event), headers, raw_query, body })
+            Ok(Self {
+                head: LambdaRequest::ApiGatewayV2(event),
+                headers,
+                raw_query,
+                body,
+            })
         } else if context.elb.is_some() {
             let mut event: AlbTargetGroupRequest = deserialize(json)?;
             let body = decode(event.body.take(), event.is_base64_encoded);
@@ -163,17 +189,34 @@ impl Event {
             // As sent, because decoding would replace invalid UTF-8.
             let all = std::mem::take(&mut event.multi_value_query_string_parameters);
             let last = std::mem::take(&mut event.query_string_parameters);
-            let raw_query = Some(query(if all.is_empty() { &last } else { &all }, str::to_owned));
-            Ok(Self { head: LambdaRequest::Alb(event), headers, raw_query, body })
+            let raw_query = Some(query(
+                if all.is_empty() { &last } else { &all },
+                str::to_owned,
+            ));
+            Ok(Self {
+                head: LambdaRequest::Alb(event),
+                headers,
+                raw_query,
+                body,
+            })
         } else {
             let mut event: ApiGatewayProxyRequest = deserialize(json)?;
             let body = decode(event.body.take(), event.is_base64_encoded);
             let headers = merge(&mut event.headers, &event.multi_value_headers);
-            Ok(Self { head: LambdaRequest::ApiGatewayV1(event), headers, raw_query: None, body })
+            Ok(Self {
+                head: LambdaRequest::ApiGatewayV1(event),
+                headers,
+                raw_query: None,
+                body,
+            })
         }
     }
 
-    fn into_request(self, gateway: Gateway, context: &Context) -> Result<Request<Bytes>, MalformedRequest> {
+    fn into_request(
+        self,
+        gateway: Gateway,
+        context: &Context,
+    ) -> Result<Request<Bytes>, MalformedRequest> {
         let stage = context.stage.as_deref();
         let converted = catch_unwind(AssertUnwindSafe(|| lambda_http::Request::from(self.head)));
         let request = converted.map_err(|_panic| {
@@ -185,7 +228,9 @@ impl Event {
             Gateway::RestApi => without_stage(path, stage).to_owned(),
             Gateway::HttpApi => encode_again(without_stage(path, stage))?,
         };
-        let query = self.raw_query.unwrap_or_else(|| query(&request.query_string_parameters(), encode));
+        let query = self
+            .raw_query
+            .unwrap_or_else(|| query(&request.query_string_parameters(), encode));
         let (mut parts, _) = request.into_parts();
         // A Function URL passes on a `+` as a bare space, which a URI cannot contain.
         parts.uri = uri(&path, &query.replace(' ', "%20"))?;
@@ -201,22 +246,34 @@ impl Event {
 
 /// The error names the field, but not its value, which may be a token.
 fn deserialize<T: DeserializeOwned>(json: &[u8]) -> Result<T, MalformedRequest> {
-    serde_path_to_error::deserialize(&mut serde_json::Deserializer::from_slice(json)).map_err(|error| {
-        let field = error.path().to_string();
-        let why = format!("`{}` in the event of the gateway is invalid or incomplete", field.escape_debug());
-        match field.split(['.', '[']).next() {
-            Some("headers" | "multiValueHeaders" | "cookies") => MalformedRequest::Header(why),
-            Some("queryStringParameters" | "multiValueQueryStringParameters") => MalformedRequest::Query(why),
-            Some("body") => MalformedRequest::Body(why),
-            _ => MalformedRequest::Path(why),
-        }
-    })
+    serde_path_to_error::deserialize(&mut serde_json::Deserializer::from_slice(json)).map_err(
+        |error| {
+            let field = error.path().to_string();
+            let why = format!(
+                "`{}` in the event of the gateway is invalid or incomplete",
+                field.escape_debug()
+            );
+            match field.split(['.', '[']).next() {
+                Some("headers" | "multiValueHeaders" | "cookies") => MalformedRequest::Header(why),
+                Some("queryStringParameters" | "multiValueQueryStringParameters") => {
+                    MalformedRequest::Query(why)
+                }
+                Some("body") => MalformedRequest::Body(why),
+                _ => MalformedRequest::Path(why),
+            }
+        },
+    )
 }
 
 fn decode(body: Option<String>, is_base64: bool) -> Result<Bytes, MalformedRequest> {
     let text = body.unwrap_or_default();
-    let bytes = if is_base64 { BASE64_STANDARD.decode(text) } else { Ok(text.into_bytes()) };
-    let invalid = |e| MalformedRequest::Body(format!("the gateway sent a body with invalid base64: {e}"));
+    let bytes = if is_base64 {
+        BASE64_STANDARD.decode(text)
+    } else {
+        Ok(text.into_bytes())
+    };
+    let invalid =
+        |e| MalformedRequest::Body(format!("the gateway sent a body with invalid base64: {e}"));
     bytes.map(Bytes::from).map_err(invalid)
 }
 
@@ -230,8 +287,10 @@ fn merge(last_values: &mut HeaderMap, all_values: &HeaderMap) -> HeaderMap {
 fn query(parameters: &QueryMap, encode: fn(&str) -> String) -> String {
     let mut pairs: Vec<_> = parameters.iter().collect();
     pairs.sort_by_key(|(name, _)| *name);
-    let pairs: Vec<_> =
-        pairs.iter().map(|(name, value)| format!("{}={}", encode(name), encode(value))).collect();
+    let pairs: Vec<_> = pairs
+        .iter()
+        .map(|(name, value)| format!("{}={}", encode(name), encode(value)))
+        .collect();
     pairs.join("&")
 }
 
@@ -241,9 +300,12 @@ fn encode(text: &str) -> String {
 
 /// Whether the domain is that of a Function URL, or of an emulator on this machine.
 fn is_function_url(domain: &str) -> bool {
-    let host = domain.rsplit_once(':').filter(|(_, port)| port.bytes().all(|b| b.is_ascii_digit()));
+    let host = domain
+        .rsplit_once(':')
+        .filter(|(_, port)| port.bytes().all(|b| b.is_ascii_digit()));
     let host = host.map_or(domain, |(host, _)| host);
-    domain.contains(".lambda-url.") || matches!(host, "localhost" | "127.0.0.1" | "[::1]" | "0.0.0.0")
+    domain.contains(".lambda-url.")
+        || matches!(host, "localhost" | "127.0.0.1" | "[::1]" | "0.0.0.0")
 }
 
 /// Removes the stage from the start of a path. A path that already starts like one of the API is returned unchanged,
@@ -251,7 +313,11 @@ fn is_function_url(domain: &str) -> bool {
 fn without_stage<'a>(path: &'a str, stage: Option<&str>) -> &'a str {
     let rest = stage.and_then(|stage| path.strip_prefix('/')?.strip_prefix(stage));
     match rest {
-        Some(rest) if rest.starts_with(API) || (rest.starts_with('/') && !path.starts_with(API)) => rest,
+        Some(rest)
+            if rest.starts_with(API) || (rest.starts_with('/') && !path.starts_with(API)) =>
+        {
+            rest
+        }
         _ => path,
     }
 }
@@ -261,7 +327,9 @@ fn encode_again(path: &str) -> Result<String, MalformedRequest> {
     if path.contains(['?', '#', '%', char::REPLACEMENT_CHARACTER]) {
         return Err(MalformedRequest::ambiguous_name());
     }
-    let encoded = path.split('/').map(|segment| utf8_percent_encode(segment, SEGMENT).to_string());
+    let encoded = path
+        .split('/')
+        .map(|segment| utf8_percent_encode(segment, SEGMENT).to_string());
     Ok(encoded.collect::<Vec<_>>().join("/"))
 }
 
@@ -275,11 +343,14 @@ fn uri(path: &str, query: &str) -> Result<Uri, MalformedRequest> {
     }
     let bare = parse(path).map_err(|why| MalformedRequest::Path(invalid(&why)))?;
     if query.contains('#') {
-        return Err(MalformedRequest::Query(invalid("a query does not contain `#`")));
+        return Err(MalformedRequest::Query(invalid(
+            "a query does not contain `#`",
+        )));
     }
     let whole = match query {
         "" => bare,
-        query => parse(&format!("{path}?{query}")).map_err(|why| MalformedRequest::Query(invalid(&why)))?,
+        query => parse(&format!("{path}?{query}"))
+            .map_err(|why| MalformedRequest::Query(invalid(&why)))?,
     };
     Ok(Uri::from(whole))
 }

@@ -83,10 +83,21 @@ pub struct Options {
 }
 
 /// Handles events until an error occurs or AWS ends the environment.
-pub async fn run(app: Router, service: Service, clock: Clock, options: Options) -> Result<(), Error> {
+pub async fn run(
+    app: Router,
+    service: Service,
+    clock: Clock,
+    options: Options,
+) -> Result<(), Error> {
     shutdown::register_extension().await;
     let broken = Arc::new(Notify::new());
-    let function = Function { app, service, clock, options, broken: broken.clone() };
+    let function = Function {
+        app,
+        service,
+        clock,
+        options,
+        broken: broken.clone(),
+    };
     let last = function.clone();
     let handle = move |event, deadline_ms| function.clone().handle(event, deadline_ms);
     tokio::select! {
@@ -138,8 +149,11 @@ struct Function {
 
 impl Function {
     async fn handle(self, event: Bytes, deadline_ms: u64) -> Result<Output, Diagnostic> {
-        let Incoming { gateway, headers, request } =
-            Incoming::parse(&event).map_err(|error| diagnostic("NotHttp", error.to_string()))?;
+        let Incoming {
+            gateway,
+            headers,
+            request,
+        } = Incoming::parse(&event).map_err(|error| diagnostic("NotHttp", error.to_string()))?;
         drop(event);
         self.service.write_usage_if_due();
         let can_stream = matches!(gateway, Gateway::FunctionUrl | Gateway::RestApi);
@@ -166,7 +180,8 @@ impl Function {
             return Ok(streamed(parts, self.live(body, deadlines), empty).await);
         }
         let whole = body.collect().await;
-        let whole = whole.map_err(|e| diagnostic("BrokenResponse", format!("the response failed: {e}")))?;
+        let whole =
+            whole.map_err(|e| diagnostic("BrokenResponse", format!("the response failed: {e}")))?;
         self.finish(deadlines).await;
         let bytes = whole.to_bytes();
         if !streams {
@@ -183,11 +198,19 @@ impl Function {
     async fn finish(&self, deadlines: Deadlines) {
         self.wait_until_idle(deadlines).await;
         let announce = self.service.subscriptions().announce_appends();
-        if tokio::time::timeout(deadlines.background.remaining(), announce).await.is_err() {
+        if tokio::time::timeout(deadlines.background.remaining(), announce)
+            .await
+            .is_err()
+        {
             tracing::warn!("no time was left to announce an append; the next append or sweep does");
         }
         self.options.metrics.write_if_due(self.clock.local_ms());
-        if let Some(traces) = self.options.traces.as_ref().filter(|_| !self.keeps_running()) {
+        if let Some(traces) = self
+            .options
+            .traces
+            .as_ref()
+            .filter(|_| !self.keeps_running())
+        {
             traces.flush().await;
         }
     }
@@ -213,7 +236,10 @@ impl Function {
             match AssertUnwindSafe(body.next()).catch_unwind().await {
                 Ok(Some(Ok(chunk))) => {
                     function.service.write_usage_if_due();
-                    function.options.metrics.write_if_due(function.clock.local_ms());
+                    function
+                        .options
+                        .metrics
+                        .write_if_due(function.clock.local_ms());
                     Some((chunk, (function, Some(body))))
                 }
                 Ok(None) => {
@@ -261,7 +287,11 @@ async fn fitting(gateway: Gateway, parts: &Parts, body: &[u8]) -> Answer {
             for (name, value) in &parts.headers {
                 error.headers.entry(name).or_insert_with(|| value.clone());
             }
-            let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+            let body = body
+                .collect()
+                .await
+                .map(|body| body.to_bytes())
+                .unwrap_or_default();
             answer::whole(gateway, &error, &body).expect("an error response is short")
         }
     }
@@ -269,10 +299,19 @@ async fn fitting(gateway: Gateway, parts: &Parts, body: &[u8]) -> Answer {
 
 /// Converts a response as soon as it is known whether its body is empty.
 async fn streamed(mut parts: Parts, chunks: Chunks, empty: EmptyBody) -> Output {
-    let mut chunks = chunks.filter(|chunk| std::future::ready(!chunk.is_empty())).fuse();
-    let first = chunks.next().await.unwrap_or_else(|| empty.replace(&mut parts));
+    let mut chunks = chunks
+        .filter(|chunk| std::future::ready(!chunk.is_empty()))
+        .fuse();
+    let first = chunks
+        .next()
+        .await
+        .unwrap_or_else(|| empty.replace(&mut parts));
     let headers = answer::headers(&parts.headers);
-    let prelude = MetadataPrelude { status_code: parts.status, headers, cookies: Vec::new() };
+    let prelude = MetadataPrelude {
+        status_code: parts.status,
+        headers,
+        cookies: Vec::new(),
+    };
     Output::Streamed(prelude, stream::iter([first]).chain(chunks).boxed())
 }
 

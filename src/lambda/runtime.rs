@@ -12,7 +12,9 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper_util::client::legacy::connect::HttpConnector;
 use lambda_runtime::layers::TracingLayer;
-use lambda_runtime::{Diagnostic, LambdaEvent, LambdaInvocation, MetadataPrelude, Runtime, service_fn};
+use lambda_runtime::{
+    Diagnostic, LambdaEvent, LambdaInvocation, MetadataPrelude, Runtime, service_fn,
+};
 use lambda_runtime_api_client::{BoxError, PooledClient, body::Body, build_request};
 use tower::layer::layer_fn;
 
@@ -34,7 +36,10 @@ pub(super) enum Output {
 
 /// The error of one invocation.
 pub(super) fn diagnostic(error_type: &str, error_message: String) -> Diagnostic {
-    Diagnostic { error_type: error_type.to_owned(), error_message }
+    Diagnostic {
+        error_type: error_type.to_owned(),
+        error_message,
+    }
 }
 
 /// Calls `handle` with the event and the deadline of each invocation, until the runtime API fails.
@@ -44,22 +49,33 @@ where
     F: Future<Output = Result<Output, Diagnostic>> + Send + 'static,
 {
     let client = Arc::new(PooledClient::builder().with_connector(connector()).build());
-    let respond = service_fn(move |LambdaInvocation { parts, body, context }| {
-        let (client, handled) = (client.clone(), Box::pin(handle(body, context.deadline)));
-        async move {
-            let outcome = AssertUnwindSafe(handled).catch_unwind().await;
-            let outcome = outcome.unwrap_or_else(|_| Err(diagnostic("Panic", "see the log".to_owned())));
-            let mut request = encode(&context.request_id, outcome)?;
-            if let Some(id) = parts.headers.get(INVOCATION_ID) {
-                request.headers_mut().insert(INVOCATION_ID, id.clone());
+    let respond = service_fn(
+        move |LambdaInvocation {
+                  parts,
+                  body,
+                  context,
+              }| {
+            let (client, handled) = (client.clone(), Box::pin(handle(body, context.deadline)));
+            async move {
+                let outcome = AssertUnwindSafe(handled).catch_unwind().await;
+                let outcome =
+                    outcome.unwrap_or_else(|_| Err(diagnostic("Panic", "see the log".to_owned())));
+                let mut request = encode(&context.request_id, outcome)?;
+                if let Some(id) = parts.headers.get(INVOCATION_ID) {
+                    request.headers_mut().insert(INVOCATION_ID, id.clone());
+                }
+                send(&client, request).await
             }
-            send(&client, request).await
-        }
-        .boxed()
-    });
+            .boxed()
+        },
+    );
     // A runtime can only be created with a handler. The layer replaces it, together with the code that sends responses.
-    let runtime = Runtime::new(service_fn(|_: LambdaEvent<()>| std::future::ready(Ok::<(), Diagnostic>(()))));
-    let runtime = runtime.layer(layer_fn(move |_handler| respond.clone())).layer(TracingLayer::new());
+    let runtime = Runtime::new(service_fn(|_: LambdaEvent<()>| {
+        std::future::ready(Ok::<(), Diagnostic>(()))
+    }));
+    let runtime = runtime
+        .layer(layer_fn(move |_handler| respond.clone()))
+        .layer(TracingLayer::new());
     runtime.run_concurrent().await
 }
 
@@ -70,21 +86,31 @@ fn connector() -> HttpConnector {
 }
 
 /// The request that tells the runtime API the outcome of an invocation.
-fn encode(request_id: &str, outcome: Result<Output, Diagnostic>) -> Result<Request<Body>, BoxError> {
+fn encode(
+    request_id: &str,
+    outcome: Result<Output, Diagnostic>,
+) -> Result<Request<Body>, BoxError> {
     let post = |kind: &str| -> Builder {
-        build_request()
-            .method(Method::POST)
-            .uri(format!("/2018-06-01/runtime/invocation/{request_id}/{kind}"))
+        build_request().method(Method::POST).uri(format!(
+            "/2018-06-01/runtime/invocation/{request_id}/{kind}"
+        ))
     };
     let request = match outcome {
         Ok(Output::Buffered(answer)) => post("response").body(serde_json::to_vec(&answer)?.into()),
         Ok(Output::Streamed(prelude, chunks)) => {
-            let head = [serde_json::to_vec(&prelude)?.into(), Bytes::from_static(&PRELUDE_END)];
-            let frames =
-                stream::iter(head).chain(chunks).map(|chunk| Ok::<_, Infallible>(Frame::data(chunk)));
+            let head = [
+                serde_json::to_vec(&prelude)?.into(),
+                Bytes::from_static(&PRELUDE_END),
+            ];
+            let frames = stream::iter(head)
+                .chain(chunks)
+                .map(|chunk| Ok::<_, Infallible>(Frame::data(chunk)));
             post("response")
                 .header("lambda-runtime-function-response-mode", "streaming")
-                .header(header::CONTENT_TYPE, "application/vnd.awslambda.http-integration-response")
+                .header(
+                    header::CONTENT_TYPE,
+                    "application/vnd.awslambda.http-integration-response",
+                )
                 .body(Body::new(StreamBody::new(frames)))
         }
         Err(diagnostic) => {
@@ -117,7 +143,17 @@ mod tests {
     #[tokio::test]
     async fn parts_of_a_response_do_not_wait_for_acknowledgements() {
         let api = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let uri = format!("http://{}", api.local_addr().unwrap()).parse().unwrap();
-        assert!(connector().oneshot(uri).await.unwrap().inner().nodelay().unwrap());
+        let uri = format!("http://{}", api.local_addr().unwrap())
+            .parse()
+            .unwrap();
+        assert!(
+            connector()
+                .oneshot(uri)
+                .await
+                .unwrap()
+                .inner()
+                .nodelay()
+                .unwrap()
+        );
     }
 }

@@ -23,7 +23,11 @@ async fn pass(sweeper: &Sweeper, deadline: Deadline) -> Result<Report, Diagnosti
         .await
         .map_err(|error| diagnostic("SweepFailed", describe(&error)))?;
     report.log();
-    if report.is_successful() { Ok(report) } else { Err(diagnostic("SweepIncomplete", report.to_string())) }
+    if report.is_successful() {
+        Ok(report)
+    } else {
+        Err(diagnostic("SweepIncomplete", report.to_string()))
+    }
 }
 
 /// Runs one step of the backup for each event. Its error is an error of the function, so that the alarm is triggered.
@@ -31,7 +35,9 @@ pub(crate) async fn run_backups(
     step: impl AsyncFn(Deadline) -> Result<Option<Summary>, Source>,
 ) -> Result<(), Error> {
     run_scheduled(async |deadline| {
-        Box::pin(step(deadline)).await.map_err(|error| diagnostic("BackupFailed", describe(&*error)))
+        Box::pin(step(deadline))
+            .await
+            .map_err(|error| diagnostic("BackupFailed", describe(&*error)))
     })
     .await
 }
@@ -47,7 +53,9 @@ async fn run_scheduled<T: Serialize>(
         metrics.iter().for_each(EmbeddedMetrics::write_store_cost);
         outcome
     });
-    lambda_runtime::run(handler).await.map_err(Error::RuntimeApi)
+    lambda_runtime::run(handler)
+        .await
+        .map_err(Error::RuntimeApi)
 }
 
 /// Deadline for the work of an invocation. The margin lets the current stream finish; otherwise the next invocation repeats it.

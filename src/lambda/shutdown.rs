@@ -31,8 +31,13 @@ async fn register() -> Result<(), BoxError> {
         .header("lambda-extension-name", "leat")
         .body(Body::from(r#"{"events":[]}"#))?;
     let response = successful(client.call(request).await?)?;
-    let id = response.headers().get(IDENTIFIER).ok_or("the registration has no id")?;
-    let next = Request::builder().uri(format!("{EXTENSION}/event/next")).header(IDENTIFIER, id);
+    let id = response
+        .headers()
+        .get(IDENTIFIER)
+        .ok_or("the registration has no id")?;
+    let next = Request::builder()
+        .uri(format!("{EXTENSION}/event/next"))
+        .header(IDENTIFIER, id);
     let next = next.body(Body::empty())?;
     // Tells AWS that the extension is ready. There is never a response, because it gets no events.
     tokio::spawn(async move { client.call(next).await });

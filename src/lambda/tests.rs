@@ -12,7 +12,9 @@ const GATEWAYS: [Gateway; 4] = [
     Gateway::FunctionUrl,
     Gateway::HttpApi,
     Gateway::RestApi,
-    Gateway::Balancer { multi_value_headers: false },
+    Gateway::Balancer {
+        multi_value_headers: false,
+    },
 ];
 /// Time limit of an invocation, and the time for which a request may wait in it.
 const LIMIT_MS: u64 = 20_000;
@@ -23,7 +25,10 @@ async fn time_is_reserved_and_a_deadline_in_the_past_is_ignored() {
     let secs = |deadline: Deadline| deadline.remaining().as_secs_f64();
     let close = |deadline, expected: f64| {
         let left = secs(deadline);
-        assert!((expected - 0.5..=expected).contains(&left), "{left} is not {expected}");
+        assert!(
+            (expected - 0.5..=expected).contains(&left),
+            "{left} is not {expected}"
+        );
     };
     let now_ms = 1_796_000_000_000;
     let deadlines = Deadlines::until(now_ms + 60_000, now_ms, TIME_MAX);
@@ -31,7 +36,10 @@ async fn time_is_reserved_and_a_deadline_in_the_past_is_ignored() {
     close(deadlines.response, 59.5);
     close(deadlines.background, 59.75);
     close(Deadlines::until(now_ms + 5_000, now_ms, TIME_MAX).wait, 4.5);
-    close(Deadlines::until(now_ms + 60_000, now_ms, WHOLE_TIME_MAX).wait, 25.0);
+    close(
+        Deadlines::until(now_ms + 60_000, now_ms, WHOLE_TIME_MAX).wait,
+        25.0,
+    );
     for past in [0, 600_000, now_ms] {
         close(Deadlines::until(past, now_ms, TIME_MAX).wait, 899.0);
     }
@@ -52,8 +60,19 @@ fn function_on(store: Arc<dyn crate::store::Store>) -> Function {
     };
     let app = api::router(service.clone(), options);
     let metrics = EmbeddedMetrics::new("api".to_owned());
-    let options = Options { responses: Responses::Stream, concurrency_max: 1, metrics, traces: None };
-    Function { app, service, clock, options, broken: Arc::new(Notify::new()) }
+    let options = Options {
+        responses: Responses::Stream,
+        concurrency_max: 1,
+        metrics,
+        traces: None,
+    };
+    Function {
+        app,
+        service,
+        clock,
+        options,
+        broken: Arc::new(Notify::new()),
+    }
 }
 
 async fn live(
@@ -77,7 +96,10 @@ async fn live(
 
 #[tokio::test]
 async fn a_body_that_fails_never_ends_like_a_complete_one() {
-    assert_eq!(live(stream::iter([Ok("a"), Ok("b")])).await, ("ab".to_owned(), true));
+    assert_eq!(
+        live(stream::iter([Ok("a"), Ok("b")])).await,
+        ("ab".to_owned(), true)
+    );
     let failed = stream::iter([Ok("a"), Err(std::io::Error::other("lost")), Ok("b")]);
     assert_eq!(live(failed).await, ("a".to_owned(), false));
     let panicked = stream::iter([0, 1]).map(|n| if n == 0 { Ok("a") } else { panic!("a defect") });
@@ -99,7 +121,10 @@ async fn a_response_that_is_too_long_becomes_an_error_of_the_api() {
     assert_eq!(answer["headers"]["content-type"], "application/json");
     let body: serde_json::Value = serde_json::from_str(answer["body"].as_str().unwrap()).unwrap();
     assert_eq!(body["code"], "invalid");
-    assert!(body["message"].as_str().unwrap().contains("6291456"), "{body}");
+    assert!(
+        body["message"].as_str().unwrap().contains("6291456"),
+        "{body}"
+    );
 }
 
 /// The event of a GET request with the root token.
@@ -112,7 +137,10 @@ fn get(gateway: Gateway, target: &str) -> Value {
         Gateway::Balancer { .. } => balancer(path),
     };
     event.as_object_mut().unwrap().remove("multiValueHeaders");
-    event["queryStringParameters"] = query.split('&').filter_map(|pair| pair.split_once('=')).collect();
+    event["queryStringParameters"] = query
+        .split('&')
+        .filter_map(|pair| pair.split_once('='))
+        .collect();
     event["headers"]["authorization"] = format!("Bearer {ROOT}").into();
     event
 }
@@ -126,16 +154,23 @@ fn follow(gateway: Gateway, query: &str) -> Value {
 /// The response in the form of a buffered one, and the time until its end.
 async fn invoke_until(function: &Function, event: &Value, deadline_ms: u64) -> (Value, Duration) {
     let began = monotonic();
-    let response =
-        match Box::pin(function.clone().handle(event.to_string().into(), deadline_ms)).await.unwrap() {
-            Output::Buffered(answer) => json!(answer),
-            Output::Streamed(prelude, chunks) => {
-                let mut response = json!(prelude);
-                response["body"] =
-                    String::from_utf8(chunks.collect::<Vec<_>>().await.concat()).unwrap().into();
-                response
-            }
-        };
+    let response = match Box::pin(
+        function
+            .clone()
+            .handle(event.to_string().into(), deadline_ms),
+    )
+    .await
+    .unwrap()
+    {
+        Output::Buffered(answer) => json!(answer),
+        Output::Streamed(prelude, chunks) => {
+            let mut response = json!(prelude);
+            response["body"] = String::from_utf8(chunks.collect::<Vec<_>>().await.concat())
+                .unwrap()
+                .into();
+            response
+        }
+    };
     (response, monotonic() - began)
 }
 
@@ -158,9 +193,21 @@ async fn write(function: &Function, method: &str, path: &str, content: Value) ->
 
 /// Writes one record to the S2 stream `s`, and one message to the Durable Stream `d`.
 async fn with_streams(function: Function) -> Function {
-    write(&function, "POST", "/v1/basins", json!({ "basin": "demo-basin" })).await;
+    write(
+        &function,
+        "POST",
+        "/v1/basins",
+        json!({ "basin": "demo-basin" }),
+    )
+    .await;
     write(&function, "POST", "/v1/streams", json!({ "stream": "s" })).await;
-    write(&function, "POST", "/v1/streams/s/records", json!({ "records": [{ "body": "zero" }] })).await;
+    write(
+        &function,
+        "POST",
+        "/v1/streams/s/records",
+        json!({ "records": [{ "body": "zero" }] }),
+    )
+    .await;
     write(&function, "PUT", "/v1/stream/d", json!(1)).await;
     function
 }
@@ -172,7 +219,10 @@ async fn a_live_read_ends_before_the_deadline_and_can_be_resumed() {
         let (response, took) = invoke(&function, &follow(gateway, "tail_offset=0")).await;
         assert_eq!(took, WAIT, "{gateway:?}");
         let events = body(&response);
-        assert!(events.contains("event: error\ndata: {\"code\":\"server_draining\""), "{events}");
+        assert!(
+            events.contains("event: error\ndata: {\"code\":\"server_draining\""),
+            "{events}"
+        );
         assert!(!events.contains("DONE"), "{events}");
     }
 }
@@ -183,7 +233,10 @@ async fn a_buffered_live_read_with_records_does_not_wait_for_the_deadline() {
     function.options.responses = Responses::Buffer;
     for gateway in GATEWAYS {
         let (response, took) = invoke(&function, &follow(gateway, "seq_num=0")).await;
-        assert!(body(&response).contains("zero") && took < Duration::from_secs(1), "{gateway:?}: {took:?}");
+        assert!(
+            body(&response).contains("zero") && took < Duration::from_secs(1),
+            "{gateway:?}: {took:?}"
+        );
     }
 }
 
@@ -193,10 +246,17 @@ async fn a_streamed_live_read_at_the_tail_begins_at_once() {
     let mut session = get(Gateway::FunctionUrl, "/v1/streams/s/records?tail_offset=0");
     session["headers"]["content-type"] = "s2s/proto".into();
     let durable = get(Gateway::FunctionUrl, "/v1/stream/d?offset=now&live=sse");
-    for event in [session, durable, follow(Gateway::FunctionUrl, "tail_offset=0")] {
+    for event in [
+        session,
+        durable,
+        follow(Gateway::FunctionUrl, "tail_offset=0"),
+    ] {
         let began = monotonic();
         let output = Box::pin(function.clone().handle(event.to_string().into(), 0)).await;
-        assert!(matches!(output, Ok(Output::Streamed(prelude, _)) if prelude.status_code == 200), "{event}");
+        assert!(
+            matches!(output, Ok(Output::Streamed(prelude, _)) if prelude.status_code == 200),
+            "{event}"
+        );
         assert_eq!(monotonic(), began, "{event}");
     }
 }
@@ -206,7 +266,10 @@ async fn a_waiting_read_is_answered_after_its_time_or_before_the_deadline() {
     let function = with_streams(function()).await;
     for gateway in GATEWAYS {
         for (wait, expected) in [(60, WAIT), (10, Duration::from_secs(10))] {
-            let event = get(gateway, &format!("/v1/streams/s/records?seq_num=1&wait={wait}"));
+            let event = get(
+                gateway,
+                &format!("/v1/streams/s/records?seq_num=1&wait={wait}"),
+            );
             let (response, took) = invoke(&function, &event).await;
             assert!(body(&response).contains(r#""records":[]"#), "{response}");
             assert_eq!(took, expected, "{gateway:?}");
@@ -219,9 +282,15 @@ async fn a_waiting_read_is_answered_after_its_time_or_before_the_deadline() {
 async fn a_deadline_in_the_past_does_not_shorten_a_wait() {
     let function = with_streams(function()).await;
     for deadline_ms in [600_000, 0] {
-        let event = get(Gateway::FunctionUrl, "/v1/streams/s/records?seq_num=1&wait=30");
+        let event = get(
+            Gateway::FunctionUrl,
+            "/v1/streams/s/records?seq_num=1&wait=30",
+        );
         let (response, took) = invoke_until(&function, &event, deadline_ms).await;
-        assert_eq!((&response["statusCode"], took), (&json!(200), Duration::from_secs(30)));
+        assert_eq!(
+            (&response["statusCode"], took),
+            (&json!(200), Duration::from_secs(30))
+        );
     }
 }
 
@@ -231,11 +300,21 @@ async fn a_long_poll_is_answered_before_the_deadline() {
     let (read, _) = invoke(&function, &get(Gateway::FunctionUrl, "/v1/stream/d")).await;
     let tail = read["headers"]["stream-next-offset"].as_str().unwrap();
     for gateway in GATEWAYS {
-        let event = get(gateway, &format!("/v1/stream/d?offset={tail}&live=long-poll"));
+        let event = get(
+            gateway,
+            &format!("/v1/stream/d?offset={tail}&live=long-poll"),
+        );
         let (response, took) = invoke(&function, &event).await;
-        assert_eq!((&response["statusCode"], took), (&json!(204), WAIT), "{gateway:?}");
+        assert_eq!(
+            (&response["statusCode"], took),
+            (&json!(204), WAIT),
+            "{gateway:?}"
+        );
         let header = |name: &str| response["headers"][name].as_str().unwrap();
-        assert_eq!((header("stream-next-offset"), header("stream-up-to-date")), (tail, "true"));
+        assert_eq!(
+            (header("stream-next-offset"), header("stream-up-to-date")),
+            (tail, "true")
+        );
         assert!(header("stream-cursor").parse::<u64>().is_ok(), "{response}");
     }
 }
@@ -245,9 +324,16 @@ async fn a_long_poll_is_answered_before_the_deadline() {
 async fn events_of_a_durable_stream_last_over_a_second_and_end_before_the_deadline() {
     let function = with_streams(function()).await;
     for gateway in GATEWAYS {
-        let (response, took) = invoke(&function, &get(gateway, "/v1/stream/d?offset=-1&live=sse")).await;
-        assert!(Duration::from_secs(1) < took && took <= WAIT, "{gateway:?}: {took:?}");
-        assert!(body(&response).ends_with("\"upToDate\":true}\n\n"), "{response}");
+        let (response, took) =
+            invoke(&function, &get(gateway, "/v1/stream/d?offset=-1&live=sse")).await;
+        assert!(
+            Duration::from_secs(1) < took && took <= WAIT,
+            "{gateway:?}: {took:?}"
+        );
+        assert!(
+            body(&response).ends_with("\"upToDate\":true}\n\n"),
+            "{response}"
+        );
     }
 }
 
@@ -255,11 +341,13 @@ async fn events_of_a_durable_stream_last_over_a_second_and_end_before_the_deadli
 async fn a_token_that_was_revoked_during_a_freeze_is_refused() {
     let store = crate::store::memory();
     let (frozen, other) = (function_on(store.clone()), function_on(store));
-    let token = json!({ "id": "t", "scope": { "basins": { "prefix": "" }, "ops": ["list-basins"] } });
+    let token =
+        json!({ "id": "t", "scope": { "basins": { "prefix": "" }, "ops": ["list-basins"] } });
     let issued: Value =
         serde_json::from_str(&write(&other, "POST", "/v1/access-tokens", token).await).unwrap();
     let mut event = get(Gateway::FunctionUrl, "/v1/basins");
-    event["headers"]["authorization"] = format!("Bearer {}", issued["access_token"].as_str().unwrap()).into();
+    event["headers"]["authorization"] =
+        format!("Bearer {}", issued["access_token"].as_str().unwrap()).into();
     assert_eq!(invoke(&frozen, &event).await.0["statusCode"], 200);
     write(&other, "DELETE", "/v1/access-tokens/t", json!({})).await;
     frozen.clock.step_ms(60_000);
@@ -269,13 +357,22 @@ async fn a_token_that_was_revoked_during_a_freeze_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn readiness_is_checked_again_after_a_freeze() {
     let store = crate::store::memory();
-    let (function, ready) = (function_on(store.clone()), get(Gateway::FunctionUrl, "/ready"));
-    store.put(crate::storage::key::STORE, Bytes::new()).await.unwrap();
+    let (function, ready) = (
+        function_on(store.clone()),
+        get(Gateway::FunctionUrl, "/ready"),
+    );
+    store
+        .put(crate::storage::key::STORE, Bytes::new())
+        .await
+        .unwrap();
     assert_eq!(invoke(&function, &ready).await.0["statusCode"], 200);
     store.delete(crate::storage::key::STORE).await.unwrap();
     function.clock.step_ms(60_000);
     let (response, took) = invoke(&function, &ready).await;
-    assert_eq!((&response["statusCode"], took), (&json!(503), Duration::ZERO));
+    assert_eq!(
+        (&response["statusCode"], took),
+        (&json!(503), Duration::ZERO)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -283,18 +380,36 @@ async fn usage_is_written_beside_a_later_request() {
     let store = crate::store::memory();
     let function = with_streams(function_on(store.clone())).await;
     let now_secs = function.clock.now_ms() / 1_000;
-    let query = format!("set=append-ops&interval=hour&start={}&end={}", now_secs - 3_600, now_secs + 60);
-    let metric = get(Gateway::FunctionUrl, &format!("/v1/metrics/demo-basin?{query}"));
+    let query = format!(
+        "set=append-ops&interval=hour&start={}&end={}",
+        now_secs - 3_600,
+        now_secs + 60
+    );
+    let metric = get(
+        Gateway::FunctionUrl,
+        &format!("/v1/metrics/demo-basin?{query}"),
+    );
     let appends_seen_by_others = async || {
         let (response, _) = invoke(&function_on(store.clone()), &metric).await;
         let metric: Value = serde_json::from_str(body(&response)).unwrap();
-        let points = metric["values"][0]["accumulation"]["values"].as_array().into_iter().flatten();
+        let points = metric["values"][0]["accumulation"]["values"]
+            .as_array()
+            .into_iter()
+            .flatten();
         points.map(|point| point[1].as_f64().unwrap()).sum::<f64>()
     };
     assert_eq!(appends_seen_by_others().await, 0.0, "it is not due yet");
     function.clock.advance_ms(120_000);
     tokio::time::sleep(Duration::from_secs(120)).await;
-    assert_eq!(appends_seen_by_others().await, 0.0, "nothing runs between requests");
-    invoke(&function, &get(Gateway::FunctionUrl, "/v1/streams/s/records?seq_num=0")).await;
+    assert_eq!(
+        appends_seen_by_others().await,
+        0.0,
+        "nothing runs between requests"
+    );
+    invoke(
+        &function,
+        &get(Gateway::FunctionUrl, "/v1/streams/s/records?seq_num=0"),
+    )
+    .await;
     assert_eq!(appends_seen_by_others().await, 1.0);
 }

@@ -24,13 +24,21 @@ impl Basin {
     ///
     /// With the default configuration, records expire after seven days. [`BasinConfig::event_store`] keeps them.
     pub async fn ensure(&self, config: BasinConfig) -> Result<()> {
-        self.leat.open_service()?.ensure_basin(&self.name, config).boxed().await.map(drop)
+        self.leat
+            .open_service()?
+            .ensure_basin(&self.name, config)
+            .boxed()
+            .await
+            .map(drop)
     }
 
     /// The handle of a stream, which need not exist. Fails only if the name is invalid.
     pub fn stream(&self, name: &str) -> Result<Stream> {
         let name = StreamName::try_from(name).map_err(invalid)?;
-        Ok(Stream::new(self.leat.clone(), StreamRef::new(self.name.clone(), name)))
+        Ok(Stream::new(
+            self.leat.clone(),
+            StreamRef::new(self.name.clone(), name),
+        ))
     }
 
     /// Enables the feed of the basin, or changes its retention.
@@ -49,12 +57,24 @@ impl Basin {
 
     /// The feed of the basin, if it has one.
     pub async fn feed(&self) -> Result<Option<Feed>> {
-        let info = self.leat.open_service()?.feed(&(&self.name).into()).boxed().await.map_err(of_basin)?;
-        info.map(|info| Ok(Feed::new(self.stream(info.config.name.as_str())?, info))).transpose()
+        let info = self
+            .leat
+            .open_service()?
+            .feed(&(&self.name).into())
+            .boxed()
+            .await
+            .map_err(of_basin)?;
+        info.map(|info| Ok(Feed::new(self.stream(info.config.name.as_str())?, info)))
+            .transpose()
     }
 
     /// Removes the feed with all its events, and returns whether there was one. It can take several calls, like enabling.
     pub async fn remove_feed(&self) -> Result<bool> {
-        self.leat.open_service()?.remove_feed(&(&self.name).into()).boxed().await.map_err(of_basin)
+        self.leat
+            .open_service()?
+            .remove_feed(&(&self.name).into())
+            .boxed()
+            .await
+            .map_err(of_basin)
     }
 }

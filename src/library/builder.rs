@@ -44,34 +44,65 @@ impl Builder {
 
     /// Sets the URL of the express store. A store that has one cannot be opened without it.
     pub fn express_store(self, url: &str) -> Self {
-        Self { express_url: Some(url.to_owned()), ..self }
+        Self {
+            express_url: Some(url.to_owned()),
+            ..self
+        }
     }
 
     /// Limits the memory for reads, sessions and caches. At least 32; the default is a quarter of what the machine or function has.
     pub fn memory_mib(self, mib: usize) -> Self {
-        Self { memory_mib: Some(mib), ..self }
+        Self {
+            memory_mib: Some(mib),
+            ..self
+        }
     }
 
     /// Leaves it to other processes to remove expired and deleted data. A Lambda function never sweeps.
     pub fn without_sweeps(self) -> Self {
-        Self { sweep_interval: None, ..self }
+        Self {
+            sweep_interval: None,
+            ..self
+        }
     }
 
     /// Opens the store: see [`Leat::open`].
     pub async fn open(self) -> Result<Leat, OpenError> {
         let config = LibraryConfig::check(&self.url, self.express_url.as_deref(), self.memory_mib);
-        let LibraryConfig { stores, memory_bytes, is_function } =
-            config.map_err(|problems| OpenError(problems.join("; ").into()))?;
+        let LibraryConfig {
+            stores,
+            memory_bytes,
+            is_function,
+        } = config.map_err(|problems| OpenError(problems.join("; ").into()))?;
         let (process, journal) = if is_function {
             (Process::Function, None)
         } else {
-            (Process::Server { sweep_interval: self.sweep_interval }, Some(JournalOptions::default()))
+            (
+                Process::Server {
+                    sweep_interval: self.sweep_interval,
+                },
+                Some(JournalOptions::default()),
+            )
         };
         serve::install_crypto();
         let clock = Clock::system();
-        let (store, _) =
-            Box::pin(stores::open(&stores, process.open_mode(), &clock)).await.map_err(OpenError)?;
-        let engine = engine::Options { journal, ..engine::Options::default() }.with_memory(memory_bytes);
-        Ok(Leat::start(store, &stores, clock, Options { engine, ..Options::default() }, process))
+        let (store, _) = Box::pin(stores::open(&stores, process.open_mode(), &clock))
+            .await
+            .map_err(OpenError)?;
+        let engine = engine::Options {
+            journal,
+            ..engine::Options::default()
+        }
+        .with_memory(memory_bytes);
+        Ok(Leat::start(
+            store,
+            &stores,
+            clock,
+            Options {
+                engine,
+                ..Options::default()
+            },
+            process,
+        ))
     }
 }

@@ -40,7 +40,11 @@ pub struct Feed {
 
 impl Feed {
     pub(super) fn new(stream: Stream, info: FeedInfo) -> Self {
-        Self { stream, info, filter: FeedFilter::default() }
+        Self {
+            stream,
+            info,
+            filter: FeedFilter::default(),
+        }
     }
 
     /// Settings, state and id at the time when this handle was made. Store the id with a position.
@@ -75,7 +79,12 @@ impl Feed {
         if role.is_none_or(|role| role.feed().id != self.info.incarnation) {
             return Err(replaced());
         }
-        Ok(Events { records, filter: self.filter.clone(), position, gap: None })
+        Ok(Events {
+            records,
+            filter: self.filter.clone(),
+            position,
+            gap: None,
+        })
     }
 
     /// Reads the events whose records match a query, up to the [end](Self::end). The filter of this handle applies, too.
@@ -132,14 +141,21 @@ impl Feed {
 
     async fn check_is_current(&self) -> Result<()> {
         let Stream { leat, target, .. } = &self.stream;
-        let current = leat.open_service()?.feed(&(&target.basin).into()).boxed().await.map_err(of_basin)?;
-        current.filter(|current| current.incarnation == self.info.incarnation).map(drop).ok_or_else(replaced)
+        let current = leat
+            .open_service()?
+            .feed(&(&target.basin).into())
+            .boxed()
+            .await
+            .map_err(of_basin)?;
+        current
+            .filter(|current| current.incarnation == self.info.incarnation)
+            .map(drop)
+            .ok_or_else(replaced)
     }
 }
 
 fn replaced() -> Error {
-    let why =
-        "the feed was removed or replaced, so its positions do not apply: get the current one from the basin";
+    let why = "the feed was removed or replaced, so its positions do not apply: get the current one from the basin";
     Error::Invalid(why.to_owned())
 }
 
@@ -202,7 +218,12 @@ impl Events {
                 Poll::Pending => continue,
             };
             let change = FeedEvent::parse(&record);
-            let SequencedRecord { seq_num, mut headers, body, .. } = record;
+            let SequencedRecord {
+                seq_num,
+                mut headers,
+                body,
+                ..
+            } = record;
             match change {
                 _ if self.position != 0 && seq_num != self.position => self.gap = Some(seq_num),
                 None => self.gap = Some(seq_num + 1),
@@ -210,9 +231,16 @@ impl Events {
                     self.position = seq_num + 1;
                     if self.filter.matches(&change) {
                         // These are the fields of `change`.
-                        headers
-                            .drain(..headers.len().min(if change.kind == EventKind::Lost { 6 } else { 5 }));
-                        return Ok(Some(Event { change, headers, body }));
+                        headers.drain(
+                            ..headers
+                                .len()
+                                .min(if change.kind == EventKind::Lost { 6 } else { 5 }),
+                        );
+                        return Ok(Some(Event {
+                            change,
+                            headers,
+                            body,
+                        }));
                     }
                 }
             }

@@ -11,7 +11,11 @@ use crate::types::record::Record;
 const BASIN: &str = "full-disk";
 
 async fn open(disk: &SmallDisk) -> Leat {
-    Leat::builder(disk.path().to_str().unwrap()).without_sweeps().open().await.unwrap()
+    Leat::builder(disk.path().to_str().unwrap())
+        .without_sweeps()
+        .open()
+        .await
+        .unwrap()
 }
 
 fn stream(leat: &Leat, name: &str) -> Stream {
@@ -25,9 +29,16 @@ fn record(bytes: usize) -> [Record; 1] {
 /// A store with the streams `large`, which has chunks, and `small`.
 async fn with_streams(disk: &SmallDisk) -> Leat {
     let leat = open(disk).await;
-    leat.basin(BASIN).unwrap().ensure(BasinConfig::default()).await.unwrap();
+    leat.basin(BASIN)
+        .unwrap()
+        .ensure(BasinConfig::default())
+        .await
+        .unwrap();
     for (name, bytes) in [("large", 500_000), ("small", 10)] {
-        stream(&leat, name).ensure(StreamConfigLayer::default()).await.unwrap();
+        stream(&leat, name)
+            .ensure(StreamConfigLayer::default())
+            .await
+            .unwrap();
         stream(&leat, name).append(record(bytes)).await.unwrap();
     }
     leat.wait_until_idle().await;
@@ -35,7 +46,10 @@ async fn with_streams(disk: &SmallDisk) -> Leat {
 }
 
 async fn sweep(leat: &Leat) -> Report {
-    let report = Sweeper::new(leat.service().clone(), Options::default()).sweep(None).await.unwrap();
+    let report = Sweeper::new(leat.service().clone(), Options::default())
+        .sweep(None)
+        .await
+        .unwrap();
     assert_eq!(report.failures, 0);
     report
 }
@@ -47,7 +61,10 @@ async fn a_full_disk_is_read_and_a_deletion_makes_room_for_appends() {
     disk.fill();
     let leat = open(&disk).await;
     let small = stream(&leat, "small");
-    assert_eq!(small.read(0).await.unwrap().collect().await.unwrap().len(), 1);
+    assert_eq!(
+        small.read(0).await.unwrap().collect().await.unwrap().len(),
+        1
+    );
     assert!(small.append(record(10)).await.is_err());
     assert!(leat.service().check_store().await.is_err());
     stream(&leat, "large").delete().await.unwrap();
@@ -61,10 +78,18 @@ async fn a_basin_is_deleted_on_a_full_disk() {
     let disk = SmallDisk::new();
     let leat = with_streams(&disk).await;
     disk.fill();
-    leat.service().delete_basin(&BasinName::try_from(BASIN).unwrap()).await.unwrap();
+    leat.service()
+        .delete_basin(&BasinName::try_from(BASIN).unwrap())
+        .await
+        .unwrap();
     leat.wait_until_idle().await;
     let store = LocalStore::new(disk.path());
-    assert_eq!(list_all(&store, key::BASIN_ENTRIES.to_owned()).await.unwrap(), []);
+    assert_eq!(
+        list_all(&store, key::BASIN_ENTRIES.to_owned())
+            .await
+            .unwrap(),
+        []
+    );
     assert!(sweep(&leat).await.bytes_removed >= 500_000);
 }
 
@@ -81,6 +106,12 @@ async fn a_store_opens_on_a_full_disk_without_a_reserve_or_at_another_path() {
         disk.fill();
         let folder = if is_moved { second } else { first };
         Leat::open(folder.to_str().unwrap()).await.unwrap();
-        assert!(LocalStore::new(&folder).get(key::STORE).await.unwrap().is_some());
+        assert!(
+            LocalStore::new(&folder)
+                .get(key::STORE)
+                .await
+                .unwrap()
+                .is_some()
+        );
     }
 }

@@ -105,8 +105,14 @@ impl Matches {
         if !std::mem::replace(&mut self.has_more, true) {
             self.reader.wait(WAIT_MAX).boxed().await?;
         }
-        let EventPage { events, head, has_more, oldest, history, .. } =
-            self.reader.next_page(self.page_events_max).boxed().await?;
+        let EventPage {
+            events,
+            head,
+            has_more,
+            oldest,
+            history,
+            ..
+        } = self.reader.next_page(self.page_events_max).boxed().await?;
         self.page_events_max = (4 * self.page_events_max).min(BATCH_RECORDS_MAX);
         // The first page of a backward read has the highest one.
         self.head = self.head.max(head);
@@ -152,6 +158,8 @@ impl Matches {
     /// The condition that no event after [`head`](Self::head) matches the query of this read, in the same history.
     #[must_use]
     pub fn condition(&self) -> Condition {
-        Condition::no_match(self.query.clone()).after(self.head()).in_history(self.history)
+        Condition::no_match(self.query.clone())
+            .after(self.head())
+            .in_history(self.history)
     }
 }

@@ -133,15 +133,22 @@ impl Leat {
 
     /// The handle of a basin, which need not exist. Fails only if the name is invalid.
     pub fn basin(&self, name: &str) -> Result<Basin> {
-        Ok(Basin::new(self.clone(), BasinName::try_from(name).map_err(invalid)?))
+        Ok(Basin::new(
+            self.clone(),
+            BasinName::try_from(name).map_err(invalid)?,
+        ))
     }
 
     /// Both HTTP APIs and the web console, for clients with this root token or an access token. Serve it at the root path.
     ///
     /// From now on, a program that is no Lambda function delivers subscriptions, signed with a key derived from this token.
     pub fn router(&self, root_token: &str) -> Result<Router> {
-        let token = RootToken::new(root_token).map_err(|error| Error::Invalid(error.to_string()))?;
-        let options = ApiOptions { auth: Auth::Token(token), ..self.api_options() };
+        let token =
+            RootToken::new(root_token).map_err(|error| Error::Invalid(error.to_string()))?;
+        let options = ApiOptions {
+            auth: Auth::Token(token),
+            ..self.api_options()
+        };
         Ok(api::router(self.service().clone(), options).layer(Extension(self.clone())))
     }
 
@@ -149,8 +156,14 @@ impl Leat {
     pub fn local_router(&self) -> Router {
         self.allow_receivers(&Auth::Open, Vec::new(), Loopback::Allowed);
         let local = Allowed::LocalAnd(Vec::new());
-        let browsers = BrowserAccess { hosts: local.clone(), origins: local };
-        let options = ApiOptions { browsers, ..self.api_options() };
+        let browsers = BrowserAccess {
+            hosts: local.clone(),
+            origins: local,
+        };
+        let options = ApiOptions {
+            browsers,
+            ..self.api_options()
+        };
         api::router(self.service().clone(), options).layer(Extension(self.clone()))
     }
 
@@ -172,8 +185,13 @@ impl Leat {
     pub(crate) async fn stop(&self, deletion_timeout: Duration) {
         self.0.draining.send_replace(true);
         self.0.tasks.lock().abort_all();
-        if timeout(deletion_timeout, self.service().finish()).await.is_err() {
-            tracing::warn!("the deletion of a basin did not finish; delete the basin again to continue");
+        if timeout(deletion_timeout, self.service().finish())
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                "the deletion of a basin did not finish; delete the basin again to continue"
+            );
         }
     }
 
@@ -187,21 +205,39 @@ impl Leat {
 
     /// Sets the key for webhooks, and allows private hosts and the URLs of queues. Call it before a router is created.
     pub(crate) fn allow_receivers(&self, auth: &Auth, receivers: Vec<String>, loopback: Loopback) {
-        let (queues, hosts) = receivers.into_iter().partition(|receiver| receiver.contains('/'));
+        let (queues, hosts) = receivers
+            .into_iter()
+            .partition(|receiver| receiver.contains('/'));
         self.service().subscriptions().allow_queues(queues);
-        let loopback = if self.0.process == Process::Function { Loopback::Never } else { loopback };
-        self.service().set_webhooks(Arc::new(HttpWebhooks::new(auth.clone(), Receivers { hosts, loopback })));
+        let loopback = if self.0.process == Process::Function {
+            Loopback::Never
+        } else {
+            loopback
+        };
+        self.service().set_webhooks(Arc::new(HttpWebhooks::new(
+            auth.clone(),
+            Receivers { hosts, loopback },
+        )));
     }
 
     /// The options of the HTTP API that follow from the process.
     pub(crate) fn api_options(&self) -> ApiOptions {
-        let (draining, clock) = (self.0.draining.subscribe(), self.service().engine().clock().clone());
-        let options = ApiOptions { draining, clock, ..ApiOptions::default() };
+        let (draining, clock) = (
+            self.0.draining.subscribe(),
+            self.service().engine().clock().clone(),
+        );
+        let options = ApiOptions {
+            draining,
+            clock,
+            ..ApiOptions::default()
+        };
         match self.0.process {
             Process::Server { .. } => options,
-            Process::Function => {
-                ApiOptions { scheme: "https", token_age_max: FUNCTION_TOKEN_AGE_MAX, ..options }
-            }
+            Process::Function => ApiOptions {
+                scheme: "https",
+                token_age_max: FUNCTION_TOKEN_AGE_MAX,
+                ..options
+            },
         }
     }
 
@@ -215,7 +251,11 @@ impl Leat {
 
     /// The service, unless the store is closed.
     fn open_service(&self) -> Result<&Service> {
-        if *self.0.draining.borrow() { Err(closed()) } else { Ok(self.service()) }
+        if *self.0.draining.borrow() {
+            Err(closed())
+        } else {
+            Ok(self.service())
+        }
     }
 }
 

@@ -26,7 +26,11 @@ pub struct Stream {
 
 impl Stream {
     pub(super) fn new(leat: Leat, target: StreamRef) -> Self {
-        Self { leat, target, fencing_token: None }
+        Self {
+            leat,
+            target,
+            fencing_token: None,
+        }
     }
 
     /// Sets the key of an encrypted stream: 32 bytes in base64. It has no effect on a stream without a cipher.
@@ -44,12 +48,21 @@ impl Stream {
     /// Creates the stream, or gives an existing one this configuration over the defaults of its basin.
     pub async fn ensure(&self, config: StreamConfigLayer) -> Result<()> {
         let StreamRef { basin, name, .. } = &self.target;
-        self.leat.open_service()?.ensure_stream(basin, name, config).boxed().await.map(drop)
+        self.leat
+            .open_service()?
+            .ensure_stream(basin, name, config)
+            .boxed()
+            .await
+            .map(drop)
     }
 
     /// Deletes the stream with its records.
     pub async fn delete(&self) -> Result<()> {
-        self.leat.open_service()?.delete_stream(&self.target.basin, &self.target.name).boxed().await
+        self.leat
+            .open_service()?
+            .delete_stream(&self.target.basin, &self.target.name)
+            .boxed()
+            .await
     }
 
     /// Appends up to 1,000 records and 1 MiB, all or none. They are durable when this returns.
@@ -77,17 +90,27 @@ impl Stream {
         seq_num: u64,
         records: impl IntoIterator<Item = Record>,
     ) -> Result<AppendAck> {
-        self.append_if(Some(seq_num), records.into_iter().collect()).await
+        self.append_if(Some(seq_num), records.into_iter().collect())
+            .await
     }
 
     async fn append_if(&self, seq_num: Option<u64>, records: Vec<Record>) -> Result<AppendAck> {
-        let input = AppendInput::new(records, seq_num, self.fencing_token.clone()).map_err(invalid)?;
-        self.leat.open_service()?.append(&self.target, input).boxed().await
+        let input =
+            AppendInput::new(records, seq_num, self.fencing_token.clone()).map_err(invalid)?;
+        self.leat
+            .open_service()?
+            .append(&self.target, input)
+            .boxed()
+            .await
     }
 
     /// The sequence number of the next record, and the timestamp of the last.
     pub async fn tail(&self) -> Result<StreamPosition> {
-        self.leat.open_service()?.check_tail(&self.target).boxed().await
+        self.leat
+            .open_service()?
+            .check_tail(&self.target)
+            .boxed()
+            .await
     }
 
     /// Reads from a sequence number to the end, which includes all appends that were acknowledged before.
@@ -105,10 +128,26 @@ impl Stream {
 
     async fn records(&self, from: u64, wait_secs: Option<u32>) -> Result<Records> {
         let (start, limits) = (ReadStart::SeqNum(from), ReadLimits::default());
-        let request = ReadRequest { start, beyond_tail: BeyondTail::Refuse, limits, wait_secs };
-        let session = self.leat.open_service()?.read_session(&self.target, request).boxed().await?;
+        let request = ReadRequest {
+            start,
+            beyond_tail: BeyondTail::Refuse,
+            limits,
+            wait_secs,
+        };
+        let session = self
+            .leat
+            .open_service()?
+            .read_session(&self.target, request)
+            .boxed()
+            .await?;
         let (leat, is_following) = (self.leat.clone(), wait_secs.is_none());
-        Ok(Records { leat, session, batch: vec::IntoIter::default(), is_following, failure: None })
+        Ok(Records {
+            leat,
+            session,
+            batch: vec::IntoIter::default(),
+            is_following,
+            failure: None,
+        })
     }
 
     /// Appends up to 1,000 events and 1 MiB, all or none, unless an event matches the condition. Gives the stream its index.
@@ -136,12 +175,17 @@ impl Stream {
         condition: impl Into<Option<Condition>>,
     ) -> std::result::Result<Appended, AppendError> {
         if self.fencing_token.is_some() {
-            let why =
-                "appends of events cannot check a fencing token: use a handle without one, and a condition";
+            let why = "appends of events cannot check a fencing token: use a handle without one, and a condition";
             return Err(Error::Invalid(why.to_owned()).into());
         }
         let (events, condition) = (events.into_iter().collect(), condition.into());
-        Ok(self.leat.open_service()?.events().append(&self.target, events, condition).boxed().await??)
+        Ok(self
+            .leat
+            .open_service()?
+            .events()
+            .append(&self.target, events, condition)
+            .boxed()
+            .await??)
     }
 
     /// Reads the events that match a query, including all that were acknowledged before. A stream that the first append would
@@ -164,13 +208,27 @@ impl Stream {
     /// # Ok(()) }
     /// ```
     pub async fn read_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
-        Matches::open(&self.leat, self.leat.open_service()?, &self.target, read.into(), AtEnd::Stop).await
+        Matches::open(
+            &self.leat,
+            self.leat.open_service()?,
+            &self.target,
+            read.into(),
+            AtEnd::Stop,
+        )
+        .await
     }
 
     /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes
     /// backwards, or has reached its `before`, ends.
     pub async fn follow_events(&self, read: impl Into<EventRead>) -> Result<Matches> {
-        Matches::open(&self.leat, self.leat.open_service()?, &self.target, read.into(), AtEnd::Wait).await
+        Matches::open(
+            &self.leat,
+            self.leat.open_service()?,
+            &self.target,
+            read.into(),
+            AtEnd::Wait,
+        )
+        .await
     }
 
     /// Erases the content of records for good, also their copies in the feed. Returns when no read can get it any more. After an
@@ -192,7 +250,13 @@ impl Stream {
     pub async fn erase(&self, request: Erase) -> Result<Erased> {
         let (basin, name) = ((&self.target.basin).into(), &self.target.name);
         loop {
-            let erased = self.leat.open_service()?.erasures().erase(&basin, name, &request).boxed().await?;
+            let erased = self
+                .leat
+                .open_service()?
+                .erasures()
+                .erase(&basin, name, &request)
+                .boxed()
+                .await?;
             if erased.is_complete || request.is_dry_run {
                 return Ok(erased);
             }
@@ -203,7 +267,13 @@ impl Stream {
     pub async fn delete_and_erase(&self) -> Result<Erased> {
         let StreamRef { basin, name, .. } = &self.target;
         loop {
-            let erased = self.leat.open_service()?.erasures().delete_and_erase(basin, name).boxed().await?;
+            let erased = self
+                .leat
+                .open_service()?
+                .erasures()
+                .delete_and_erase(basin, name)
+                .boxed()
+                .await?;
             if erased.is_complete {
                 return Ok(erased);
             }
@@ -214,7 +284,12 @@ impl Stream {
     ///
     /// Without an index, a query reads all records. Releases without events cannot change a stream that has one.
     pub async fn build_index(&self) -> Result<IndexStatus> {
-        self.leat.open_service()?.events().index(&self.target).boxed().await
+        self.leat
+            .open_service()?
+            .events()
+            .index(&self.target)
+            .boxed()
+            .await
     }
 }
 

@@ -23,7 +23,10 @@ pub(crate) async fn run<T: Send + 'static>(
     if input_bytes <= INLINE_BYTES_MAX || machine::simulated().is_some() {
         return compute();
     }
-    let permit = PROCESSORS.acquire().await.expect("the semaphore is never closed");
+    let permit = PROCESSORS
+        .acquire()
+        .await
+        .expect("the semaphore is never closed");
     // The computation continues if its request is cancelled, and keeps its processor until then.
     let compute = move || {
         let _permit = permit;

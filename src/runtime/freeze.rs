@@ -27,7 +27,11 @@ pub(crate) struct Stopwatch {
 
 impl Stopwatch {
     pub(crate) fn start(clock: &Clock) -> Self {
-        Self { clock: clock.clone(), started: monotonic(), started_ms: clock.local_ms() }
+        Self {
+            clock: clock.clone(),
+            started: monotonic(),
+            started_ms: clock.local_ms(),
+        }
     }
 
     /// Whether a step took so long that a sweeper may have cleaned up after it. Nothing would remove what the next step writes.
@@ -37,7 +41,9 @@ impl Stopwatch {
 
     /// Time since the start, by the clock that has advanced more.
     pub(crate) fn elapsed(&self) -> Duration {
-        self.running().max(Duration::from_millis(self.clock.local_ms().saturating_sub(self.started_ms)))
+        self.running().max(Duration::from_millis(
+            self.clock.local_ms().saturating_sub(self.started_ms),
+        ))
     }
 
     fn running(&self) -> Duration {
@@ -62,7 +68,11 @@ impl<T, E> Renewed<T, E> {
         clock: Clock,
         build: impl Fn() -> Result<T, E> + Send + Sync + 'static,
     ) -> Result<Self, E> {
-        let renewed = Self { build: Box::new(build), clock, current: Mutex::default() };
+        let renewed = Self {
+            build: Box::new(build),
+            clock,
+            current: Mutex::default(),
+        };
         renewed.current()?;
         Ok(renewed)
     }
@@ -82,7 +92,9 @@ impl<T, E> Renewed<T, E> {
 
     /// Gives this client to no further request. Its running requests continue.
     pub(crate) fn discard(&self, client: &Arc<T>) {
-        self.current.lock().take_if(|(current, _)| Arc::ptr_eq(current, client));
+        self.current
+            .lock()
+            .take_if(|(current, _)| Arc::ptr_eq(current, client));
     }
 }
 
@@ -100,7 +112,10 @@ mod tests {
 
     fn numbered(clock: &Clock) -> Renewed<u32, ()> {
         let next = AtomicU32::new(0);
-        Renewed::new(clock.clone(), move || Ok(next.fetch_add(1, Ordering::SeqCst))).unwrap()
+        Renewed::new(clock.clone(), move || {
+            Ok(next.fetch_add(1, Ordering::SeqCst))
+        })
+        .unwrap()
     }
 
     #[tokio::test(start_paused = true)]

@@ -47,14 +47,20 @@ pub struct Held {
 
 /// The budget was used up for too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the server has no memory left for this request; try again later, or set a higher --memory-mib")]
+#[error(
+    "the server has no memory left for this request; try again later, or set a higher --memory-mib"
+)]
 pub struct OutOfMemory;
 
 impl Budget {
     /// Creates a budget of this size.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(Pool { bytes_max, held: Mutex::default(), released: Notify::new() }))
+        Self(Arc::new(Pool {
+            bytes_max,
+            held: Mutex::default(),
+            released: Notify::new(),
+        }))
     }
 
     /// Size in bytes.
@@ -72,7 +78,10 @@ impl Budget {
     /// Creates the share of a new consumer.
     #[must_use]
     pub fn share(&self) -> Share {
-        Share(Arc::new(Consumer { budget: self.clone(), held: Mutex::default() }))
+        Share(Arc::new(Consumer {
+            budget: self.clone(),
+            held: Mutex::default(),
+        }))
     }
 }
 
@@ -103,7 +112,10 @@ impl Share {
             if bytes > 0 {
                 HELD_MEMORY.with(|gauge| gauge.set(*held as f64));
             }
-            Held { share: self.clone(), bytes }
+            Held {
+                share: self.clone(),
+                bytes,
+            }
         })
     }
 
@@ -121,7 +133,9 @@ impl Share {
 
     /// Waits for memory like [`Self::take`], but no longer than `longest`.
     pub async fn take_within(&self, bytes: usize, longest: Duration) -> Result<Held, OutOfMemory> {
-        tokio::time::timeout(longest, self.take(bytes)).await.map_err(|_elapsed| OutOfMemory)
+        tokio::time::timeout(longest, self.take(bytes))
+            .await
+            .map_err(|_elapsed| OutOfMemory)
     }
 }
 
@@ -195,10 +209,17 @@ impl AsRef<[u8]> for HeldBytes {
 /// Memory that this process may use, in bytes: that of its container, or of the machine.
 #[must_use]
 pub fn of_machine() -> Option<usize> {
-    let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
-    let limit = limits.into_iter().filter_map(|file| number(&std::fs::read_to_string(file).ok()?)).min();
+    let limits = [
+        "/sys/fs/cgroup/memory.max",
+        "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+    ];
+    let limit = limits
+        .into_iter()
+        .filter_map(|file| number(&std::fs::read_to_string(file).ok()?))
+        .min();
     let machine = std::fs::read_to_string("/proc/meminfo").ok();
-    let machine = machine.and_then(|text| number(text.strip_prefix("MemTotal:")?)?.checked_mul(1_024));
+    let machine =
+        machine.and_then(|text| number(text.strip_prefix("MemTotal:")?)?.checked_mul(1_024));
     [limit, machine].into_iter().flatten().min()
 }
 

@@ -12,12 +12,20 @@ use crate::types::time::Deadline;
 
 /// Runs a step until a deadline. Yields `None` if it is still waiting then.
 pub(crate) fn until<F: Future>(deadline: Deadline, step: F) -> Until<F, impl Fn() -> Duration> {
-    Until { step, time_left: move || deadline.remaining(), timer: None }
+    Until {
+        step,
+        time_left: move || deadline.remaining(),
+        timer: None,
+    }
 }
 
 /// Limits a step to a time that begins when the step first waits.
 pub(crate) fn within<F: Future>(time: Duration, step: F) -> Until<F, impl Fn() -> Duration> {
-    Until { step, time_left: move || time, timer: None }
+    Until {
+        step,
+        time_left: move || time,
+        timer: None,
+    }
 }
 
 pin_project_lite::pin_project! {
@@ -38,9 +46,13 @@ impl<F: Future, T: Fn() -> Duration> Future for Until<F, T> {
         if let Poll::Ready(done) = this.step.poll(context) {
             return Poll::Ready(Some(done));
         }
-        let timer = this.timer.get_or_insert_with(|| Box::pin(sleep((this.time_left)())));
+        let timer = this
+            .timer
+            .get_or_insert_with(|| Box::pin(sleep((this.time_left)())));
         // The step may have used up the budget of the task.
-        Pin::new(&mut tokio::task::unconstrained(timer)).poll(context).map(|()| None)
+        Pin::new(&mut tokio::task::unconstrained(timer))
+            .poll(context)
+            .map(|()| None)
     }
 }
 
@@ -51,9 +63,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_step_that_waits_beyond_the_deadline_fails() {
         let minutes = |count: u64| Duration::from_secs(60 * count);
-        assert_eq!(until(Deadline::after(minutes(0)), async { 7 }).await, Some(7));
-        assert_eq!(until(Deadline::after(minutes(2)), sleep(minutes(1))).await, Some(()));
-        assert_eq!(until(Deadline::after(minutes(2)), sleep(minutes(3))).await, None);
+        assert_eq!(
+            until(Deadline::after(minutes(0)), async { 7 }).await,
+            Some(7)
+        );
+        assert_eq!(
+            until(Deadline::after(minutes(2)), sleep(minutes(1))).await,
+            Some(())
+        );
+        assert_eq!(
+            until(Deadline::after(minutes(2)), sleep(minutes(3))).await,
+            None
+        );
         assert_eq!(within(minutes(2), sleep(minutes(1))).await, Some(()));
         assert_eq!(within(minutes(2), sleep(minutes(3))).await, None);
     }

@@ -34,7 +34,11 @@ pub(crate) struct Connections {
 
 impl Connections {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { limits, open: Mutex::default(), next: AtomicU64::new(0) }
+        Self {
+            limits,
+            open: Mutex::default(),
+            next: AtomicU64::new(0),
+        }
     }
 
     /// Adds a connection. If there are many, closes idle ones.
@@ -47,13 +51,21 @@ impl Connections {
             close_idle(&mut open, surplus);
         }
         open.insert(id, activity.clone());
-        OpenConnection { id, activity, connections: self.clone() }
+        OpenConnection {
+            id,
+            activity,
+            connections: self.clone(),
+        }
     }
 
     /// Closes a quarter of the connections whose clients do not read their responses, because memory is short.
     pub(crate) fn close_stalled(&self) {
         let mut open = self.open.lock();
-        let count = open.values().filter(|activity| activity.stalled_since().is_some()).count().div_ceil(4);
+        let count = open
+            .values()
+            .filter(|activity| activity.stalled_since().is_some())
+            .count()
+            .div_ceil(4);
         close_first(&mut open, count, Activity::stalled_since);
     }
 }
@@ -70,12 +82,17 @@ fn close_first<O: Ord>(
     count: usize,
     order: impl Fn(&Activity) -> Option<O>,
 ) {
-    let mut candidates: Vec<_> =
-        open.iter().filter_map(|(id, activity)| Some((order(activity)?, *id))).collect();
+    let mut candidates: Vec<_> = open
+        .iter()
+        .filter_map(|(id, activity)| Some((order(activity)?, *id)))
+        .collect();
     candidates.sort_unstable();
     candidates.truncate(count);
     if !candidates.is_empty() {
-        tracing::debug!(connections = candidates.len(), "closing connections to make room for others");
+        tracing::debug!(
+            connections = candidates.len(),
+            "closing connections to make room for others"
+        );
     }
     for (_, id) in candidates {
         if let Some(activity) = open.remove(&id) {
@@ -142,14 +159,19 @@ impl Activity {
             unread: (0, monotonic()),
             is_http_2: None,
         };
-        Self { state: Mutex::new(state), close: Notify::new() }
+        Self {
+            state: Mutex::new(state),
+            close: Notify::new(),
+        }
     }
 
     /// Records that these bytes have arrived.
     pub(crate) fn received(&self, bytes: &[u8]) {
         let mut state = self.state.lock();
         // A client that opens a connection in advance sends the preface of HTTP/2, and no request.
-        let is_http_2 = *state.is_http_2.get_or_insert_with(|| bytes.starts_with(HTTP_2_PREFACE));
+        let is_http_2 = *state
+            .is_http_2
+            .get_or_insert_with(|| bytes.starts_with(HTTP_2_PREFACE));
         if state.running == 0 && !is_http_2 && state.head_since.is_none() {
             state.head_since = Some(monotonic());
         }
@@ -178,7 +200,8 @@ impl Activity {
     /// Whether no request runs, and the client has taken nothing for this time, so that it either has all its responses or
     /// does not read them.
     pub(crate) fn has_ended(&self, quiet: Duration) -> bool {
-        self.quiet_since().is_some_and(|since| monotonic().saturating_duration_since(since) >= quiet)
+        self.quiet_since()
+            .is_some_and(|since| monotonic().saturating_duration_since(since) >= quiet)
     }
 
     fn quiet_since(&self) -> Option<Instant> {
@@ -226,7 +249,10 @@ impl Activity {
     fn stalled_since(&self) -> Option<Instant> {
         let state = self.state.lock();
         let (unread, since) = state.unread;
-        let since = [state.blocked_since, (unread > 0).then_some(since)].into_iter().flatten().min();
+        let since = [state.blocked_since, (unread > 0).then_some(since)]
+            .into_iter()
+            .flatten()
+            .min();
         since.filter(|since| monotonic().saturating_duration_since(*since) >= STALL_TIMEOUT)
     }
 
@@ -238,9 +264,12 @@ impl Activity {
     /// Completes when an HTTP/1.1 connection has sent its responses, and got no request for this time. It sets no timer for each
     /// request.
     pub(crate) async fn idle_for(&self, timeout: Duration) {
-        let is_exempt = |state: &State| state.is_http_2 == Some(true) || state.blocked_since.is_some();
+        let is_exempt =
+            |state: &State| state.is_http_2 == Some(true) || state.blocked_since.is_some();
         loop {
-            let since = self.quiet_since().filter(|_| !is_exempt(&self.state.lock()));
+            let since = self
+                .quiet_since()
+                .filter(|_| !is_exempt(&self.state.lock()));
             if since.is_some() && self.has_ended(timeout) {
                 return;
             }
@@ -293,7 +322,9 @@ mod tests {
             let activity = Activity::new();
             received.iter().for_each(|bytes| activity.received(bytes));
             activity.wrote(written);
-            tokio::time::timeout(minute * 10, activity.idle_for(minute)).await.is_ok()
+            tokio::time::timeout(minute * 10, activity.idle_for(minute))
+                .await
+                .is_ok()
         };
         assert!(becomes_idle(&[b"POST /", HTTP_2_PREFACE], Some(1)).await);
         assert!(!becomes_idle(&[HTTP_2_PREFACE], Some(1)).await);
@@ -302,7 +333,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_connections_that_are_idle_for_longest_make_room() {
-        let limits = Limits { connections_max: 32, ..Limits::default() };
+        let limits = Limits {
+            connections_max: 32,
+            ..Limits::default()
+        };
         let connections = Arc::new(Connections::new(limits));
         let mut open = Vec::new();
         for _ in 0..30 {
@@ -312,10 +346,15 @@ mod tests {
         let running = open[0].begin(Version::HTTP_11);
         drop(open[1].begin(Version::HTTP_2));
         open[2].succeeded();
-        assert!(open.iter().all(|connection| connection.must_close().now_or_never().is_none()));
+        assert!(
+            open.iter()
+                .all(|connection| connection.must_close().now_or_never().is_none())
+        );
         open.push(connections.add());
-        let closed: Vec<_> =
-            open.iter().map(|connection| connection.must_close().now_or_never().is_some()).collect();
+        let closed: Vec<_> = open
+            .iter()
+            .map(|connection| connection.must_close().now_or_never().is_some())
+            .collect();
         let expected: Vec<_> = (0..31).map(|index| index == 3 || index == 4).collect();
         assert_eq!(closed, expected);
         drop((running, open));
@@ -327,7 +366,9 @@ mod tests {
         let activity = Arc::new(Activity::new());
         let is_late = async || {
             let late = activity.late_head(Duration::from_secs(10));
-            tokio::time::timeout(Duration::from_secs(60), late).await.is_ok()
+            tokio::time::timeout(Duration::from_secs(60), late)
+                .await
+                .is_ok()
         };
         assert!(!is_late().await, "an idle connection");
         activity.received(b"GET");

@@ -83,7 +83,9 @@ impl Server {
 
     /// Number of open connections.
     pub(crate) fn open_connections(&self) -> usize {
-        self.limits.connections_max.saturating_sub(self.permits.available_permits())
+        self.limits
+            .connections_max
+            .saturating_sub(self.permits.available_permits())
     }
 
     /// Logs how many requests had no valid token. Never completes.
@@ -112,7 +114,9 @@ impl Server {
     pub(crate) async fn accept(&self, listener: &TcpListener) {
         let mut pause = ACCEPT_PAUSES.0;
         loop {
-            let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else {
+                return;
+            };
             match listener.accept().await {
                 Ok((stream, client)) => {
                     pause = ACCEPT_PAUSES.0;
@@ -187,7 +191,11 @@ impl Connection {
         match self.tls.take() {
             None => {
                 // Clients open connections in advance. A shutdown does not wait for one that has sent nothing.
-                if self.open(activity, async { stream.readable().await }).await.is_some() {
+                if self
+                    .open(activity, async { stream.readable().await })
+                    .await
+                    .is_some()
+                {
                     self.serve_http(stream, client, activity).await;
                 }
             }
@@ -225,16 +233,33 @@ impl Connection {
         client: IpAddr,
         activity: &Arc<Activity>,
     ) {
-        let Self { http, app, head_timeout, refusals, memory, mut draining, .. } = self;
-        let socket = TokioIo::new(ObservedSocket { socket, activity: activity.clone() });
+        let Self {
+            http,
+            app,
+            head_timeout,
+            refusals,
+            memory,
+            mut draining,
+            ..
+        } = self;
+        let socket = TokioIo::new(ObservedSocket {
+            socket,
+            activity: activity.clone(),
+        });
         let service = service(app, client, memory.share(), activity.clone(), refusals);
         let mut connection = pin!(http.serve_connection(socket, service).into_owned());
         let mut late_head = pin!(activity.late_head(head_timeout));
         // Unlike `select!`, this does not poll them again for each request.
         let mut ends = FuturesUnordered::from_iter([
             drained(&mut draining).map(|()| End::Graceful).boxed(),
-            activity.idle_for(IDLE_TIMEOUT).map(|()| End::AtOnce).boxed(),
-            activity.must_close().map(|()| End::AtOnceIfUnnoticed).boxed(),
+            activity
+                .idle_for(IDLE_TIMEOUT)
+                .map(|()| End::AtOnce)
+                .boxed(),
+            activity
+                .must_close()
+                .map(|()| End::AtOnceIfUnnoticed)
+                .boxed(),
         ]);
         let mut is_ending = false;
         loop {
@@ -286,8 +311,12 @@ fn service(
     memory: Share,
     activity: Arc<Activity>,
     refusals: Arc<Refusals>,
-) -> impl Service<Request<Incoming>, Response = Response<ObservedBody<Body>>, Error = TooManyRefusals, Future: Send>
-{
+) -> impl Service<
+    Request<Incoming>,
+    Response = Response<ObservedBody<Body>>,
+    Error = TooManyRefusals,
+    Future: Send,
+> {
     let app = TowerToHyperService::new(app);
     service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(memory.clone());
@@ -327,15 +356,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_ends_when_it_was_idle_for_long_but_not_during_a_request() {
         let slow = get(async || tokio::time::sleep(IDLE_TIMEOUT * 3).map(|()| "done").await);
-        let server =
-            Server::new(Router::new().route("/", slow), None, Limits::default(), watch::channel(false).1);
+        let server = Server::new(
+            Router::new().route("/", slow),
+            None,
+            Limits::default(),
+            watch::channel(false).1,
+        );
         for requests in 0..3 {
             let ((mut client, socket), open) = (tokio::io::duplex(16), server.connections.add());
-            let serve = server.connection.clone().serve_http(socket, [127, 0, 0, 1].into(), &open);
+            let serve = server
+                .connection
+                .clone()
+                .serve_http(socket, [127, 0, 0, 1].into(), &open);
             let idle = async {
                 for _ in 0..requests {
                     tokio::time::sleep(IDLE_TIMEOUT - Duration::from_secs(1)).await;
-                    client.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+                    client
+                        .write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
+                        .await
+                        .unwrap();
                     let mut response = Vec::new();
                     while !response.ends_with(b"\r\n\r\ndone") {
                         response.push(client.read_u8().await.unwrap());
@@ -346,18 +385,35 @@ mod tests {
                 assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
                 monotonic() - began
             };
-            assert_eq!(tokio::join!(serve, idle).1, IDLE_TIMEOUT, "after {requests} requests");
+            assert_eq!(
+                tokio::join!(serve, idle).1,
+                IDLE_TIMEOUT,
+                "after {requests} requests"
+            );
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn many_refusals_are_delayed_but_other_responses_to_that_client_are_not() {
-        let app = Router::new().route("/right", get(async || ())).fallback(async || StatusCode::UNAUTHORIZED);
-        let server = Server::new(app.clone(), None, Limits::default(), watch::channel(false).1);
+        let app = Router::new()
+            .route("/right", get(async || ()))
+            .fallback(async || StatusCode::UNAUTHORIZED);
+        let server = Server::new(
+            app.clone(),
+            None,
+            Limits::default(),
+            watch::channel(false).1,
+        );
         let delay_ms = async |path: &str| {
             let ((mut client, socket), open) = (tokio::io::duplex(1_024), server.connections.add());
             let (address, memory) = ([127, 0, 0, 1].into(), server.limits.memory.share());
-            let service = service(app.clone(), address, memory, Arc::clone(&open), server.refusals.clone());
+            let service = service(
+                app.clone(),
+                address,
+                memory,
+                Arc::clone(&open),
+                server.refusals.clone(),
+            );
             let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
             client.write_all(request.as_bytes()).await.unwrap();
             let began = monotonic();

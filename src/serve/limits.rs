@@ -32,9 +32,16 @@ impl Limits {
         });
         let connections_max = connections_max(files_max);
         if connections_max < CONNECTIONS_MAX {
-            tracing::info!(files_max, connections_max, "the limit of open files limits the connections");
+            tracing::info!(
+                files_max,
+                connections_max,
+                "the limit of open files limits the connections"
+            );
         }
-        Self { connections_max, ..Self::default() }
+        Self {
+            connections_max,
+            ..Self::default()
+        }
     }
 
     /// Number of open connections from which on idle ones are closed.
@@ -74,6 +81,9 @@ mod tests {
             assert_eq!(connections_max(files), connections, "{files}");
         }
         let limits = Limits::default();
-        assert_eq!((limits.connections_high(), limits.connections_kept()), (9_375, 8_750));
+        assert_eq!(
+            (limits.connections_high(), limits.connections_kept()),
+            (9_375, 8_750)
+        );
     }
 }

@@ -33,11 +33,19 @@ const BACKLOG: i32 = 4_096;
 
 /// Listens on an address of the form `host:port`.
 pub async fn listen(address: &str) -> Result<TcpListener, ErrorWithCause> {
-    let with_backlog = |listener| socket2::SockRef::from(&listener).listen(BACKLOG).map(|()| listener);
-    TcpListener::bind(address).await.and_then(with_backlog).map_err(|error| {
-        let message = format!("cannot listen on {address} (choose another address with --listen)");
-        ErrorWithCause::new(message, error)
-    })
+    let with_backlog = |listener| {
+        socket2::SockRef::from(&listener)
+            .listen(BACKLOG)
+            .map(|()| listener)
+    };
+    TcpListener::bind(address)
+        .await
+        .and_then(with_backlog)
+        .map_err(|error| {
+            let message =
+                format!("cannot listen on {address} (choose another address with --listen)");
+            ErrorWithCause::new(message, error)
+        })
 }
 
 /// Address at which other machines may reach a server that listens on this one: if it listens on all, that of the network
@@ -48,15 +56,24 @@ pub fn reachable_address(listening: SocketAddr) -> Option<SocketAddr> {
         return Some(listening);
     }
     // Connecting a UDP socket selects the interface and sends nothing. The addresses are reserved for documentation.
-    let elsewhere = if listening.is_ipv4() { "192.0.2.1:9" } else { "[2001:db8::1]:9" };
+    let elsewhere = if listening.is_ipv4() {
+        "192.0.2.1:9"
+    } else {
+        "[2001:db8::1]:9"
+    };
     let socket = UdpSocket::bind((listening.ip(), 0)).ok()?;
     socket.connect(elsewhere).ok()?;
-    Some(SocketAddr::new(socket.local_addr().ok()?.ip(), listening.port()))
+    Some(SocketAddr::new(
+        socket.local_addr().ok()?.ip(),
+        listening.port(),
+    ))
 }
 
 /// Asks a server on this machine whether it accepts requests.
 pub async fn check_health(address: &str) -> Result<(), ErrorWithCause> {
-    let address = address.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
+    let address = address
+        .replace("0.0.0.0:", "127.0.0.1:")
+        .replace("[::]:", "[::1]:");
     let failed = |error: reqwest::Error| {
         let what = match error.is_connect() {
             true => format!("no server answers at {address}"),
@@ -65,13 +82,20 @@ pub async fn check_health(address: &str) -> Result<(), ErrorWithCause> {
         ErrorWithCause::new(what, error)
     };
     // Only a loopback address is asked, so the certificate does not matter.
-    let client =
-        reqwest::Client::builder().no_proxy().danger_accept_invalid_certs(true).timeout(HEALTH_TIMEOUT);
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .danger_accept_invalid_certs(true)
+        .timeout(HEALTH_TIMEOUT);
     let client = client.build().map_err(failed)?;
     let mut outcome = Ok(());
     for scheme in ["http", "https"] {
-        let response = client.get(format!("{scheme}://{address}/health")).send().await;
-        outcome = response.and_then(reqwest::Response::error_for_status).map(drop);
+        let response = client
+            .get(format!("{scheme}://{address}/health"))
+            .send()
+            .await;
+        outcome = response
+            .and_then(reqwest::Response::error_for_status)
+            .map(drop);
         if outcome.is_ok() {
             break;
         }
@@ -81,7 +105,8 @@ pub async fn check_health(address: &str) -> Result<(), ErrorWithCause> {
 
 /// Returns a channel that receives a message for each SIGTERM and Ctrl-C.
 pub fn signals() -> Result<mpsc::Receiver<()>, ErrorWithCause> {
-    let failed = |error| ErrorWithCause::new("cannot install the handlers of SIGTERM and Ctrl-C", error);
+    let failed =
+        |error| ErrorWithCause::new("cannot install the handlers of SIGTERM and Ctrl-C", error);
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let (sender, receiver) = mpsc::channel(1);
@@ -140,7 +165,10 @@ pub async fn run(
     }
     shutdown.draining.send_replace(true);
     drop(listener);
-    tracing::info!(open_connections = server.open_connections(), "shutting down");
+    tracing::info!(
+        open_connections = server.open_connections(),
+        "shutting down"
+    );
 
     let second_signal = async {
         if shutdown.signals.recv().await.is_none() {
@@ -160,11 +188,16 @@ pub async fn run(
 pub fn banner(url: &str, store: &str, auth: &Auth, token: &str) -> String {
     let (clients, token) = match auth {
         Auth::Open => ("everyone who can reach this address", String::new()),
-        Auth::Token(_) => ("clients with the root token", format!(" -H \"authorization: Bearer {token}\"")),
+        Auth::Token(_) => (
+            "clients with the root token",
+            format!(" -H \"authorization: Bearer {token}\""),
+        ),
     };
     // The certificate of a test server is rarely trusted.
     let insecure = if url.starts_with("https:") { "-k " } else { "" };
-    let reachable = url.replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:");
+    let reachable = url
+        .replace("//0.0.0.0:", "//127.0.0.1:")
+        .replace("//[::]:", "//[::1]:");
     format!(
         "leat {version} is ready at {url}\n\
          data:   {store}\n\
@@ -213,11 +246,24 @@ mod tests {
         let (signals, received) = mpsc::channel(2);
         let (sender, draining) = watch::channel(false);
         let (entered, answer) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let app = Router::new().route("/", get(handler)).route("/ready", get(async || "ready"));
+        let app = Router::new()
+            .route("/", get(handler))
+            .route("/ready", get(async || "ready"));
         let app = app.with_state((Arc::clone(&entered), Arc::clone(&answer)));
-        let shutdown = Shutdown { signals: received, draining: sender, drain_timeout };
+        let shutdown = Shutdown {
+            signals: received,
+            draining: sender,
+            drain_timeout,
+        };
         let server = tokio::spawn(run(listener, app, None, limits, shutdown));
-        Fixture { address, signals, draining, entered, answer, server }
+        Fixture {
+            address,
+            signals,
+            draining,
+            entered,
+            answer,
+            server,
+        }
     }
 
     async fn handler(State((entered, answer)): State<(Arc<Notify>, Arc<Notify>)>) -> &'static str {
@@ -245,7 +291,11 @@ mod tests {
         let mut fixture = start(Duration::from_secs(60)).await;
         let mut stream = fixture.request().await;
         fixture.stop().await;
-        fixture.draining.wait_for(|draining| *draining).await.expect("the server holds the sender");
+        fixture
+            .draining
+            .wait_for(|draining| *draining)
+            .await
+            .expect("the server holds the sender");
         assert!(!fixture.server.is_finished());
         // The listener closes right after the flag is set.
         while TcpStream::connect(fixture.address).await.is_ok() {
@@ -254,7 +304,10 @@ mod tests {
         fixture.answer.notify_one();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.expect("an answer");
-        assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("done"), "{answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 200") && answer.ends_with("done"),
+            "{answer}"
+        );
         assert_eq!(fixture.server.await.expect("no panic"), Ended::Drained);
     }
 
@@ -272,13 +325,18 @@ mod tests {
         let _stream = fixture.request().await;
         fixture.stop().await;
         fixture.stop().await;
-        assert_eq!(fixture.server.await.expect("no panic"), Ended::Interrupted(1));
+        assert_eq!(
+            fixture.server.await.expect("no panic"),
+            Ended::Interrupted(1)
+        );
     }
 
     #[tokio::test]
     async fn the_shutdown_does_not_wait_for_a_connection_without_a_request() {
         let fixture = start(Duration::from_secs(600)).await;
-        let _idle = TcpStream::connect(fixture.address).await.expect("it accepts");
+        let _idle = TcpStream::connect(fixture.address)
+            .await
+            .expect("it accepts");
         let _busy = fixture.request().await;
         fixture.answer.notify_one();
         fixture.stop().await;
@@ -288,14 +346,22 @@ mod tests {
     #[tokio::test]
     async fn the_shutdown_does_not_wait_for_a_frozen_http_2_client_without_a_request() {
         let fixture = start(Duration::from_secs(600)).await;
-        let mut stream = TcpStream::connect(fixture.address).await.expect("it accepts");
+        let mut stream = TcpStream::connect(fixture.address)
+            .await
+            .expect("it accepts");
         let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
         // The headers of `GET http://x/ready`.
         let request = b"\0\0\x0d\x01\x05\0\0\0\x01\x82\x86\x04\x06/ready\x41\x01x";
-        stream.write_all(&[&settings[..], &request[..]].concat()).await.expect("it reads");
+        stream
+            .write_all(&[&settings[..], &request[..]].concat())
+            .await
+            .expect("it reads");
         let mut received = Vec::new();
         while !received.windows(5).any(|bytes| bytes == b"ready") {
-            assert!(stream.read_buf(&mut received).await.expect("an answer") > 0, "{received:?}");
+            assert!(
+                stream.read_buf(&mut received).await.expect("an answer") > 0,
+                "{received:?}"
+            );
         }
         fixture.stop().await;
         let ended = tokio::time::timeout(HANGS_AFTER, fixture.server).await;
@@ -306,7 +372,9 @@ mod tests {
     async fn is_ready(address: SocketAddr) -> bool {
         let ask = async {
             let mut stream = TcpStream::connect(address).await?;
-            stream.write_all(b"GET /ready HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await?;
+            stream
+                .write_all(b"GET /ready HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
+                .await?;
             let mut answer = String::new();
             stream.read_to_string(&mut answer).await?;
             Ok::<_, std::io::Error>(answer.ends_with("ready"))
@@ -316,39 +384,69 @@ mod tests {
 
     #[tokio::test]
     async fn connections_without_a_complete_request_do_not_keep_new_clients_out() {
-        let limits = Limits { connections_max: 32, head_timeout: 10 * HANGS_AFTER, ..Limits::default() };
+        let limits = Limits {
+            connections_max: 32,
+            head_timeout: 10 * HANGS_AFTER,
+            ..Limits::default()
+        };
         let fixture = start_with(limits, Duration::ZERO).await;
         let mut busy = fixture.request().await;
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-        let incomplete: [&[u8]; 5] = [b"", b"P", b"GET /ready HTTP/1.1\r\nhost: x", &preface[..20], preface];
+        let incomplete: [&[u8]; 5] = [
+            b"",
+            b"P",
+            b"GET /ready HTTP/1.1\r\nhost: x",
+            &preface[..20],
+            preface,
+        ];
         for sent in incomplete {
             let mut idle = Vec::new();
             // So many that the time limit for the first byte would make room too late.
             for _ in 0..100 {
-                let mut stream = TcpStream::connect(fixture.address).await.expect("the backlog has space");
+                let mut stream = TcpStream::connect(fixture.address)
+                    .await
+                    .expect("the backlog has space");
                 stream.write_all(sent).await.expect("the socket has space");
                 idle.push(stream);
             }
-            assert!(is_ready(fixture.address).await, "{}", String::from_utf8_lossy(sent));
+            assert!(
+                is_ready(fixture.address).await,
+                "{}",
+                String::from_utf8_lossy(sent)
+            );
         }
         fixture.answer.notify_one();
         let mut answer = String::new();
-        busy.read_to_string(&mut answer).await.expect("the running request was not interrupted");
+        busy.read_to_string(&mut answer)
+            .await
+            .expect("the running request was not interrupted");
         assert!(answer.ends_with("done"), "{answer}");
     }
 
     #[tokio::test]
     async fn idle_http_2_connections_make_room_for_new_clients() {
         install_crypto();
-        let limits = Limits { connections_max: 32, head_timeout: 10 * HANGS_AFTER, ..Limits::default() };
+        let limits = Limits {
+            connections_max: 32,
+            head_timeout: 10 * HANGS_AFTER,
+            ..Limits::default()
+        };
         let fixture = start_with(limits, Duration::ZERO).await;
         // They answer the pings of the server.
         let clients = [(); 50].map(|()| {
-            reqwest::Client::builder().no_proxy().http2_prior_knowledge().build().expect("a client")
+            reqwest::Client::builder()
+                .no_proxy()
+                .http2_prior_knowledge()
+                .build()
+                .expect("a client")
         });
         for client in &clients {
-            let answer = client.get(format!("http://{}/ready", fixture.address)).send();
-            let answer = tokio::time::timeout(HANGS_AFTER, answer).await.expect("it accepts");
+            let answer = client
+                .get(format!("http://{}/ready", fixture.address))
+                .send();
+            let answer = tokio::time::timeout(HANGS_AFTER, answer)
+                .await
+                .expect("it accepts");
             assert_eq!(answer.expect("an answer").status(), 200);
         }
         assert!(is_ready(fixture.address).await);
@@ -356,18 +454,29 @@ mod tests {
 
     #[tokio::test]
     async fn a_begun_request_head_must_arrive_in_time_while_an_idle_connection_may_wait() {
-        let limits = Limits { head_timeout: Duration::from_millis(100), ..Limits::default() };
+        let limits = Limits {
+            head_timeout: Duration::from_millis(100),
+            ..Limits::default()
+        };
         let fixture = start_with(limits, Duration::ZERO).await;
-        let mut stream = TcpStream::connect(fixture.address).await.expect("it accepts");
+        let mut stream = TcpStream::connect(fixture.address)
+            .await
+            .expect("it accepts");
         let mut answer = [0; 1_000];
         for _ in 0..2 {
-            stream.write_all(b"GET /ready HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("it is open");
+            stream
+                .write_all(b"GET /ready HTTP/1.1\r\nhost: x\r\n\r\n")
+                .await
+                .expect("it is open");
             assert!(stream.read(&mut answer).await.expect("an answer") > 0);
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
         stream.write_all(b"GET").await.expect("it is open");
         let ended = tokio::time::timeout(HANGS_AFTER, stream.read(&mut answer)).await;
-        assert_eq!(ended.expect("the server closes the connection").ok(), Some(0));
+        assert_eq!(
+            ended.expect("the server closes the connection").ok(),
+            Some(0)
+        );
     }
 
     #[test]
@@ -375,10 +484,24 @@ mod tests {
         let text = banner("https://0.0.0.0:4437", "memory:", &Auth::Open, "");
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[0].ends_with(" https://0.0.0.0:4437"), "{text}");
-        assert_eq!(lines[1..3], ["data:   memory:", "access: everyone who can reach this address"]);
-        assert!(lines[3].starts_with("try:    curl -k https://127.0.0.1:4437/v1/basins -H "), "{text}");
+        assert_eq!(
+            lines[1..3],
+            [
+                "data:   memory:",
+                "access: everyone who can reach this address"
+            ]
+        );
+        assert!(
+            lines[3].starts_with("try:    curl -k https://127.0.0.1:4437/v1/basins -H "),
+            "{text}"
+        );
         let token = RootToken::new("0123456789abcdef").expect("valid");
-        let text = banner("http://[::]:80", "memory:", &Auth::Token(token), "$(cat 'a')");
+        let text = banner(
+            "http://[::]:80",
+            "memory:",
+            &Auth::Token(token),
+            "$(cat 'a')",
+        );
         assert!(
             text.contains("clients with the root token") && text.contains("Bearer $(cat 'a')\""),
             "{text}"

@@ -28,7 +28,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for ObservedSocket<S> {
     ) -> Poll<io::Result<()>> {
         let filled = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.socket).poll_read(context, buffer));
-        if let Some(received) = buffer.filled().get(filled..).filter(|received| !received.is_empty()) {
+        if let Some(received) = buffer
+            .filled()
+            .get(filled..)
+            .filter(|received| !received.is_empty())
+        {
             self.activity.received(received);
         }
         Poll::Ready(read)
@@ -97,9 +101,16 @@ pub(crate) struct ObservedBody<B> {
 impl<B: Body> ObservedBody<B> {
     pub(crate) fn new(body: B, activity: Arc<Activity>, running: Option<Running>) -> Self {
         let is_streamed = body.size_hint().exact().is_none();
-        let mut unread = Unread { activity, is_unread: false };
+        let mut unread = Unread {
+            activity,
+            is_unread: false,
+        };
         unread.set(!body.is_end_stream());
-        Self { body, unread, _running: running.filter(|_| is_streamed) }
+        Self {
+            body,
+            unread,
+            _running: running.filter(|_| is_streamed),
+        }
     }
 }
 

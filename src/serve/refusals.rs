@@ -46,7 +46,10 @@ pub(crate) struct TooManyRefusals;
 
 impl Refusals {
     pub(crate) fn new() -> Self {
-        Self { clients: Mutex::default(), delayed: Semaphore::new(DELAYED_MAX) }
+        Self {
+            clients: Mutex::default(),
+            delayed: Semaphore::new(DELAYED_MAX),
+        }
     }
 
     /// Waits before a client learns that its request was refused.
@@ -55,7 +58,9 @@ impl Refusals {
         if delay.is_zero() {
             return Ok(());
         }
-        let Ok(_permit) = self.delayed.try_acquire() else { return Err(TooManyRefusals) };
+        let Ok(_permit) = self.delayed.try_acquire() else {
+            return Err(TooManyRefusals);
+        };
         tokio::time::sleep(delay).await;
         Ok(())
     }
@@ -68,11 +73,17 @@ impl Refusals {
         if clients.len() >= CLIENTS_MAX && !clients.contains_key(&client) {
             client = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
         }
-        let client = clients.entry(client).or_insert(Client { even_at: now, count: 0 });
+        let client = clients.entry(client).or_insert(Client {
+            even_at: now,
+            count: 0,
+        });
         client.count += 1;
         let latest = now + INTERVAL * BURST + DELAY_MAX;
         client.even_at = (client.even_at.max(now) + INTERVAL).min(latest);
-        client.even_at.duration_since(now).saturating_sub(INTERVAL * BURST)
+        client
+            .even_at
+            .duration_since(now)
+            .saturating_sub(INTERVAL * BURST)
     }
 
     /// Logs the number of refusals regularly. Never completes.
@@ -95,7 +106,10 @@ impl Refusals {
         let now = monotonic();
         let mut clients = self.clients.lock();
         let count = clients.values().map(|client| client.count).sum();
-        let most = clients.iter().max_by_key(|(_, client)| client.count).map(|(address, _)| *address);
+        let most = clients
+            .iter()
+            .max_by_key(|(_, client)| client.count)
+            .map(|(address, _)| *address);
         clients.retain(|_, client| {
             client.count = 0;
             client.even_at > now
@@ -121,16 +135,24 @@ mod tests {
         let refusals = Refusals::new();
         let delays = |address: &str, count: usize| {
             let address = address.parse().expect("an address");
-            (0..count).map(|_| refusals.count(address).as_millis()).collect::<Vec<_>>()
+            (0..count)
+                .map(|_| refusals.count(address).as_millis())
+                .collect::<Vec<_>>()
         };
-        assert_eq!(delays("10.0.0.1", 12), [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 100, 200]);
+        assert_eq!(
+            delays("10.0.0.1", 12),
+            [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 100, 200]
+        );
         assert_eq!(delays("10.0.0.1", 100).last(), Some(&3_000));
         assert_eq!(delays("10.0.0.2", 1), [0]);
         assert_eq!(delays("2001:db8::1", 11).last(), Some(&100));
         assert_eq!(delays("2001:db8::ffff:1", 1), [200]);
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(delays("10.0.0.1", 1), [0]);
-        assert_eq!(refusals.take_counts(), Some((126, "10.0.0.1".parse().expect("an address"))));
+        assert_eq!(
+            refusals.take_counts(),
+            Some((126, "10.0.0.1".parse().expect("an address")))
+        );
         assert_eq!(refusals.take_counts(), None);
     }
 

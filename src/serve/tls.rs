@@ -57,7 +57,15 @@ impl Certificate {
         let files = [cert, key];
         let (key, expires_at_ms) = parse(&files, &content, &clock)?;
         let current = Arc::new(CurrentKey(RwLock::new(Arc::new(key))));
-        let mut loaded = Self { files, content, current, expires_at_ms, warned_at_ms: 0, hangup, clock };
+        let mut loaded = Self {
+            files,
+            content,
+            current,
+            expires_at_ms,
+            warned_at_ms: 0,
+            hangup,
+            clock,
+        };
         loaded.warn_if_it_expires();
         Ok(loaded)
     }
@@ -67,7 +75,9 @@ impl Certificate {
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| ErrorWithCause::new("cannot use TLS", error))?;
-        let mut config = config.with_no_client_auth().with_cert_resolver(self.current.clone());
+        let mut config = config
+            .with_no_client_auth()
+            .with_cert_resolver(self.current.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
@@ -76,7 +86,10 @@ impl Certificate {
     pub async fn maintain(mut self) {
         loop {
             // An error means that the time has passed.
-            if tokio::time::timeout(CHECK_INTERVAL, self.hangup.recv()).await.is_ok() {
+            if tokio::time::timeout(CHECK_INTERVAL, self.hangup.recv())
+                .await
+                .is_ok()
+            {
                 // The files are loaded even if they are unchanged, so that the log shows the effect of the signal.
                 self.content = Default::default();
             }
@@ -120,14 +133,19 @@ impl Certificate {
         if is_near && now_ms >= self.warned_at_ms.saturating_add(DAY_MS) {
             self.warned_at_ms = now_ms;
             let expires = rfc3339(self.expires_at_ms);
-            tracing::warn!(expires, "the TLS certificate expires soon or has expired: renew it");
+            tracing::warn!(
+                expires,
+                "the TLS certificate expires soon or has expired: renew it"
+            );
         }
     }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, ErrorWithCause> {
     let content = std::fs::read(path).map_err(|error| unusable(path, error.into()))?;
-    without_bom(&content).map(<[u8]>::to_vec).map_err(|error| unusable(path, error.into()))
+    without_bom(&content)
+        .map(<[u8]>::to_vec)
+        .map_err(|error| unusable(path, error.into()))
 }
 
 fn unusable(path: &Path, error: BoxError) -> ErrorWithCause {
@@ -144,11 +162,17 @@ fn parse(
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| unusable(cert, error.into()))?;
     if chain.is_empty() {
-        return Err(unusable(cert, "the file contains no certificate in PEM".into()));
+        return Err(unusable(
+            cert,
+            "the file contains no certificate in PEM".into(),
+        ));
     }
     let expires_at_ms = chain.iter().map(expires_at_ms).min().unwrap_or(u64::MAX);
     if expires_at_ms <= clock.local_ms() {
-        let why = format!("the certificate expired at {}: renew it", rfc3339(expires_at_ms));
+        let why = format!(
+            "the certificate expired at {}: renew it",
+            rfc3339(expires_at_ms)
+        );
         return Err(unusable(cert, why.into()));
     }
     let private_key =
@@ -165,12 +189,19 @@ fn parse(
 fn expires_at_ms(cert: &CertificateDer<'_>) -> u64 {
     let end_of_time = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
     let checked = ParsedCertificate::try_from(cert).and_then(|cert| {
-        verify_server_cert_signed_by_trust_anchor(&cert, &RootCertStore::empty(), &[], end_of_time, &[])
+        verify_server_cert_signed_by_trust_anchor(
+            &cert,
+            &RootCertStore::empty(),
+            &[],
+            end_of_time,
+            &[],
+        )
     });
     match checked {
-        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            not_after.as_secs().saturating_mul(1_000)
-        }
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
+            not_after,
+            ..
+        })) => not_after.as_secs().saturating_mul(1_000),
         _ => u64::MAX,
     }
 }
@@ -189,12 +220,17 @@ mod tests {
 
     /// Writes a new certificate that is valid until the first of January.
     fn write(folder: &Path, expires_in: i32) -> [PathBuf; 2] {
-        let mut params = CertificateParams::new(vec!["localhost".to_owned()]).expect("a valid name");
+        let mut params =
+            CertificateParams::new(vec!["localhost".to_owned()]).expect("a valid name");
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(expires_in, 1, 1);
         let key = KeyPair::generate().expect("a key");
         let files = [folder.join("cert.pem"), folder.join("key.pem")];
-        std::fs::write(&files[0], params.self_signed(&key).expect("a certificate").pem()).expect("written");
+        std::fs::write(
+            &files[0],
+            params.self_signed(&key).expect("a certificate").pem(),
+        )
+        .expect("written");
         std::fs::write(&files[1], key.serialize_pem()).expect("written");
         files
     }
@@ -210,7 +246,10 @@ mod tests {
         let clock = Clock::manual(1_782_864_000_000);
         let load = |[cert, key]: [PathBuf; 2]| Certificate::load(cert, key, clock.clone());
         let expired = load(write(folder.path(), 2026)).expect_err("it has expired");
-        assert!(describe(&expired).contains("expired at 2026-01-01T00:00:00Z: renew it"), "{expired:?}");
+        assert!(
+            describe(&expired).contains("expired at 2026-01-01T00:00:00Z: renew it"),
+            "{expired:?}"
+        );
 
         let mut certificate = load(write(folder.path(), 2030)).expect("valid");
         assert_eq!(rfc3339(certificate.expires_at_ms), "2030-01-01T00:00:00Z");
@@ -219,7 +258,11 @@ mod tests {
         for _ in 0..2 {
             write(folder.path(), 2025);
             assert!(certificate.reload_if_changed().is_err());
-            assert!(!certificate.reload_if_changed().expect("the error is reported once"));
+            assert!(
+                !certificate
+                    .reload_if_changed()
+                    .expect("the error is reported once")
+            );
             assert!(uses(&certificate, &first));
         }
         write(folder.path(), 2031);

@@ -43,12 +43,22 @@ pub(crate) struct AccessTokens {
 
 impl AccessTokens {
     pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self { context, cache: Cache::new(CACHED_MAX) }
+        Self {
+            context,
+            cache: Cache::new(CACHED_MAX),
+        }
     }
 
     /// Stores a new token. Its id may be that of an expired one.
-    pub(crate) async fn issue_access_token(&self, token: AccessToken, public_key: PublicKey) -> Result<()> {
-        let exists = Error::AlreadyExists { kind: "access token", name: token.id.to_string() };
+    pub(crate) async fn issue_access_token(
+        &self,
+        token: AccessToken,
+        public_key: PublicKey,
+    ) -> Result<()> {
+        let exists = Error::AlreadyExists {
+            kind: "access token",
+            name: token.id.to_string(),
+        };
         let key = key::token(&token.id);
         let bytes = IssuedToken { token, public_key }.encode();
         let mut expired: Option<ETag> = None;
@@ -56,14 +66,23 @@ impl AccessTokens {
         loop {
             let written = match &expired {
                 None => self.context.store().create(&key, bytes.clone()).await,
-                Some(etag) => self.context.store().replace(&key, bytes.clone(), etag).await,
+                Some(etag) => {
+                    self.context
+                        .store()
+                        .replace(&key, bytes.clone(), etag)
+                        .await
+                }
             };
             let Err(error) = written else { return Ok(()) };
             // Only a read shows whether a token exists, and its public key whether it is the new one.
             expired = match self.context.store().get(&key).await? {
                 Some(object) if object.bytes == bytes => return Ok(()),
                 _ if !matches!(error, store::Error::Conflict { .. }) => return Err(error.into()),
-                Some(object) if !decode(&key, &object.bytes)?.token.has_expired(self.context.now_ms()) => {
+                Some(object)
+                    if !decode(&key, &object.bytes)?
+                        .token
+                        .has_expired(self.context.now_ms()) =>
+                {
                     return Err(exists);
                 }
                 found => found.map(|object| object.etag),
@@ -91,30 +110,52 @@ impl AccessTokens {
         &self,
         request: ListRequest<TokenIdPart>,
     ) -> Result<Page<AccessToken>> {
-        let ListRequest { prefix, start_after, limit } = request;
-        let start_after = (!start_after.as_str().is_empty()).then(|| key::tokens_after(&start_after));
+        let ListRequest {
+            prefix,
+            start_after,
+            limit,
+        } = request;
+        let start_after =
+            (!start_after.as_str().is_empty()).then(|| key::tokens_after(&start_after));
         // One more than requested shows whether more follow.
         let page_keys = |found: usize| (limit + 1 - found).min(LIST_PAGE_NAMES_MAX);
-        let mut pages =
-            Pages::new(ListQuery { prefix: key::token_prefix(&prefix), start_after, limit: page_keys(0) });
+        let mut pages = Pages::new(ListQuery {
+            prefix: key::token_prefix(&prefix),
+            start_after,
+            limit: page_keys(0),
+        });
         let mut items = Vec::new();
         while let Some(listed) = pages.next(self.context.store()).await? {
-            let loads: Vec<_> = listed.into_iter().map(|listed| self.load_or_remove(listed.key)).collect();
-            let found: Vec<_> = futures::stream::iter(loads).buffered(LOADS_AT_ONCE).try_collect().await?;
+            let loads: Vec<_> = listed
+                .into_iter()
+                .map(|listed| self.load_or_remove(listed.key))
+                .collect();
+            let found: Vec<_> = futures::stream::iter(loads)
+                .buffered(LOADS_AT_ONCE)
+                .try_collect()
+                .await?;
             let has_prefix = |token: &AccessToken| token.id.as_str().starts_with(prefix.as_str());
             items.extend(found.into_iter().flatten().filter(has_prefix));
             if items.len() > limit {
                 items.truncate(limit);
-                return Ok(Page { items, has_more: true });
+                return Ok(Page {
+                    items,
+                    has_more: true,
+                });
             }
             pages.set_limit(page_keys(items.len()));
         }
-        Ok(Page { items, has_more: false })
+        Ok(Page {
+            items,
+            has_more: false,
+        })
     }
 
     /// Loads a token; `None` if it was revoked meanwhile, or has expired and was removed.
     async fn load_or_remove(&self, key: String) -> Result<Option<AccessToken>> {
-        let Some(object) = self.context.store().get(&key).await? else { return Ok(None) };
+        let Some(object) = self.context.store().get(&key).await? else {
+            return Ok(None);
+        };
         let token = decode(&key, &object.bytes)?.token;
         if token.has_expired(self.context.now_ms()) {
             self.context.store().delete(&key).await?;
@@ -130,11 +171,17 @@ impl AccessTokens {
         age_max: Duration,
     ) -> Result<Option<Arc<IssuedToken>>> {
         let mut known = self.cache.get(id);
-        if known.as_ref().is_none_or(|known| known.since.elapsed() >= age_max) {
+        if known
+            .as_ref()
+            .is_none_or(|known| known.since.elapsed() >= age_max)
+        {
             let since = Stopwatch::start(self.context.engine.clock());
-            let found = self.reload_token(id, known.and_then(|known| known.found)).await?;
+            let found = self
+                .reload_token(id, known.and_then(|known| known.found))
+                .await?;
             known = Some(Known { since, found });
-            self.cache.insert(id.clone(), known.clone().expect("just set"));
+            self.cache
+                .insert(id.clone(), known.clone().expect("just set"));
         }
         let found = known.and_then(|known| known.found).map(|(_, token)| token);
         Ok(found.filter(|found| !found.token.has_expired(self.context.now_ms())))
@@ -154,7 +201,9 @@ impl AccessTokens {
                 Fetched::Absent => None,
             },
         };
-        let Some(object) = object else { return Ok(None) };
+        let Some(object) = object else {
+            return Ok(None);
+        };
         Ok(Some((object.etag, Arc::new(decode(&key, &object.bytes)?))))
     }
 }

@@ -10,7 +10,9 @@ use crate::service::feed::{FeedReading, Feeds};
 use crate::service::s2::{ReadSession, Streams};
 use crate::storage::format::durable_state::{DurableState, StreamId};
 use crate::storage::format::manifest::Manifest;
-use crate::types::details::{Description, DurableDetails, RelatedStream, SnapshotDetails, StreamDetails};
+use crate::types::details::{
+    Description, DurableDetails, RelatedStream, SnapshotDetails, StreamDetails,
+};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::record::ReadRequest;
 
@@ -25,7 +27,10 @@ fn describe(manifest: &Manifest, now_ms: u64) -> StreamDetails {
         config: manifest.config,
         cipher: manifest.cipher,
         fencing_token: log.fencing_token.clone(),
-        durable: log.durable.as_deref().map(|durable| describe_durable(manifest, durable)),
+        durable: log
+            .durable
+            .as_deref()
+            .map(|durable| describe_durable(manifest, durable)),
     }
 }
 
@@ -41,15 +46,26 @@ fn describe_durable(manifest: &Manifest, durable: &DurableState) -> DurableDetai
         lifetime: durable.lifetime,
         expires_at_ms: durable.lifetime.ends_ms(durable.last_used_ms),
         writer_seq: durable.writer_seq.clone(),
-        producers: durable.producers.newest.iter().map(|p| (p.last.clone(), p.at_ms)).collect(),
+        producers: durable
+            .producers
+            .newest
+            .iter()
+            .map(|p| (p.last.clone(), p.at_ms))
+            .collect(),
         has_older_producers: durable.producers.page.is_some(),
-        forked_from: durable.fork_source.as_ref().map(|source| (related(&source.stream), source.at)),
+        forked_from: durable
+            .fork_source
+            .as_ref()
+            .map(|source| (related(&source.stream), source.at)),
         forks: durable.forks.iter().map(related).collect(),
-        snapshot: durable.snapshot_ref.as_ref().map(|snapshot| SnapshotDetails {
-            at: snapshot.at,
-            content_type: snapshot.content_type.clone(),
-            bytes: snapshot.object.metered_bytes,
-        }),
+        snapshot: durable
+            .snapshot_ref
+            .as_ref()
+            .map(|snapshot| SnapshotDetails {
+                at: snapshot.at,
+                content_type: snapshot.content_type.clone(),
+                bytes: snapshot.object.metered_bytes,
+            }),
     }
 }
 
@@ -63,17 +79,30 @@ pub(crate) struct Details<'a> {
 }
 
 impl Details<'_> {
-    pub(crate) async fn describe_stream(self, basin: &BasinName, name: &StreamName) -> Result<Description> {
-        self.describe(self.streams.live_stream(basin, name).await?.1).await
+    pub(crate) async fn describe_stream(
+        self,
+        basin: &BasinName,
+        name: &StreamName,
+    ) -> Result<Description> {
+        self.describe(self.streams.live_stream(basin, name).await?.1)
+            .await
     }
 
-    pub(crate) async fn describe_durable(self, target: &DurableRef) -> durable::Result<Description> {
-        Ok(self.describe(self.durable.usable_stream(target).await?.1).await?)
+    pub(crate) async fn describe_durable(
+        self,
+        target: &DurableRef,
+    ) -> durable::Result<Description> {
+        Ok(self
+            .describe(self.durable.usable_stream(target).await?.1)
+            .await?)
     }
 
     async fn describe(self, version: Arc<ManifestVersion>) -> Result<Description> {
         let (version, feed_problems) = self.feeds.with_problems(version).await?;
-        Ok(Description { details: describe(&version.doc, self.context.now_ms()), feed_problems })
+        Ok(Description {
+            details: describe(&version.doc, self.context.now_ms()),
+            feed_problems,
+        })
     }
 
     /// Reads the messages of a Durable Stream as records. Does not renew its lifetime.

@@ -131,10 +131,21 @@ impl Service {
     /// A service over this store.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, clock: Clock, options: Options) -> Self {
-        let Options { default_storage_class, accepts_express, usage_interval, prices, engine } = options;
+        let Options {
+            default_storage_class,
+            accepts_express,
+            usage_interval,
+            prices,
+            engine,
+        } = options;
         let creations_by_reads = Arc::new(CreationRate::new(&clock));
         let (engine, tasks) = (Engine::new(store, clock, engine), TaskTracker::new());
-        let context = Arc::new(Context { engine, default_storage_class, accepts_express, tasks });
+        let context = Arc::new(Context {
+            engine,
+            default_storage_class,
+            accepts_express,
+            tasks,
+        });
         let containers = Arc::new(Containers::new(context.clone()));
         let lifecycle = Arc::new(Lifecycle::new(context.clone(), containers.clone()));
         let feeds = Feeds::new(lifecycle.clone());
@@ -143,7 +154,12 @@ impl Service {
         let parts = Parts {
             tokens: Arc::new(AccessTokens::new(context.clone())),
             readiness: Arc::new(Readiness::new(context.clone())),
-            usage: Arc::new(Usage::new(context.clone(), containers.clone(), usage_interval, prices)),
+            usage: Arc::new(Usage::new(
+                context.clone(),
+                containers.clone(),
+                usage_interval,
+                prices,
+            )),
             basins: Arc::new(Basins::new(context.clone(), containers.clone())),
             events: Events(streams.clone()),
             records: Records::new(streams.clone(), creations_by_reads),
@@ -155,7 +171,9 @@ impl Service {
             streams,
             durable,
         };
-        Self { parts: Arc::new(parts) }
+        Self {
+            parts: Arc::new(parts),
+        }
     }
 
     /// A handle for a caller with other rights to read feeds. It shares all state with this one.
@@ -174,12 +192,16 @@ impl Service {
             basins: own.basins.clone(),
             events: Events(streams.clone()),
             records: own.records.with_streams(streams.clone()),
-            subscriptions: own.subscriptions.with_readers(feeds.clone(), durable.clone()),
+            subscriptions: own
+                .subscriptions
+                .with_readers(feeds.clone(), durable.clone()),
             feeds,
             streams,
             durable,
         };
-        Self { parts: Arc::new(parts) }
+        Self {
+            parts: Arc::new(parts),
+        }
     }
 
     /// Completes when no deletion of a basin runs in the background.
@@ -218,7 +240,10 @@ impl Service {
             if operation == Operation::Append && !is_busy {
                 stream.refresh_owner().await?;
             }
-            Ok(Writers { owner: stream.owner_address(), are_several: is_busy || !stream.is_alone() })
+            Ok(Writers {
+                owner: stream.owner_address(),
+                are_several: is_busy || !stream.is_alone(),
+            })
         };
         let find = async {
             match container {
@@ -238,8 +263,14 @@ impl Service {
                     .done(),
             }
         };
-        let found = tokio::time::timeout(WRITERS_TIMEOUT, find).await.ok().flatten();
-        found.unwrap_or(Writers { owner: None, are_several: is_busy })
+        let found = tokio::time::timeout(WRITERS_TIMEOUT, find)
+            .await
+            .ok()
+            .flatten();
+        found.unwrap_or(Writers {
+            owner: None,
+            are_several: is_busy,
+        })
     }
 
     /// Memory budget for what clients make the process hold.
@@ -269,7 +300,11 @@ impl Service {
     /// Erases records and their copies.
     #[must_use]
     pub fn erasures(&self) -> Erasures<'_> {
-        Erasures { context: &self.parts.context, feeds: &self.parts.feeds, streams: &self.parts.streams }
+        Erasures {
+            context: &self.parts.context,
+            feeds: &self.parts.feeds,
+            streams: &self.parts.streams,
+        }
     }
 
     pub(crate) fn records(&self) -> &Records {
@@ -335,6 +370,9 @@ impl Service {
     }
 
     pub(crate) fn transfer(&self) -> Transfer<'_> {
-        Transfer { context: &self.parts.context, feeds: &self.parts.feeds }
+        Transfer {
+            context: &self.parts.context,
+            feeds: &self.parts.feeds,
+        }
     }
 }

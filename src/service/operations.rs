@@ -24,8 +24,8 @@ use crate::types::details::StreamDetails;
 use crate::types::feed::{FeedConfig, FeedFilter, FeedInfo};
 use crate::types::id::Incarnation;
 use crate::types::name::{
-    BasinName, BasinNamePart, BucketName, ContainerName, RequestToken, StreamName, StreamNamePart, TokenId,
-    TokenIdPart,
+    BasinName, BasinNamePart, BucketName, ContainerName, RequestToken, StreamName, StreamNamePart,
+    TokenId, TokenIdPart,
 };
 use crate::types::record::{AppendAck, AppendInput, ReadBatch, ReadRequest, StreamPosition};
 use crate::types::secret::PublicKey;
@@ -36,7 +36,12 @@ use crate::types::usage::{Counter, Interval};
 impl Service {
     /// Reads one batch, and waits at the tail if the request allows that.
     pub async fn read(&self, target: &StreamRef, request: ReadRequest) -> Result<ReadBatch> {
-        self.parts.records.read_session(target, request).await?.first_batch().await
+        self.parts
+            .records
+            .read_session(target, request)
+            .await?
+            .first_batch()
+            .await
     }
 
     /// Creates a stream, or gives an existing one this configuration over the basin's default.
@@ -54,7 +59,10 @@ impl Service {
     }
 
     /// Lists one page of basins, including those that are being deleted.
-    pub async fn list_basins(&self, request: ListRequest<BasinNamePart>) -> Result<Page<BasinInfo>> {
+    pub async fn list_basins(
+        &self,
+        request: ListRequest<BasinNamePart>,
+    ) -> Result<Page<BasinInfo>> {
         self.parts.basins.list_basins(request).await
     }
 
@@ -83,7 +91,11 @@ impl Service {
     }
 
     /// Changes the configuration of a basin and returns the new one.
-    pub async fn reconfigure_basin(&self, name: &BasinName, patch: BasinConfigPatch) -> Result<BasinConfig> {
+    pub async fn reconfigure_basin(
+        &self,
+        name: &BasinName,
+        patch: BasinConfigPatch,
+    ) -> Result<BasinConfig> {
         self.parts.basins.reconfigure_basin(name, patch).await
     }
 
@@ -95,7 +107,9 @@ impl Service {
     /// Accepts the deletion of a basin and works on it until the deadline, for processes in which nothing may run after
     /// the answer.
     pub async fn delete_basin_within(&self, name: &BasinName, deadline: Deadline) -> Result<()> {
-        self.basin_deletion().delete_basin_within(name, deadline).await
+        self.basin_deletion()
+            .delete_basin_within(name, deadline)
+            .await
     }
 
     /// Continues the deletion of a basin, if it was accepted.
@@ -104,7 +118,9 @@ impl Service {
         name: &BasinName,
         incarnation: Incarnation,
     ) -> Result<DeletionProgress> {
-        self.basin_deletion().continue_basin_deletion(name, incarnation).await
+        self.basin_deletion()
+            .continue_basin_deletion(name, incarnation)
+            .await
     }
 
     /// Appends a batch whole or not at all.
@@ -123,7 +139,11 @@ impl Service {
     }
 
     /// Opens a read session. Errors of the start position are reported at once.
-    pub async fn read_session(&self, target: &StreamRef, request: ReadRequest) -> Result<ReadSession> {
+    pub async fn read_session(
+        &self,
+        target: &StreamRef,
+        request: ReadRequest,
+    ) -> Result<ReadSession> {
         self.parts.records.read_session(target, request).await
     }
 
@@ -144,11 +164,18 @@ impl Service {
         config: StreamConfigLayer,
         token: Option<&RequestToken>,
     ) -> Result<(StreamInfo, Provision)> {
-        self.parts.streams.create_stream(basin, name, config, token).await
+        self.parts
+            .streams
+            .create_stream(basin, name, config, token)
+            .await
     }
 
     /// Returns the resolved configuration of a stream.
-    pub async fn stream_config(&self, basin: &BasinName, name: &StreamName) -> Result<StreamConfig> {
+    pub async fn stream_config(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+    ) -> Result<StreamConfig> {
         self.parts.streams.stream_config(basin, name).await
     }
 
@@ -159,7 +186,10 @@ impl Service {
         name: &StreamName,
         patch: StreamConfigPatch,
     ) -> Result<StreamConfig> {
-        self.parts.streams.reconfigure_stream(basin, name, patch).await
+        self.parts
+            .streams
+            .reconfigure_stream(basin, name, patch)
+            .await
     }
 
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
@@ -174,36 +204,73 @@ impl Service {
         name: &BucketName,
         request: ListRequest<StreamNamePart>,
     ) -> durable::Result<StreamPage> {
-        Ok(self.parts.durable.buckets().list_durable_and_damaged(name, request).await?.0)
+        Ok(self
+            .parts
+            .durable
+            .buckets()
+            .list_durable_and_damaged(name, request)
+            .await?
+            .0)
     }
 
     /// Deletes a stream.
     pub async fn delete_durable(&self, target: &DurableRef) -> durable::Result<()> {
-        self.parts.durable.deletion().delete_durable_if(target, &Precondition::default()).await
+        self.parts
+            .durable
+            .deletion()
+            .delete_durable_if(target, &Precondition::default())
+            .await
     }
 
     /// Opens a stream for reading.
-    pub async fn read_durable(&self, target: &DurableRef, from: ReadFrom) -> durable::Result<StreamReader> {
-        self.parts.durable.read_if(target, from, &Precondition::default()).await
+    pub async fn read_durable(
+        &self,
+        target: &DurableRef,
+        from: ReadFrom,
+    ) -> durable::Result<StreamReader> {
+        self.parts
+            .durable
+            .read_if(target, from, &Precondition::default())
+            .await
     }
 
     /// Replaces the messages before an offset by a snapshot. Returns the offset of the tail.
-    pub async fn put_snapshot(&self, target: &DurableRef, snapshot: &StreamSnapshot) -> durable::Result<u64> {
-        self.parts.durable.snapshots().put_snapshot_if(target, snapshot, &Precondition::default()).await
+    pub async fn put_snapshot(
+        &self,
+        target: &DurableRef,
+        snapshot: &StreamSnapshot,
+    ) -> durable::Result<u64> {
+        self.parts
+            .durable
+            .snapshots()
+            .put_snapshot_if(target, snapshot, &Precondition::default())
+            .await
     }
 
     /// Returns the offset of the snapshot, if there is one.
     pub async fn snapshot_at(&self, target: &DurableRef) -> durable::Result<Option<u64>> {
-        Ok(self.parts.durable.durable_properties(target).await?.snapshot_at)
+        Ok(self
+            .parts
+            .durable
+            .durable_properties(target)
+            .await?
+            .snapshot_at)
     }
 
     /// Appends messages and closes the stream, whole or not at all.
-    pub async fn append_durable(&self, target: &DurableRef, append: Append) -> durable::Result<Appended> {
+    pub async fn append_durable(
+        &self,
+        target: &DurableRef,
+        append: Append,
+    ) -> durable::Result<Appended> {
         self.parts.durable.append(target, append).await
     }
 
     /// Lists one page of buckets.
-    pub async fn list_buckets(&self, request: ListRequest<StreamNamePart>) -> Result<Page<ListedBucket>> {
+    pub async fn list_buckets(
+        &self,
+        request: ListRequest<StreamNamePart>,
+    ) -> Result<Page<ListedBucket>> {
         self.parts.durable.buckets().list_buckets(request).await
     }
 
@@ -228,11 +295,18 @@ impl Service {
         target: &DurableRef,
         creation: &Creation,
     ) -> durable::Result<(StreamProperties, Provision)> {
-        self.parts.durable.creator().create_durable(target, creation).await
+        self.parts
+            .durable
+            .creator()
+            .create_durable(target, creation)
+            .await
     }
 
     /// Returns the properties of a stream. Does not renew its lifetime.
-    pub async fn durable_properties(&self, target: &DurableRef) -> durable::Result<StreamProperties> {
+    pub async fn durable_properties(
+        &self,
+        target: &DurableRef,
+    ) -> durable::Result<StreamProperties> {
         self.parts.durable.durable_properties(target).await
     }
 
@@ -245,7 +319,11 @@ impl Service {
     }
 
     /// Returns the details of a stream of a basin. Those of a feed that cannot collect describe its stored events.
-    pub async fn stream_details(&self, basin: &BasinName, name: &StreamName) -> Result<StreamDetails> {
+    pub async fn stream_details(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+    ) -> Result<StreamDetails> {
         Ok(self.details().describe_stream(basin, name).await?.details)
     }
 
@@ -285,7 +363,11 @@ impl Service {
         container: &ContainerName,
         config: &FeedConfig,
     ) -> durable::Result<FeedInfo> {
-        self.parts.feeds.setup().enable_feed(container, config).await
+        self.parts
+            .feeds
+            .setup()
+            .enable_feed(container, config)
+            .await
     }
 
     /// Removes the feed of a basin or bucket with all its events. Returns whether there was one. It may take several calls, like
@@ -302,7 +384,11 @@ impl Service {
     /// Delivers the subscriptions of a basin or bucket, for a process that cannot run in the background. Starts no attempt
     /// after the deadline, and waits for the running ones, which can take 35 s. It must be called again
     /// if a lease, a retry or a stream that is being written remains.
-    pub async fn deliver(&self, container: &ContainerName, deadline: Deadline) -> durable::Result<Remaining> {
+    pub async fn deliver(
+        &self,
+        container: &ContainerName,
+        deadline: Deadline,
+    ) -> durable::Result<Remaining> {
         deliver(&self.parts.subscriptions, container, deadline).await
     }
 
@@ -327,8 +413,17 @@ impl Service {
     /// The usage of a period, in seconds since the Unix epoch.
     ///
     /// It contains everything that this process has counted, and what others have written.
-    pub async fn usage(&self, scope: Scope, period: Range<u64>, interval: Interval) -> Result<History> {
-        self.parts.usage.query().usage(scope, period, interval).await
+    pub async fn usage(
+        &self,
+        scope: Scope,
+        period: Range<u64>,
+        interval: Interval,
+    ) -> Result<History> {
+        self.parts
+            .usage
+            .query()
+            .usage(scope, period, interval)
+            .await
     }
 
     /// Metered bytes of the records of a stream at the end of each minute of a period, since they are known. The present
@@ -339,7 +434,11 @@ impl Service {
         stream: &StreamName,
         period: Range<u64>,
     ) -> Result<Vec<(u64, u64)>> {
-        self.parts.usage.query().stream_sizes(self.feeds().view(), container, stream, period).await
+        self.parts
+            .usage
+            .query()
+            .stream_sizes(self.feeds().view(), container, stream, period)
+            .await
     }
 
     /// Sums up the usage of all hours that are over.
@@ -364,8 +463,15 @@ impl Service {
     }
 
     /// Stores a new token. Its id may be that of an expired one.
-    pub async fn issue_access_token(&self, token: AccessToken, public_key: PublicKey) -> Result<()> {
-        self.parts.tokens.issue_access_token(token, public_key).await
+    pub async fn issue_access_token(
+        &self,
+        token: AccessToken,
+        public_key: PublicKey,
+    ) -> Result<()> {
+        self.parts
+            .tokens
+            .issue_access_token(token, public_key)
+            .await
     }
 
     /// Revokes a token. Returns whether it existed.
@@ -374,12 +480,19 @@ impl Service {
     }
 
     /// Lists tokens by id. Expired ones are removed.
-    pub async fn list_access_tokens(&self, request: ListRequest<TokenIdPart>) -> Result<Page<AccessToken>> {
+    pub async fn list_access_tokens(
+        &self,
+        request: ListRequest<TokenIdPart>,
+    ) -> Result<Page<AccessToken>> {
         self.parts.tokens.list_access_tokens(request).await
     }
 
     /// Looks up a token that is neither revoked nor expired. The answer is at most `age_max` old.
-    pub async fn access_token(&self, id: &TokenId, age_max: Duration) -> Result<Option<Arc<IssuedToken>>> {
+    pub async fn access_token(
+        &self,
+        id: &TokenId,
+        age_max: Duration,
+    ) -> Result<Option<Arc<IssuedToken>>> {
         self.parts.tokens.access_token(id, age_max).await
     }
 

@@ -39,7 +39,10 @@ struct Check {
 
 impl Check {
     fn new(outcome: Result<()>, clock: &Clock) -> Self {
-        Self { age: Stopwatch::start(clock), outcome }
+        Self {
+            age: Stopwatch::start(clock),
+            outcome,
+        }
     }
 
     fn is_newer_than(&self, age: Duration) -> bool {
@@ -56,13 +59,20 @@ pub(crate) struct Readiness {
 
 impl Readiness {
     pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self { context, checks: Mutex::default() }
+        Self {
+            context,
+            checks: Mutex::default(),
+        }
     }
 
     /// Whether the object store can be read and written. The error does not name keys or addresses.
     pub(crate) async fn check_store(&self) -> Result<()> {
         let mut checks = self.checks.lock().await;
-        if let Some(last) = checks.outcome.as_ref().filter(|last| last.is_newer_than(READ_INTERVAL)) {
+        if let Some(last) = checks
+            .outcome
+            .as_ref()
+            .filter(|last| last.is_newer_than(READ_INTERVAL))
+        {
             return last.outcome.clone();
         }
         if let Some(began) = &checks.began {
@@ -73,11 +83,17 @@ impl Readiness {
             Ok(()) => self.check_write(&mut checks).await,
             failed => failed,
         };
-        let was_ready = checks.outcome.as_ref().is_none_or(|last| last.outcome.is_ok());
+        let was_ready = checks
+            .outcome
+            .as_ref()
+            .is_none_or(|last| last.outcome.is_ok());
         match &outcome {
             Ok(()) if !was_ready => tracing::info!("the object store is ready again"),
             Err(error) if was_ready => {
-                tracing::error!(error = error as &dyn std::error::Error, "the object store is not ready");
+                tracing::error!(
+                    error = error as &dyn std::error::Error,
+                    "the object store is not ready"
+                );
             }
             _ => {}
         }
@@ -89,7 +105,10 @@ impl Readiness {
     pub(crate) async fn check_stores_now(&self) -> Result<()> {
         self.check_read().await?;
         if self.context.engine.options().has_express_store {
-            self.context.store().get(&format!("{}{}", key::EXPRESS, key::STORE)).await?;
+            self.context
+                .store()
+                .get(&format!("{}{}", key::EXPRESS, key::STORE))
+                .await?;
         }
         self.context.store().put(key::CLOCK, Bytes::new()).await?;
         Ok(())
@@ -100,7 +119,10 @@ impl Readiness {
             Some(_) => Ok(()),
             None => Err(Error::Unavailable {
                 message: "the object store has lost its data".to_owned(),
-                source: Arc::new(std::io::Error::other(format!("`{}` does not exist", key::STORE))),
+                source: Arc::new(std::io::Error::other(format!(
+                    "`{}` does not exist",
+                    key::STORE
+                ))),
             }),
         }
     }
@@ -108,7 +130,11 @@ impl Readiness {
     /// Writes the object that the sweeper uses to measure the clock of the store. Its content does not matter.
     async fn check_write(&self, checks: &mut Checks) -> Result<()> {
         if let Some(last) = &checks.write {
-            let interval = if last.outcome.is_ok() { WRITE_INTERVAL } else { FAILED_WRITE_INTERVAL };
+            let interval = if last.outcome.is_ok() {
+                WRITE_INTERVAL
+            } else {
+                FAILED_WRITE_INTERVAL
+            };
             if last.is_newer_than(interval) {
                 return last.outcome.clone();
             }
@@ -129,8 +155,14 @@ mod tests {
 
     async fn service() -> (Service, Metered) {
         let store = Metered::new(memory());
-        store.put(key::STORE, Bytes::from_static(b"record")).await.unwrap();
-        (Service::new(Arc::new(store.clone()), Clock::system(), Options::default()), store)
+        store
+            .put(key::STORE, Bytes::from_static(b"record"))
+            .await
+            .unwrap();
+        (
+            Service::new(Arc::new(store.clone()), Clock::system(), Options::default()),
+            store,
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -143,7 +175,10 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let Counts { get, put, .. } = store.counts() - before;
-        assert!((50..=60).contains(&get) && put == 1, "{get} reads, {put} writes");
+        assert!(
+            (50..=60).contains(&get) && put == 1,
+            "{get} reads, {put} writes"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -164,7 +199,10 @@ mod tests {
         tokio::time::sleep(READ_INTERVAL).await;
         let message = service.check_store().await.unwrap_err().to_string();
         assert!(!message.contains("meta/"), "{message}");
-        store.put(key::STORE, Bytes::from_static(b"record")).await.unwrap();
+        store
+            .put(key::STORE, Bytes::from_static(b"record"))
+            .await
+            .unwrap();
         tokio::time::sleep(READ_INTERVAL).await;
         service.check_store().await.unwrap();
     }

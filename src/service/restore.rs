@@ -50,10 +50,19 @@ impl Restore<'_> {
         let incarnation = Incarnation::fresh();
         let entry = key::basin_entry(&saved.name, incarnation);
         self.context.store().put(&entry, Bytes::new()).await?;
-        let created = self.containers.change_container(&saved.name, |current: Option<&BasinRecord>| {
-            let header = restored_header(current.map(|basin| &basin.header), &saved.header, incarnation);
-            Ok::<_, Error>(header.map(|header| BasinRecord { header, ..saved.clone() }))
-        });
+        let created =
+            self.containers
+                .change_container(&saved.name, |current: Option<&BasinRecord>| {
+                    let header = restored_header(
+                        current.map(|basin| &basin.header),
+                        &saved.header,
+                        incarnation,
+                    );
+                    Ok::<_, Error>(header.map(|header| BasinRecord {
+                        header,
+                        ..saved.clone()
+                    }))
+                });
         let basin = created.await?;
         if basin.header.incarnation != incarnation {
             self.context.remove_unused(&entry).await;
@@ -63,11 +72,19 @@ impl Restore<'_> {
 
     /// Creates a bucket like the saved one, unless the name is in use. Yields the bucket that has the name.
     pub(crate) async fn restore_bucket(self, saved: &BucketRecord) -> Result<BucketRecord, Source> {
-        let created = self.containers.change_container(&saved.name, |current: Option<&BucketRecord>| {
-            let header =
-                restored_header(current.map(|bucket| &bucket.header), &saved.header, Incarnation::fresh());
-            Ok(header.map(|header| BucketRecord { header, ..saved.clone() }))
-        });
+        let created =
+            self.containers
+                .change_container(&saved.name, |current: Option<&BucketRecord>| {
+                    let header = restored_header(
+                        current.map(|bucket| &bucket.header),
+                        &saved.header,
+                        Incarnation::fresh(),
+                    );
+                    Ok(header.map(|header| BucketRecord {
+                        header,
+                        ..saved.clone()
+                    }))
+                });
         Ok(created.await?)
     }
 }
@@ -79,7 +96,9 @@ fn restored_header(
     new: Incarnation,
 ) -> Option<DocumentHeader> {
     let is_free = current.is_none_or(|current| current.state == State::Tombstone);
-    is_free.then(|| DocumentHeader::of_new_incarnation(current, new, State::Live).with_protection_of(saved))
+    is_free.then(|| {
+        DocumentHeader::of_new_incarnation(current, new, State::Live).with_protection_of(saved)
+    })
 }
 
 /// A stream that is listed, and waits for its chunks and its first commit.
@@ -103,17 +122,28 @@ impl<'a> Restoration<'a> {
         if tombstone.is_some_and(|current| current.header.state != State::Tombstone) {
             return Ok(None);
         }
-        let (mut manifest, now_ms) = (successor(saved, stream, tombstone), restore.context.now_ms());
+        let (mut manifest, now_ms) = (
+            successor(saved, stream, tombstone),
+            restore.context.now_ms(),
+        );
         let uploaded_ms = now_ms + DAY_MS + saved.metered_bytes() / BYTES_PER_MS_MIN;
-        let visit_ms = next_visit_ms(&manifest, now_ms).min(now_ms + FIRST_VISIT_MS_MAX).max(uploaded_ms);
+        let visit_ms = next_visit_ms(&manifest, now_ms)
+            .min(now_ms + FIRST_VISIT_MS_MAX)
+            .max(uploaded_ms);
         let step = Stopwatch::start(restore.context.engine.clock());
-        manifest.due = stream.schedule_visit(manifest.header.incarnation, visit_ms).await?;
+        manifest.due = stream
+            .schedule_visit(manifest.header.incarnation, visit_ms)
+            .await?;
         restore.lifecycle.remove_entry(stream, tombstone).await?;
         if step.is_overdue() {
             return Ok(None);
         }
         let pending = PendingStream::new(restore.lifecycle, stream, manifest);
-        let mut restoration = Self { restore, tombstone: current, pending };
+        let mut restoration = Self {
+            restore,
+            tombstone: current,
+            pending,
+        };
         match restoration.list(container).await {
             Ok(true) if !step.is_overdue() => Ok(Some(restoration)),
             refused => {
@@ -130,14 +160,28 @@ impl<'a> Restoration<'a> {
         }
         self.check_time(self.pending.entry_key.clone())?;
         let (Restore { context, feeds, .. }, pending) = (self.restore, &mut self.pending);
-        context.store().create(&pending.entry_key, Bytes::new()).await?;
+        context
+            .store()
+            .create(&pending.entry_key, Bytes::new())
+            .await?;
         let is_accepted = match container {
-            ContainerName::Basin(name) => feeds.try_admit::<BasinRecord, Source>(name, pending).await?,
-            ContainerName::Bucket(name) => feeds.try_admit::<BucketRecord, Source>(name, pending).await?,
+            ContainerName::Basin(name) => {
+                feeds
+                    .try_admit::<BasinRecord, Source>(name, pending)
+                    .await?
+            }
+            ContainerName::Bucket(name) => {
+                feeds
+                    .try_admit::<BucketRecord, Source>(name, pending)
+                    .await?
+            }
         };
         if let Some(new) = self.pending.manifest.header.membership() {
             let member = returning_member(&self.pending.manifest, new.feed.clone(), new.created_ms);
-            self.pending.manifest.header.set_feed_role(Some(FeedRole::Member(member)));
+            self.pending
+                .manifest
+                .header
+                .set_feed_role(Some(FeedRole::Member(member)));
         }
         Ok(is_accepted)
     }
@@ -155,8 +199,16 @@ impl<'a> Restoration<'a> {
     /// Uploads a chunk of the saved manifest.
     pub(crate) async fn put_chunk(&self, chunk: Ref, bytes: Bytes) -> Result<(), storage::Error> {
         let Manifest { hash, header, .. } = &self.pending.manifest;
-        self.put(key::chunk(self.pending.manifest.data_class(), hash, header.incarnation, chunk.id), bytes)
-            .await
+        self.put(
+            key::chunk(
+                self.pending.manifest.data_class(),
+                hash,
+                header.incarnation,
+                chunk.id,
+            ),
+            bytes,
+        )
+        .await
     }
 
     /// Commits the stream, after all chunks were uploaded. Yields `None` if another writer came first.
@@ -166,7 +218,11 @@ impl<'a> Restoration<'a> {
             self.check_time(key::manifest(&self.pending.manifest.hash))?;
             self.pending
                 .stream
-                .commit(self.tombstone.as_deref(), &self.pending.manifest, self.restore.context.deadline())
+                .commit(
+                    self.tombstone.as_deref(),
+                    &self.pending.manifest,
+                    self.restore.context.deadline(),
+                )
                 .await
         };
         let outcome = committed.await;
@@ -177,7 +233,9 @@ impl<'a> Restoration<'a> {
             self.restore.context.remove_unused(&note).await;
         }
         if self.pending.manifest.header.event_index().is_some() {
-            engine::StreamIndex(self.pending.stream).note_events(&self.pending.manifest).await;
+            engine::StreamIndex(self.pending.stream)
+                .note_events(&self.pending.manifest)
+                .await;
         }
         Ok(Some(self.pending.manifest))
     }
@@ -190,14 +248,25 @@ impl<'a> Restoration<'a> {
     /// Moves refs into pages until each level has room for appends.
     async fn put_index(&self) -> Result<Vec<Vec<Ref>>, storage::Error> {
         let limits = self.restore.context.engine.options().manifest_limits;
-        let (hash, incarnation) = (&self.pending.manifest.hash, self.pending.manifest.header.incarnation);
-        let (mut levels, mut refs, mut level) = (Vec::new(), self.pending.manifest.levels.concat(), 0);
+        let (hash, incarnation) = (
+            &self.pending.manifest.hash,
+            self.pending.manifest.header.incarnation,
+        );
+        let (mut levels, mut refs, mut level) =
+            (Vec::new(), self.pending.manifest.levels.concat(), 0);
         while refs.len() > limits.refs_max / 2 {
             levels.push(refs.split_off(refs.len() - 1));
             for refs_of_page in std::mem::take(&mut refs).chunks(limits.page_refs_max) {
-                let (id, page) =
-                    (ObjectId::fresh(), Page { incarnation, level, refs: refs_of_page.to_vec() });
-                self.put(key::page(hash, incarnation, id), page.encode()).await?;
+                let (id, page) = (
+                    ObjectId::fresh(),
+                    Page {
+                        incarnation,
+                        level,
+                        refs: refs_of_page.to_vec(),
+                    },
+                );
+                self.put(key::page(hash, incarnation, id), page.encode())
+                    .await?;
                 refs.extend(Ref::over(id, level, refs_of_page));
             }
             level += 1;
@@ -208,17 +277,31 @@ impl<'a> Restoration<'a> {
 
     async fn put(&self, key: String, bytes: Bytes) -> Result<(), storage::Error> {
         self.check_time(key.clone())?;
-        self.restore.context.store().put(&key, bytes).await.map(drop).map_err(storage::Error::Store)
+        self.restore
+            .context
+            .store()
+            .put(&key, bytes)
+            .await
+            .map(drop)
+            .map_err(storage::Error::Store)
     }
 
     /// Fails once the marker is due. After its visit, nothing would remove what is written.
     fn check_time(&self, key: String) -> Result<(), storage::Error> {
-        let is_due = key::due_at_ms(&self.pending.manifest.due) <= Some(self.restore.context.now_ms());
-        if is_due { Err(storage::Error::Expired { key }) } else { Ok(()) }
+        let is_due =
+            key::due_at_ms(&self.pending.manifest.due) <= Some(self.restore.context.now_ms());
+        if is_due {
+            Err(storage::Error::Expired { key })
+        } else {
+            Ok(())
+        }
     }
 
     fn note(&self) -> Option<String> {
-        key::restore_note(&self.pending.manifest.hash, self.pending.manifest.header.incarnation)
+        key::restore_note(
+            &self.pending.manifest.hash,
+            self.pending.manifest.header.incarnation,
+        )
     }
 }
 
@@ -226,20 +309,47 @@ impl<'a> Restoration<'a> {
 fn successor(saved: &Manifest, stream: &Stream, tombstone: Option<&Manifest>) -> Manifest {
     let has_chunks = backup::chunks(saved).next().is_some();
     let mut entry = saved.catalog_entry(&stream.identity.name);
-    entry.incarnation = if has_chunks { key::new_restored_incarnation() } else { Incarnation::fresh() };
-    let Manifest { config, creation_digest, log, tail, levels, .. } = saved.clone();
+    entry.incarnation = if has_chunks {
+        key::new_restored_incarnation()
+    } else {
+        Incarnation::fresh()
+    };
+    let Manifest {
+        config,
+        creation_digest,
+        log,
+        tail,
+        levels,
+        ..
+    } = saved.clone();
     let new = Manifest::new(&stream.identity, tombstone, &entry, String::new());
-    let mut next = Manifest { config, creation_digest, log, tail, levels, ..new };
-    next.header.set_has_default_retention(saved.header.has_default_retention());
+    let mut next = Manifest {
+        config,
+        creation_digest,
+        log,
+        tail,
+        levels,
+        ..new
+    };
+    next.header
+        .set_has_default_retention(saved.header.has_default_retention());
     // A backup has no segments.
-    next.header.set_event_index(saved.header.event_index().map(EventIndex::renewed));
+    next.header
+        .set_event_index(saved.header.event_index().map(EventIndex::renewed));
     if saved.cipher.is_some() {
         next.header.set_origin(saved.header.origin());
     }
-    let side_objects = next.log.durable.iter_mut().flat_map(|durable| durable.objects_mut());
+    let side_objects = next
+        .log
+        .durable
+        .iter_mut()
+        .flat_map(|durable| durable.objects_mut());
     for chunk in next.levels.iter_mut().flatten().chain(side_objects) {
         if let Target::Chunk { class, writer, .. } = &mut chunk.target {
-            (*class, *writer) = (saved.data_class(), writer.or(Some(saved.header.incarnation)));
+            (*class, *writer) = (
+                saved.data_class(),
+                writer.or(Some(saved.header.incarnation)),
+            );
             next.classes_used |= class.bit();
         }
     }

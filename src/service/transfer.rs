@@ -50,24 +50,38 @@ impl Transfer<'_> {
         mut version: Arc<ManifestVersion>,
         records: &[SequencedRecord],
     ) -> Result<Vec<u64>> {
-        let (stream, history) = (self.context.engine.stream(identity), version.doc.header.history());
+        let (stream, history) = (
+            self.context.engine.stream(identity),
+            version.doc.header.history(),
+        );
         let (mut times, mut missing) = (Vec::with_capacity(records.len()), None);
         let failed = |error| stream_error(&identity.name, error);
         while let Some(next) = records.get(times.len()).filter(|next| {
             version.doc.header.history() == history && next.seq_num >= version.doc.first_held()
         }) {
-            let wanted = Wanted { from: next.seq_num, until_ms: u64::MAX, amount: Amount::BATCH };
+            let wanted = Wanted {
+                from: next.seq_num,
+                until_ms: u64::MAX,
+                amount: Amount::BATCH,
+            };
             let held = match stream.read_held(&version.doc, wanted, missing).await {
                 // The sweeper has replaced a chunk.
                 Err(engine::Error::Missing(id)) if missing.replace(id) != Some(id) => {
-                    version = stream.reload().await.and_then(|_| stream.known_live()).map_err(failed)?;
+                    version = stream
+                        .reload()
+                        .await
+                        .and_then(|_| stream.known_live())
+                        .map_err(failed)?;
                     continue;
                 }
                 held => held.map_err(failed)?,
             };
             let before = times.len();
             for arrived in held {
-                if records.get(times.len()).is_some_and(|next| next.seq_num == arrived.record.seq_num) {
+                if records
+                    .get(times.len())
+                    .is_some_and(|next| next.seq_num == arrived.record.seq_num)
+                {
                     times.push(arrived.at_ms.max(version.doc.created_at_ms));
                 }
             }
@@ -86,7 +100,13 @@ impl Transfer<'_> {
         empty: &EmptyStream,
     ) -> std::result::Result<Arc<ManifestVersion>, C::Error> {
         let fill = |manifest: &mut Manifest| {
-            let durable = |of| Box::new(DurableState::new(of, Lifetime::Unlimited, self.context.now_ms()));
+            let durable = |of| {
+                Box::new(DurableState::new(
+                    of,
+                    Lifetime::Unlimited,
+                    self.context.now_ms(),
+                ))
+            };
             manifest.config = empty.config.resolve(self.context.default_storage_class);
             manifest.log.next_seq_num = empty.next_seq_num;
             manifest.log.trim_point = empty.next_seq_num;
@@ -104,7 +124,12 @@ impl Transfer<'_> {
                 incarnation: Incarnation::fresh(),
                 cipher: empty.cipher,
             };
-            if self.feeds.try_create::<C>(container, new, fill).await?.is_none() {
+            if self
+                .feeds
+                .try_create::<C>(container, new, fill)
+                .await?
+                .is_none()
+            {
                 if !backoff.may_retry().await {
                     return Err(Error::TransactionConflict(stream.identity.name.to_string()).into());
                 }
@@ -128,7 +153,11 @@ pub(crate) fn read_version(
         limits: ReadLimits::default(),
         wait_secs: Some(0),
     };
-    Ok(ReadSession::new(Reader::new(stream, version, from), cipher, request))
+    Ok(ReadSession::new(
+        Reader::new(stream, version, from),
+        cipher,
+        request,
+    ))
 }
 
 /// Finds the records of a version that match a query. Unlike events, they have their headers as they are stored.
@@ -144,18 +173,35 @@ pub(crate) struct RecordSearch {
 
 impl RecordSearch {
     pub(crate) fn new(stream: Arc<Stream>, version: Arc<ManifestVersion>, query: Query) -> Self {
-        Self { rest: 0..version.doc.log.next_seq_num, stream, version, query, gap: None }
+        Self {
+            rest: 0..version.doc.log.next_seq_num,
+            stream,
+            version,
+            query,
+            gap: None,
+        }
     }
 
     /// The next matches, or none at the end.
     pub(crate) async fn next_batch(&mut self) -> Result<Vec<SequencedRecord>> {
         while !self.rest.is_empty() {
             let wanted = (Pattern::Query(&self.query), Direction::Forwards);
-            let limit = Limit { count: BATCH_RECORDS_MAX, bytes: BATCH_METERED_BYTES_MAX };
-            let page =
-                Box::pin(Events(&self.stream).read(&self.version, wanted, self.rest.clone(), limit)).await;
-            let Page { records, rest, oldest } =
-                page.map_err(|error| stream_error(&self.stream.identity.name, error))?;
+            let limit = Limit {
+                count: BATCH_RECORDS_MAX,
+                bytes: BATCH_METERED_BYTES_MAX,
+            };
+            let page = Box::pin(Events(&self.stream).read(
+                &self.version,
+                wanted,
+                self.rest.clone(),
+                limit,
+            ))
+            .await;
+            let Page {
+                records,
+                rest,
+                oldest,
+            } = page.map_err(|error| stream_error(&self.stream.identity.name, error))?;
             if (1..oldest).contains(&self.rest.start) {
                 self.gap.get_or_insert(self.rest.start);
             }
@@ -174,7 +220,10 @@ pub(crate) async fn append_messages(
     state: StateTag,
     messages: Vec<Record>,
 ) -> durable::Result<AppendAck> {
-    let conditions = AppendConditions { expected: Some(vec![state]), ..AppendConditions::default() };
+    let conditions = AppendConditions {
+        expected: Some(vec![state]),
+        ..AppendConditions::default()
+    };
     let input = AppendInput::with_conditions(messages, conditions)
         .map_err(|Invalid(why)| durable::Error::TooLarge(why))?;
     let appended = stream.append(Arc::new(input), None).await;

@@ -28,18 +28,34 @@ pub(crate) struct BasinCatalog {
 impl BasinCatalog {
     /// Gives every basin an entry, unless a process has done so since `since_ms`. This takes one request for each deleted
     /// basin, because its record remains.
-    pub(crate) async fn complete(&self, store: &dyn Store, since_ms: u64, now_ms: u64) -> Result<(), Error> {
+    pub(crate) async fn complete(
+        &self,
+        store: &dyn Store,
+        since_ms: u64,
+        now_ms: u64,
+    ) -> Result<(), Error> {
         if *self.compared_ms.lock() >= Some(since_ms) {
             return Ok(());
         }
-        let stored = store.get(key::BASINS_COMPARED).await.map_err(Error::Store)?;
-        let stored_ms = stored.map(|object| object.last_modified_ms).filter(|at_ms| *at_ms >= since_ms);
+        let stored = store
+            .get(key::BASINS_COMPARED)
+            .await
+            .map_err(Error::Store)?;
+        let stored_ms = stored
+            .map(|object| object.last_modified_ms)
+            .filter(|at_ms| *at_ms >= since_ms);
         if stored_ms.is_none() {
             let names = stream::iter(names_without_entry(store).await?);
-            names.map(Ok).try_for_each_concurrent(BASINS_AT_ONCE, |name| add_entry(store, name)).await?;
+            names
+                .map(Ok)
+                .try_for_each_concurrent(BASINS_AT_ONCE, |name| add_entry(store, name))
+                .await?;
             // If no entry is missing, basins can be listed while the store refuses writes.
             if let Err(error) = store.put(key::BASINS_COMPARED, Bytes::new()).await {
-                tracing::warn!(error = describe(&error), "cannot save that the list of basins is complete");
+                tracing::warn!(
+                    error = describe(&error),
+                    "cannot save that the list of basins is complete"
+                );
             }
         }
         *self.compared_ms.lock() = Some(stored_ms.unwrap_or(now_ms));
@@ -50,17 +66,31 @@ impl BasinCatalog {
 /// Names that have a basin record, in any state, but no entry.
 async fn names_without_entry(store: &dyn Store) -> Result<Vec<BasinName>, Error> {
     // Records are listed first, because a creation writes them last.
-    let records = list_all(store, key::BASINS.to_owned()).await.map_err(Error::Store)?;
-    let entries = list_all(store, key::BASIN_ENTRIES.to_owned()).await.map_err(Error::Store)?;
-    let listed: HashSet<_> = entries.iter().filter_map(|entry| key::parse_basin_entry(&entry.key)).collect();
-    let names = records.iter().filter_map(|record| key::parse_basin(&record.key));
+    let records = list_all(store, key::BASINS.to_owned())
+        .await
+        .map_err(Error::Store)?;
+    let entries = list_all(store, key::BASIN_ENTRIES.to_owned())
+        .await
+        .map_err(Error::Store)?;
+    let listed: HashSet<_> = entries
+        .iter()
+        .filter_map(|entry| key::parse_basin_entry(&entry.key))
+        .collect();
+    let names = records
+        .iter()
+        .filter_map(|record| key::parse_basin(&record.key));
     Ok(names.filter(|name| !listed.contains(name)).collect())
 }
 
 /// Lists a basin, unless it was deleted.
 async fn add_entry(store: &dyn Store, name: BasinName) -> Result<(), Error> {
-    let Some(entry) = needed_entry(store, &name).await? else { return Ok(()) };
-    store.put(&entry, Bytes::new()).await.map_err(Error::Store)?;
+    let Some(entry) = needed_entry(store, &name).await? else {
+        return Ok(());
+    };
+    store
+        .put(&entry, Bytes::new())
+        .await
+        .map_err(Error::Store)?;
     // A deletion that has ended meanwhile has missed the entry.
     if needed_entry(store, &name).await?.as_ref() != Some(&entry) {
         return store.delete(&entry).await.map_err(Error::Store);
@@ -72,7 +102,9 @@ async fn add_entry(store: &dyn Store, name: BasinName) -> Result<(), Error> {
 /// Key of the entry that a basin must have; `None` if it does not exist.
 async fn needed_entry(store: &dyn Store, name: &BasinName) -> Result<Option<String>, Error> {
     let incarnation = match load::<BasinRecord>(store, name).await {
-        Ok(Some(found)) if found.doc.header.state != State::Tombstone => found.doc.header.incarnation,
+        Ok(Some(found)) if found.doc.header.state != State::Tombstone => {
+            found.doc.header.incarnation
+        }
         Ok(_) => return Ok(None),
         // It must not look deleted. A listing needs only the name.
         Err(error) if error.is_damaged() => Incarnation::from_bytes([0; Incarnation::BYTES]),

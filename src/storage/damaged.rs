@@ -16,15 +16,24 @@ pub(crate) async fn salvage<D: Document>(
     id: &D::Id,
 ) -> Result<Option<(Salvaged<D>, Object)>, Error> {
     let key = D::key(id);
-    let Some(object) = store.get(&key).await.map_err(Error::Store)? else { return Ok(None) };
+    let Some(object) = store.get(&key).await.map_err(Error::Store)? else {
+        return Ok(None);
+    };
     let read = Salvaged::read(&object.bytes, |bytes| D::decode(bytes, id));
-    Ok(Some((read.map_err(|why| Error::damaged(key, why))?, object)))
+    Ok(Some((
+        read.map_err(|why| Error::damaged(key, why))?,
+        object,
+    )))
 }
 
 /// Keeps a copy of an object. Its key depends on the content, so that a repetition adds nothing and replaces nothing.
 pub(crate) async fn set_aside(store: &dyn Store, key: &str, bytes: Bytes) -> Result<(), Error> {
     let copy = format!("{SET_ASIDE}{key}.{:08x}", crc32c::crc32c(&bytes));
-    store.put(&copy, bytes).await.map(drop).map_err(Error::Store)
+    store
+        .put(&copy, bytes)
+        .await
+        .map(drop)
+        .map_err(Error::Store)
 }
 
 /// Writes a document over a version that no commit can follow, or over nothing.
@@ -45,7 +54,11 @@ pub(crate) async fn overwrite(
             Ok(Some(found)) if found.bytes == bytes => Ok(()),
             _ => {
                 let why = "the store has not confirmed it";
-                Err(Error::Indefinite { key: key.to_owned(), why, source: Some(Box::new(error)) })
+                Err(Error::Indefinite {
+                    key: key.to_owned(),
+                    why,
+                    source: Some(Box::new(error)),
+                })
             }
         },
     }

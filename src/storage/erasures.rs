@@ -31,24 +31,37 @@ pub(crate) struct Listing {
 impl StoredErasure {
     /// An erasure that is not stored yet.
     pub(crate) fn new(key: String, doc: Erasure) -> Self {
-        Self { key, doc, etag: None }
+        Self {
+            key,
+            doc,
+            etag: None,
+        }
     }
 
     /// Loads an erasure, and corrects a flipped bit.
     pub(crate) async fn load(store: &dyn Store, key: &str) -> Result<Option<Self>, Error> {
-        let Some(object) = store.get(key).await.map_err(Error::Store)? else { return Ok(None) };
+        let Some(object) = store.get(key).await.map_err(Error::Store)? else {
+            return Ok(None);
+        };
         let destroyed = || Damaged::new("erasure", "run `leat repair`");
         let doc = Salvaged::read(&object.bytes, Erasure::from_stored)
             .and_then(|of| of.into_doc().ok_or_else(destroyed));
         let doc = doc.map_err(|why| Error::damaged(key, why))?;
-        Ok(Some(Self { key: key.to_owned(), doc, etag: Some(object.etag) }))
+        Ok(Some(Self {
+            key: key.to_owned(),
+            doc,
+            etag: Some(object.etag),
+        }))
     }
 
     /// Loads all erasures whose keys have a prefix.
     pub(crate) async fn list(store: &dyn Store, prefix: String) -> Result<Listing, Error> {
-        let (listed, mut listing) =
-            (list_all(store, prefix).await.map_err(Error::Store)?, Listing::default());
-        let loads = stream::iter(listed).map(|listed| async move { Self::load(store, &listed.key).await });
+        let (listed, mut listing) = (
+            list_all(store, prefix).await.map_err(Error::Store)?,
+            Listing::default(),
+        );
+        let loads =
+            stream::iter(listed).map(|listed| async move { Self::load(store, &listed.key).await });
         let mut loads = loads.buffered(LOADS_AT_ONCE);
         while let Some(loaded) = loads.next().await {
             match loaded {
@@ -62,7 +75,9 @@ impl StoredErasure {
     /// Loads the erasures whose bytes may still be in the store.
     pub(crate) async fn list_pending(store: &dyn Store) -> Result<Listing, Error> {
         let mut listing = Self::list(store, key::ERASURES.to_owned()).await?;
-        listing.erasures.retain(|stored| stored.doc.stage() != Stage::Clean);
+        listing
+            .erasures
+            .retain(|stored| stored.doc.stage() != Stage::Clean);
         Ok(listing)
     }
 
@@ -86,7 +101,10 @@ impl StoredErasure {
 
     /// Asks the sweeper to continue the erasure at this time.
     pub(crate) async fn schedule(&self, store: &dyn Store, at_ms: u64) -> store::Result<()> {
-        store.put(&key::due_erasure(at_ms), self.key.clone().into()).await.map(drop)
+        store
+            .put(&key::due_erasure(at_ms), self.key.clone().into())
+            .await
+            .map(drop)
     }
 }
 
@@ -95,8 +113,11 @@ pub(crate) async fn drop_scheduled(
     store: &dyn Store,
     erasures: &mut Vec<StoredErasure>,
 ) -> store::Result<()> {
-    let mut pages =
-        Pages::new(ListQuery { prefix: key::DUE.to_owned(), start_after: None, limit: LIST_PAGE_NAMES_MAX });
+    let mut pages = Pages::new(ListQuery {
+        prefix: key::DUE.to_owned(),
+        start_after: None,
+        limit: LIST_PAGE_NAMES_MAX,
+    });
     while !erasures.is_empty()
         && let Some(page) = pages.next(store).await?
     {

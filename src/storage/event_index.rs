@@ -55,7 +55,11 @@ impl Sizes {
         segment_bytes_max: 1024 * 1024,
         block_bytes_target: 64 * 1024,
     };
-    const TINY: Self = Self { scanned_bytes_max: 200, segment_bytes_max: 136, block_bytes_target: 32 };
+    const TINY: Self = Self {
+        scanned_bytes_max: 200,
+        segment_bytes_max: 136,
+        block_bytes_target: 32,
+    };
 }
 
 /// Stored form.
@@ -88,7 +92,13 @@ pub(crate) struct SegmentId {
 
 /// Length of the spans so many levels below one of this length. A length that 4 does not divide is followed by 1.
 fn shortened(length: u64, levels: i8) -> u64 {
-    (0..levels).fold(length, |length, _| if length.is_multiple_of(4) { length / 4 } else { 1 })
+    (0..levels).fold(length, |length, _| {
+        if length.is_multiple_of(4) {
+            length / 4
+        } else {
+            1
+        }
+    })
 }
 
 impl Span {
@@ -123,24 +133,45 @@ impl EventIndex {
     }
 
     fn with_sizes(span_min: u32, whole_level: i8, records: u64) -> Self {
-        Self { id: ObjectId::fresh(), span_min, whole_level, is_incomplete: records >= span_min.into() }
+        Self {
+            id: ObjectId::fresh(),
+            span_min,
+            whole_level,
+            is_incomplete: records >= span_min.into(),
+        }
     }
 
     /// An index to which no existing segment belongs.
     pub(crate) fn renewed(self) -> Self {
-        Self { id: ObjectId::fresh(), is_incomplete: true, ..self }
+        Self {
+            id: ObjectId::fresh(),
+            is_incomplete: true,
+            ..self
+        }
     }
 
     pub(crate) fn sizes(self) -> Sizes {
-        if self.span_min < SPAN_MIN { Sizes::TINY } else { Sizes::DEFAULT }
+        if self.span_min < SPAN_MIN {
+            Sizes::TINY
+        } else {
+            Sizes::DEFAULT
+        }
     }
 
     /// The span of a level that has a position.
     pub(crate) fn span(self, level: i8, position: u64) -> Span {
         let span_min = u64::from(self.span_min);
-        let length = if level >= 0 { span_min << (2 * level) } else { shortened(span_min, -level) };
+        let length = if level >= 0 {
+            span_min << (2 * level)
+        } else {
+            shortened(span_min, -level)
+        };
         let start = position - position % length;
-        Span { start, end: start.saturating_add(length), level }
+        Span {
+            start,
+            end: start.saturating_add(length),
+            level,
+        }
     }
 
     /// The position up to which segments can cover a stream with this tail.
@@ -155,13 +186,19 @@ impl EventIndex {
 
     /// The largest spans below level 0 that continue the [`cover`](Self::cover) of a range.
     pub(crate) fn fine_cover(self, range: Range<u64>) -> Vec<Span> {
-        self.cover_with(&(LEVEL_MIN..=-1), range.start.max(self.covered_end(range.end))..range.end)
+        self.cover_with(
+            &(LEVEL_MIN..=-1),
+            range.start.max(self.covered_end(range.end))..range.end,
+        )
     }
 
     fn cover_with(self, levels: &RangeInclusive<i8>, range: Range<u64>) -> Vec<Span> {
         let (mut spans, mut next) = (Vec::new(), range.start);
-        while let Some(span) =
-            levels.clone().rev().map(|level| self.span(level, next)).find(|span| span.end <= range.end)
+        while let Some(span) = levels
+            .clone()
+            .rev()
+            .map(|level| self.span(level, next))
+            .find(|span| span.end <= range.end)
         {
             spans.push(span);
             next = span.end;
@@ -193,7 +230,12 @@ impl EventIndex {
     }
 
     pub(crate) fn to_proto(self) -> EventIndexProto {
-        let Self { id, span_min, whole_level, is_incomplete } = self;
+        let Self {
+            id,
+            span_min,
+            whole_level,
+            is_incomplete,
+        } = self;
         EventIndexProto {
             id: Bytes::copy_from_slice(id.as_bytes()),
             span_min,
@@ -206,7 +248,9 @@ impl EventIndex {
         Some(Self {
             id: ObjectId::from_slice(&proto.id)?,
             span_min: Some(proto.span_min).filter(|span| (1..=SPAN_MIN_MAX).contains(span))?,
-            whole_level: i8::try_from(proto.whole_level).ok().filter(|level| *level <= LEVEL_MAX)?,
+            whole_level: i8::try_from(proto.whole_level)
+                .ok()
+                .filter(|level| *level <= LEVEL_MAX)?,
             is_incomplete: proto.is_incomplete,
         })
     }
@@ -219,7 +263,13 @@ mod tests {
     #[test]
     fn a_cover_has_the_largest_spans_without_gaps() {
         let index = EventIndex::new(0);
-        let levels = |range| index.cover(LEVEL_MAX, range).iter().map(|span| span.level).collect::<Vec<_>>();
+        let levels = |range| {
+            index
+                .cover(LEVEL_MAX, range)
+                .iter()
+                .map(|span| span.level)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(levels(0..1_000_000), [5, 5, 5, 4, 4, 4, 3, 0, 0]);
         assert_eq!(levels(900_000..1_000_000), [4, 4, 3, 0, 0]);
         assert_eq!(levels(0..255), [0; 0]);
@@ -235,16 +285,28 @@ mod tests {
     #[test]
     fn fine_spans_continue_a_cover_and_children_fill_their_parent() {
         let index = EventIndex::new(0);
-        let ends = |range| index.fine_cover(range).iter().map(|span| span.end).collect::<Vec<_>>();
+        let ends = |range| {
+            index
+                .fine_cover(range)
+                .iter()
+                .map(|span| span.end)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(ends(0..256 + 87), [320, 336, 340]);
         assert_eq!(ends(330..256 + 87), [336, 340]);
         assert_eq!(ends(0..259), [0; 0]);
         for index in [index, EventIndex::tiny(0), EventIndex::with_sizes(14, 1, 0)] {
             for level in LEVEL_MIN..=LEVEL_MAX {
                 let span = index.span(level, 1_000);
-                assert!(span.children().all(|child| child == index.span(level - 1, child.start)));
+                assert!(
+                    span.children()
+                        .all(|child| child == index.span(level - 1, child.start))
+                );
                 let positions: u64 = span.children().map(|child| child.end - child.start).sum();
-                assert!(positions == span.end - span.start || level < 0 && positions == 0, "{span:?}");
+                assert!(
+                    positions == span.end - span.start || level < 0 && positions == 0,
+                    "{span:?}"
+                );
             }
         }
     }
@@ -257,7 +319,10 @@ mod tests {
             let parent = index.segment_of(span, hash);
             assert!(index.segments(span).any(|segment| segment == parent));
             assert!(index.hashes_of(parent).contains(&hash));
-            assert!(span.children().all(|child| index.segment_of(child, hash).shard == parent.shard / 4));
+            assert!(
+                span.children()
+                    .all(|child| index.segment_of(child, hash).shard == parent.shard / 4)
+            );
         }
     }
 }

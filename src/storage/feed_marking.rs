@@ -7,21 +7,41 @@ use crate::storage::format::manifest::Manifest;
 use crate::store::{Error, Store};
 
 /// Lets the next version of a stream name a marker for a change that arrived at `at_ms`, unless it has one from its base.
-pub(crate) async fn mark_stream(store: &dyn Store, next: &mut Manifest, at_ms: u64) -> Result<(), Error> {
-    let Some(member) = next.header.membership().filter(|member| member.marker.is_none()) else {
+pub(crate) async fn mark_stream(
+    store: &dyn Store,
+    next: &mut Manifest,
+    at_ms: u64,
+) -> Result<(), Error> {
+    let Some(member) = next
+        .header
+        .membership()
+        .filter(|member| member.marker.is_none())
+    else {
         return Ok(());
     };
-    let id = MarkerId { at_ms, base_version: next.header.version - 1 };
+    let id = MarkerId {
+        at_ms,
+        base_version: next.header.version - 1,
+    };
     let content = FeedMarker::encode(&member.feed, next.identity.as_ref());
-    store.put(&Marked::Stream(next.hash, id).key(member.feed.id), content).await?;
-    let member = Membership { marker: Some(id), ..member.clone() };
+    store
+        .put(&Marked::Stream(next.hash, id).key(member.feed.id), content)
+        .await?;
+    let member = Membership {
+        marker: Some(id),
+        ..member.clone()
+    };
     next.header.set_feed_role(Some(FeedRole::Member(member)));
     Ok(())
 }
 
 /// Marks a version that does not pass through the engine, if its feed may lack changes.
 pub(crate) async fn mark_repaired(store: &dyn Store, next: &mut Manifest) -> Result<(), Error> {
-    match next.header.membership().filter(|member| member.saved < end(next)) {
+    match next
+        .header
+        .membership()
+        .filter(|member| member.saved < end(next))
+    {
         Some(&Membership { created_ms, .. }) => mark_stream(store, next, created_ms).await,
         None => Ok(()),
     }
@@ -29,7 +49,10 @@ pub(crate) async fn mark_repaired(store: &dyn Store, next: &mut Manifest) -> Res
 
 /// Marks a version that may have lost its newest records, so that its feed shows the stream again.
 pub(crate) async fn mark_shortened(store: &dyn Store, next: &mut Manifest) -> Result<(), Error> {
-    if let Some(Membership { feed, created_ms, .. }) = next.header.membership().cloned() {
+    if let Some(Membership {
+        feed, created_ms, ..
+    }) = next.header.membership().cloned()
+    {
         show_again(next, feed, created_ms);
     }
     mark_repaired(store, next).await

@@ -185,7 +185,11 @@ impl FeedRef {
             true => ContainerName::Bucket(proto.container.as_str().try_into().ok()?),
             false => ContainerName::Basin(proto.container.as_str().try_into().ok()?),
         };
-        Some(Self { id: Incarnation::from_slice(&proto.id)?, container, since_version: proto.since_version })
+        Some(Self {
+            id: Incarnation::from_slice(&proto.id)?,
+            container,
+            since_version: proto.since_version,
+        })
     }
 }
 
@@ -200,17 +204,21 @@ impl FeedRole {
 
     pub(crate) fn to_proto(&self) -> FeedRoleProto {
         let role = match self {
-            Self::Container(FeedLink { config, state, done_to, first_seq_num, .. }) => {
-                RoleProto::Container(LinkProto {
-                    name: config.name.as_str().to_owned(),
-                    bodies: config.bodies,
-                    history: config.history,
-                    age_secs: config.retention_policy.and_then(RetentionPolicy::age_secs),
-                    state: *state as u32,
-                    done_to: done_to.clone(),
-                    first_seq_num: *first_seq_num,
-                })
-            }
+            Self::Container(FeedLink {
+                config,
+                state,
+                done_to,
+                first_seq_num,
+                ..
+            }) => RoleProto::Container(LinkProto {
+                name: config.name.as_str().to_owned(),
+                bodies: config.bodies,
+                history: config.history,
+                age_secs: config.retention_policy.and_then(RetentionPolicy::age_secs),
+                state: *state as u32,
+                done_to: done_to.clone(),
+                first_seq_num: *first_seq_num,
+            }),
             Self::Events { kept_from, .. } => RoleProto::Events(*kept_from),
             Self::Member(member) => RoleProto::Member(MembershipProto {
                 shown_as: member.shown_as.as_bytes().to_vec(),
@@ -221,7 +229,10 @@ impl FeedRole {
                 deleted_ms: member.deleted_ms,
             }),
         };
-        FeedRoleProto { feed: Some(self.feed().to_proto()), role: Some(role) }
+        FeedRoleProto {
+            feed: Some(self.feed().to_proto()),
+            role: Some(role),
+        }
     }
 
     pub(crate) fn from_proto(proto: &FeedRoleProto) -> Option<Self> {
@@ -235,14 +246,20 @@ impl FeedRole {
                     bodies: link.bodies,
                     history: link.history,
                     retention_policy: Some(
-                        link.age_secs.map_or(RetentionPolicy::Infinite, RetentionPolicy::Age),
+                        link.age_secs
+                            .map_or(RetentionPolicy::Infinite, RetentionPolicy::Age),
                     ),
                 },
-                state: states.into_iter().find(|state| *state as u32 == link.state)?,
+                state: states
+                    .into_iter()
+                    .find(|state| *state as u32 == link.state)?,
                 done_to: link.done_to.clone(),
                 first_seq_num: link.first_seq_num,
             }),
-            RoleProto::Events(kept_from) => Self::Events { feed, kept_from: *kept_from },
+            RoleProto::Events(kept_from) => Self::Events {
+                feed,
+                kept_from: *kept_from,
+            },
             RoleProto::Member(member) => Self::Member(Membership {
                 feed,
                 shown_as: Incarnation::from_slice(&member.shown_as)?,

@@ -112,7 +112,10 @@ pub struct Damaged {
 impl Damaged {
     /// Creates an error from the kind of object and the reason.
     pub fn new(what: &'static str, why: impl Into<String>) -> Self {
-        Self { what, why: why.into() }
+        Self {
+            what,
+            why: why.into(),
+        }
     }
 
     /// Whether the object is not damaged, but a pointer to an express store that this process does not know.
@@ -147,7 +150,9 @@ pub fn format_for(cipher: Option<Cipher>) -> u8 {
 /// Adds the header to a document of format 1.
 #[must_use]
 pub fn seal(kind: Kind, payload: &[u8]) -> Bytes {
-    build((kind, 1, Place::Main), payload.len(), |out| out.put_slice(payload))
+    build((kind, 1, Place::Main), payload.len(), |out| {
+        out.put_slice(payload)
+    })
 }
 
 /// Like [`seal`], for a document of a feed or a segment of an event index. Its kind is a lowercase letter.
@@ -157,12 +162,20 @@ pub(crate) fn seal_as(kind: u8, payload: &[u8]) -> Bytes {
 
 /// Like [`seal_as`], for a document that needs this writer version.
 pub(crate) fn seal_for(min_writer: u8, kind: u8, payload: &[u8]) -> Bytes {
-    build_with([kind, 1, min_writer, Place::Main as u8], payload.len(), |out| out.put_slice(payload))
+    build_with(
+        [kind, 1, min_writer, Place::Main as u8],
+        payload.len(),
+        |out| out.put_slice(payload),
+    )
 }
 
 /// Like [`seal`], but `write` writes the document, of about `payload_bytes`, directly to the result.
 #[must_use]
-pub fn build(of: (Kind, u8, Place), payload_bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+pub fn build(
+    of: (Kind, u8, Place),
+    payload_bytes: usize,
+    write: impl FnOnce(&mut BytesMut),
+) -> Bytes {
     build_for(WRITER, of, payload_bytes, write)
 }
 
@@ -173,7 +186,11 @@ pub(crate) fn build_for(
     payload_bytes: usize,
     write: impl FnOnce(&mut BytesMut),
 ) -> Bytes {
-    build_with([kind as u8, format, min_writer, place as u8], payload_bytes, write)
+    build_with(
+        [kind as u8, format, min_writer, place as u8],
+        payload_bytes,
+        write,
+    )
 }
 
 fn build_with(fields: [u8; 4], payload_bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
@@ -193,7 +210,10 @@ fn build_with(fields: [u8; 4], payload_bytes: usize, write: impl FnOnce(&mut Byt
 /// Checks and removes the header of a document. `what` names the kind of object in errors.
 pub fn open(kind: Kind, what: &'static str, bytes: &Bytes) -> Result<Opened, Damaged> {
     match open_any(kind, what, bytes)? {
-        Opened { place: Place::Pointer, .. } => Err(Damaged::new(what, IN_EXPRESS)),
+        Opened {
+            place: Place::Pointer,
+            ..
+        } => Err(Damaged::new(what, IN_EXPRESS)),
         opened => Ok(opened),
     }
 }
@@ -206,9 +226,14 @@ pub(crate) fn open_any(kind: Kind, what: &'static str, bytes: &Bytes) -> Result<
 /// Checks and opens a frame whose kind is given by its number.
 pub(crate) fn open_as(kind: u8, what: &'static str, bytes: &Bytes) -> Result<Opened, Damaged> {
     let damaged = |why: &str| Damaged::new(what, why);
-    let header = bytes.get(..8).ok_or_else(|| damaged("too short for a frame"))?;
-    let stored = bytes.get(8..HEADER_BYTES).ok_or_else(|| damaged("too short for a frame"))?;
-    let [m0, m1, m2, m3, is_kind, format, min_writer, _] = <[u8; 8]>::try_from(header).expect("8 bytes");
+    let header = bytes
+        .get(..8)
+        .ok_or_else(|| damaged("too short for a frame"))?;
+    let stored = bytes
+        .get(8..HEADER_BYTES)
+        .ok_or_else(|| damaged("too short for a frame"))?;
+    let [m0, m1, m2, m3, is_kind, format, min_writer, _] =
+        <[u8; 8]>::try_from(header).expect("8 bytes");
     if [m0, m1, m2, m3] != *MAGIC {
         return Err(damaged("not a Leat document"));
     }
@@ -220,7 +245,10 @@ pub(crate) fn open_as(kind: u8, what: &'static str, bytes: &Bytes) -> Result<Ope
     if is_kind != kind {
         return Err(Damaged::new(
             what,
-            format!("expected kind {:?}, found {:?}", kind as char, is_kind as char),
+            format!(
+                "expected kind {:?}, found {:?}",
+                kind as char, is_kind as char
+            ),
         ));
     }
     if format > FORMAT {
@@ -229,7 +257,11 @@ pub(crate) fn open_as(kind: u8, what: &'static str, bytes: &Bytes) -> Result<Ope
             format!("format {format} is newer than this version reads ({FORMAT}): update Leat"),
         ));
     }
-    Ok(Opened { min_writer, place: Place::of(bytes), payload })
+    Ok(Opened {
+        min_writer,
+        place: Place::of(bytes),
+        payload,
+    })
 }
 
 #[cfg(test)]
@@ -239,13 +271,22 @@ mod tests {
     #[test]
     fn a_frame_can_be_opened_and_any_damage_is_an_error() {
         let sealed = seal(Kind::Basin, b"payload");
-        assert_eq!(&*open(Kind::Basin, "basin", &sealed).expect("whole").payload, b"payload");
+        assert_eq!(
+            &*open(Kind::Basin, "basin", &sealed).expect("whole").payload,
+            b"payload"
+        );
         assert!(open(Kind::Manifest, "manifest", &sealed).is_err());
         for at in 0..sealed.len() {
             let mut bytes = sealed.to_vec();
             bytes[at] ^= 0x10;
-            assert!(open(Kind::Basin, "basin", &bytes.into()).is_err(), "flipped byte {at}");
-            assert!(open(Kind::Basin, "basin", &sealed.slice(..at)).is_err(), "cut at {at}");
+            assert!(
+                open(Kind::Basin, "basin", &bytes.into()).is_err(),
+                "flipped byte {at}"
+            );
+            assert!(
+                open(Kind::Basin, "basin", &sealed.slice(..at)).is_err(),
+                "cut at {at}"
+            );
         }
     }
 

@@ -6,7 +6,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::storage::{format::store_record::StoreRecord, key};
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, delegate};
+use crate::store::{
+    ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, delegate,
+};
 
 /// Reports that an object does not exist only if the store still has its record. A folder that is not mounted answers like one
 /// that has lost everything, and only `leat recover` may give a store up.
@@ -31,12 +33,19 @@ impl Identified {
 
     /// Fails unless the store is there.
     async fn check(&self, operation: Operation, key: &str) -> Result<()> {
-        let record =
-            self.inner.get(key::STORE).await?.and_then(|found| StoreRecord::decode(&found.bytes).ok());
+        let record = self
+            .inner
+            .get(key::STORE)
+            .await?
+            .and_then(|found| StoreRecord::decode(&found.bytes).ok());
         if record.is_some_and(|record| record.id.to_string() == self.id) {
             return Ok(());
         }
-        Err(Error::Refused { operation, key: key.to_owned(), source: NotThere(self.id.clone()).into() })
+        Err(Error::Refused {
+            operation,
+            key: key.to_owned(),
+            source: NotThere(self.id.clone()).into(),
+        })
     }
 
     /// Sends a read. If it finds nothing, it is repeated between two checks, because the store may have returned just now.
@@ -61,17 +70,25 @@ impl Store for Identified {
     delegate!(replace => self.inner);
 
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.read((Operation::Get, key), Option::is_none, || self.inner.get(key)).await
+        self.read((Operation::Get, key), Option::is_none, || {
+            self.inner.get(key)
+        })
+        .await
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let is_absent = |fetched: &Fetched| matches!(fetched, Fetched::Absent);
-        self.read((Operation::Get, key), is_absent, || self.inner.get_if_changed(key, etag)).await
+        self.read((Operation::Get, key), is_absent, || {
+            self.inner.get_if_changed(key, etag)
+        })
+        .await
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.read((Operation::GetRange, key), Option::is_none, || self.inner.get_range(key, range.clone()))
-            .await
+        self.read((Operation::GetRange, key), Option::is_none, || {
+            self.inner.get_range(key, range.clone())
+        })
+        .await
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
@@ -95,6 +112,9 @@ impl Store for Identified {
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.read((Operation::List, &query.prefix), Vec::is_empty, || self.inner.list(query.clone())).await
+        self.read((Operation::List, &query.prefix), Vec::is_empty, || {
+            self.inner.list(query.clone())
+        })
+        .await
     }
 }

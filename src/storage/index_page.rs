@@ -29,20 +29,29 @@ impl StoredPage {
     ) -> store::Result<Self> {
         let key = r.key(hash, incarnation);
         let bytes = store.get(&key).await?.map(|object| object.bytes);
-        Ok(Self { key, bytes, incarnation, named_by: *r })
+        Ok(Self {
+            key,
+            bytes,
+            incarnation,
+            named_by: *r,
+        })
     }
 
     /// The page, or `None` if it is missing. A page with other records than its ref says is damaged.
     pub(crate) fn decode(&self) -> Result<Option<Page>, Error> {
         let page = self.bytes.as_ref().map(|bytes| self.decode_bytes(bytes));
-        page.transpose().map_err(|why| Error::damaged(&self.key, why))
+        page.transpose()
+            .map_err(|why| Error::damaged(&self.key, why))
     }
 
     /// The page with one flipped bit corrected, or `None` if it is missing or destroyed.
     pub(crate) fn salvage(&self) -> Result<Option<Page>, Error> {
-        let Some(bytes) = &self.bytes else { return Ok(None) };
+        let Some(bytes) = &self.bytes else {
+            return Ok(None);
+        };
         let page = Salvaged::read(bytes, |bytes| self.decode_bytes(bytes));
-        page.map(Salvaged::into_doc).map_err(|why| Error::damaged(&self.key, why))
+        page.map(Salvaged::into_doc)
+            .map_err(|why| Error::damaged(&self.key, why))
     }
 
     fn decode_bytes(&self, bytes: &Bytes) -> Result<Page, Damaged> {

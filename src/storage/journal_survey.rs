@@ -74,7 +74,15 @@ impl Survey {
         from: u64,
         mut each: impl FnMut(&Entry) + Send,
     ) -> Result<Self> {
-        let (Index { next, newest, header, .. }, state) = read_index(store, id, 0).await?;
+        let (
+            Index {
+                next,
+                newest,
+                header,
+                ..
+            },
+            state,
+        ) = read_index(store, id, 0).await?;
         let has_index = state == IndexState::Intact || header.state == State::Tombstone;
         let (lost, damaged, gaps) = Default::default();
         let mut survey = Self {
@@ -90,7 +98,17 @@ impl Survey {
             gaps,
         };
         let read = move |number| async move {
-            Ok::<_, Error>((number, salvage::<Entry>(store, &EntryId { journal: id, number }).await?))
+            Ok::<_, Error>((
+                number,
+                salvage::<Entry>(
+                    store,
+                    &EntryId {
+                        journal: id,
+                        number,
+                    },
+                )
+                .await?,
+            ))
         };
         let numbers = stream::iter(all_numbers(store, id, from.min(next)).await?);
         let mut entries = numbers.map(read).buffered(READS_AT_ONCE).boxed();
@@ -109,14 +127,18 @@ impl Survey {
     }
 
     fn add(&mut self, number: u64, content: Option<Content>) {
-        self.gaps.extend(Some(self.next..number).filter(|gap| !gap.is_empty()));
+        self.gaps
+            .extend(Some(self.next..number).filter(|gap| !gap.is_empty()));
         self.next = number.saturating_add(1);
         match content {
-            Some(Content::End) if self.gaps.is_empty() => return self.end = self.end.or(Some(number)),
+            Some(Content::End) if self.gaps.is_empty() => {
+                return self.end = self.end.or(Some(number));
+            }
             // These may lie ahead of the journal.
             Some(Content::End | Content::Release(_)) => return,
             Some(Content::Append(portions)) => {
-                self.newest.extend(portions.iter().map(|portion| (portion.hash, number)));
+                self.newest
+                    .extend(portions.iter().map(|portion| (portion.hash, number)));
             }
             None => self.gaps.push(number..self.next),
         }
@@ -139,10 +161,20 @@ pub(crate) async fn end(store: &dyn Store, id: Incarnation, now_ms: u64) -> Resu
         return Ok(());
     }
     let write = move |number| async move {
-        let at = EntryId { journal: id, number };
-        match store.create(&Entry::key(&at), Entry::new(at, now_ms, Content::End).encode()).await {
+        let at = EntryId {
+            journal: id,
+            number,
+        };
+        match store
+            .create(
+                &Entry::key(&at),
+                Entry::new(at, now_ms, Content::End).encode(),
+            )
+            .await
+        {
             Ok(_) => Ok(Some(Content::End)),
-            Err(error @ store::Error::Conflict { .. }) => match salvage::<Entry>(store, &at).await? {
+            Err(error @ store::Error::Conflict { .. }) => match salvage::<Entry>(store, &at).await?
+            {
                 Some((found, _)) => Ok(found.into_doc().map(|entry| entry.content)),
                 None => Err(Error::Store(error)),
             },
@@ -154,37 +186,56 @@ pub(crate) async fn end(store: &dyn Store, id: Incarnation, now_ms: u64) -> Resu
         match (write(number).await?, distance) {
             (Some(Content::End), _) => return Ok(()),
             (Some(Content::Append(_)), Some(ahead)) => {
-                distance = (write(number + ahead).await? != Some(Content::End)).then_some(ahead * 2);
+                distance =
+                    (write(number + ahead).await? != Some(Content::End)).then_some(ahead * 2);
             }
             _ => {}
         }
     }
-    Err(Error::Expired { key: key::journal(id) })
+    Err(Error::Expired {
+        key: key::journal(id),
+    })
 }
 
 /// Ends all journals. Without its manifest, nobody knows in which of them a server still appends to a stream.
 pub(crate) async fn end_all(store: &dyn Store, now_ms: u64) -> Result<()> {
     let ids = stream::iter(ids(store).await?).map(Ok);
-    ids.try_for_each_concurrent(READS_AT_ONCE, move |id| end(store, id, now_ms)).await
+    ids.try_for_each_concurrent(READS_AT_ONCE, move |id| end(store, id, now_ms))
+        .await
 }
 
 /// The index of a journal for a reader that is at entry `next`, and the state of the stored one.
 ///
 /// An index only saves requests, until the sweeper removes entries. Then the last entry of the owner has no records (I-22), and
 /// the manifests have everything before it.
-pub(crate) async fn read_index(store: &dyn Store, id: Incarnation, next: u64) -> Result<(Index, IndexState)> {
+pub(crate) async fn read_index(
+    store: &dyn Store,
+    id: Incarnation,
+    next: u64,
+) -> Result<(Index, IndexState)> {
     let stored = salvage::<Index>(store, &id).await?;
     if let Some((Salvaged::Intact(index), _)) = stored {
-        let state = if index.header.is_live() { IndexState::Intact } else { IndexState::Vanished };
+        let state = if index.header.is_live() {
+            IndexState::Intact
+        } else {
+            IndexState::Vanished
+        };
         return Ok((index, state));
     }
     let mut index = Index::first(id, 0, None);
     let first = numbers(store, id, next, LIST_PAGE_NAMES_MAX).await?;
     let mut has_vanished = stored.is_none() && next == 0 && first.first() != Some(&0);
-    if !first.into_iter().zip(next..).all(|(number, expected)| number == expected) {
+    if !first
+        .into_iter()
+        .zip(next..)
+        .all(|(number, expected)| number == expected)
+    {
         for number in all_numbers(store, id, next).await?.into_iter().rev() {
-            if let Some(Entry { content: Content::Append(portions), written_ms, .. }) =
-                entry(store, id, number).await?
+            if let Some(Entry {
+                content: Content::Append(portions),
+                written_ms,
+                ..
+            }) = entry(store, id, number).await?
             {
                 if portions.is_empty() {
                     (index.next, index.written_ms) = (number + 1, written_ms);
@@ -194,7 +245,14 @@ pub(crate) async fn read_index(store: &dyn Store, id: Incarnation, next: u64) ->
             }
         }
     }
-    Ok((index, if has_vanished { IndexState::Vanished } else { IndexState::Unusable }))
+    Ok((
+        index,
+        if has_vanished {
+            IndexState::Vanished
+        } else {
+            IndexState::Unusable
+        },
+    ))
 }
 
 /// Writes a tombstone in the place of a missing index. It keeps a slow server from opening the journal. And once the journal has an
@@ -204,7 +262,10 @@ pub(crate) async fn mark_vanished(store: &dyn Store, id: Incarnation, now_ms: u6
     tombstone.header.state = State::Tombstone;
     match store.create(&Index::key(&id), tombstone.encode()).await {
         Err(store::Error::Conflict { .. })
-            if store.get(&Index::key(&id)).await.is_ok_and(|of| of.is_some()) =>
+            if store
+                .get(&Index::key(&id))
+                .await
+                .is_ok_and(|of| of.is_some()) =>
         {
             Ok(())
         }
@@ -218,16 +279,32 @@ pub(crate) async fn replace_index(store: &dyn Store, index: Index) -> Result<()>
     let found = salvage::<Index>(store, &index.header.incarnation).await?;
     let next = match &found {
         Some((Salvaged::Intact(stored), _)) if stored.next >= index.next => return Ok(()),
-        Some((Salvaged::Intact(stored), _)) => stored.next(index.next, index.written_ms, index.newest),
-        Some((_, object)) => set_aside(store, &key, object.bytes.clone()).await.map(|()| index)?,
+        Some((Salvaged::Intact(stored), _)) => {
+            stored.next(index.next, index.written_ms, index.newest)
+        }
+        Some((_, object)) => set_aside(store, &key, object.bytes.clone())
+            .await
+            .map(|()| index)?,
         None => index,
     };
-    overwrite(store, &key, next.encode(), found.as_ref().map(|(_, object)| &object.etag)).await
+    overwrite(
+        store,
+        &key,
+        next.encode(),
+        found.as_ref().map(|(_, object)| &object.etag),
+    )
+    .await
 }
 
 /// An entry, unless it is missing or destroyed.
-pub(crate) async fn entry(store: &dyn Store, journal: Incarnation, number: u64) -> Result<Option<Entry>> {
-    Ok(salvage(store, &EntryId { journal, number }).await?.and_then(|(entry, _)| entry.into_doc()))
+pub(crate) async fn entry(
+    store: &dyn Store,
+    journal: Incarnation,
+    number: u64,
+) -> Result<Option<Entry>> {
+    Ok(salvage(store, &EntryId { journal, number })
+        .await?
+        .and_then(|(entry, _)| entry.into_doc()))
 }
 
 /// Numbers of the first entries that exist from `first` on.
@@ -237,16 +314,29 @@ pub(crate) async fn numbers(
     first: u64,
     limit: usize,
 ) -> Result<Vec<u64>> {
-    let page = entry_pages(id, first, limit).next(store).await.map_err(Error::Store)?;
-    Ok(page.iter().flatten().filter_map(|listed| key::journal_entry_number(&listed.key)).collect())
+    let page = entry_pages(id, first, limit)
+        .next(store)
+        .await
+        .map_err(Error::Store)?;
+    Ok(page
+        .iter()
+        .flatten()
+        .filter_map(|listed| key::journal_entry_number(&listed.key))
+        .collect())
 }
 
 async fn all_numbers(store: &dyn Store, id: Incarnation, first: u64) -> Result<Vec<u64>> {
     let (mut pages, mut all) = (entry_pages(id, first, LISTED_MAX), Vec::new());
     while let Some(page) = pages.next(store).await.map_err(Error::Store)? {
-        all.extend(page.iter().filter_map(|listed| key::journal_entry_number(&listed.key)));
+        all.extend(
+            page.iter()
+                .filter_map(|listed| key::journal_entry_number(&listed.key)),
+        );
         // The index follows the last entry.
-        if page.last().is_some_and(|last| last.key == key::journal_index(id)) {
+        if page
+            .last()
+            .is_some_and(|last| last.key == key::journal_index(id))
+        {
             break;
         }
     }
@@ -255,8 +345,14 @@ async fn all_numbers(store: &dyn Store, id: Incarnation, first: u64) -> Result<V
 
 /// The listing of a journal from entry `first` on.
 fn entry_pages(id: Incarnation, first: u64, limit: usize) -> Pages {
-    let start_after = first.checked_sub(1).map(|number| key::journal_entry(id, number));
-    Pages::new(ListQuery { prefix: key::journal(id), start_after, limit })
+    let start_after = first
+        .checked_sub(1)
+        .map(|number| key::journal_entry(id, number));
+    Pages::new(ListQuery {
+        prefix: key::journal(id),
+        start_after,
+        limit,
+    })
 }
 
 /// Whether the sweeper has yet to remove records of a journal. It empties the `last` entry that had any (I-22).
@@ -273,12 +369,18 @@ pub(crate) async fn has_records(store: &dyn Store, id: Incarnation, last: u64) -
 
 /// Ids of the journals with a due marker, at least of those that are due until some time.
 pub(crate) async fn scheduled(store: &dyn Store, until_ms: u64) -> Result<Vec<Incarnation>> {
-    let mut pages =
-        Pages::new(ListQuery { prefix: key::DUE.to_owned(), start_after: None, limit: LIST_PAGE_NAMES_MAX });
+    let mut pages = Pages::new(ListQuery {
+        prefix: key::DUE.to_owned(),
+        start_after: None,
+        limit: LIST_PAGE_NAMES_MAX,
+    });
     let end = key::due_journals(until_ms);
     let mut ids = Vec::new();
     while let Some(page) = pages.next(store).await.map_err(Error::Store)? {
-        ids.extend(page.iter().filter_map(|listed| key::due_journal_id(&listed.key)));
+        ids.extend(
+            page.iter()
+                .filter_map(|listed| key::due_journal_id(&listed.key)),
+        );
         if page.last().is_none_or(|last| last.key > end) {
             break;
         }
@@ -296,7 +398,10 @@ pub(crate) async fn ids(store: &dyn Store) -> Result<Vec<Incarnation>> {
             limit: LIST_PAGE_NAMES_MAX,
         });
         while let Some(mut page) = pages.next(store).await.map_err(Error::Store)? {
-            ids.extend(page.iter().filter_map(|listed| key::journal_id(&listed.key)));
+            ids.extend(
+                page.iter()
+                    .filter_map(|listed| key::journal_id(&listed.key)),
+            );
             ids.dedup();
             if let Some(last) = page.pop()
                 && let Some(id) = key::journal_id(&last.key)

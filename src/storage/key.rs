@@ -51,7 +51,8 @@ use crate::storage::frame::Place;
 use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, ObjectId, StreamHash, random};
 use crate::types::name::{
-    BasinName, BasinNamePart, BucketName, ContainerName, StreamName, StreamNamePart, TokenId, TokenIdPart,
+    BasinName, BasinNamePart, BucketName, ContainerName, StreamName, StreamNamePart, TokenId,
+    TokenIdPart,
 };
 
 /// First parts of all keys. `leat setup` protects them from the lifecycle rules of other programs.
@@ -97,7 +98,9 @@ impl StreamKind {
     /// Parses the number used in stored documents.
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
-        [Self::S2, Self::Durable].into_iter().find(|kind| *kind as u32 == number)
+        [Self::S2, Self::Durable]
+            .into_iter()
+            .find(|kind| *kind as u32 == number)
     }
 }
 
@@ -148,7 +151,13 @@ pub(crate) fn short_hash(parts: &[&[u8]]) -> u64 {
     for part in parts {
         hasher.update(part);
     }
-    u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    u64::from_le_bytes(
+        *hasher
+            .finalize()
+            .as_bytes()
+            .first_chunk()
+            .expect("a hash has 32 bytes"),
+    )
 }
 
 /// Data class of a chunk: a key prefix for which a lifecycle rule of the bucket deletes objects by age.
@@ -300,8 +309,17 @@ pub fn all_in_express(key: &str) -> String {
 
 /// Key of a chunk.
 #[must_use]
-pub fn chunk(class: DataClass, hash: &StreamHash, incarnation: Incarnation, id: ObjectId) -> String {
-    format!("data/{}/{}/{incarnation}/{id}", class.as_str(), hash.partition())
+pub fn chunk(
+    class: DataClass,
+    hash: &StreamHash,
+    incarnation: Incarnation,
+    id: ObjectId,
+) -> String {
+    format!(
+        "data/{}/{}/{incarnation}/{id}",
+        class.as_str(),
+        hash.partition()
+    )
 }
 
 /// Key of an index page.
@@ -327,7 +345,13 @@ pub(crate) fn is_restored(incarnation: Incarnation) -> bool {
 
 /// Key of the object that exists until the first commit of such an incarnation. After that it is an orphan.
 pub(crate) fn restore_note(hash: &StreamHash, incarnation: Incarnation) -> Option<String> {
-    is_restored(incarnation).then(|| page(hash, incarnation, ObjectId::from_bytes([0; ObjectId::BYTES])))
+    is_restored(incarnation).then(|| {
+        page(
+            hash,
+            incarnation,
+            ObjectId::from_bytes([0; ObjectId::BYTES]),
+        )
+    })
 }
 
 /// A random id that starts with a tag.
@@ -354,19 +378,31 @@ pub const DUE_SLOT_MS: u64 = 5 * 60 * 1_000;
 #[must_use]
 pub fn due_stream(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> String {
     let nonce = HEXLOWER.encode(&random::<6>());
-    format!("{DUE}{:010}/{}/{hash}-{incarnation}-{nonce}", at_ms / DUE_SLOT_MS, hash.partition())
+    format!(
+        "{DUE}{:010}/{}/{hash}-{incarnation}-{nonce}",
+        at_ms / DUE_SLOT_MS,
+        hash.partition()
+    )
 }
 
 /// Creates a unique key for the due marker of a basin that is being deleted.
 #[must_use]
 pub fn due_basin(at_ms: u64, incarnation: Incarnation) -> String {
-    format!("{DUE}{:010}/basin-{incarnation}-{}", at_ms / DUE_SLOT_MS, HEXLOWER.encode(&random::<6>()))
+    format!(
+        "{DUE}{:010}/basin-{incarnation}-{}",
+        at_ms / DUE_SLOT_MS,
+        HEXLOWER.encode(&random::<6>())
+    )
 }
 
 /// Creates a unique key for the due marker of a journal.
 #[must_use]
 pub fn due_journal(at_ms: u64, id: Incarnation) -> String {
-    format!("{}{id}-{}", due_journals(at_ms), HEXLOWER.encode(&random::<6>()))
+    format!(
+        "{}{id}-{}",
+        due_journals(at_ms),
+        HEXLOWER.encode(&random::<6>())
+    )
 }
 
 /// Prefix of the due markers of the journals that are due in the same slot.
@@ -383,7 +419,11 @@ pub fn due_journal_id(key: &str) -> Option<Incarnation> {
 
 /// Creates a unique key for the due marker of an erasure.
 pub(crate) fn due_erasure(at_ms: u64) -> String {
-    format!("{DUE}{:010}/erasure-{}", at_ms / DUE_SLOT_MS, ObjectId::fresh())
+    format!(
+        "{DUE}{:010}/erasure-{}",
+        at_ms / DUE_SLOT_MS,
+        ObjectId::fresh()
+    )
 }
 
 /// Whether a due marker is that of an erasure.
@@ -397,13 +437,21 @@ pub(crate) const ERASURES: &str = "meta/erasures/";
 /// Prefix of the erasures in a basin or bucket, or in one of its streams. It consists of names, which a restore keeps.
 pub(crate) fn erasures(container: &ContainerName, stream: Option<&StreamName>) -> String {
     let stream = stream.map(|name| format!("{:016x}-", short_hash(&[name.as_str().as_bytes()])));
-    format!("{ERASURES}{}-{}/{}", container.kind(), container.as_str(), stream.unwrap_or_default())
+    format!(
+        "{ERASURES}{}-{}/{}",
+        container.kind(),
+        container.as_str(),
+        stream.unwrap_or_default()
+    )
 }
 
 /// Time at which a due marker is due; `None` if the key is not that of a due marker.
 #[must_use]
 pub fn due_at_ms(key: &str) -> Option<u64> {
-    let (slot, _) = key.strip_prefix(DUE_CATALOGS).or(key.strip_prefix(DUE))?.split_once('/')?;
+    let (slot, _) = key
+        .strip_prefix(DUE_CATALOGS)
+        .or(key.strip_prefix(DUE))?
+        .split_once('/')?;
     slot.parse::<u64>().ok()?.checked_mul(DUE_SLOT_MS)
 }
 
@@ -491,13 +539,21 @@ pub fn new_express_journal() -> Incarnation {
 /// Store in which a journal is.
 #[must_use]
 pub fn journal_place(id: Incarnation) -> Place {
-    if id.as_bytes().starts_with(&EXPRESS_JOURNAL) { Place::Express } else { Place::Main }
+    if id.as_bytes().starts_with(&EXPRESS_JOURNAL) {
+        Place::Express
+    } else {
+        Place::Main
+    }
 }
 
 /// Prefix of the objects of a journal.
 #[must_use]
 pub fn journal(id: Incarnation) -> String {
-    let prefix = if journal_place(id) == Place::Express { EXPRESS_JOURNALS } else { JOURNALS };
+    let prefix = if journal_place(id) == Place::Express {
+        EXPRESS_JOURNALS
+    } else {
+        JOURNALS
+    };
     format!("{prefix}{}/{id}/", id.to_string().split_at(2).0)
 }
 
@@ -533,7 +589,11 @@ pub fn object_id(key: &str) -> Option<ObjectId> {
 
 fn encode_name(name: &str) -> String {
     let text = BASE32HEX_NOPAD.encode(name.as_bytes()).to_ascii_lowercase();
-    let parts: Vec<_> = text.as_bytes().chunks(PART_CHARS).map(String::from_utf8_lossy).collect();
+    let parts: Vec<_> = text
+        .as_bytes()
+        .chunks(PART_CHARS)
+        .map(String::from_utf8_lossy)
+        .collect();
     parts.join("/")
 }
 
@@ -553,7 +613,12 @@ pub struct CatalogEntry {
 impl CatalogEntry {
     /// Stands for the entry of an unfinished creation, whose key only a LIST can find.
     pub(crate) fn unknown(name: StreamName, incarnation: Incarnation) -> Self {
-        Self { name, created_at_ms: 0, incarnation, cipher: None }
+        Self {
+            name,
+            created_at_ms: 0,
+            incarnation,
+            cipher: None,
+        }
     }
 
     /// Whether the key of the entry is known.
@@ -621,9 +686,17 @@ pub fn catalog_name(container: Incarnation, name: &StreamName) -> String {
 /// Key of a catalog entry. It ends with the number of the cipher, 0 for none.
 #[must_use]
 pub fn catalog_entry(container: Incarnation, entry: &CatalogEntry) -> String {
-    let CatalogEntry { name, created_at_ms, incarnation, cipher } = entry;
+    let CatalogEntry {
+        name,
+        created_at_ms,
+        incarnation,
+        cipher,
+    } = entry;
     let cipher = cipher.map_or(0, |cipher| cipher as u32);
-    format!("{}{created_at_ms:013}-{incarnation}-{cipher}", catalog_name(container, name))
+    format!(
+        "{}{created_at_ms:013}-{incarnation}-{cipher}",
+        catalog_name(container, name)
+    )
 }
 
 /// Parses the key of a catalog entry.
@@ -672,14 +745,24 @@ mod tests {
     fn the_key_of_the_longest_stream_name_is_within_the_limits() {
         let (basin, entry) = entry(&"ü".repeat(256));
         let key = catalog_entry(basin, &entry);
-        assert!(key.len() + crate::types::limits::ROOT_PREFIX_BYTES_MAX < 1_024, "{}", key.len());
-        assert!(key.split('/').all(|part| part.len() <= 255 && !part.is_empty()));
+        assert!(
+            key.len() + crate::types::limits::ROOT_PREFIX_BYTES_MAX < 1_024,
+            "{}",
+            key.len()
+        );
+        assert!(
+            key.split('/')
+                .all(|part| part.len() <= 255 && !part.is_empty())
+        );
         assert_eq!(parse_catalog_entry(basin, &key), Some(entry));
     }
 
     #[test]
     fn streams_with_different_kind_container_or_name_have_different_hashes() {
-        let (a, b) = (Incarnation::from_bytes([1; 16]), Incarnation::from_bytes([2; 16]));
+        let (a, b) = (
+            Incarnation::from_bytes([1; 16]),
+            Incarnation::from_bytes([2; 16]),
+        );
         let hashes = [
             StreamHash::new(StreamKind::S2, a, "x"),
             StreamHash::new(StreamKind::S2, b, "x"),
@@ -695,7 +778,10 @@ mod tests {
     fn the_lifetime_of_a_data_class_exceeds_the_retention_by_two_days() {
         let day = 86_400;
         assert_eq!(DataClass::for_age_secs(Some(2 * day)), DataClass::Days4);
-        assert_eq!(DataClass::for_age_secs(Some(2 * day + 1)), DataClass::Days32);
+        assert_eq!(
+            DataClass::for_age_secs(Some(2 * day + 1)),
+            DataClass::Days32
+        );
         assert_eq!(DataClass::for_age_secs(Some(30 * day)), DataClass::Days32);
         assert_eq!(DataClass::for_age_secs(Some(398 * day)), DataClass::Days400);
         assert_eq!(DataClass::for_age_secs(Some(u64::MAX)), DataClass::Infinite);

@@ -31,10 +31,17 @@ pub(crate) struct LostStream {
 /// The catalog entries of one name.
 pub(crate) async fn catalog_entries(
     store: &dyn Store,
-    Identity { container, name, .. }: &Identity,
+    Identity {
+        container, name, ..
+    }: &Identity,
 ) -> Result<Vec<CatalogEntry>, Error> {
-    let listed = list_all(store, key::catalog_name(*container, name)).await.map_err(Error::Store)?;
-    Ok(listed.iter().filter_map(|listed| key::parse_catalog_entry(*container, &listed.key)).collect())
+    let listed = list_all(store, key::catalog_name(*container, name))
+        .await
+        .map_err(Error::Store)?;
+    Ok(listed
+        .iter()
+        .filter_map(|listed| key::parse_catalog_entry(*container, &listed.key))
+        .collect())
 }
 
 impl LostStream {
@@ -49,7 +56,11 @@ impl LostStream {
         let (hash, mut prefixes) = (identity.hash(), Vec::new());
         let chunks = DataClass::ALL.map(|class| key::chunks(class, &hash, incarnation));
         for prefix in chunks.into_iter().chain([key::pages(&hash, incarnation)]) {
-            let query = ListQuery { prefix: prefix.clone(), start_after: None, limit: 1 };
+            let query = ListQuery {
+                prefix: prefix.clone(),
+                start_after: None,
+                limit: 1,
+            };
             if !store.list(query).await.map_err(Error::Store)?.is_empty() {
                 prefixes.push(prefix);
             }
@@ -66,9 +77,14 @@ impl LostStream {
         if current.is_some_and(|current| current.doc.header.incarnation == incarnation) {
             return Ok(None);
         }
-        let is_listed =
-            catalog_entries(store, identity).await?.iter().any(|entry| entry.incarnation == incarnation);
-        Ok(is_listed.then(|| Self { manifest: key::manifest(&hash), prefixes }))
+        let is_listed = catalog_entries(store, identity)
+            .await?
+            .iter()
+            .any(|entry| entry.incarnation == incarnation);
+        Ok(is_listed.then(|| Self {
+            manifest: key::manifest(&hash),
+            prefixes,
+        }))
     }
 
     /// The first lost incarnation among the catalog entries of a name. `current` is its manifest, which may be that of a later one.
@@ -79,7 +95,10 @@ impl LostStream {
         current: Option<&Manifest>,
     ) -> Result<Option<Self>, Error> {
         let current = current.map(|current| current.header.incarnation);
-        for entry in entries.iter().filter(|entry| Some(entry.incarnation) != current) {
+        for entry in entries
+            .iter()
+            .filter(|entry| Some(entry.incarnation) != current)
+        {
             if let Some(lost) = Self::find(store, identity, entry.incarnation).await? {
                 return Ok(Some(lost));
             }
@@ -92,7 +111,9 @@ impl LostStream {
         for prefix in self.prefixes {
             let objects = stream::iter(list_all(store, prefix).await?).map(Ok);
             let remove = |object: Listed| async move { store.delete(&object.key).await };
-            objects.try_for_each_concurrent(REMOVALS_AT_ONCE, remove).await?;
+            objects
+                .try_for_each_concurrent(REMOVALS_AT_ONCE, remove)
+                .await?;
         }
         Ok(())
     }

@@ -91,7 +91,10 @@ pub enum Error {
 impl Error {
     /// Creates an error for an object that cannot be decoded.
     pub fn damaged(key: impl Into<String>, source: frame::Damaged) -> Self {
-        Self::Damaged { key: key.into(), source }
+        Self::Damaged {
+            key: key.into(),
+            source,
+        }
     }
 
     /// Whether an object cannot be decoded. A later attempt would fail, too.

@@ -23,7 +23,9 @@ use crate::storage::feed_marking::mark_shortened;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, Kind, Place};
 use crate::storage::key::{MANIFESTS, all_in_express, in_express};
-use crate::store::{ETag, Error, Fetched, Listed, Object, Operation, Result, Store, delegate, list_all};
+use crate::store::{
+    ETag, Error, Fetched, Listed, Object, Operation, Result, Store, delegate, list_all,
+};
 use crate::types::id::ObjectId;
 
 /// Pointers that a read follows while a manifest moves.
@@ -57,9 +59,14 @@ impl Pointer {
             return Ok(None);
         }
         let payload = frame::open_any(Kind::Manifest, "pointer", bytes)?.payload;
-        let id = payload.get(..ObjectId::BYTES).and_then(ObjectId::from_slice);
+        let id = payload
+            .get(..ObjectId::BYTES)
+            .and_then(ObjectId::from_slice);
         let id = id.ok_or_else(|| Damaged::new("pointer", "it is too short"))?;
-        Ok(Some(Self { id, copy: payload.slice(ObjectId::BYTES..) }))
+        Ok(Some(Self {
+            id,
+            copy: payload.slice(ObjectId::BYTES..),
+        }))
     }
 }
 
@@ -104,18 +111,29 @@ impl Placement {
         for _ in 0..MOVES_MAX {
             let Some(object) = found else { return Ok(None) };
             // The caller finds out that an object is damaged, and can replace it.
-            let Ok(Some(pointer)) = Pointer::decode(&object.bytes) else { return Ok(Some(object)) };
+            let Ok(Some(pointer)) = Pointer::decode(&object.bytes) else {
+                return Ok(Some(object));
+            };
             match self.inner.get(&in_express(key, pointer.id)).await? {
                 Some(current) if !is_last_version(&current.bytes) => {
                     let etag = join(pointer.id, &current.etag);
                     return Ok(Some(Object { etag, ..current }));
                 }
                 // The last version there. Its commit is reported only after it has replaced the pointer.
-                Some(last) => match self.inner.replace(key, last.bytes.clone(), &object.etag).await {
+                Some(last) => match self
+                    .inner
+                    .replace(key, last.bytes.clone(), &object.etag)
+                    .await
+                {
                     Ok(etag) => return Ok(Some(Object { etag, ..last })),
                     Err(Error::Conflict { .. }) => {}
                     // `leat inspect` may read only.
-                    Err(Error::Refused { .. }) => return Ok(Some(Object { etag: object.etag, ..last })),
+                    Err(Error::Refused { .. }) => {
+                        return Ok(Some(Object {
+                            etag: object.etag,
+                            ..last
+                        }));
+                    }
                     Err(error) => return Err(error),
                 },
                 None if missing == Some(pointer.id) => {
@@ -133,7 +151,10 @@ impl Placement {
     async fn write(&self, key: &str, bytes: Bytes, base: Option<&ETag>) -> Result<ETag> {
         let is_express = Place::of(&bytes) == Place::Express;
         if let Some((id, etag)) = base.and_then(split) {
-            let written = self.inner.replace(&in_express(key, id), bytes.clone(), &etag).await?;
+            let written = self
+                .inner
+                .replace(&in_express(key, id), bytes.clone(), &etag)
+                .await?;
             return if is_express {
                 Ok(join(id, &written))
             } else {
@@ -145,8 +166,12 @@ impl Placement {
         }
         // Under a fresh id, so that a late copy of this request cannot replace a later version.
         let id = ObjectId::fresh();
-        let written = self.inner.create(&in_express(key, id), bytes.clone()).await?;
-        self.write_to_main(key, Pointer { id, copy: bytes }.encode(), base).await?;
+        let written = self
+            .inner
+            .create(&in_express(key, id), bytes.clone())
+            .await?;
+        self.write_to_main(key, Pointer { id, copy: bytes }.encode(), base)
+            .await?;
         Ok(join(id, &written))
     }
 
@@ -162,7 +187,11 @@ impl Placement {
     async fn replace_pointer(&self, key: &str, id: ObjectId, bytes: Bytes) -> Result<ETag> {
         let replaced = async {
             let found = self.inner.get(key).await?;
-            let pointer = found.as_ref().map(|object| decode(key, &object.bytes)).transpose()?.flatten();
+            let pointer = found
+                .as_ref()
+                .map(|object| decode(key, &object.bytes))
+                .transpose()?
+                .flatten();
             match (found, pointer) {
                 (Some(object), Some(pointer)) if pointer.id == id => {
                     self.inner.replace(key, bytes, &object.etag).await
@@ -179,14 +208,26 @@ impl Placement {
 
     /// Saves a copy of a version that is in the express store with the pointer to it, unless the copy there is as new.
     pub async fn save_copy(&self, key: &str, manifest: &Manifest) -> Result<()> {
-        let Some(object) = self.inner.get(key).await? else { return Ok(()) };
-        let Some(pointer) = decode(key, &object.bytes)? else { return Ok(()) };
-        let saved = Manifest::decode_any(&pointer.copy).map_err(|e| refused(Operation::Get, key, e))?;
+        let Some(object) = self.inner.get(key).await? else {
+            return Ok(());
+        };
+        let Some(pointer) = decode(key, &object.bytes)? else {
+            return Ok(());
+        };
+        let saved =
+            Manifest::decode_any(&pointer.copy).map_err(|e| refused(Operation::Get, key, e))?;
         if saved.header.version >= manifest.header.version {
             return Ok(());
         }
-        let pointer = Pointer { copy: manifest.to_stored(), ..pointer };
-        match self.inner.replace(key, pointer.encode(), &object.etag).await {
+        let pointer = Pointer {
+            copy: manifest.to_stored(),
+            ..pointer
+        };
+        match self
+            .inner
+            .replace(key, pointer.encode(), &object.etag)
+            .await
+        {
             // The manifest has moved, or another process has saved a copy.
             Ok(_) | Err(Error::Conflict { .. }) => Ok(()),
             Err(error) => Err(error),
@@ -199,14 +240,32 @@ impl Placement {
     }
 
     /// Finds a manifest whose version in the express store is missing or fails `is_usable`.
-    pub(crate) async fn find_unless(&self, key: &str, is_usable: fn(&Bytes) -> bool) -> Result<Option<Lost>> {
-        let Some(object) = self.inner.get(key).await? else { return Ok(None) };
-        let Some(pointer) = decode(key, &object.bytes)? else { return Ok(None) };
-        if self.inner.get(&in_express(key, pointer.id)).await?.is_some_and(|found| is_usable(&found.bytes)) {
+    pub(crate) async fn find_unless(
+        &self,
+        key: &str,
+        is_usable: fn(&Bytes) -> bool,
+    ) -> Result<Option<Lost>> {
+        let Some(object) = self.inner.get(key).await? else {
+            return Ok(None);
+        };
+        let Some(pointer) = decode(key, &object.bytes)? else {
+            return Ok(None);
+        };
+        if self
+            .inner
+            .get(&in_express(key, pointer.id))
+            .await?
+            .is_some_and(|found| is_usable(&found.bytes))
+        {
             return Ok(None);
         }
-        let copy = Manifest::decode_any(&pointer.copy).map_err(|e| refused(Operation::Get, key, e))?;
-        Ok(Some(Lost { key: key.to_owned(), pointer: object.etag, copy }))
+        let copy =
+            Manifest::decode_any(&pointer.copy).map_err(|e| refused(Operation::Get, key, e))?;
+        Ok(Some(Lost {
+            key: key.to_owned(),
+            pointer: object.etag,
+            copy,
+        }))
     }
 
     /// Makes the copy of a lost manifest the newest version. Returns whether it did; not if the manifest has moved meanwhile.
@@ -216,14 +275,25 @@ impl Placement {
         let collection_epoch = lost.copy.collection_epoch + 1;
         // Its journal is lost, too.
         let (journal, place) = (None, Place::Main);
-        let mut restored = Manifest { header, collection_epoch, journal, place, ..lost.copy.clone() };
+        let mut restored = Manifest {
+            header,
+            collection_epoch,
+            journal,
+            place,
+            ..lost.copy.clone()
+        };
         mark_shortened(&*self.inner, &mut restored).await?;
-        match self.inner.replace(&lost.key, restored.to_stored(), &lost.pointer).await {
+        match self
+            .inner
+            .replace(&lost.key, restored.to_stored(), &lost.pointer)
+            .await
+        {
             Ok(_) => Ok(true),
             // After a 409 of S3, the manifest is still lost.
-            Err(error @ Error::Conflict { .. }) => {
-                self.find_lost(&lost.key).await?.map_or(Ok(false), |_| Err(error))
-            }
+            Err(error @ Error::Conflict { .. }) => self
+                .find_lost(&lost.key)
+                .await?
+                .map_or(Ok(false), |_| Err(error)),
             Err(error) => Err(error),
         }
     }
@@ -231,16 +301,24 @@ impl Placement {
     /// Removes versions of a manifest from the express store that have not been in use for a day.
     pub async fn remove_outdated(&self, key: &str, now_ms: u64) -> Result<()> {
         let listed = list_all(&*self.inner, all_in_express(key)).await?;
-        let is_old = |listed: &&Listed| listed.last_modified_ms.saturating_add(OUTDATED_MS) < now_ms;
+        let is_old =
+            |listed: &&Listed| listed.last_modified_ms.saturating_add(OUTDATED_MS) < now_ms;
         if !listed.iter().any(|listed| is_old(&listed)) {
             return Ok(());
         }
         // Completes an interrupted move.
         self.get(key).await?;
         let found = self.inner.get(key).await?;
-        let pointer = found.map(|object| decode(key, &object.bytes)).transpose()?.flatten();
+        let pointer = found
+            .map(|object| decode(key, &object.bytes))
+            .transpose()?
+            .flatten();
         let in_use = pointer.map(|pointer| in_express(key, pointer.id));
-        for listed in listed.iter().filter(is_old).filter(|listed| in_use.as_ref() != Some(&listed.key)) {
+        for listed in listed
+            .iter()
+            .filter(is_old)
+            .filter(|listed| in_use.as_ref() != Some(&listed.key))
+        {
             self.inner.delete(&listed.key).await?;
         }
         Ok(())
@@ -248,7 +326,11 @@ impl Placement {
 }
 
 fn refused(operation: Operation, key: &str, source: impl Into<crate::store::Source>) -> Error {
-    Error::Refused { operation, key: key.to_owned(), source: source.into() }
+    Error::Refused {
+        operation,
+        key: key.to_owned(),
+        source: source.into(),
+    }
 }
 
 fn decode(key: &str, bytes: &Bytes) -> Result<Option<Pointer>> {
@@ -277,7 +359,11 @@ impl Store for Placement {
 
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         let found = self.inner.get(key).await?;
-        if key.starts_with(MANIFESTS) { self.follow(key, found).await } else { Ok(found) }
+        if key.starts_with(MANIFESTS) {
+            self.follow(key, found).await
+        } else {
+            Ok(found)
+        }
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
@@ -285,10 +371,17 @@ impl Store for Placement {
             return self.inner.get_if_changed(key, etag).await;
         }
         let found = match split(etag) {
-            Some((id, own)) => match self.inner.get_if_changed(&in_express(key, id), &own).await? {
+            Some((id, own)) => match self
+                .inner
+                .get_if_changed(&in_express(key, id), &own)
+                .await?
+            {
                 Fetched::Unchanged => return Ok(Fetched::Unchanged),
                 Fetched::Changed(object) if Place::of(&object.bytes) == Place::Express => {
-                    return Ok(Fetched::Changed(Object { etag: join(id, &object.etag), ..object }));
+                    return Ok(Fetched::Changed(Object {
+                        etag: join(id, &object.etag),
+                        ..object
+                    }));
                 }
                 Fetched::Changed(_) | Fetched::Absent => self.inner.get(key).await?,
             },
@@ -298,7 +391,10 @@ impl Store for Placement {
                 Fetched::Absent => None,
             },
         };
-        Ok(self.follow(key, found).await?.map_or(Fetched::Absent, Fetched::Changed))
+        Ok(self
+            .follow(key, found)
+            .await?
+            .map_or(Fetched::Absent, Fetched::Changed))
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
@@ -316,7 +412,9 @@ mod tests {
     use crate::store::memory;
 
     fn version(place: Place, text: &str) -> Bytes {
-        frame::build((Kind::Manifest, 4, place), text.len(), |out| out.put_slice(text.as_bytes()))
+        frame::build((Kind::Manifest, 4, place), text.len(), |out| {
+            out.put_slice(text.as_bytes())
+        })
     }
 
     const KEY: &str = "manifest/aa/bb";
@@ -325,7 +423,10 @@ mod tests {
     async fn the_newest_version_is_found_wherever_it_belongs() {
         let main = memory();
         let store = Placement::new(main.clone());
-        let mut etag = store.create(KEY, version(Place::Express, "0")).await.unwrap();
+        let mut etag = store
+            .create(KEY, version(Place::Express, "0"))
+            .await
+            .unwrap();
         for (place, text) in [
             (Place::Express, "1"),
             (Place::Main, "2"),
@@ -338,10 +439,25 @@ mod tests {
             let old = std::mem::replace(&mut etag, next);
             let found = store.get(KEY).await.unwrap().unwrap();
             assert_eq!((&found.bytes, &found.etag), (&bytes, &etag), "{text}");
-            assert!(matches!(store.get_if_changed(KEY, &etag).await, Ok(Fetched::Unchanged)), "{text}");
-            assert!(matches!(store.get_if_changed(KEY, &old).await, Ok(Fetched::Changed(_))), "{text}");
+            assert!(
+                matches!(
+                    store.get_if_changed(KEY, &etag).await,
+                    Ok(Fetched::Unchanged)
+                ),
+                "{text}"
+            );
+            assert!(
+                matches!(
+                    store.get_if_changed(KEY, &old).await,
+                    Ok(Fetched::Changed(_))
+                ),
+                "{text}"
+            );
             let late = store.replace(KEY, version(place, "late"), &old).await;
-            assert!(matches!(late, Err(Error::Conflict { .. })), "{text}: {late:?}");
+            assert!(
+                matches!(late, Err(Error::Conflict { .. })),
+                "{text}: {late:?}"
+            );
             let is_in_main = Place::of(&main.get(KEY).await.unwrap().unwrap().bytes) == Place::Main;
             assert_eq!(is_in_main, place == Place::Main, "{text}");
         }
@@ -352,10 +468,15 @@ mod tests {
     async fn an_error_after_the_commit_does_not_say_that_nothing_was_written() {
         let main = memory();
         let store = Placement::new(main.clone());
-        let etag = store.create(KEY, version(Place::Express, "0")).await.unwrap();
+        let etag = store
+            .create(KEY, version(Place::Express, "0"))
+            .await
+            .unwrap();
         let pointer = main.get(KEY).await.unwrap().unwrap();
         // Another process has saved a copy, and a third one has already replaced the pointer.
-        main.replace(KEY, version(Place::Main, "other"), &pointer.etag).await.unwrap();
+        main.replace(KEY, version(Place::Main, "other"), &pointer.etag)
+            .await
+            .unwrap();
         let moved = store.replace(KEY, version(Place::Main, "1"), &etag).await;
         assert!(matches!(moved, Err(Error::Indefinite { .. })), "{moved:?}");
     }
@@ -365,10 +486,15 @@ mod tests {
         for reads_if_changed in [false, true] {
             let main = memory();
             let store = Placement::new(main.clone());
-            let etag = store.create(KEY, version(Place::Express, "0")).await.unwrap();
+            let etag = store
+                .create(KEY, version(Place::Express, "0"))
+                .await
+                .unwrap();
             let (id, own) = split(&etag).unwrap();
             let last = version(Place::Main, "1");
-            main.replace(&in_express(KEY, id), last.clone(), &own).await.unwrap();
+            main.replace(&in_express(KEY, id), last.clone(), &own)
+                .await
+                .unwrap();
             let found = match reads_if_changed {
                 true => match store.get_if_changed(KEY, &etag).await.unwrap() {
                     Fetched::Changed(found) => found,

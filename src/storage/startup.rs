@@ -58,7 +58,11 @@ impl OpenedStore {
 
 /// Quirks that the last probe of a store has found.
 fn quirks(record: &StoreRecord) -> Quirks {
-    record.probe.as_ref().map(|probe| Quirks::marked_in(&probe.endpoint)).unwrap_or_default()
+    record
+        .probe
+        .as_ref()
+        .map(|probe| Quirks::marked_in(&probe.endpoint))
+        .unwrap_or_default()
 }
 
 /// Error while opening a store.
@@ -113,7 +117,11 @@ pub async fn open(
 ) -> Result<OpenedStore, StartupError> {
     let sent = clock.read();
     if mode != OpenMode::Probe {
-        match store.get(key::STORE).await.map_err(crate::storage::Error::Store)? {
+        match store
+            .get(key::STORE)
+            .await
+            .map_err(crate::storage::Error::Store)?
+        {
             None if matches!(mode, OpenMode::Existing | OpenMode::ReadOnly) => {
                 return Err(StartupError::NotFound);
             }
@@ -124,10 +132,17 @@ pub async fn open(
                     clock.observe_since(sent, store_ms);
                 }
                 let marked = format!("{endpoint}{}", quirks(&record));
-                let has_passed = record.probe.as_ref().is_some_and(|p| p.is_of(PROBE_VERSION, &marked));
+                let has_passed = record
+                    .probe
+                    .as_ref()
+                    .is_some_and(|p| p.is_of(PROBE_VERSION, &marked));
                 // If the response has no date, only the probe can measure the clock.
                 if mode == OpenMode::ReadOnly || (has_passed && object.response_date_ms.is_some()) {
-                    return Ok(OpenedStore { record, was_probed: false, was_recorded: false });
+                    return Ok(OpenedStore {
+                        record,
+                        was_probed: false,
+                        was_recorded: false,
+                    });
                 }
             }
         }
@@ -142,9 +157,19 @@ pub async fn open(
     };
     let (record, was_recorded) = record_probe(store, passed.clone()).await?;
     // This process needs the quirks even if they could not be saved.
-    let record =
-        if self::quirks(&record) == quirks { record } else { StoreRecord { probe: Some(passed), ..record } };
-    Ok(OpenedStore { record, was_probed: true, was_recorded })
+    let record = if self::quirks(&record) == quirks {
+        record
+    } else {
+        StoreRecord {
+            probe: Some(passed),
+            ..record
+        }
+    };
+    Ok(OpenedStore {
+        record,
+        was_probed: true,
+        was_recorded,
+    })
 }
 
 /// Checks that a store belongs together with this express store, or with none. Both remember that, unless they are only read.
@@ -159,7 +184,9 @@ pub async fn check_express(
         return Err(StartupError::OtherExpressStore(known.url.clone()));
     }
     match express {
-        Some(express) if mode == OpenMode::ReadOnly => main.claim(express, &express.record).map(|_| ()),
+        Some(express) if mode == OpenMode::ReadOnly => {
+            main.claim(express, &express.record).map(|_| ())
+        }
         Some(express) => join_express(main, express).await,
         None => Ok(()),
     }
@@ -171,7 +198,10 @@ pub async fn join_express(main: &NamedStore, express: &NamedStore) -> Result<(),
     if main.claim(express, &express.record)?.is_some() {
         update_record(&*express.store, |record| main.claim(express, record)).await?;
     }
-    let name = ExpressRecord { id: express.record.id.to_string(), url: express.url.clone() };
+    let name = ExpressRecord {
+        id: express.record.id.to_string(),
+        url: express.url.clone(),
+    };
     let is_named = |record: &StoreRecord| {
         let known = record.express.as_ref();
         known == Some(&name)
@@ -185,7 +215,10 @@ pub async fn join_express(main: &NamedStore, express: &NamedStore) -> Result<(),
         Some(other) if record.express != main.record.express && other.id != name.id => {
             Err(StartupError::OtherExpressStore(other.url.clone()))
         }
-        _ => Ok(Some(StoreRecord { express: Some(name.clone()), ..record.clone() })),
+        _ => Ok(Some(StoreRecord {
+            express: Some(name.clone()),
+            ..record.clone()
+        })),
     })
     .await
 }
@@ -195,7 +228,11 @@ impl NamedStore {
     ///
     /// The copy of a bucket names the express store of the original, and must not change it. If both were copied, the express
     /// store has another URL, too.
-    pub fn claim(&self, express: &Self, record: &StoreRecord) -> Result<Option<StoreRecord>, StartupError> {
+    pub fn claim(
+        &self,
+        express: &Self,
+        record: &StoreRecord,
+    ) -> Result<Option<StoreRecord>, StartupError> {
         let are_both_copied = self
             .record
             .express
@@ -203,10 +240,14 @@ impl NamedStore {
             .is_some_and(|known| known.id == record.id.to_string() && known.url != express.url);
         match &record.main_url {
             Some(main) if *main == self.url => Ok(None),
-            Some(main) if !are_both_copied => {
-                Err(StartupError::ExpressStoreOfOther { express: express.url.clone(), main: main.clone() })
-            }
-            _ => Ok(Some(StoreRecord { main_url: Some(self.url.clone()), ..record.clone() })),
+            Some(main) if !are_both_copied => Err(StartupError::ExpressStoreOfOther {
+                express: express.url.clone(),
+                main: main.clone(),
+            }),
+            _ => Ok(Some(StoreRecord {
+                main_url: Some(self.url.clone()),
+                ..record.clone()
+            })),
         }
     }
 }
@@ -218,13 +259,24 @@ async fn update_record(
 ) -> Result<(), StartupError> {
     let mut last = None;
     for _ in 0..RECORD_ATTEMPTS_MAX {
-        let Some(Stored { doc, etag, format }) = load(store).await? else { break };
-        let Some(next) = change(&doc)? else { return Ok(()) };
+        let Some(Stored { doc, etag, format }) = load(store).await? else {
+            break;
+        };
+        let Some(next) = change(&doc)? else {
+            return Ok(());
+        };
         if doc.min_writer > WRITER {
             let min_writer = doc.min_writer;
-            return Err(crate::storage::Error::NewerFormat { key: key::STORE.to_owned(), min_writer }.into());
+            return Err(crate::storage::Error::NewerFormat {
+                key: key::STORE.to_owned(),
+                min_writer,
+            }
+            .into());
         }
-        match store.replace(key::STORE, next.encode_as(format), &etag).await {
+        match store
+            .replace(key::STORE, next.encode_as(format), &etag)
+            .await
+        {
             Ok(_) => return Ok(()),
             // Read the record again.
             Err(error) => last = Some(error),
@@ -245,7 +297,10 @@ pub(crate) async fn require_format(store: &dyn Store, format_min: u8) -> store::
             // No release opens a store whose record is damaged.
             _ => return Ok(()),
         };
-        outcome = store.replace(key::STORE, base.doc.encode_as(format_min), &base.etag).await.map(drop);
+        outcome = store
+            .replace(key::STORE, base.doc.encode_as(format_min), &base.etag)
+            .await
+            .map(drop);
         if outcome.is_ok() {
             break;
         }
@@ -264,18 +319,29 @@ async fn record_probe(
         let base = load(store).await?;
         let written = match &base {
             None => {
-                let next = StoreRecord::new(Incarnation::fresh(), passed.passed_at_ms, Some(passed.clone()));
+                let next = StoreRecord::new(
+                    Incarnation::fresh(),
+                    passed.passed_at_ms,
+                    Some(passed.clone()),
+                );
                 store.create(key::STORE, next.encode()).await.map(|_| next)
             }
             Some(base)
-                if base.doc.probe.as_ref().is_some_and(|p| p.is_of(passed.version, &passed.endpoint)) =>
+                if base
+                    .doc
+                    .probe
+                    .as_ref()
+                    .is_some_and(|p| p.is_of(passed.version, &passed.endpoint)) =>
             {
                 return Ok((base.doc.clone(), false));
             }
             // A newer version of Leat wrote it. Writing it here could drop new fields.
             Some(base) if base.doc.min_writer > WRITER => return Ok((base.doc.clone(), false)),
             Some(base) => {
-                let next = StoreRecord { probe: Some(passed.clone()), ..base.doc.clone() };
+                let next = StoreRecord {
+                    probe: Some(passed.clone()),
+                    ..base.doc.clone()
+                };
                 quirks(&next)
                     .replace(store, key::STORE, next.encode_as(base.format), &base.etag)
                     .await
@@ -299,7 +365,9 @@ async fn record_probe(
             (Err(error), _) => return Err(crate::storage::Error::Store(error)),
         }
     }
-    Err(crate::storage::Error::Store(last.expect("an attempt that does not return leaves an error")))
+    Err(crate::storage::Error::Store(
+        last.expect("an attempt that does not return leaves an error"),
+    ))
 }
 
 /// A version of the store record.
@@ -311,15 +379,24 @@ struct Stored {
 }
 
 async fn load(store: &dyn Store) -> Result<Option<Stored>, crate::storage::Error> {
-    let Some(object) = store.get(key::STORE).await.map_err(crate::storage::Error::Store)? else {
+    let Some(object) = store
+        .get(key::STORE)
+        .await
+        .map_err(crate::storage::Error::Store)?
+    else {
         return Ok(None);
     };
     let format = object.bytes.get(FORMAT_AT).copied().unwrap_or_default();
-    Ok(Some(Stored { doc: decode(&object)?, etag: object.etag, format }))
+    Ok(Some(Stored {
+        doc: decode(&object)?,
+        etag: object.etag,
+        format,
+    }))
 }
 
 fn decode(object: &store::Object) -> Result<StoreRecord, crate::storage::Error> {
-    StoreRecord::decode(&object.bytes).map_err(|error| crate::storage::Error::damaged(key::STORE, error))
+    StoreRecord::decode(&object.bytes)
+        .map_err(|error| crate::storage::Error::damaged(key::STORE, error))
 }
 
 #[cfg(test)]
@@ -329,7 +406,11 @@ mod tests {
 
     const HERE: &str = "http://here";
 
-    async fn open_counted(store: &Metered, endpoint: &str, mode: OpenMode) -> (OpenedStore, Counts) {
+    async fn open_counted(
+        store: &Metered,
+        endpoint: &str,
+        mode: OpenMode,
+    ) -> (OpenedStore, Counts) {
         let before = store.counts();
         let opened = open(store, endpoint, mode, &Clock::system()).await.unwrap();
         (opened, store.counts() - before)
@@ -343,11 +424,23 @@ mod tests {
         assert!(counts.total() > 20, "{counts:?}");
         for mode in [OpenMode::ReuseProbe, OpenMode::Existing, OpenMode::ReadOnly] {
             let (again, counts) = open_counted(&store, HERE, mode).await;
-            assert_eq!((again.was_probed, again.was_recorded, &again.record), (false, false, &first.record));
-            assert_eq!(counts, Counts { get: 1, ..Counts::default() });
+            assert_eq!(
+                (again.was_probed, again.was_recorded, &again.record),
+                (false, false, &first.record)
+            );
+            assert_eq!(
+                counts,
+                Counts {
+                    get: 1,
+                    ..Counts::default()
+                }
+            );
         }
         let (probed, counts) = open_counted(&store, HERE, OpenMode::Probe).await;
-        assert_eq!((probed.was_probed, probed.was_recorded, &probed.record), (true, false, &first.record));
+        assert_eq!(
+            (probed.was_probed, probed.was_recorded, &probed.record),
+            (true, false, &first.record)
+        );
         assert!(counts.total() > 20, "{counts:?}");
     }
 
@@ -355,10 +448,18 @@ mod tests {
     async fn a_missing_store_is_an_error_and_is_not_created() {
         let store = Metered::new(memory());
         for mode in [OpenMode::Existing, OpenMode::ReadOnly] {
-            let error = open(&store, HERE, mode, &Clock::system()).await.unwrap_err();
+            let error = open(&store, HERE, mode, &Clock::system())
+                .await
+                .unwrap_err();
             assert!(matches!(error, StartupError::NotFound), "{error}");
         }
-        assert_eq!(store.counts(), Counts { get: 2, ..Counts::default() });
+        assert_eq!(
+            store.counts(),
+            Counts {
+                get: 2,
+                ..Counts::default()
+            }
+        );
     }
 
     #[tokio::test]
@@ -370,7 +471,11 @@ mod tests {
         assert_eq!((read.was_probed, counts.writes()), (false, 0));
         let (opened, _) = open_counted(&store, HERE, OpenMode::Existing).await;
         assert!(opened.was_probed);
-        assert_eq!((opened.record.id, opened.record.created_at_ms), (record.id, 5), "the id stays");
+        assert_eq!(
+            (opened.record.id, opened.record.created_at_ms),
+            (record.id, 5),
+            "the id stays"
+        );
     }
 
     #[tokio::test]
@@ -380,8 +485,15 @@ mod tests {
         let (moved, _) = open_counted(&store, "http://there", OpenMode::ReuseProbe).await;
         assert!(moved.was_probed && moved.was_recorded);
         assert_eq!(moved.record.id, first.record.id);
-        let older = ProbeRecord { version: 0, endpoint: HERE.to_owned(), passed_at_ms: 1 };
-        let older = StoreRecord { probe: Some(older), ..first.record.clone() };
+        let older = ProbeRecord {
+            version: 0,
+            endpoint: HERE.to_owned(),
+            passed_at_ms: 1,
+        };
+        let older = StoreRecord {
+            probe: Some(older),
+            ..first.record.clone()
+        };
         store.put(key::STORE, older.encode()).await.unwrap();
         let (renewed, _) = open_counted(&store, HERE, OpenMode::ReuseProbe).await;
         assert!(renewed.was_probed && renewed.was_recorded);
@@ -394,7 +506,10 @@ mod tests {
         let clock = Clock::system();
         let all = (0..8).map(|_| open(&*store, HERE, OpenMode::Probe, &clock));
         let all = futures::future::join_all(all).await;
-        let ids: Vec<_> = all.into_iter().map(|opened| opened.unwrap().record.id).collect();
+        let ids: Vec<_> = all
+            .into_iter()
+            .map(|opened| opened.unwrap().record.id)
+            .collect();
         assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
     }
 
@@ -405,19 +520,36 @@ mod tests {
         for mode in [OpenMode::ReuseProbe, OpenMode::ReadOnly] {
             let slow = Clock::manual(1_000_000);
             open(&store, HERE, mode, &slow).await.unwrap();
-            assert!(slow.now_ms().abs_diff(Clock::system().local_ms()) < 5_000, "{}", slow.now_ms());
+            assert!(
+                slow.now_ms().abs_diff(Clock::system().local_ms()) < 5_000,
+                "{}",
+                slow.now_ms()
+            );
         }
     }
 
     #[tokio::test]
     async fn the_copy_of_a_store_may_not_use_the_express_store_of_the_original() {
         let named = async |store: &Arc<dyn Store>, url: &str| {
-            let record = open(&**store, HERE, OpenMode::ReuseProbe, &Clock::system()).await.unwrap().record;
-            NamedStore { store: store.clone(), record, url: url.to_owned() }
+            let record = open(&**store, HERE, OpenMode::ReuseProbe, &Clock::system())
+                .await
+                .unwrap()
+                .record;
+            NamedStore {
+                store: store.clone(),
+                record,
+                url: url.to_owned(),
+            }
         };
         let copy = async |store: &Arc<dyn Store>| {
             let copied: Arc<dyn Store> = memory();
-            copied.put(key::STORE, store.get(key::STORE).await.unwrap().unwrap().bytes).await.unwrap();
+            copied
+                .put(
+                    key::STORE,
+                    store.get(key::STORE).await.unwrap().unwrap().bytes,
+                )
+                .await
+                .unwrap();
             copied
         };
         let check = async |main: &NamedStore, express: &NamedStore| {
@@ -427,36 +559,76 @@ mod tests {
             joined
         };
         let (main, express): (Arc<dyn Store>, Arc<dyn Store>) = (memory(), memory());
-        check(&named(&main, "s3://main").await, &named(&express, "s3://fast").await).await.unwrap();
+        check(
+            &named(&main, "s3://main").await,
+            &named(&express, "s3://fast").await,
+        )
+        .await
+        .unwrap();
         // From now on, that takes no request.
         let [first, second] = [&main, &express].map(|store| Arc::new(Metered::new(store.clone())));
-        let mut both = [named(&main, "s3://main").await, named(&express, "s3://fast").await];
+        let mut both = [
+            named(&main, "s3://main").await,
+            named(&express, "s3://fast").await,
+        ];
         (both[0].store, both[1].store) = (first.clone(), second.clone());
         check(&both[0], &both[1]).await.unwrap();
         assert_eq!(first.counts().total() + second.counts().total(), 0);
         let copied = copy(&main).await;
-        let refused = check(&named(&copied, "s3://copy").await, &named(&express, "s3://fast").await).await;
+        let refused = check(
+            &named(&copied, "s3://copy").await,
+            &named(&express, "s3://fast").await,
+        )
+        .await;
         let refused = refused.unwrap_err().to_string();
-        assert!(refused.contains("`s3://fast` belongs to the store `s3://main`"), "{refused}");
+        assert!(
+            refused.contains("`s3://fast` belongs to the store `s3://main`"),
+            "{refused}"
+        );
         // Copies of both belong together.
         let copied_express = copy(&express).await;
         for _ in 0..2 {
-            let (main, express) =
-                (named(&copied, "s3://copy").await, named(&copied_express, "s3://fast-copy").await);
+            let (main, express) = (
+                named(&copied, "s3://copy").await,
+                named(&copied_express, "s3://fast-copy").await,
+            );
             check(&main, &express).await.unwrap();
-            assert_eq!(named(&copied, "").await.record.express.unwrap().url, "s3://fast-copy");
+            assert_eq!(
+                named(&copied, "").await.record.express.unwrap().url,
+                "s3://fast-copy"
+            );
         }
-        check(&named(&main, "s3://main").await, &named(&express, "s3://fast").await).await.unwrap();
+        check(
+            &named(&main, "s3://main").await,
+            &named(&express, "s3://fast").await,
+        )
+        .await
+        .unwrap();
         // Another store cannot use it, either.
         let other: Arc<dyn Store> = memory();
-        let refused = check(&named(&other, "s3://other").await, &named(&express, "s3://fast").await).await;
-        assert!(matches!(refused, Err(StartupError::ExpressStoreOfOther { .. })), "{refused:?}");
+        let refused = check(
+            &named(&other, "s3://other").await,
+            &named(&express, "s3://fast").await,
+        )
+        .await;
+        assert!(
+            matches!(refused, Err(StartupError::ExpressStoreOfOther { .. })),
+            "{refused:?}"
+        );
         // It can after `leat recover` with a new one.
         let new: Arc<dyn Store> = memory();
-        let (copied, new) = (named(&copied, "s3://copy").await, named(&new, "s3://new").await);
-        assert!(matches!(check(&copied, &new).await, Err(StartupError::OtherExpressStore(_))));
+        let (copied, new) = (
+            named(&copied, "s3://copy").await,
+            named(&new, "s3://new").await,
+        );
+        assert!(matches!(
+            check(&copied, &new).await,
+            Err(StartupError::OtherExpressStore(_))
+        ));
         join_express(&copied, &new).await.unwrap();
-        check(&named(&copied.store, "s3://copy").await, &new).await.unwrap();
+        check(&named(&copied.store, "s3://copy").await, &new)
+            .await
+            .unwrap();
     }
 
     #[tokio::test]
@@ -464,8 +636,13 @@ mod tests {
         let store = memory();
         store.put(key::STORE, "no record".into()).await.unwrap();
         for mode in [OpenMode::Probe, OpenMode::ReuseProbe, OpenMode::ReadOnly] {
-            let error = open(&*store, HERE, mode, &Clock::system()).await.unwrap_err();
-            assert!(error.to_string().contains("`meta/store` cannot be read"), "{error}");
+            let error = open(&*store, HERE, mode, &Clock::system())
+                .await
+                .unwrap_err();
+            assert!(
+                error.to_string().contains("`meta/store` cannot be read"),
+                "{error}"
+            );
         }
     }
 }

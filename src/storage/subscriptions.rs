@@ -7,9 +7,17 @@ use crate::store::{Store, list_all};
 use crate::types::{id::Incarnation, name::ContainerName};
 
 /// Lists entries, by name. Their subscriptions may have ended, or not exist yet.
-pub(crate) async fn entries(store: &dyn Store, container: &ContainerName) -> Result<Vec<Entry>, Error> {
-    let listed = list_all(store, Entry::prefix(container)).await.map_err(Error::Store)?;
-    let mut entries: Vec<_> = listed.iter().filter_map(|listed| Entry::parse(&listed.key)).collect();
+pub(crate) async fn entries(
+    store: &dyn Store,
+    container: &ContainerName,
+) -> Result<Vec<Entry>, Error> {
+    let listed = list_all(store, Entry::prefix(container))
+        .await
+        .map_err(Error::Store)?;
+    let mut entries: Vec<_> = listed
+        .iter()
+        .filter_map(|listed| Entry::parse(&listed.key))
+        .collect();
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(entries)
 }

@@ -30,10 +30,19 @@ pub(crate) struct UnusableManifest<'a> {
 impl<'a> UnusableManifest<'a> {
     /// Fails if a newer version of Leat has written the manifest.
     pub(crate) async fn load(store: &'a dyn Store, identity: &'a Identity) -> Result<Self> {
-        let in_express = list_all(store, key::all_in_express(&key::manifest(&identity.hash()))).await;
-        let mut in_express: Vec<_> = in_express.map_err(Error::Store)?.into_iter().map(|of| of.key).collect();
+        let in_express =
+            list_all(store, key::all_in_express(&key::manifest(&identity.hash()))).await;
+        let mut in_express: Vec<_> = in_express
+            .map_err(Error::Store)?
+            .into_iter()
+            .map(|of| of.key)
+            .collect();
         let (read, object) = salvage::<Manifest>(store, identity).await?.unzip();
-        let intact = if let Some(Salvaged::Intact(manifest)) = read { Some(manifest) } else { None };
+        let intact = if let Some(Salvaged::Intact(manifest)) = read {
+            Some(manifest)
+        } else {
+            None
+        };
         if let Some(intact) = &intact {
             check_writer(intact, identity)?;
             // A tombstone may have taken the place of a lost pointer, whose version a server still appends to.
@@ -41,15 +50,31 @@ impl<'a> UnusableManifest<'a> {
                 in_express.clear();
             }
         }
-        let Identity { container, name, .. } = identity;
-        let listed = list_all(store, key::catalog_name(*container, name)).await.map_err(Error::Store)?;
-        let entries = listed.iter().filter_map(|of| key::parse_catalog_entry(*container, &of.key)).collect();
-        Ok(Self { store, identity, object, intact, entries, in_express })
+        let Identity {
+            container, name, ..
+        } = identity;
+        let listed = list_all(store, key::catalog_name(*container, name))
+            .await
+            .map_err(Error::Store)?;
+        let entries = listed
+            .iter()
+            .filter_map(|of| key::parse_catalog_entry(*container, &of.key))
+            .collect();
+        Ok(Self {
+            store,
+            identity,
+            object,
+            intact,
+            entries,
+            in_express,
+        })
     }
 
     /// Whether the manifest is intact and names no journal, so that it has the whole state of its stream.
     pub(crate) fn is_complete(&self) -> bool {
-        self.intact.as_ref().is_some_and(|intact| intact.journal.is_none())
+        self.intact
+            .as_ref()
+            .is_some_and(|intact| intact.journal.is_none())
     }
 
     /// Ends the journals in which a server may append to the stream: the one that the manifest names, or all if it is damaged.
@@ -63,28 +88,47 @@ impl<'a> UnusableManifest<'a> {
 
     /// Writes a version that follows whatever was lost, and asks the sweeper for a visit.
     pub(crate) async fn replace(&self, mut next: Manifest, now_ms: u64) -> Result<()> {
-        if let Some(tombstone) = self.intact.as_ref().filter(|intact| !intact.header.is_live()) {
+        if let Some(tombstone) = self
+            .intact
+            .as_ref()
+            .filter(|intact| !intact.header.is_live())
+        {
             // I-20
-            self.unlist(&tombstone.catalog_entry(&self.identity.name)).await?;
+            self.unlist(&tombstone.catalog_entry(&self.identity.name))
+                .await?;
         }
         next.due = self.schedule_visit(next.header.incarnation, now_ms).await?;
         next.header = next.header.restored();
         // Above every lost epoch, so that uploads which are under way are repeated (I-8).
         next.collection_epoch = now_ms.max(next.collection_epoch + 1);
-        next.classes_used |= DataClass::ALL.iter().fold(INDEX_USED | EXPRESS_USED, |all, of| all | of.bit());
-        mark_shortened(self.store, &mut next).await.map_err(Error::Store)?;
+        next.classes_used |= DataClass::ALL
+            .iter()
+            .fold(INDEX_USED | EXPRESS_USED, |all, of| all | of.bit());
+        mark_shortened(self.store, &mut next)
+            .await
+            .map_err(Error::Store)?;
         let base = self.object.as_ref().map(|object| &object.etag);
-        overwrite(self.store, &key::manifest(&next.hash), next.to_stored(), base).await?;
+        overwrite(
+            self.store,
+            &key::manifest(&next.hash),
+            next.to_stored(),
+            base,
+        )
+        .await?;
         // A process that appends there does not look at the pointer.
         for key in &self.in_express {
-            self.store.delete(key).await.map_err(|error| self.unfinished(error))?;
+            self.store
+                .delete(key)
+                .await
+                .map_err(|error| self.unfinished(error))?;
         }
         Ok(())
     }
 
     /// Ends the incarnations of these entries, because they are lost. The sweeper removes their objects.
     pub(crate) async fn end(&self, entries: &[CatalogEntry], now_ms: u64) -> Result<()> {
-        self.write_tombstone(self.tombstone(entries), entries, now_ms).await
+        self.write_tombstone(self.tombstone(entries), entries, now_ms)
+            .await
     }
 
     /// Deletes the stream for a user. The tombstone has no lineage, so that a backup does not take it for a loss.
@@ -114,27 +158,47 @@ impl<'a> UnusableManifest<'a> {
         self.replace(tombstone, now_ms).await?;
         for entry in entries {
             let key = key::catalog_entry(self.identity.container, entry);
-            self.store.delete(&key).await.map_err(|error| self.unfinished(error))?;
+            self.store
+                .delete(&key)
+                .await
+                .map_err(|error| self.unfinished(error))?;
         }
         Ok(())
     }
 
     /// Removes a catalog entry.
     pub(crate) async fn unlist(&self, entry: &CatalogEntry) -> Result<()> {
-        self.store.delete(&key::catalog_entry(self.identity.container, entry)).await.map_err(Error::Store)
+        self.store
+            .delete(&key::catalog_entry(self.identity.container, entry))
+            .await
+            .map_err(Error::Store)
     }
 
     /// Asks the sweeper to visit an incarnation. Returns the key of the due marker.
-    pub(crate) async fn schedule_visit(&self, incarnation: Incarnation, now_ms: u64) -> Result<String> {
+    pub(crate) async fn schedule_visit(
+        &self,
+        incarnation: Incarnation,
+        now_ms: u64,
+    ) -> Result<String> {
         let marker = DueMarker::stream(self.identity, incarnation, false);
         let key = marker.key(now_ms);
-        self.store.put(&key, marker.encode()).await.map_err(Error::Store)?;
+        self.store
+            .put(&key, marker.encode())
+            .await
+            .map_err(Error::Store)?;
         Ok(key)
     }
 
     /// An error after the manifest was replaced, which must not promise that nothing was written.
     fn unfinished(&self, error: crate::store::Error) -> Error {
-        let (key, why) = (key::manifest(&self.identity.hash()), "its last step has failed");
-        Error::Indefinite { key, why, source: Some(Box::new(error)) }
+        let (key, why) = (
+            key::manifest(&self.identity.hash()),
+            "its last step has failed",
+        );
+        Error::Indefinite {
+            key,
+            why,
+            source: Some(Box::new(error)),
+        }
     }
 }

@@ -8,15 +8,16 @@ use std::{ops::Range, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use object_store::{
-    CopyOptions, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt as _, PutMode, PutOptions,
-    UpdateVersion, path::Path,
+    CopyOptions, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt as _, PutMode,
+    PutOptions, UpdateVersion, path::Path,
 };
 
 use crate::store::classify::{classify, is_missing_bucket, status};
 use crate::store::listing::Listing;
 
 use crate::store::{
-    ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, check_key, check_prefix,
+    ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, check_key,
+    check_prefix,
 };
 use crate::types::time::Clock;
 
@@ -68,7 +69,11 @@ impl Adapter {
     fn path(&self, operation: Operation, key: &str) -> Result<Path> {
         let key = self.with_prefix(key);
         check_key(operation, &key)?;
-        Path::parse(&key).map_err(|source| Error::Refused { operation, key, source: Box::new(source) })
+        Path::parse(&key).map_err(|source| Error::Refused {
+            operation,
+            key,
+            source: Box::new(source),
+        })
     }
 
     fn classify(&self, operation: Operation, key: &str, error: object_store::Error) -> Error {
@@ -84,49 +89,90 @@ impl Adapter {
     ) -> Result<Option<T>> {
         match answer {
             Ok(found) => Ok(Some(found)),
-            Err(error @ object_store::Error::NotFound { .. }) if !is_missing_bucket(&error) => Ok(None),
+            Err(error @ object_store::Error::NotFound { .. }) if !is_missing_bucket(&error) => {
+                Ok(None)
+            }
             Err(error) => Err(self.classify(operation, key, error)),
         }
     }
 
     async fn request(&self, operation: Operation, key: &str) -> Result<Option<GetResult>> {
-        let answer = self.retrying.get_opts(&self.path(operation, key)?, GetOptions::default()).await;
+        let answer = self
+            .retrying
+            .get_opts(&self.path(operation, key)?, GetOptions::default())
+            .await;
         self.found(operation, key, answer)
     }
 
     async fn read_object(&self, key: &str, result: GetResult) -> Result<Object> {
-        let last_modified_ms = u64::try_from(result.meta.last_modified.timestamp_millis()).unwrap_or(0);
+        let last_modified_ms =
+            u64::try_from(result.meta.last_modified.timestamp_millis()).unwrap_or(0);
         let response_date_ms = match self.clock {
             StoreClock::Server => result.extensions.get::<ResponseDate>().map(|date| date.ms),
             StoreClock::Local => Some(Clock::system().local_ms()),
         };
         let Some(etag) = result.meta.e_tag.clone() else {
-            let source = Box::new(MissingETag { bucket: self.bucket.clone() });
-            return Err(Error::Refused { operation: Operation::Get, key: self.with_prefix(key), source });
+            let source = Box::new(MissingETag {
+                bucket: self.bucket.clone(),
+            });
+            return Err(Error::Refused {
+                operation: Operation::Get,
+                key: self.with_prefix(key),
+                source,
+            });
         };
-        let bytes = result.bytes().await.map_err(|error| self.classify(Operation::Get, key, error))?;
-        Ok(Object { bytes, etag: ETag::new(etag), last_modified_ms, response_date_ms })
+        let bytes = result
+            .bytes()
+            .await
+            .map_err(|error| self.classify(Operation::Get, key, error))?;
+        Ok(Object {
+            bytes,
+            etag: ETag::new(etag),
+            last_modified_ms,
+            response_date_ms,
+        })
     }
 
-    async fn write(&self, operation: Operation, key: &str, bytes: Bytes, mode: PutMode) -> Result<ETag> {
+    async fn write(
+        &self,
+        operation: Operation,
+        key: &str,
+        bytes: Bytes,
+        mode: PutMode,
+    ) -> Result<ETag> {
         let path = self.path(operation, key)?;
-        let client = if matches!(mode, PutMode::Overwrite) { &self.retrying } else { &self.single_attempt };
+        let client = if matches!(mode, PutMode::Overwrite) {
+            &self.retrying
+        } else {
+            &self.single_attempt
+        };
         let written = client
             .put_opts(&path, bytes.into(), PutOptions::from(mode))
             .await
             .map_err(|error| self.classify(operation, key, error))?;
         written.e_tag.map(ETag::new).ok_or_else(|| {
             // The write succeeded, but its version is unknown.
-            let source = Box::new(MissingETag { bucket: self.bucket.clone() });
-            Error::Indefinite { operation, key: self.with_prefix(key), source }
+            let source = Box::new(MissingETag {
+                bucket: self.bucket.clone(),
+            });
+            Error::Indefinite {
+                operation,
+                key: self.with_prefix(key),
+                source,
+            }
         })
     }
 
     /// Reads the whole object and returns a part of it, for stores that ignore ranges.
     async fn get_range_of_whole(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
         let operation = Operation::GetRange;
-        let Some(result) = self.request(operation, key).await? else { return Ok(None) };
-        let bytes = result.bytes().await.map_err(|error| self.classify(operation, key, error))?;
+        let Some(result) = self.request(operation, key).await? else {
+            return Ok(None);
+        };
+        let bytes = result
+            .bytes()
+            .await
+            .map_err(|error| self.classify(operation, key, error))?;
         let clip = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
         let (start, end) = (clip(range.start), clip(range.end));
         Ok(Some(bytes.slice(start..end.max(start))))
@@ -143,14 +189,25 @@ impl Store for Adapter {
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        let options = GetOptions { if_none_match: Some(etag.as_str().to_owned()), ..GetOptions::default() };
-        match self.retrying.get_opts(&self.path(Operation::Get, key)?, options).await {
+        let options = GetOptions {
+            if_none_match: Some(etag.as_str().to_owned()),
+            ..GetOptions::default()
+        };
+        match self
+            .retrying
+            .get_opts(&self.path(Operation::Get, key)?, options)
+            .await
+        {
             Err(object_store::Error::NotModified { .. }) => Ok(Fetched::Unchanged),
             answer => match self.found(Operation::Get, key, answer)? {
                 Some(result) => {
                     let object = self.read_object(key, result).await?;
                     // Some stores ignore the condition and always send the object.
-                    Ok(if object.etag == *etag { Fetched::Unchanged } else { Fetched::Changed(object) })
+                    Ok(if object.etag == *etag {
+                        Fetched::Unchanged
+                    } else {
+                        Fetched::Changed(object)
+                    })
                 }
                 None => Ok(Fetched::Absent),
             },
@@ -161,7 +218,10 @@ impl Store for Adapter {
         let operation = Operation::GetRange;
         let path = self.path(operation, key)?;
         if range.is_empty() {
-            let options = GetOptions { head: true, ..GetOptions::default() };
+            let options = GetOptions {
+                head: true,
+                ..GetOptions::default()
+            };
             let answer = self.retrying.get_opts(&path, options).await;
             return Ok(self.found(operation, key, answer)?.map(|_| Bytes::new()));
         }
@@ -169,7 +229,10 @@ impl Store for Adapter {
             u64::MAX => GetRange::Offset(range.start),
             _ => GetRange::Bounded(range.clone()),
         };
-        let options = GetOptions { range: Some(part), ..GetOptions::default() };
+        let options = GetOptions {
+            range: Some(part),
+            ..GetOptions::default()
+        };
         let answer = match self.retrying.get_opts(&path, options).await {
             Ok(result) => result.bytes().await,
             Err(error) => Err(error),
@@ -182,33 +245,56 @@ impl Store for Adapter {
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.write(Operation::Put, key, bytes, PutMode::Overwrite).await
+        self.write(Operation::Put, key, bytes, PutMode::Overwrite)
+            .await
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.write(Operation::Create, key, bytes, PutMode::Create).await
+        self.write(Operation::Create, key, bytes, PutMode::Create)
+            .await
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        let version = UpdateVersion { e_tag: Some(etag.as_str().to_owned()), version: None };
-        self.write(Operation::Replace, key, bytes, PutMode::Update(version)).await
+        let version = UpdateVersion {
+            e_tag: Some(etag.as_str().to_owned()),
+            version: None,
+        };
+        self.write(Operation::Replace, key, bytes, PutMode::Update(version))
+            .await
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        let (source, target) = (self.path(Operation::Copy, from)?, self.path(Operation::Copy, to)?);
-        let answer = self.retrying.copy_opts(&source, &target, CopyOptions::default()).await;
+        let (source, target) = (
+            self.path(Operation::Copy, from)?,
+            self.path(Operation::Copy, to)?,
+        );
+        let answer = self
+            .retrying
+            .copy_opts(&source, &target, CopyOptions::default())
+            .await;
         Ok(self.found(Operation::Copy, to, answer)?.is_some())
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
-        let answer = self.retrying.delete(&self.path(Operation::Delete, key)?).await;
+        let answer = self
+            .retrying
+            .delete(&self.path(Operation::Delete, key)?)
+            .await;
         self.found(Operation::Delete, key, answer).map(|_| ())
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        let ListQuery { prefix, start_after, limit } = query;
+        let ListQuery {
+            prefix,
+            start_after,
+            limit,
+        } = query;
         let start_after = start_after.map(|key| self.with_prefix(&key));
-        let query = ListQuery { prefix: self.with_prefix(&prefix), start_after, limit };
+        let query = ListQuery {
+            prefix: self.with_prefix(&prefix),
+            start_after,
+            limit,
+        };
         check_prefix(&query.prefix)?;
         let listed = self.listing.page(&query).await;
         let mut listed = listed.map_err(|error| self.classify(Operation::List, &prefix, error))?;
@@ -222,7 +308,14 @@ impl Store for Adapter {
 /// Whether the requested range starts at or after the end of the object.
 fn is_range_beyond_end(error: &object_store::Error) -> bool {
     // The memory backend returns this error for no other reason if the object exists.
-    status(error) == Some(416) || matches!(error, object_store::Error::Generic { store: "InMemory", .. })
+    status(error) == Some(416)
+        || matches!(
+            error,
+            object_store::Error::Generic {
+                store: "InMemory",
+                ..
+            }
+        )
 }
 
 /// Whether the store sent the whole object instead of the range. HTTP allows it; some stores do it for empty objects.

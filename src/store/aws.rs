@@ -7,8 +7,9 @@ use aws_config::imds::region::ImdsRegionProvider;
 use aws_config::meta::region::ProvideRegion as _;
 use aws_config::profile::{self, ProfileFileCredentialsProvider};
 use aws_config::{
-    BehaviorVersion, ConfigLoader, Region, SdkConfig, environment::EnvironmentVariableRegionProvider,
-    profile::ProfileFileRegionProvider, provider_config::ProviderConfig, timeout::TimeoutConfig,
+    BehaviorVersion, ConfigLoader, Region, SdkConfig,
+    environment::EnvironmentVariableRegionProvider, profile::ProfileFileRegionProvider,
+    provider_config::ProviderConfig, timeout::TimeoutConfig,
 };
 use aws_credential_types::provider::{ProvideCredentials as _, SharedCredentialsProvider};
 use aws_smithy_http_client::{Connector, proxy::ProxyConfig, tls};
@@ -38,18 +39,28 @@ pub async fn sdk_config() -> SdkConfig {
 
 /// Configuration with the credentials, region and endpoint of a profile, whatever the variables say; or the usual one.
 pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
-    let Some(name) = name else { return sdk_config().await };
+    let Some(name) = name else {
+        return sdk_config().await;
+    };
     let (files, selected) = (Default::default(), Some(name.to_owned().into()));
     // The provider of credentials reports why a profile cannot be read.
-    let profile = profile::load(&Default::default(), &Default::default(), &files, selected).await.ok();
+    let profile = profile::load(&Default::default(), &Default::default(), &files, selected)
+        .await
+        .ok();
     let setting = |key: &str| Some(profile.as_ref()?.get(key)?.to_owned());
     let region = setting("region").map(Region::new).or(named_region().await);
     let region = region.unwrap_or_else(|| Region::from_static(DEFAULT_REGION));
-    let settings =
-        ProviderConfig::default().with_http_client(http_client()).with_region(Some(region.clone()));
-    let credentials =
-        ProfileFileCredentialsProvider::builder().configure(&settings).profile_name(name).build();
-    let loader = loader().profile_name(name).region(region).credentials_provider(credentials);
+    let settings = ProviderConfig::default()
+        .with_http_client(http_client())
+        .with_region(Some(region.clone()));
+    let credentials = ProfileFileCredentialsProvider::builder()
+        .configure(&settings)
+        .profile_name(name)
+        .build();
+    let loader = loader()
+        .profile_name(name)
+        .region(region)
+        .credentials_provider(credentials);
     let mut config = Box::pin(loader.load()).await.into_builder();
     config.set_endpoint_url(setting("endpoint_url"));
     if setting("services").is_none() {
@@ -71,8 +82,13 @@ impl LoadServiceConfig for NoServices {
 /// Configuration for a short-lived client of the SDK, with the current credentials and its own connections.
 pub(crate) async fn service_config(profile: Option<&str>) -> Result<SdkConfig, NoCredentials> {
     let config = profile_config(profile).await;
-    let provider = config.credentials_provider().expect("the loader sets the default chain of providers");
-    let credentials = provider.provide_credentials().await.map_err(|error| NoCredentials::new(&error))?;
+    let provider = config
+        .credentials_provider()
+        .expect("the loader sets the default chain of providers");
+    let credentials = provider
+        .provide_credentials()
+        .await
+        .map_err(|error| NoCredentials::new(&error))?;
     Ok(config
         .into_builder()
         .credentials_provider(SharedCredentialsProvider::new(credentials))
@@ -84,7 +100,9 @@ pub(crate) async fn service_config(profile: Option<&str>) -> Result<SdkConfig, N
 async fn load() -> SdkConfig {
     let region = match named_region().await {
         Some(region) => region,
-        None => unnamed_region().await.unwrap_or_else(|| Region::from_static(DEFAULT_REGION)),
+        None => unnamed_region()
+            .await
+            .unwrap_or_else(|| Region::from_static(DEFAULT_REGION)),
     };
     loader().region(region).load().await
 }
@@ -92,9 +110,16 @@ async fn load() -> SdkConfig {
 /// Region from a variable or profile. Empty values are ignored.
 async fn named_region() -> Option<Region> {
     let is_named = |region: &Region| !region.as_ref().is_empty();
-    match EnvironmentVariableRegionProvider::new().region().await.filter(is_named) {
+    match EnvironmentVariableRegionProvider::new()
+        .region()
+        .await
+        .filter(is_named)
+    {
         Some(region) => Some(region),
-        None => ProfileFileRegionProvider::new().region().await.filter(is_named),
+        None => ProfileFileRegionProvider::new()
+            .region()
+            .await
+            .filter(is_named),
     }
 }
 
@@ -102,12 +127,20 @@ async fn named_region() -> Option<Region> {
 /// without a metadata service.
 async fn unnamed_region() -> Option<Region> {
     // Without a region, the SDK would request that of the instance by itself.
-    let config = loader().region(DEFAULT_REGION).no_credentials().load().await;
+    let config = loader()
+        .region(DEFAULT_REGION)
+        .no_credentials()
+        .load()
+        .await;
     if endpoint(&config, "s3").is_some() {
         return None;
     }
     let config = ProviderConfig::default().with_http_client(http_client());
-    ImdsRegionProvider::builder().configure(&config).build().region().await
+    ImdsRegionProvider::builder()
+        .configure(&config)
+        .build()
+        .region()
+        .await
 }
 
 /// Loader with the HTTP client of this process.
@@ -116,12 +149,16 @@ fn loader() -> ConfigLoader {
         .operation_timeout(CALL_TIMEOUT)
         .operation_attempt_timeout(ATTEMPT_TIMEOUT)
         .build();
-    aws_config::defaults(BehaviorVersion::latest()).http_client(http_client()).timeout_config(timeouts)
+    aws_config::defaults(BehaviorVersion::latest())
+        .http_client(http_client())
+        .timeout_config(timeouts)
 }
 
 /// Client for credentials. It uses no proxy, because a proxy cannot reach the metadata service of this machine.
 fn http_client() -> SharedHttpClient {
-    aws_smithy_http_client::Builder::new().tls_provider(TLS).build_https()
+    aws_smithy_http_client::Builder::new()
+        .tls_provider(TLS)
+        .build_https()
 }
 
 /// Client that follows `HTTPS_PROXY` and `NO_PROXY`, like the one for objects.
@@ -137,8 +174,14 @@ fn proxied_http_client() -> SharedHttpClient {
 /// Endpoint of a service, such as `s3` or `secrets manager`, from variables or a profile.
 pub(crate) fn endpoint(config: &SdkConfig, service_id: &str) -> Option<String> {
     let key = ServiceConfigKey::builder().service_id(service_id);
-    let key = key.env("AWS_ENDPOINT_URL").profile("endpoint_url").build().expect("all three parts are given");
-    let of_service = config.service_config().and_then(|services| services.load_config(key));
+    let key = key
+        .env("AWS_ENDPOINT_URL")
+        .profile("endpoint_url")
+        .build()
+        .expect("all three parts are given");
+    let of_service = config
+        .service_config()
+        .and_then(|services| services.load_config(key));
     // The SDK treats an empty variable as unset.
     let of_service = of_service.filter(|endpoint| !endpoint.is_empty());
     of_service.or_else(|| config.endpoint_url().map(str::to_owned))

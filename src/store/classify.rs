@@ -16,13 +16,24 @@ enum Class {
 }
 
 /// Converts an error of the library. `bucket` is the bucket as named in errors.
-pub(crate) fn classify(bucket: &str, operation: Operation, key: String, error: object_store::Error) -> Error {
+pub(crate) fn classify(
+    bucket: &str,
+    operation: Operation,
+    key: String,
+    error: object_store::Error,
+) -> Error {
     match class(operation, &error) {
         Class::Conflict => Error::Conflict { operation, key },
-        Class::Refused => {
-            Error::Refused { operation, key, source: explain_refusal(bucket, operation, error) }
-        }
-        Class::Indefinite => Error::Indefinite { operation, key, source: explain_failure(bucket, error) },
+        Class::Refused => Error::Refused {
+            operation,
+            key,
+            source: explain_refusal(bucket, operation, error),
+        },
+        Class::Indefinite => Error::Indefinite {
+            operation,
+            key,
+            source: explain_failure(bucket, error),
+        },
     }
 }
 
@@ -44,12 +55,16 @@ fn class(operation: Operation, error: &object_store::Error) -> Class {
     let is_conditional = matches!(operation, Operation::Create | Operation::Replace);
     let class = match error {
         _ if is_missing_bucket(error) => Class::Refused,
-        E::Precondition { .. } | E::AlreadyExists { .. } | E::NotModified { .. } if is_conditional => {
+        E::Precondition { .. } | E::AlreadyExists { .. } | E::NotModified { .. }
+            if is_conditional =>
+        {
             Class::Conflict
         }
         // S3 answers 404 to `If-Match` if the key does not exist. A create gets 404 only if the bucket does not exist.
         E::NotFound { .. } if operation == Operation::Replace => Class::Conflict,
-        E::Precondition { .. } | E::AlreadyExists { .. } | E::NotModified { .. } => Class::Indefinite,
+        E::Precondition { .. } | E::AlreadyExists { .. } | E::NotModified { .. } => {
+            Class::Indefinite
+        }
         E::NotFound { .. }
         | E::PermissionDenied { .. }
         | E::Unauthenticated { .. }
@@ -60,7 +75,10 @@ fn class(operation: Operation, error: &object_store::Error) -> Class {
         _ => class_of_status(error),
     };
     // The last attempt of a retried write was refused, but an earlier one may have succeeded.
-    let is_write = !matches!(operation, Operation::Get | Operation::GetRange | Operation::List);
+    let is_write = !matches!(
+        operation,
+        Operation::Get | Operation::GetRange | Operation::List
+    );
     let was_retried = || error.to_string().contains("retries, max_retries:");
     if class == Class::Refused && is_write && was_retried() {
         return Class::Indefinite;
@@ -111,12 +129,18 @@ mod tests {
             }
         });
         let options = S3Options::at(&endpoint, "key", "secret");
-        (open(&"s3://logs/p".parse().unwrap(), &options).unwrap(), requests)
+        (
+            open(&"s3://logs/p".parse().unwrap(), &options).unwrap(),
+            requests,
+        )
     }
 
     fn answer(status: &str, code: &str) -> String {
         let body = format!("<Error><Code>{code}</Code><Message>m</Message></Error>");
-        format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len())
+        format!(
+            "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
+            body.len()
+        )
     }
 
     fn kind<T>(outcome: crate::store::Result<T>) -> &'static str {
@@ -133,24 +157,73 @@ mod tests {
     #[tokio::test]
     async fn conditional_writes_are_sent_once_and_classified_by_status() {
         let table = [
-            ("412 Precondition Failed", "PreconditionFailed", "conflict", "conflict"),
-            ("409 Conflict", "ConditionalRequestConflict", "conflict", "conflict"),
+            (
+                "412 Precondition Failed",
+                "PreconditionFailed",
+                "conflict",
+                "conflict",
+            ),
+            (
+                "409 Conflict",
+                "ConditionalRequestConflict",
+                "conflict",
+                "conflict",
+            ),
             ("404 Not Found", "NoSuchKey", "refused", "conflict"),
             ("404 Not Found", "NoSuchBucket", "refused", "refused"),
             ("400 Bad Request", "ExpiredToken", "refused", "refused"),
             ("403 Forbidden", "AccessDenied", "refused", "refused"),
             ("401 Unauthorized", "Unauthorized", "refused", "refused"),
-            ("301 Moved Permanently", "PermanentRedirect", "refused", "refused"),
-            ("501 Not Implemented", "NotImplemented", "refused", "refused"),
-            ("400 Bad Request", "RequestTimeout", "indefinite", "indefinite"),
-            ("408 Request Timeout", "RequestTimeout", "indefinite", "indefinite"),
-            ("429 Too Many Requests", "SlowDown", "indefinite", "indefinite"),
-            ("500 Internal Server Error", "InternalError", "indefinite", "indefinite"),
-            ("503 Service Unavailable", "SlowDown", "indefinite", "indefinite"),
+            (
+                "301 Moved Permanently",
+                "PermanentRedirect",
+                "refused",
+                "refused",
+            ),
+            (
+                "501 Not Implemented",
+                "NotImplemented",
+                "refused",
+                "refused",
+            ),
+            (
+                "400 Bad Request",
+                "RequestTimeout",
+                "indefinite",
+                "indefinite",
+            ),
+            (
+                "408 Request Timeout",
+                "RequestTimeout",
+                "indefinite",
+                "indefinite",
+            ),
+            (
+                "429 Too Many Requests",
+                "SlowDown",
+                "indefinite",
+                "indefinite",
+            ),
+            (
+                "500 Internal Server Error",
+                "InternalError",
+                "indefinite",
+                "indefinite",
+            ),
+            (
+                "503 Service Unavailable",
+                "SlowDown",
+                "indefinite",
+                "indefinite",
+            ),
         ];
         for (status, code, created, replaced) in table {
             let (store, requests) = server(answer(status, code)).await;
-            assert_eq!(kind(store.create("k", Bytes::new()).await), created, "create, {status} {code}");
+            assert_eq!(
+                kind(store.create("k", Bytes::new()).await),
+                created,
+                "create, {status} {code}"
+            );
             let etag = ETag::new("\"e\"".to_owned());
             assert_eq!(
                 kind(store.replace("k", Bytes::new(), &etag).await),
@@ -173,7 +246,8 @@ mod tests {
     #[tokio::test]
     async fn a_write_without_an_etag_in_the_response_is_indefinite() {
         let (store, _) =
-            server("HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n".to_owned()).await;
+            server("HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n".to_owned())
+                .await;
         assert_eq!(kind(store.create("k", Bytes::new()).await), "indefinite");
     }
 
@@ -194,28 +268,42 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_is_repeated_until_it_is_confirmed() {
-        let confirmed =
-            "<?xml version=\"1.0\"?>\n \n<CopyObjectResult xmlns=\"x\"><ETag>e</ETag></CopyObjectResult>\n";
-        for body in
-            NO_RESULTS.into_iter().chain(["", "<CopyObjectResult/>", "<CopyObjectResult><ETag>e</ETag>"])
-        {
-            let (store, requests) = server_with(vec![page("200 OK", body), page("200 OK", confirmed)]).await;
+        let confirmed = "<?xml version=\"1.0\"?>\n \n<CopyObjectResult xmlns=\"x\"><ETag>e</ETag></CopyObjectResult>\n";
+        for body in NO_RESULTS.into_iter().chain([
+            "",
+            "<CopyObjectResult/>",
+            "<CopyObjectResult><ETag>e</ETag>",
+        ]) {
+            let (store, requests) =
+                server_with(vec![page("200 OK", body), page("200 OK", confirmed)]).await;
             assert!(store.copy("a", "b").await.unwrap());
             assert_eq!(requests.load(Ordering::SeqCst), 2, "{body}");
         }
         let (store, _) = server(page("200 OK", NO_RESULTS[0])).await;
         let error = store.copy("a", "b").await.unwrap_err();
-        let Error::Indefinite { source, .. } = error else { panic!("{error}") };
-        assert!(source.to_string().contains("ServiceUnavailable"), "{source}");
+        let Error::Indefinite { source, .. } = error else {
+            panic!("{error}")
+        };
+        assert!(
+            source.to_string().contains("ServiceUnavailable"),
+            "{source}"
+        );
     }
 
     #[tokio::test]
     async fn only_a_complete_listing_shows_that_there_are_no_keys() {
         let without_token = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
-        for body in NO_RESULTS.into_iter().chain(["", "<ListBucketResult><Prefix/>", without_token]) {
+        for body in NO_RESULTS
+            .into_iter()
+            .chain(["", "<ListBucketResult><Prefix/>", without_token])
+        {
             let answers = vec![page("200 OK", body), page("200 OK", "<ListBucketResult/>")];
             let (store, requests) = server_with(answers).await;
-            let query = ListQuery { prefix: String::new(), start_after: None, limit: 1 };
+            let query = ListQuery {
+                prefix: String::new(),
+                start_after: None,
+                limit: 1,
+            };
             assert_eq!(store.list(query).await.unwrap(), []);
             assert_eq!(requests.load(Ordering::SeqCst), 2, "{body}");
         }
@@ -230,22 +318,29 @@ mod tests {
             assert_eq!(kind(store.delete("k").await), "ok");
             assert_eq!(kind(store.create("k", Bytes::new()).await), "indefinite");
             let etag = ETag::new("\"e\"".to_owned());
-            assert_eq!(kind(store.replace("k", Bytes::new(), &etag).await), "indefinite");
+            assert_eq!(
+                kind(store.replace("k", Bytes::new(), &etag).await),
+                "indefinite"
+            );
             assert_eq!(requests.load(Ordering::SeqCst), 6, "{body}");
         }
     }
 
     #[tokio::test]
     async fn the_404_page_of_a_proxy_is_not_a_missing_object() {
-        let (store, _) =
-            server_with(vec![page("404 Not Found", "no route"), page("200 OK", "content")]).await;
+        let (store, _) = server_with(vec![
+            page("404 Not Found", "no route"),
+            page("200 OK", "content"),
+        ])
+        .await;
         assert_eq!(store.get("k").await.unwrap().unwrap().bytes, "content");
     }
 
     #[tokio::test]
     async fn an_upload_whose_connection_stalled_is_repeated() {
         for code in ["RequestTimeout", "IncompleteBody"] {
-            let (store, _) = server_with(vec![answer("400 Bad Request", code), page("200 OK", "")]).await;
+            let (store, _) =
+                server_with(vec![answer("400 Bad Request", code), page("200 OK", "")]).await;
             assert_eq!(kind(store.put("k", Bytes::new()).await), "ok", "{code}");
         }
     }
@@ -254,8 +349,13 @@ mod tests {
     async fn a_missing_bucket_is_an_error_and_not_a_missing_object() {
         let (store, _) = server(answer("404 Not Found", "NoSuchBucket")).await;
         let error = store.get("k").await.unwrap_err();
-        let Error::Refused { source, .. } = error else { panic!("{error}") };
-        assert!(source.to_string().contains("bucket `logs` does not exist"), "{source}");
+        let Error::Refused { source, .. } = error else {
+            panic!("{error}")
+        };
+        assert!(
+            source.to_string().contains("bucket `logs` does not exist"),
+            "{source}"
+        );
         let etag = ETag::new("\"e\"".to_owned());
         assert_eq!(kind(store.get_if_changed("k", &etag).await), "refused");
         assert_eq!(kind(store.get_range("k", 0..1).await), "refused");
@@ -265,15 +365,20 @@ mod tests {
 
     #[tokio::test]
     async fn unconditional_writes_are_retried() {
-        let good = "HTTP/1.1 200 OK\r\netag: \"e\"\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-        let (store, requests) = server_with(vec![answer("503 Slow", "SlowDown"), good.to_owned()]).await;
+        let good =
+            "HTTP/1.1 200 OK\r\netag: \"e\"\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+        let (store, requests) =
+            server_with(vec![answer("503 Slow", "SlowDown"), good.to_owned()]).await;
         assert_eq!(kind(store.put("k", Bytes::new()).await), "ok");
         assert_eq!(requests.load(Ordering::SeqCst), 2);
     }
 
     #[tokio::test]
     async fn a_retried_write_that_is_refused_is_indefinite() {
-        let answers = vec![answer("500 Oops", "InternalError"), answer("403 Forbidden", "ExpiredToken")];
+        let answers = vec![
+            answer("500 Oops", "InternalError"),
+            answer("403 Forbidden", "ExpiredToken"),
+        ];
         let (store, _) = server_with(answers.clone()).await;
         assert_eq!(kind(store.put("k", Bytes::new()).await), "indefinite");
         let (store, _) = server_with(answers).await;
@@ -285,7 +390,10 @@ mod tests {
         let (store, _) = server(answer("404 Not Found", "NoSuchKey")).await;
         assert!(store.get("k").await.unwrap().is_none());
         let etag = ETag::new("\"e\"".to_owned());
-        assert!(matches!(store.get_if_changed("k", &etag).await.unwrap(), Fetched::Absent));
+        assert!(matches!(
+            store.get_if_changed("k", &etag).await.unwrap(),
+            Fetched::Absent
+        ));
         assert!(store.get_range("k", 0..1).await.unwrap().is_none());
         assert_eq!(kind(store.delete("k").await), "ok");
     }
@@ -293,7 +401,10 @@ mod tests {
     #[tokio::test]
     async fn a_range_beyond_the_end_of_an_object_is_empty() {
         let (store, _) = server(answer("416 Range Not Satisfiable", "InvalidRange")).await;
-        assert_eq!(store.get_range("k", 5..9).await.unwrap().unwrap(), Bytes::new());
+        assert_eq!(
+            store.get_range("k", 5..9).await.unwrap().unwrap(),
+            Bytes::new()
+        );
     }
 
     #[tokio::test]
@@ -304,6 +415,9 @@ mod tests {
         assert_eq!(store.get_range("k", 2..4).await.unwrap().unwrap(), "cd");
         assert_eq!(store.get_range("k", 4..9).await.unwrap().unwrap(), "ef");
         let object = store.get("k").await.unwrap().unwrap();
-        assert_eq!((object.etag.as_str(), object.last_modified_ms), ("\"e\"", 1_796_040_000_000));
+        assert_eq!(
+            (object.etag.as_str(), object.last_modified_ms),
+            ("\"e\"", 1_796_040_000_000)
+        );
     }
 }

@@ -51,7 +51,12 @@ pub(super) struct MaybeCopied {
 
 impl MaybeCopied {
     pub(super) fn wrap(inner: Arc<dyn Store>, url: &StoreUrl) -> Arc<dyn Store> {
-        Arc::new(Self { inner, url: url.clone(), is_copy: false.into(), is_backup: false.into() })
+        Arc::new(Self {
+            inner,
+            url: url.clone(),
+            is_copy: false.into(),
+            is_backup: false.into(),
+        })
     }
 
     fn is_copy(&self) -> bool {
@@ -60,20 +65,29 @@ impl MaybeCopied {
 
     /// Bytes before the content of an object in a copy, unless the object shows otherwise.
     fn copied_start(&self) -> usize {
-        if self.url.is_folder() { 0 } else { VERSION_BYTES }
+        if self.url.is_folder() {
+            0
+        } else {
+            VERSION_BYTES
+        }
     }
 
     /// Reads a part of a file or object as other programs see it.
     async fn read_raw(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let Some(folder) = self.url.folder() else { return self.inner.get_range(key, range).await };
+        let Some(folder) = self.url.folder() else {
+            return self.inner.get_range(key, range).await;
+        };
         // This checks the key and the folder, too.
         if self.inner.get_range(key, 0..0).await?.is_none() {
             return Ok(None);
         }
         let read = async {
-            let (mut file, mut bytes) = (tokio::fs::File::open(folder.join(key)).await?, Vec::new());
+            let (mut file, mut bytes) =
+                (tokio::fs::File::open(folder.join(key)).await?, Vec::new());
             file.seek(SeekFrom::Start(range.start)).await?;
-            file.take(range.end.saturating_sub(range.start)).read_to_end(&mut bytes).await?;
+            file.take(range.end.saturating_sub(range.start))
+                .read_to_end(&mut bytes)
+                .await?;
             Ok(Some(bytes.into()))
         };
         read.await.map_err(|error: io::Error| Error::Indefinite {
@@ -94,11 +108,15 @@ impl MaybeCopied {
             false => object.bytes.clone(),
         };
         if content_start(&raw) == Some(self.copied_start()) && !self.is_copy() {
-            self.is_backup.store(key != FIRST_READ[0], Ordering::Relaxed);
+            self.is_backup
+                .store(key != FIRST_READ[0], Ordering::Relaxed);
             self.is_copy.store(true, Ordering::Release);
         }
-        let bytes =
-            if self.is_copy() { raw.slice(self.copied_start().min(raw.len())..) } else { object.bytes };
+        let bytes = if self.is_copy() {
+            raw.slice(self.copied_start().min(raw.len())..)
+        } else {
+            object.bytes
+        };
         Ok(Object { bytes, ..object })
     }
 
@@ -107,19 +125,34 @@ impl MaybeCopied {
         if !self.is_copy() {
             return Ok(&*self.inner);
         }
-        let (origin, kind) = if self.url.is_folder() { ("bucket", "folder") } else { ("folder", "bucket") };
+        let (origin, kind) = if self.url.is_folder() {
+            ("bucket", "folder")
+        } else {
+            ("folder", "bucket")
+        };
         let advice = match self.is_backup.load(Ordering::Relaxed) {
             true => "choose another place for new backups",
             false => "move it to a new place with `leat backup` and `leat restore`",
         };
-        let source = Box::new(ReadOnlyCopy { url: self.url.to_string(), origin, kind, advice });
-        Err(Error::Refused { operation, key: key.to_owned(), source })
+        let source = Box::new(ReadOnlyCopy {
+            url: self.url.to_string(),
+            origin,
+            kind,
+            advice,
+        });
+        Err(Error::Refused {
+            operation,
+            key: key.to_owned(),
+            source,
+        })
     }
 }
 
 /// Bytes before the content of a file or object, if its start tells that.
 fn content_start(raw: &[u8]) -> Option<usize> {
-    [0, VERSION_BYTES].into_iter().find(|at| raw.get(*at..).is_some_and(|rest| rest.starts_with(MAGIC)))
+    [0, VERSION_BYTES]
+        .into_iter()
+        .find(|at| raw.get(*at..).is_some_and(|rest| rest.starts_with(MAGIC)))
 }
 
 #[async_trait]
@@ -147,8 +180,14 @@ impl Store for MaybeCopied {
             return self.inner.get_range(key, range).await;
         }
         // Earlier releases have added objects of the usual form to copies of backups.
-        let Some(head) = self.read_raw(key, HEAD).await? else { return Ok(None) };
+        let Some(head) = self.read_raw(key, HEAD).await? else {
+            return Ok(None);
+        };
         let start = content_start(&head).unwrap_or(self.copied_start()) as u64;
-        self.read_raw(key, range.start.saturating_add(start)..range.end.saturating_add(start)).await
+        self.read_raw(
+            key,
+            range.start.saturating_add(start)..range.end.saturating_add(start),
+        )
+        .await
     }
 }

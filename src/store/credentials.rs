@@ -37,7 +37,9 @@ impl NoCredentials {
             format!("sign in with `aws sso login` ({})", root_cause(error))
         } else if details.contains("Login token") || details.contains("login/cache") {
             format!("sign in with `aws login` ({})", root_cause(error))
-        } else if matches!(error, CredentialsError::CredentialsNotLoaded(_)) || details.contains("IMDS") {
+        } else if matches!(error, CredentialsError::CredentialsNotLoaded(_))
+            || details.contains("IMDS")
+        {
             // The SDK asks the metadata service (IMDS) last. On a machine without a role, it is missing or refuses.
             "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, set AWS_PROFILE to an existing profile with credentials, \
              or use a machine with a role"
@@ -77,7 +79,12 @@ impl std::fmt::Debug for CredentialCache {
 
 impl CredentialCache {
     pub(crate) fn new(provider: SharedCredentialsProvider, clock: Clock) -> Self {
-        Self { provider, clock, cached: Mutex::default(), renewal: tokio::sync::Mutex::default() }
+        Self {
+            provider,
+            clock,
+            cached: Mutex::default(),
+            renewal: tokio::sync::Mutex::default(),
+        }
     }
 
     /// The cached credentials, unless they have expired.
@@ -90,15 +97,23 @@ impl CredentialCache {
     async fn renew(&self) -> Result<Arc<AwsCredential>, CredentialsError> {
         let new = self.provider.provide_credentials().await?;
         let now_ms = self.clock.local_ms();
-        let since_epoch = new.expiry().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        let expires_ms = since_epoch.map_or(u64::MAX, |at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX));
+        let since_epoch = new
+            .expiry()
+            .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let expires_ms = since_epoch.map_or(u64::MAX, |at| {
+            u64::try_from(at.as_millis()).unwrap_or(u64::MAX)
+        });
         let margin_ms = RENEWAL_MARGIN_MS.min(expires_ms.saturating_sub(now_ms) / 2);
         let credential = Arc::new(AwsCredential {
             key_id: new.access_key_id().to_owned(),
             secret_key: new.secret_access_key().to_owned(),
             token: new.session_token().map(str::to_owned),
         });
-        let cached = Cached { credential: credential.clone(), renew_ms: expires_ms - margin_ms, expires_ms };
+        let cached = Cached {
+            credential: credential.clone(),
+            renew_ms: expires_ms - margin_ms,
+            expires_ms,
+        };
         *self.cached.lock() = Some(cached);
         Ok(credential)
     }
@@ -110,7 +125,10 @@ impl CredentialCache {
             Ok(Err(error)) => describe(&error),
             Err(_) => "timeout".to_owned(),
         };
-        tracing::warn!(why, "could not renew the AWS credentials; the current ones are still valid");
+        tracing::warn!(
+            why,
+            "could not renew the AWS credentials; the current ones are still valid"
+        );
         if let Some(cached) = self.cached.lock().as_mut() {
             cached.renew_ms = self.clock.local_ms().saturating_add(RENEWAL_PAUSE_MS);
         }
@@ -123,7 +141,12 @@ impl CredentialProvider for CredentialCache {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        if let Some(Cached { credential, renew_ms, .. }) = self.unexpired() {
+        if let Some(Cached {
+            credential,
+            renew_ms,
+            ..
+        }) = self.unexpired()
+        {
             if self.clock.local_ms() < renew_ms {
                 return Ok(credential);
             }
@@ -140,7 +163,10 @@ impl CredentialProvider for CredentialCache {
         }
         self.renew().await.map_err(|error| {
             let source = Box::new(NoCredentials::new(&error));
-            object_store::Error::Unauthenticated { path: String::new(), source }
+            object_store::Error::Unauthenticated {
+                path: String::new(),
+                source,
+            }
         })
     }
 }
@@ -183,18 +209,32 @@ mod tests {
             if number >= self.fails_from {
                 return Err(CredentialsError::provider_error("the service is down"));
             }
-            let expires = UNIX_EPOCH + Duration::from_millis(self.clock.local_ms() + self.lifetime_ms);
-            let credentials =
-                Credentials::builder().access_key_id(number.to_string()).secret_access_key("hush");
-            Ok(credentials.session_token("hush").expiry(expires).provider_name("numbered").build())
+            let expires =
+                UNIX_EPOCH + Duration::from_millis(self.clock.local_ms() + self.lifetime_ms);
+            let credentials = Credentials::builder()
+                .access_key_id(number.to_string())
+                .secret_access_key("hush");
+            Ok(credentials
+                .session_token("hush")
+                .expiry(expires)
+                .provider_name("numbered")
+                .build())
         }
     }
 
     fn cache(lifetime_ms: u64, fails_from: u64) -> (CredentialCache, Clock, Arc<AtomicU64>) {
         let (clock, calls) = (Clock::manual(1_000_000_000), Arc::new(AtomicU64::new(0)));
-        let provider =
-            NumberedProvider { clock: clock.clone(), lifetime_ms, calls: calls.clone(), fails_from };
-        (CredentialCache::new(SharedCredentialsProvider::new(provider), clock.clone()), clock, calls)
+        let provider = NumberedProvider {
+            clock: clock.clone(),
+            lifetime_ms,
+            calls: calls.clone(),
+            fails_from,
+        };
+        (
+            CredentialCache::new(SharedCredentialsProvider::new(provider), clock.clone()),
+            clock,
+            calls,
+        )
     }
 
     async fn number(cache: &CredentialCache) -> String {
@@ -218,16 +258,25 @@ mod tests {
     async fn concurrent_requests_renew_credentials_once() {
         let (cache, clock, calls) = cache(60 * MINUTE_MS, u64::MAX);
         let all = join_all((0..20).map(|_| number(&cache))).await;
-        assert_eq!((all, calls.load(Ordering::SeqCst)), (vec!["0".to_owned(); 20], 1));
+        assert_eq!(
+            (all, calls.load(Ordering::SeqCst)),
+            (vec!["0".to_owned(); 20], 1)
+        );
         clock.advance_ms(57 * MINUTE_MS);
         let mut all = join_all((0..20).map(|_| number(&cache))).await;
         all.sort();
         let mut expected = vec!["0".to_owned(); 19];
         expected.push("1".to_owned());
-        assert_eq!(all, expected, "one request renews them, the others use the current ones");
+        assert_eq!(
+            all, expected,
+            "one request renews them, the others use the current ones"
+        );
         clock.advance_ms(61 * MINUTE_MS);
         let all = join_all((0..20).map(|_| number(&cache))).await;
-        assert_eq!((all, calls.load(Ordering::SeqCst)), (vec!["2".to_owned(); 20], 3));
+        assert_eq!(
+            (all, calls.load(Ordering::SeqCst)),
+            (vec!["2".to_owned(); 20], 3)
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -237,10 +286,17 @@ mod tests {
         clock.advance_ms(57 * MINUTE_MS);
         assert_eq!(number(&cache).await, "0");
         assert_eq!(number(&cache).await, "0");
-        assert_eq!(calls.load(Ordering::SeqCst), 2, "there is a pause before the next attempt");
+        assert_eq!(
+            calls.load(Ordering::SeqCst),
+            2,
+            "there is a pause before the next attempt"
+        );
         clock.advance_ms(4 * MINUTE_MS);
         let error = cache.get_credential().await.unwrap_err();
-        assert!(matches!(error, object_store::Error::Unauthenticated { .. }), "{error}");
+        assert!(
+            matches!(error, object_store::Error::Unauthenticated { .. }),
+            "{error}"
+        );
         assert!(error.to_string().contains("the service is down"), "{error}");
     }
 
@@ -257,10 +313,13 @@ mod tests {
 
     #[tokio::test]
     async fn credentials_that_never_expire_are_never_renewed() {
-        let fixed =
-            Credentials::builder().access_key_id("id").secret_access_key("hush").provider_name("fixed");
+        let fixed = Credentials::builder()
+            .access_key_id("id")
+            .secret_access_key("hush")
+            .provider_name("fixed");
         let clock = Clock::manual(1_000);
-        let cache = CredentialCache::new(SharedCredentialsProvider::new(fixed.build()), clock.clone());
+        let cache =
+            CredentialCache::new(SharedCredentialsProvider::new(fixed.build()), clock.clone());
         let first = cache.get_credential().await.unwrap();
         clock.advance_ms(u64::MAX / 2);
         let later = cache.get_credential().await.unwrap();

@@ -14,13 +14,21 @@ use crate::types::error::root_cause;
 struct Reason(String);
 
 /// Returns the reason why S3 rejected a request. `bucket` is the bucket as named in errors.
-pub(crate) fn explain_refusal(bucket: &str, operation: Operation, error: object_store::Error) -> Source {
+pub(crate) fn explain_refusal(
+    bucket: &str,
+    operation: Operation,
+    error: object_store::Error,
+) -> Source {
     let error = match error {
-        object_store::Error::Unauthenticated { source, .. } if source.is::<NoCredentials>() => return source,
+        object_store::Error::Unauthenticated { source, .. } if source.is::<NoCredentials>() => {
+            return source;
+        }
         error => error,
     };
     let text = error.to_string();
-    let Some(code) = xml_element(&text, "Code") else { return Box::new(error) };
+    let Some(code) = xml_element(&text, "Code") else {
+        return Box::new(error);
+    };
     tracing::debug!(error = text, "the store refused a request");
     Box::new(Reason(match (code, xml_element(&text, "Region")) {
         ("NoSuchBucket", _) => {
@@ -39,7 +47,10 @@ pub(crate) fn explain_refusal(bucket: &str, operation: Operation, error: object_
         ),
         ("ExpiredToken", _) => "the AWS credentials have expired: renew them".to_owned(),
         ("RequestTimeTooSkewed", _) => "the clock of this machine is wrong: set it".to_owned(),
-        _ => format!("{bucket} answered {code}: {}", xml_element(&text, "Message").unwrap_or("no message")),
+        _ => format!(
+            "{bucket} answered {code}: {}",
+            xml_element(&text, "Message").unwrap_or("no message")
+        ),
     }))
 }
 
@@ -47,7 +58,10 @@ pub(crate) fn explain_refusal(bucket: &str, operation: Operation, error: object_
 pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Source {
     let mut cause = error.source();
     while let Some(found) = cause {
-        if found.downcast_ref::<HttpError>().is_some_and(|error| error.kind() == HttpErrorKind::Connect) {
+        if found
+            .downcast_ref::<HttpError>()
+            .is_some_and(|error| error.kind() == HttpErrorKind::Connect)
+        {
             let text = error.to_string();
             let server = origin(&text).unwrap_or("the server");
             return Box::new(Reason(format!(
@@ -65,10 +79,16 @@ pub(crate) fn explain_sdk_error<E>(server: &str, error: &SdkError<E>) -> String
 where
     E: ProvideErrorMetadata + Error + 'static,
 {
-    match (error.code(), error.raw_response().map(|response| response.status())) {
+    match (
+        error.code(),
+        error.raw_response().map(|response| response.status()),
+    ) {
         (Some(code), _) => format!("{code}: {}", error.message().unwrap_or("no message")),
         (None, Some(status)) if status.is_success() => {
-            format!("cannot read the response of {server}: {}", root_cause(error))
+            format!(
+                "cannot read the response of {server}: {}",
+                root_cause(error)
+            )
         }
         (None, Some(status)) => format!("{server} answered with status {status}"),
         (None, None) => format!("no response from {server}: {}", root_cause(error)),
@@ -84,7 +104,9 @@ pub(crate) fn xml_element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
 /// Scheme and host of the first URL in a text.
 fn origin(text: &str) -> Option<&str> {
     let url = text.get(text.find("http://").or_else(|| text.find("https://"))?..)?;
-    url.match_indices('/').nth(2).and_then(|(end, _)| url.get(..end))
+    url.match_indices('/')
+        .nth(2)
+        .and_then(|(end, _)| url.get(..end))
 }
 
 fn permission(operation: Operation) -> &'static str {
@@ -102,8 +124,12 @@ mod tests {
 
     fn refusal(body: &str) -> String {
         let source =
-            format!("Server returned non-2xx status code: 400 Bad Request: <Error>{body}</Error>").into();
-        let error = object_store::Error::Generic { store: "S3", source };
+            format!("Server returned non-2xx status code: 400 Bad Request: <Error>{body}</Error>")
+                .into();
+        let error = object_store::Error::Generic {
+            store: "S3",
+            source,
+        };
         explain_refusal("bucket `logs`", Operation::Create, error).to_string()
     }
 
@@ -111,11 +137,20 @@ mod tests {
     fn a_refusal_says_what_to_do() {
         for (body, advice) in [
             ("<Code>NoSuchBucket</Code>", "`leat setup`"),
-            ("<Code>PermanentRedirect</Code><Region>eu-west-1</Region>", "set AWS_REGION=eu-west-1"),
+            (
+                "<Code>PermanentRedirect</Code><Region>eu-west-1</Region>",
+                "set AWS_REGION=eu-west-1",
+            ),
             ("<Code>AccessDenied</Code>", "s3:PutObject"),
-            ("<Code>SignatureDoesNotMatch</Code>", "AWS_SECRET_ACCESS_KEY"),
+            (
+                "<Code>SignatureDoesNotMatch</Code>",
+                "AWS_SECRET_ACCESS_KEY",
+            ),
             ("<Code>ExpiredToken</Code>", "renew"),
-            ("<Code>Other</Code><Message>Something else</Message>", "Other: Something else"),
+            (
+                "<Code>Other</Code><Message>Something else</Message>",
+                "Other: Something else",
+            ),
         ] {
             let text = refusal(body);
             assert!(text.contains(advice) && !text.contains('<'), "{text}");

@@ -24,22 +24,37 @@ impl WithExpress {
     /// Combines two stores.
     #[must_use]
     pub fn new(main: Arc<dyn Store>, express: Arc<dyn Store>, prefix: &'static str) -> Self {
-        Self { main, express, prefix, is_read_only: false }
+        Self {
+            main,
+            express,
+            prefix,
+            is_read_only: false,
+        }
     }
 
     /// Refuses all writes.
     #[must_use]
     pub fn read_only(self) -> Self {
-        Self { is_read_only: true, ..self }
+        Self {
+            is_read_only: true,
+            ..self
+        }
     }
 
     fn of(&self, key: &str) -> &dyn Store {
-        if key.starts_with(self.prefix) { &*self.express } else { &*self.main }
+        if key.starts_with(self.prefix) {
+            &*self.express
+        } else {
+            &*self.main
+        }
     }
 
     /// The store that gets a request, unless the request is a write and writes are refused.
     fn route(&self, operation: Operation, key: &str) -> Result<&dyn Store> {
-        let is_read = matches!(operation, Operation::Get | Operation::GetRange | Operation::List);
+        let is_read = matches!(
+            operation,
+            Operation::Get | Operation::GetRange | Operation::List
+        );
         if self.is_read_only && !is_read {
             return Err(Error::Refused {
                 operation: Operation::Put,
@@ -59,7 +74,9 @@ impl Store for WithExpress {
         if from.starts_with(self.prefix) == to.starts_with(self.prefix) {
             return self.route(Operation::Copy, to)?.copy(from, to).await;
         }
-        let Some(object) = self.get(from).await? else { return Ok(false) };
+        let Some(object) = self.get(from).await? else {
+            return Ok(false);
+        };
         self.put(to, object.bytes).await.map(|_| true)
     }
 
@@ -70,7 +87,10 @@ impl Store for WithExpress {
         let limit = query.limit;
         let mut all = self.main.list(query.clone()).await?;
         // The express store also has a record of its own.
-        let in_express = ListQuery { prefix: self.prefix.to_owned(), ..query };
+        let in_express = ListQuery {
+            prefix: self.prefix.to_owned(),
+            ..query
+        };
         all.append(&mut self.express.list(in_express).await?);
         all.sort_by(|a, b| a.key.cmp(&b.key));
         all.truncate(limit);
@@ -94,13 +114,29 @@ mod tests {
         let keys = ["a", "express/b", "express/c", "f", "z"];
         for key in keys {
             both.put(key, Bytes::new()).await.unwrap();
-            let own = if key.starts_with("express/") { &express } else { &main };
-            assert!(own.get(key).await.unwrap().is_some() && both.get(key).await.unwrap().is_some());
+            let own = if key.starts_with("express/") {
+                &express
+            } else {
+                &main
+            };
+            assert!(
+                own.get(key).await.unwrap().is_some() && both.get(key).await.unwrap().is_some()
+            );
         }
         let list = |prefix: &str, start_after: Option<&str>, limit| {
-            let query =
-                ListQuery { prefix: prefix.to_owned(), start_after: start_after.map(str::to_owned), limit };
-            async { both.list(query).await.unwrap().into_iter().map(|listed| listed.key).collect::<Vec<_>>() }
+            let query = ListQuery {
+                prefix: prefix.to_owned(),
+                start_after: start_after.map(str::to_owned),
+                limit,
+            };
+            async {
+                both.list(query)
+                    .await
+                    .unwrap()
+                    .into_iter()
+                    .map(|listed| listed.key)
+                    .collect::<Vec<_>>()
+            }
         };
         assert_eq!(list("", None, 9).await, keys);
         assert_eq!(list("", Some("a"), 3).await, keys[1..4]);

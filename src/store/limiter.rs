@@ -35,7 +35,10 @@ pub(crate) struct Limiter {
 
 impl Limiter {
     pub(crate) fn new() -> Self {
-        Self { turn: tokio::sync::Mutex::default(), pace: Mutex::new(Pace::new(monotonic())) }
+        Self {
+            turn: tokio::sync::Mutex::default(),
+            pace: Mutex::new(Pace::new(monotonic())),
+        }
     }
 
     /// Waits until a request may be sent. Returns the time at which it is sent.
@@ -78,7 +81,14 @@ struct Pace {
 
 impl Pace {
     fn new(now: Instant) -> Self {
-        Self { limit: None, last_decrease: now, next: now, second: now, sent: (0, 0), refusals: 0 }
+        Self {
+            limit: None,
+            last_decrease: now,
+            next: now,
+            second: now,
+            sent: (0, 0),
+            refusals: 0,
+        }
     }
 
     /// Time for which the next request must wait. If there is none, the request counts as sent.
@@ -91,7 +101,8 @@ impl Pace {
             if !delay.is_zero() {
                 return delay;
             }
-            let rate = rate * (1.0 + GROWTH_PER_SEC * now.saturating_duration_since(since).as_secs_f64());
+            let rate =
+                rate * (1.0 + GROWTH_PER_SEC * now.saturating_duration_since(since).as_secs_f64());
             self.limit = Some((rate, now));
             // Timers are late by some milliseconds.
             self.next = self.next.max(now - TIMER_PRECISION) + Duration::from_secs_f64(1.0 / rate);
@@ -132,7 +143,13 @@ mod tests {
 
     /// A store that accepts a number of requests per second, and clients that want more. Returns the requests that it
     /// accepts and refuses per second.
-    fn run(pace: &mut Pace, start: Instant, secs: u64, accepted_max: u32, wanted: u32) -> (f64, f64) {
+    fn run(
+        pace: &mut Pace,
+        start: Instant,
+        secs: u64,
+        accepted_max: u32,
+        wanted: u32,
+    ) -> (f64, f64) {
         let (mut accepted, mut refused) = (0u32, 0u32);
         let (mut in_second, mut second) = (0, start);
         for step in 0..secs * 1_000 {
@@ -153,20 +170,33 @@ mod tests {
                 }
             }
         }
-        (f64::from(accepted) / secs as f64, f64::from(refused) / secs as f64)
+        (
+            f64::from(accepted) / secs as f64,
+            f64::from(refused) / secs as f64,
+        )
     }
 
     #[test]
     fn requests_are_limited_while_the_store_refuses_some() {
         let start = monotonic();
         let mut pace = Pace::new(start);
-        assert_eq!(run(&mut pace, start, 10, 9_000, 3_000), (3_000.0, 0.0), "no limit without a refusal");
+        assert_eq!(
+            run(&mut pace, start, 10, 9_000, 3_000),
+            (3_000.0, 0.0),
+            "no limit without a refusal"
+        );
         let at = start + Duration::from_secs(10);
         let (accepted, refused) = run(&mut pace, at, 60, 500, 3_000);
-        assert!(accepted > 350.0 && refused < 50.0, "{accepted} accepted and {refused} refused");
+        assert!(
+            accepted > 350.0 && refused < 50.0,
+            "{accepted} accepted and {refused} refused"
+        );
         let at = at + Duration::from_secs(60);
         let (accepted, refused) = run(&mut pace, at, 120, 9_000, 3_000);
-        assert!(accepted > 1_500.0 && refused == 0.0, "{accepted} accepted and {refused} refused");
+        assert!(
+            accepted > 1_500.0 && refused == 0.0,
+            "{accepted} accepted and {refused} refused"
+        );
         assert!(pace.limit.is_none());
     }
 

@@ -27,14 +27,19 @@ pub(crate) struct Listing {
 
 impl fmt::Debug for Listing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Listing").field("is_ordered", &self.is_ordered).finish_non_exhaustive()
+        f.debug_struct("Listing")
+            .field("is_ordered", &self.is_ordered)
+            .finish_non_exhaustive()
     }
 }
 
 impl Listing {
     /// `is_ordered` says whether the store probably lists in byte order.
     pub(crate) fn new(client: Arc<dyn PaginatedListStore>, is_ordered: bool) -> Self {
-        Self { client, is_ordered: AtomicBool::new(is_ordered) }
+        Self {
+            client,
+            is_ordered: AtomicBool::new(is_ordered),
+        }
     }
 
     /// Returns one page of keys.
@@ -46,7 +51,9 @@ impl Listing {
             if let Some(listed) = self.page_in_order(query).await? {
                 return Ok(listed);
             }
-            tracing::info!("the store does not list keys in byte order; listing and sorting whole folders");
+            tracing::info!(
+                "the store does not list keys in byte order; listing and sorting whole folders"
+            );
             self.is_ordered.store(false, Ordering::Relaxed);
         }
         self.page_from_whole_folder(query).await
@@ -85,11 +92,18 @@ impl Listing {
 
     /// Lists all keys of the folder that contains the prefix, and returns the first ones that match the query.
     async fn page_from_whole_folder(&self, query: &ListQuery) -> object_store::Result<Vec<Listed>> {
-        let folder = query.prefix.rfind('/').and_then(|slash| query.prefix.get(..=slash)).unwrap_or("");
+        let folder = query
+            .prefix
+            .rfind('/')
+            .and_then(|slash| query.prefix.get(..=slash))
+            .unwrap_or("");
         let mut smallest = BTreeMap::new();
         let mut token = None;
         for _ in 0..REQUESTS_MAX {
-            let options = PaginatedListOptions { page_token: token, ..PaginatedListOptions::default() };
+            let options = PaginatedListOptions {
+                page_token: token,
+                ..PaginatedListOptions::default()
+            };
             let answer = self.request(folder, options).await?;
             for meta in answer.result.objects {
                 let key = meta.location.to_string();
@@ -120,12 +134,19 @@ impl Listing {
 
 fn listed_object(key: String, meta: &ObjectMeta) -> Listed {
     let last_modified_ms = u64::try_from(meta.last_modified.timestamp_millis()).unwrap_or(0);
-    Listed { key, size: meta.size, last_modified_ms }
+    Listed {
+        key,
+        size: meta.size,
+        last_modified_ms,
+    }
 }
 
 fn too_many_requests(prefix: &str) -> object_store::Error {
     let source = format!("listing `{prefix}` took more than {REQUESTS_MAX} requests").into();
-    object_store::Error::Generic { store: "listing", source }
+    object_store::Error::Generic {
+        store: "listing",
+        source,
+    }
 }
 
 #[cfg(test)]
@@ -154,12 +175,19 @@ mod tests {
             let prefix = prefix.unwrap_or_default();
             self.prefixes.lock().unwrap().push(prefix.to_owned());
             let from: usize = options.page_token.map_or(0, |token| token.parse().unwrap());
-            let keys: Vec<_> = self.keys.iter().filter(|key| key.starts_with(prefix)).collect();
+            let keys: Vec<_> = self
+                .keys
+                .iter()
+                .filter(|key| key.starts_with(prefix))
+                .collect();
             let until = keys.len().min(from + self.page_keys);
             let objects = keys[from..until].iter().map(|key| meta(key)).collect();
             let page_token = (until < keys.len()).then(|| until.to_string());
-            let result =
-                ListResult { common_prefixes: vec![], objects, extensions: object_store::Extensions::new() };
+            let result = ListResult {
+                common_prefixes: vec![],
+                objects,
+                extensions: object_store::Extensions::new(),
+            };
             Ok(PaginatedListResult { result, page_token })
         }
     }
@@ -179,7 +207,11 @@ mod tests {
     }
 
     fn query(prefix: &str, start_after: Option<&str>, limit: usize) -> ListQuery {
-        ListQuery { prefix: prefix.to_owned(), start_after: start_after.map(str::to_owned), limit }
+        ListQuery {
+            prefix: prefix.to_owned(),
+            start_after: start_after.map(str::to_owned),
+            limit,
+        }
     }
 
     #[tokio::test]
@@ -195,8 +227,15 @@ mod tests {
         assert!(!listing.is_ordered.load(Ordering::Relaxed));
         let second = listing.page(&query("a/b", Some("a/b1"), 2)).await.unwrap();
         assert_eq!(keys(second), ["a/b2"]);
-        assert_eq!(pages.prefixes.lock().unwrap().last().unwrap(), "a/", "only prefixes that end at a slash");
-        assert_eq!(keys(listing.page(&query("", None, 100)).await.unwrap()).len(), 6);
+        assert_eq!(
+            pages.prefixes.lock().unwrap().last().unwrap(),
+            "a/",
+            "only prefixes that end at a slash"
+        );
+        assert_eq!(
+            keys(listing.page(&query("", None, 100)).await.unwrap()).len(),
+            6
+        );
     }
 
     #[tokio::test]

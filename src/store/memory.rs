@@ -39,7 +39,10 @@ impl PaginatedListStore for Pages {
         options: PaginatedListOptions,
     ) -> object_store::Result<PaginatedListResult> {
         let prefix = prefix.unwrap_or_default();
-        let folder = prefix.rsplit_once('/').map(|(folder, _)| Path::parse(folder)).transpose()?;
+        let folder = prefix
+            .rsplit_once('/')
+            .map(|(folder, _)| Path::parse(folder))
+            .transpose()?;
         let after = options.offset.unwrap_or_default();
         let objects: Vec<ObjectMeta> = self.objects.list(folder.as_ref()).try_collect().await?;
         let wanted = |meta: &ObjectMeta| {
@@ -47,8 +50,15 @@ impl PaginatedListStore for Pages {
             key.starts_with(prefix) && key > after.as_str()
         };
         let objects = objects.into_iter().filter(wanted).collect();
-        let result = ListResult { common_prefixes: Vec::new(), objects, extensions: Extensions::new() };
-        Ok(PaginatedListResult { result, page_token: None })
+        let result = ListResult {
+            common_prefixes: Vec::new(),
+            objects,
+            extensions: Extensions::new(),
+        };
+        Ok(PaginatedListResult {
+            result,
+            page_token: None,
+        })
     }
 }
 
@@ -62,15 +72,32 @@ mod tests {
     #[tokio::test]
     async fn a_prefixed_store_uses_only_the_keys_under_its_prefix() {
         let objects = Arc::new(InMemory::new());
-        let (inner, store) = (with_prefix(objects.clone(), ""), with_prefix(objects, "team/leat/"));
+        let (inner, store) = (
+            with_prefix(objects.clone(), ""),
+            with_prefix(objects, "team/leat/"),
+        );
         store.put("a/b", Bytes::from_static(b"x")).await.unwrap();
         inner.put("team/leat2", Bytes::new()).await.unwrap();
         assert!(inner.get("team/leat/a/b").await.unwrap().is_some());
         assert!(store.get("a/b").await.unwrap().is_some());
-        let all = ListQuery { prefix: String::new(), start_after: None, limit: 10 };
-        let keys: Vec<_> = store.list(all).await.unwrap().into_iter().map(|listed| listed.key).collect();
+        let all = ListQuery {
+            prefix: String::new(),
+            start_after: None,
+            limit: 10,
+        };
+        let keys: Vec<_> = store
+            .list(all)
+            .await
+            .unwrap()
+            .into_iter()
+            .map(|listed| listed.key)
+            .collect();
         assert_eq!(keys, ["a/b"]);
-        let after = ListQuery { prefix: "a/".to_owned(), start_after: Some("a/b".to_owned()), limit: 10 };
+        let after = ListQuery {
+            prefix: "a/".to_owned(),
+            start_after: Some("a/b".to_owned()),
+            limit: 10,
+        };
         assert!(store.list(after).await.unwrap().is_empty());
     }
 }

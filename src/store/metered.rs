@@ -38,14 +38,32 @@ impl Counts {
     /// Number of all requests.
     #[must_use]
     pub fn total(&self) -> u64 {
-        let Self { get, get_range, put, create, replace, copy, delete, list } = *self;
+        let Self {
+            get,
+            get_range,
+            put,
+            create,
+            replace,
+            copy,
+            delete,
+            list,
+        } = *self;
         get + get_range + put + create + replace + copy + delete + list
     }
 
     /// Number of requests that change the store.
     #[must_use]
     pub fn writes(&self) -> u64 {
-        let Self { get: _, get_range: _, put, create, replace, copy, delete, list: _ } = *self;
+        let Self {
+            get: _,
+            get_range: _,
+            put,
+            create,
+            replace,
+            copy,
+            delete,
+            list: _,
+        } = *self;
         put + create + replace + copy + delete
     }
 
@@ -94,7 +112,10 @@ impl Metered {
     /// Wraps a store.
     #[must_use]
     pub fn new(inner: Arc<dyn Store>) -> Self {
-        Self { inner, counts: Arc::default() }
+        Self {
+            inner,
+            counts: Arc::default(),
+        }
     }
 
     /// Requests started so far.
@@ -110,7 +131,12 @@ impl Metered {
     fn start(&self, operation: Operation) -> Request {
         *self.lock().of(operation) += 1;
         let span = traces::store_request(operation.as_str());
-        Request { operation, started_at: monotonic(), outcome: "indefinite", span }
+        Request {
+            operation,
+            started_at: monotonic(),
+            outcome: "indefinite",
+            span,
+        }
     }
 }
 
@@ -123,7 +149,11 @@ struct Request {
 }
 
 impl Request {
-    fn finish<T>(mut self, result: Result<T>, outcome: impl FnOnce(&T) -> &'static str) -> Result<T> {
+    fn finish<T>(
+        mut self,
+        result: Result<T>,
+        outcome: impl FnOnce(&T) -> &'static str,
+    ) -> Result<T> {
         self.outcome = match &result {
             Ok(value) => outcome(value),
             Err(Error::Conflict { .. }) => "conflict",
@@ -162,11 +192,14 @@ impl Store for Metered {
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let request = self.start(Operation::Get);
-        request.finish(self.inner.get_if_changed(key, etag).await, |fetched| match fetched {
-            Fetched::Unchanged => "unchanged",
-            Fetched::Changed(_) => "ok",
-            Fetched::Absent => "absent",
-        })
+        request.finish(
+            self.inner.get_if_changed(key, etag).await,
+            |fetched| match fetched {
+                Fetched::Unchanged => "unchanged",
+                Fetched::Changed(_) => "ok",
+                Fetched::Absent => "absent",
+            },
+        )
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
@@ -191,7 +224,9 @@ impl Store for Metered {
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
         let request = self.start(Operation::Copy);
-        request.finish(self.inner.copy(from, to).await, |found| if *found { "ok" } else { "absent" })
+        request.finish(self.inner.copy(from, to).await, |found| {
+            if *found { "ok" } else { "absent" }
+        })
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
@@ -217,9 +252,19 @@ mod tests {
         let before = store.counts();
         assert!(store.create("a", Bytes::from_static(b"2")).await.is_err());
         assert!(store.get("b").await.unwrap().is_none());
-        assert!(matches!(store.get_if_changed("a", &etag).await.unwrap(), Fetched::Unchanged));
+        assert!(matches!(
+            store.get_if_changed("a", &etag).await.unwrap(),
+            Fetched::Unchanged
+        ));
         let since = store.clone().counts() - before;
-        assert_eq!(since, Counts { create: 1, get: 2, ..Counts::default() });
+        assert_eq!(
+            since,
+            Counts {
+                create: 1,
+                get: 2,
+                ..Counts::default()
+            }
+        );
         assert_eq!(since.total(), 3);
     }
 }

@@ -154,7 +154,11 @@ pub struct ListQuery {
 impl ListQuery {
     /// Whether the listing contains this key.
     fn matches(&self, key: &str) -> bool {
-        key.starts_with(&self.prefix) && self.start_after.as_ref().is_none_or(|after| key > after.as_str())
+        key.starts_with(&self.prefix)
+            && self
+                .start_after
+                .as_ref()
+                .is_none_or(|after| key > after.as_str())
     }
 }
 
@@ -201,7 +205,11 @@ impl Error {
     /// The error for a request that was given up, because the store did not answer in time.
     #[must_use]
     pub fn unanswered(operation: Operation, key: &str) -> Self {
-        Self::Indefinite { operation, key: key.to_owned(), source: "the time limit has passed".into() }
+        Self::Indefinite {
+            operation,
+            key: key.to_owned(),
+            source: "the time limit has passed".into(),
+        }
     }
 
     /// Whether nothing was written because the disk of a folder is full.
@@ -211,8 +219,14 @@ impl Error {
 }
 
 fn is_out_of_space(source: &Source) -> bool {
-    let kind = source.source().and_then(|cause| cause.downcast_ref()).map(io::Error::kind);
-    matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+    let kind = source
+        .source()
+        .and_then(|cause| cause.downcast_ref())
+        .map(io::Error::kind);
+    matches!(
+        kind,
+        Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    )
 }
 
 /// Cause of an [`Error`].
@@ -267,7 +281,9 @@ impl fmt::Display for Operation {
 
 /// Error for a key that some backend does not support.
 #[derive(Debug, thiserror::Error)]
-#[error("keys are 1 to {KEY_BYTES_MAX} bytes of `A-Z a-z 0-9 ! . _ / -` with no empty, `.` or `..` part")]
+#[error(
+    "keys are 1 to {KEY_BYTES_MAX} bytes of `A-Z a-z 0-9 ! . _ / -` with no empty, `.` or `..` part"
+)]
 struct InvalidKey;
 
 /// Checks that all backends support a key.
@@ -275,7 +291,11 @@ fn check_key(operation: Operation, key: &str) -> Result<()> {
     if is_key(key) {
         return Ok(());
     }
-    Err(Error::Refused { operation, key: key.to_owned(), source: Box::new(InvalidKey) })
+    Err(Error::Refused {
+        operation,
+        key: key.to_owned(),
+        source: Box::new(InvalidKey),
+    })
 }
 
 /// Checks that a valid key can start with this prefix.
@@ -285,7 +305,11 @@ fn check_prefix(prefix: &str) -> Result<()> {
     if has_valid_bytes(prefix) && (!prefix.contains('/') || has_valid_parts(parts)) {
         return Ok(());
     }
-    Err(Error::Refused { operation: Operation::List, key: prefix.to_owned(), source: Box::new(InvalidKey) })
+    Err(Error::Refused {
+        operation: Operation::List,
+        key: prefix.to_owned(),
+        source: Box::new(InvalidKey),
+    })
 }
 
 pub(crate) fn is_key(key: &str) -> bool {
@@ -341,7 +365,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 /// Lists all keys with this prefix, page by page.
 pub async fn list_all(store: &dyn Store, prefix: String) -> Result<Vec<Listed>> {
     const PAGE_KEYS: usize = 1_000;
-    let mut pages = Pages::new(ListQuery { prefix, start_after: None, limit: PAGE_KEYS });
+    let mut pages = Pages::new(ListQuery {
+        prefix,
+        start_after: None,
+        limit: PAGE_KEYS,
+    });
     let mut all = Vec::new();
     while let Some(page) = pages.next(store).await? {
         all.extend(page);

@@ -12,7 +12,10 @@ pub(crate) struct Pages {
 impl Pages {
     /// The listing whose first page is `query`.
     pub(crate) fn new(query: ListQuery) -> Self {
-        Self { query, has_ended: false }
+        Self {
+            query,
+            has_ended: false,
+        }
     }
 
     /// The next page, which may be empty, or `None` after the last. A failed request can be repeated.

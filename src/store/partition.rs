@@ -23,10 +23,15 @@ const OTHERS: [(&str, &str, &str); 7] = [
 ];
 
 impl Partition {
-    pub(crate) const STANDARD: Self = Self { name: "aws", domain: "amazonaws.com" };
+    pub(crate) const STANDARD: Self = Self {
+        name: "aws",
+        domain: "amazonaws.com",
+    };
 
     pub(crate) fn of(region: &str) -> Self {
-        let found = OTHERS.into_iter().find(|(prefix, ..)| region.starts_with(prefix));
+        let found = OTHERS
+            .into_iter()
+            .find(|(prefix, ..)| region.starts_with(prefix));
         found.map_or(Self::STANDARD, |(_, name, domain)| Self { name, domain })
     }
 }

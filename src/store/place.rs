@@ -21,10 +21,16 @@ impl Place {
     /// The place to which a URL leads with the settings of an AWS profile; `None` for a store in memory.
     pub(crate) async fn of(url: &StoreUrl, profile: Option<&str>) -> Option<Self> {
         let Some((bucket, prefix)) = url.bucket() else {
-            return Some(Self { server: None, path: real_path(url.folder()?) });
+            return Some(Self {
+                server: None,
+                path: real_path(url.folder()?),
+            });
         };
         let options = url.options(&S3Options::new(&Box::pin(profile_config(profile)).await));
-        Some(Self { server: Some(server(&options)), path: Path::new(bucket).join(prefix) })
+        Some(Self {
+            server: Some(server(&options)),
+            path: Path::new(bucket).join(prefix),
+        })
     }
 
     /// Whether this is the other place, or lies in it.
@@ -36,7 +42,9 @@ impl Place {
 /// Names the server of a bucket. All regions and endpoints of a partition of AWS share their bucket names.
 fn server(options: &S3Options) -> String {
     let endpoint = options.endpoint_url().to_ascii_lowercase();
-    let Ok(url) = endpoint.parse::<http::Uri>() else { return endpoint };
+    let Ok(url) = endpoint.parse::<http::Uri>() else {
+        return endpoint;
+    };
     let partition = Partition::of(options.region.as_deref().unwrap_or(DEFAULT_REGION));
     let host = match url.host().unwrap_or_default() {
         host if host.starts_with("s3") && host.ends_with(partition.domain) => {
@@ -45,14 +53,21 @@ fn server(options: &S3Options) -> String {
         "127.0.0.1" | "[::1]" => "localhost",
         host => host,
     };
-    let port = url.port_u16().filter(|port| !matches!(port, 80 | 443)).unwrap_or_default();
+    let port = url
+        .port_u16()
+        .filter(|port| !matches!(port, 80 | 443))
+        .unwrap_or_default();
     format!("{host}:{port}{}", url.path().trim_end_matches('/'))
 }
 
 /// A path without symbolic links and `..`. Its last parts, and the targets of its links, need not exist.
 pub(crate) fn real_path(path: &Path) -> PathBuf {
     let mut real = PathBuf::new();
-    follow(&mut real, &std::path::absolute(path).unwrap_or_else(|_| path.to_owned()), &mut 0);
+    follow(
+        &mut real,
+        &std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
+        &mut 0,
+    );
     real
 }
 
@@ -85,7 +100,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().canonicalize().unwrap();
         std::fs::create_dir_all(root.join("a/b")).unwrap();
-        for (link, target) in [("deep", "a/b"), ("a/nowhere", "../deep/new"), ("loop", "loop")] {
+        for (link, target) in [
+            ("deep", "a/b"),
+            ("a/nowhere", "../deep/new"),
+            ("loop", "loop"),
+        ] {
             symlink(target, root.join(link)).unwrap();
         }
         for (given, real) in [
@@ -101,10 +120,17 @@ mod tests {
     #[test]
     fn a_server_has_one_name() {
         let at = |endpoint| server(&S3Options::at(endpoint, "id", "secret"));
-        let aws =
-            |region: &str| server(&S3Options { region: Some(region.to_owned()), ..S3Options::default() });
+        let aws = |region: &str| {
+            server(&S3Options {
+                region: Some(region.to_owned()),
+                ..S3Options::default()
+            })
+        };
         assert_eq!(aws("eu-central-1"), aws("us-west-2"));
-        assert_eq!(aws("eu-central-1"), at("https://s3.dualstack.eu-west-1.amazonaws.com"));
+        assert_eq!(
+            aws("eu-central-1"),
+            at("https://s3.dualstack.eu-west-1.amazonaws.com")
+        );
         assert_ne!(aws("eu-central-1"), aws("cn-north-1"));
         assert_eq!(at("https://MinIO:443/"), at("http://minio"));
         assert_eq!(at("http://127.0.0.1:9000"), at("http://localhost:9000"));

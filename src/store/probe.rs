@@ -43,7 +43,9 @@ pub enum ProbeError {
     )]
     IgnoresIfNoneMatch,
     /// A replace of an outdated version succeeded.
-    #[error("the store ignores If-Match: replacing an outdated version succeeded, so appends would be lost")]
+    #[error(
+        "the store ignores If-Match: replacing an outdated version succeeded, so appends would be lost"
+    )]
     IgnoresIfMatch,
     /// A write was rejected although its condition was met.
     #[error(
@@ -65,7 +67,9 @@ pub enum ProbeError {
     #[error("the store does not show what was just written: reads after writes are not consistent")]
     StaleRead,
     /// A listing did not contain an object written before.
-    #[error("the store does not list what was just written: listings after writes are not consistent")]
+    #[error(
+        "the store does not list what was just written: listings after writes are not consistent"
+    )]
     StaleList,
     /// The store rejected a request.
     #[error("the store cannot be used: {}", reason(error))]
@@ -94,12 +98,20 @@ pub(crate) async fn probe_with_workarounds(
     id: &str,
     deadline: Deadline,
 ) -> Result<(u64, Quirks), ProbeError> {
-    let mut probe = Probe { store, key: format!("{PROBE_PREFIX}{id}"), deadline, quirks: Quirks::default() };
+    let mut probe = Probe {
+        store,
+        key: format!("{PROBE_PREFIX}{id}"),
+        deadline,
+        quirks: Quirks::default(),
+    };
     let outcome = probe.run().await;
     let deleted = timeout(CLEANUP_MAX, store.delete(&probe.key)).await;
     // If the probe failed, its own error is more helpful.
     if outcome.is_ok() && !matches!(deleted, Ok(Ok(()))) {
-        tracing::warn!(key = probe.key, "could not delete the object of the consistency probe");
+        tracing::warn!(
+            key = probe.key,
+            "could not delete the object of the consistency probe"
+        );
     }
     Ok((outcome?, probe.quirks))
 }
@@ -155,15 +167,30 @@ impl Probe<'_> {
                 self.read(content).await?;
                 return Ok(etag);
             }
-            let operation = if etag.is_some() { Operation::Replace } else { Operation::Create };
-            backoff.wait_after(Error::Conflict { operation, key: self.key.clone() }).await?;
+            let operation = if etag.is_some() {
+                Operation::Replace
+            } else {
+                Operation::Create
+            };
+            backoff
+                .wait_after(Error::Conflict {
+                    operation,
+                    key: self.key.clone(),
+                })
+                .await?;
         }
     }
 
     /// Tries to replace an object that does not exist, and returns whether the store has written it.
     async fn replace_missing(&self, etag: &ETag) -> Result<bool, ProbeError> {
-        let missing = Probe { key: format!("{}-missing", self.key), ..*self };
-        let is_written = matches!(missing.try_write("missing", Some(etag)).await?, WriteOutcome::Written(_));
+        let missing = Probe {
+            key: format!("{}-missing", self.key),
+            ..*self
+        };
+        let is_written = matches!(
+            missing.try_write("missing", Some(etag)).await?,
+            WriteOutcome::Written(_)
+        );
         if is_written {
             self.retry(|| self.store.delete(&missing.key)).await?;
         }
@@ -171,25 +198,36 @@ impl Probe<'_> {
     }
 
     /// Sends a conditional write until its outcome is known.
-    async fn try_write(&self, content: &str, etag: Option<&ETag>) -> Result<WriteOutcome, ProbeError> {
+    async fn try_write(
+        &self,
+        content: &str,
+        etag: Option<&ETag>,
+    ) -> Result<WriteOutcome, ProbeError> {
         let mut backoff = Backoff::new(self.deadline);
         loop {
             let bytes = Bytes::copy_from_slice(content.as_bytes());
             let answer = match etag {
                 None => backoff.in_time(self.store.create(&self.key, bytes)).await?,
                 Some(etag) => {
-                    backoff.in_time(self.quirks.replace(self.store, &self.key, bytes, etag)).await?
+                    backoff
+                        .in_time(self.quirks.replace(self.store, &self.key, bytes, etag))
+                        .await?
                 }
             };
             match answer {
                 Ok(etag) => return Ok(WriteOutcome::Written(etag)),
-                Err(Error::Conflict { .. }) if backoff.retries == 0 => return Ok(WriteOutcome::Conflict),
+                Err(Error::Conflict { .. }) if backoff.retries == 0 => {
+                    return Ok(WriteOutcome::Conflict);
+                }
                 // An earlier attempt may have succeeded and caused this conflict.
                 Err(Error::Conflict { .. }) => {
-                    let found = self.get().await?.filter(|object| object.bytes == content.as_bytes());
-                    return Ok(
-                        found.map_or(WriteOutcome::Conflict, |object| WriteOutcome::Written(object.etag))
-                    );
+                    let found = self
+                        .get()
+                        .await?
+                        .filter(|object| object.bytes == content.as_bytes());
+                    return Ok(found.map_or(WriteOutcome::Conflict, |object| {
+                        WriteOutcome::Written(object.etag)
+                    }));
                 }
                 Err(error) => backoff.wait_after(error).await?,
             }
@@ -229,7 +267,10 @@ impl Probe<'_> {
                 Some(Error::Indefinite { .. }) if found.etag != *current => return Ok(found.etag),
                 Some(error) => backoff.wait_after(error).await?,
                 None => {
-                    let conflict = Error::Conflict { operation: Operation::Replace, key: self.key.clone() };
+                    let conflict = Error::Conflict {
+                        operation: Operation::Replace,
+                        key: self.key.clone(),
+                    };
                     backoff.wait_after(conflict).await?;
                 }
             }
@@ -237,14 +278,25 @@ impl Probe<'_> {
     }
 
     async fn check_listed(&self) -> Result<(), ProbeError> {
-        let query = || ListQuery { prefix: self.key.clone(), start_after: None, limit: 1 };
+        let query = || ListQuery {
+            prefix: self.key.clone(),
+            start_after: None,
+            limit: 1,
+        };
         let listed = self.retry(|| self.store.list(query())).await?;
-        if listed.iter().any(|listed| listed.key == self.key) { Ok(()) } else { Err(ProbeError::StaleList) }
+        if listed.iter().any(|listed| listed.key == self.key) {
+            Ok(())
+        } else {
+            Err(ProbeError::StaleList)
+        }
     }
 
     /// Reads the object and checks its content.
     async fn read(&self, content: &str) -> Result<crate::store::Object, ProbeError> {
-        let found = self.get().await?.filter(|object| object.bytes == content.as_bytes());
+        let found = self
+            .get()
+            .await?
+            .filter(|object| object.bytes == content.as_bytes());
         found.ok_or(ProbeError::StaleRead)
     }
 
@@ -277,13 +329,20 @@ struct Backoff {
 
 impl Backoff {
     fn new(deadline: Deadline) -> Self {
-        Self { deadline, pause: PAUSE_MIN, retries: 0, last: None }
+        Self {
+            deadline,
+            pause: PAUSE_MIN,
+            retries: 0,
+            last: None,
+        }
     }
 
     /// Waits for the answer to a request, at most until the deadline.
     async fn in_time<T>(&mut self, request: impl Future<Output = T>) -> Result<T, ProbeError> {
         let answer = timeout(self.deadline.remaining(), request).await;
-        answer.map_err(|_elapsed| ProbeError::Unreachable { last: self.last.take() })
+        answer.map_err(|_elapsed| ProbeError::Unreachable {
+            last: self.last.take(),
+        })
     }
 
     /// Waits before the next attempt. Fails if a retry is useless or the deadline is near.
@@ -350,14 +409,28 @@ mod tests {
 
     impl FaultyStore {
         fn new(flaw: Flaw) -> Self {
-            Self { inner: memory(), flaw, calls: AtomicUsize::new(0) }
+            Self {
+                inner: memory(),
+                flaw,
+                calls: AtomicUsize::new(0),
+            }
         }
 
-        async fn answer(&self, operation: Operation, key: &str, written: Result<ETag>) -> Result<ETag> {
+        async fn answer(
+            &self,
+            operation: Operation,
+            key: &str,
+            written: Result<ETag>,
+        ) -> Result<ETag> {
             let key = key.to_owned();
-            if self.flaw == Flaw::LosesAnswers && self.calls.fetch_add(1, Ordering::SeqCst).is_multiple_of(3)
+            if self.flaw == Flaw::LosesAnswers
+                && self.calls.fetch_add(1, Ordering::SeqCst).is_multiple_of(3)
             {
-                return Err(Error::Indefinite { operation, key, source: "lost".into() });
+                return Err(Error::Indefinite {
+                    operation,
+                    key,
+                    source: "lost".into(),
+                });
             }
             written
         }
@@ -387,7 +460,11 @@ mod tests {
                 Flaw::Hangs => std::future::pending().await,
                 Flaw::Refuses => {
                     let (operation, key) = (Operation::Create, key.to_owned());
-                    Err(Error::Refused { operation, key, source: "the secret key is wrong".into() })
+                    Err(Error::Refused {
+                        operation,
+                        key,
+                        source: "the secret key is wrong".into(),
+                    })
                 }
                 _ => {
                     let written = self.inner.create(key, bytes).await;
@@ -397,11 +474,16 @@ mod tests {
         }
 
         async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-            let conflict = Err(Error::Conflict { operation: Operation::Replace, key: key.to_owned() });
+            let conflict = Err(Error::Conflict {
+                operation: Operation::Replace,
+                key: key.to_owned(),
+            });
             match self.flaw {
                 Flaw::IgnoresIfMatch => self.inner.put(key, bytes).await,
                 Flaw::NeverMatches => conflict,
-                Flaw::ConflictsAtFirst if matches!(self.calls.fetch_add(1, Ordering::SeqCst), 0 | 3..=10) => {
+                Flaw::ConflictsAtFirst
+                    if matches!(self.calls.fetch_add(1, Ordering::SeqCst), 0 | 3..=10) =>
+                {
                     conflict
                 }
                 Flaw::IgnoresUnquotedETags if etag.as_str().starts_with('"') => conflict,
@@ -430,14 +512,21 @@ mod tests {
         }
 
         async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-            if self.flaw == Flaw::HidesFromLists { Ok(Vec::new()) } else { self.inner.list(query).await }
+            if self.flaw == Flaw::HidesFromLists {
+                Ok(Vec::new())
+            } else {
+                self.inner.list(query).await
+            }
         }
     }
 
     async fn outcome(flaw: Flaw) -> std::result::Result<u64, ProbeError> {
         let store = FaultyStore::new(flaw);
         let outcome = probe(&store, "test", Deadline::after(Duration::from_secs(5))).await;
-        assert!(store.get("meta/probe/test").await.unwrap().is_none(), "the probe deletes its object");
+        assert!(
+            store.get("meta/probe/test").await.unwrap().is_none(),
+            "the probe deletes its object"
+        );
         outcome
     }
 
@@ -464,9 +553,18 @@ mod tests {
             (Flaw::IgnoresIfNoneMatch, "ignores If-None-Match"),
             (Flaw::IgnoresIfMatch, "ignores If-Match"),
             (Flaw::IgnoresUnquotedETags, "ignores If-Match"),
-            (Flaw::ChecksThenWrites, "conditional writes of the store are not atomic"),
-            (Flaw::NeverMatches, "replace was rejected although its condition was met"),
-            (Flaw::HidesFromLists, "listings after writes are not consistent"),
+            (
+                Flaw::ChecksThenWrites,
+                "conditional writes of the store are not atomic",
+            ),
+            (
+                Flaw::NeverMatches,
+                "replace was rejected although its condition was met",
+            ),
+            (
+                Flaw::HidesFromLists,
+                "listings after writes are not consistent",
+            ),
             (Flaw::Refuses, "the secret key is wrong"),
         ] {
             let error = outcome(flaw).await.unwrap_err().to_string();

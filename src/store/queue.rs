@@ -20,11 +20,17 @@ pub(crate) fn queue_url(text: &str) -> Option<String> {
         ["arn", _, "sqs", region, account, name] => {
             format!("https://sqs.{region}.amazonaws.com/{account}/{name}")
         }
-        ["http" | "https", rest, ..] if rest.starts_with("//") => text.trim_end_matches('/').to_owned(),
+        ["http" | "https", rest, ..] if rest.starts_with("//") => {
+            text.trim_end_matches('/').to_owned()
+        }
         _ => return None,
     };
     let name = url.split('/').skip(4).last()?;
-    (!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))).then_some(url)
+    (!name.is_empty()
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)))
+    .then_some(url)
 }
 
 /// A message of a batch.
@@ -57,20 +63,31 @@ impl<'a> QueueClient<'a> {
         let shared = service_config(None).await?;
         let mut config = config::Builder::from(&shared);
         config.set_endpoint_url(endpoint(&shared, "sqs"));
-        if let Some((region, _)) =
-            url.strip_prefix("https://sqs.").and_then(|rest| rest.split_once(".amazonaws."))
+        if let Some((region, _)) = url
+            .strip_prefix("https://sqs.")
+            .and_then(|rest| rest.split_once(".amazonaws."))
         {
             config = config.region(config::Region::new(region.to_owned()));
         }
-        Ok(Self { client: Client::from_conf(config.build()), url })
+        Ok(Self {
+            client: Client::from_conf(config.build()),
+            url,
+        })
     }
 
     /// Sends up to ten messages with one request.
     pub(crate) async fn send_batch(&self, messages: Vec<QueueMessage>) -> Result<(), Unsent> {
-        let (mut request, count) = (self.client.send_message_batch().queue_url(self.url), messages.len());
+        let (mut request, count) = (
+            self.client.send_message_batch().queue_url(self.url),
+            messages.len(),
+        );
         for (index, QueueMessage { body, group, id }) in messages.into_iter().enumerate() {
-            let entry = SendMessageBatchRequestEntry::builder().id(index.to_string()).message_body(body);
-            let entry = entry.set_message_group_id(group).set_message_deduplication_id(id);
+            let entry = SendMessageBatchRequestEntry::builder()
+                .id(index.to_string())
+                .message_body(body);
+            let entry = entry
+                .set_message_group_id(group)
+                .set_message_deduplication_id(id);
             request = request.entries(entry.build().expect("it has an id and a body"));
         }
         let sent = Box::pin(request.send()).await.map_err(|error| Unsent {
@@ -78,22 +95,54 @@ impl<'a> QueueClient<'a> {
             why: explain_sdk_error("SQS", &error),
             is_invalid: false,
         })?;
-        let is_sent = |index: &usize| sent.successful.iter().any(|entry| entry.id == index.to_string());
-        let Some(index) = (0..count).find(|index| !is_sent(index)) else { return Ok(()) };
-        Err(match sent.failed.iter().find(|entry| entry.id == index.to_string()) {
-            Some(entry) => Unsent {
-                index,
-                why: format!("{}: {}", entry.code, entry.message().unwrap_or("no message")),
-                is_invalid: INVALID_MESSAGE.contains(&entry.code()),
+        let is_sent = |index: &usize| {
+            sent.successful
+                .iter()
+                .any(|entry| entry.id == index.to_string())
+        };
+        let Some(index) = (0..count).find(|index| !is_sent(index)) else {
+            return Ok(());
+        };
+        Err(
+            match sent
+                .failed
+                .iter()
+                .find(|entry| entry.id == index.to_string())
+            {
+                Some(entry) => Unsent {
+                    index,
+                    why: format!(
+                        "{}: {}",
+                        entry.code,
+                        entry.message().unwrap_or("no message")
+                    ),
+                    is_invalid: INVALID_MESSAGE.contains(&entry.code()),
+                },
+                None => Unsent {
+                    index,
+                    why: "SQS has not confirmed the message".to_owned(),
+                    is_invalid: false,
+                },
             },
-            None => Unsent { index, why: "SQS has not confirmed the message".to_owned(), is_invalid: false },
-        })
+        )
     }
 }
 
 /// Sends a message that the queue with this URL hands out after a delay.
 pub(crate) async fn send_message(queue: &str, body: String, delay_secs: u16) -> Result<(), Source> {
-    let request = QueueClient::new(queue).await?.client.send_message().queue_url(queue);
-    let sent = Box::pin(request.message_body(body).delay_seconds(delay_secs.into()).send()).await;
-    Ok(sent.map(drop).map_err(|error| explain_sdk_error("SQS", &error))?)
+    let request = QueueClient::new(queue)
+        .await?
+        .client
+        .send_message()
+        .queue_url(queue);
+    let sent = Box::pin(
+        request
+            .message_body(body)
+            .delay_seconds(delay_secs.into())
+            .send(),
+    )
+    .await;
+    Ok(sent
+        .map(drop)
+        .map_err(|error| explain_sdk_error("SQS", &error))?)
 }

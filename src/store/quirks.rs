@@ -32,7 +32,14 @@ impl Quirks {
 
     /// Wraps a store with these quirks, so that it behaves like S3.
     pub(crate) fn work_around(self, inner: Arc<dyn Store>) -> Arc<dyn Store> {
-        if self == Self::default() { inner } else { Arc::new(WithWorkarounds { inner, quirks: self }) }
+        if self == Self::default() {
+            inner
+        } else {
+            Arc::new(WithWorkarounds {
+                inner,
+                quirks: self,
+            })
+        }
     }
 
     /// [`Store::replace`] for a store with these quirks.
@@ -44,18 +51,33 @@ impl Quirks {
         etag: &ETag,
     ) -> Result<ETag> {
         // This is not atomic, but a manifest is deleted no earlier than a day after its last version was replaced.
-        if self.replaces_missing && !matches!(store.get_if_changed(key, etag).await?, Fetched::Unchanged) {
-            return Err(Error::Conflict { operation: Operation::Replace, key: key.to_owned() });
+        if self.replaces_missing
+            && !matches!(store.get_if_changed(key, etag).await?, Fetched::Unchanged)
+        {
+            return Err(Error::Conflict {
+                operation: Operation::Replace,
+                key: key.to_owned(),
+            });
         }
-        let text = if self.needs_unquoted_etags { etag.as_str().trim_matches('"') } else { etag.as_str() };
+        let text = if self.needs_unquoted_etags {
+            etag.as_str().trim_matches('"')
+        } else {
+            etag.as_str()
+        };
         store.replace(key, bytes, &ETag::new(text.to_owned())).await
     }
 }
 
 impl fmt::Display for Quirks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let marks = [(self.needs_unquoted_etags, UNQUOTED_ETAGS), (self.replaces_missing, REPLACES_MISSING)];
-        marks.into_iter().filter(|(applies, _)| *applies).try_for_each(|(_, mark)| f.write_str(mark))
+        let marks = [
+            (self.needs_unquoted_etags, UNQUOTED_ETAGS),
+            (self.replaces_missing, REPLACES_MISSING),
+        ];
+        marks
+            .into_iter()
+            .filter(|(applies, _)| *applies)
+            .try_for_each(|(_, mark)| f.write_str(mark))
     }
 }
 

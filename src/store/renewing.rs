@@ -33,8 +33,15 @@ impl Connections {
 #[async_trait]
 impl HttpService for Connections {
     async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
-        let client = self.0.current().map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
-        let mut sent = Sent { connections: self, client, response_due: Some(Deadline::after(SILENCE_MAX)) };
+        let client = self
+            .0
+            .current()
+            .map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
+        let mut sent = Sent {
+            connections: self,
+            client,
+            response_due: Some(Deadline::after(SILENCE_MAX)),
+        };
         let response = sent.client.execute(request).await?;
         sent.response_due.take();
         Ok(response)

@@ -29,7 +29,13 @@ impl RequestKind {
             Method::PUT if request.headers().contains_key("x-amz-copy-source") => Self::Copy,
             Method::PUT => Self::Put,
             Method::DELETE => Self::Delete,
-            _ if request.uri().query().is_some_and(|query| query.contains("list-type=")) => Self::List,
+            _ if request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("list-type=")) =>
+            {
+                Self::List
+            }
             _ => Self::Read,
         }
     }
@@ -44,7 +50,9 @@ impl RequestKind {
                 let is_last_page = xml_element(body, "IsTruncated") != Some("true");
                 is_document("List") && (is_last_page || has("NextContinuationToken"))
             }
-            Self::Put => headers.contains_key(ETAG) && (body.is_empty() || is_document("PutObject")),
+            Self::Put => {
+                headers.contains_key(ETAG) && (body.is_empty() || is_document("PutObject"))
+            }
             Self::Copy => is_document("CopyObject") && has("ETag"),
             Self::Delete => body.is_empty() || is_document("DeleteObject"),
         }
@@ -52,7 +60,10 @@ impl RequestKind {
 }
 
 /// Gives a response the status that its content stands for, so that the library retries and reports it accordingly.
-pub(crate) async fn correct(kind: RequestKind, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn correct(
+    kind: RequestKind,
+    response: HttpResponse,
+) -> Result<HttpResponse, HttpError> {
     let may_mislead = match response.status().as_u16() {
         200..=299 => kind != RequestKind::Read,
         status => matches!(status, 301 | 400 | 404),
@@ -62,7 +73,12 @@ pub(crate) async fn correct(kind: RequestKind, response: HttpResponse) -> Result
     }
     let (mut head, body) = response.into_parts();
     let mut body = body.bytes().await?;
-    let corrected = correction(kind, head.status, &head.headers, String::from_utf8_lossy(&body).trim());
+    let corrected = correction(
+        kind,
+        head.status,
+        &head.headers,
+        String::from_utf8_lossy(&body).trim(),
+    );
     if let Some((status, text)) = corrected {
         (head.status, body) = (status, text.into());
     }
@@ -87,18 +103,25 @@ fn correction(
         // The library drops the headers of a redirect. S3 answers like this if only the signature has the wrong region.
         (301, _) => {
             let region = headers.get("x-amz-bucket-region")?.to_str().ok()?;
-            let body = format!("<Error><Code>PermanentRedirect</Code><Region>{region}</Region></Error>");
+            let body =
+                format!("<Error><Code>PermanentRedirect</Code><Region>{region}</Region></Error>");
             return Some((StatusCode::BAD_REQUEST, body));
         }
         _ => return None,
     };
     let quoted: String = body.chars().take(QUOTED_CHARS_MAX).collect();
-    Some((corrected, format!("the actual answer was {status}, without a result: `{quoted}`")))
+    Some((
+        corrected,
+        format!("the actual answer was {status}, without a result: `{quoted}`"),
+    ))
 }
 
 /// Name of the root element of an XML document; `None` if the document is cut off.
 pub(crate) fn root_element(xml: &str) -> Option<&str> {
-    let mut tags = xml.split('<').skip(1).filter(|tag| !tag.starts_with(['?', '!']));
+    let mut tags = xml
+        .split('<')
+        .skip(1)
+        .filter(|tag| !tag.starts_with(['?', '!']));
     let first = tags.next()?;
     let name = first.split(|c: char| !c.is_ascii_alphanumeric()).next()?;
     let is_complete = match tags.next() {

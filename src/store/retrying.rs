@@ -6,7 +6,9 @@ use std::{ops::Range, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, delegate};
+use crate::store::{
+    ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, delegate,
+};
 use crate::types::time::Deadline;
 
 /// Longest time for which a request waits for the end of an outage. The SDKs of S2 stop waiting for a response after 5 s.
@@ -58,7 +60,9 @@ where
     loop {
         match tokio::time::timeout(longest.remaining(), send()).await {
             Err(_elapsed) => return Err(last.unwrap_or_else(|| Error::unanswered(operation, key))),
-            Ok(Err(error @ Error::Indefinite { .. })) if outage.remaining() > pause => last = Some(error),
+            Ok(Err(error @ Error::Indefinite { .. })) if outage.remaining() > pause => {
+                last = Some(error)
+            }
             Ok(answer) => return answer,
         }
         tokio::time::sleep(pause).await;
@@ -79,22 +83,34 @@ impl Store for Retrying {
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        repeat(OUTAGE_WAIT, (Operation::Get, key), || self.inner.get_if_changed(key, etag)).await
+        repeat(OUTAGE_WAIT, (Operation::Get, key), || {
+            self.inner.get_if_changed(key, etag)
+        })
+        .await
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
         let bytes = range.end.saturating_sub(range.start);
         let transfer = Duration::from_secs(bytes / TRANSFER_RATE_MIN).min(TRANSFER_MAX);
         let time_limit = OUTAGE_WAIT + transfer;
-        repeat(time_limit, (Operation::GetRange, key), || self.inner.get_range(key, range.clone())).await
+        repeat(time_limit, (Operation::GetRange, key), || {
+            self.inner.get_range(key, range.clone())
+        })
+        .await
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        repeat(UNLIMITED, (Operation::Put, key), || self.inner.put(key, bytes.clone())).await
+        repeat(UNLIMITED, (Operation::Put, key), || {
+            self.inner.put(key, bytes.clone())
+        })
+        .await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        repeat(UNLIMITED, (Operation::List, &query.prefix), || self.inner.list(query.clone())).await
+        repeat(UNLIMITED, (Operation::List, &query.prefix), || {
+            self.inner.list(query.clone())
+        })
+        .await
     }
 }
 
@@ -108,7 +124,11 @@ mod tests {
     const READ: (Operation, &str) = (Operation::Get, "k");
 
     fn unclear() -> Error {
-        Error::Indefinite { operation: Operation::Get, key: "k".into(), source: "connection refused".into() }
+        Error::Indefinite {
+            operation: Operation::Get,
+            key: "k".into(),
+            source: "connection refused".into(),
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -130,7 +150,11 @@ mod tests {
     /// Some requests have no answer. The error tells what the last answer said.
     #[tokio::test(start_paused = true)]
     async fn a_longer_outage_is_an_error_after_four_seconds() {
-        for (answers, says) in [(0, "time limit"), (1, "connection refused"), (99, "connection refused")] {
+        for (answers, says) in [
+            (0, "time limit"),
+            (1, "connection refused"),
+            (99, "connection refused"),
+        ] {
             let began = monotonic();
             let sent = AtomicUsize::new(0);
             let answer = repeat(OUTAGE_WAIT, READ, || async {
@@ -140,10 +164,15 @@ mod tests {
                 Err::<(), _>(unclear())
             });
             let error = answer.await.expect_err("an outage");
-            let Error::Indefinite { source, .. } = &error else { panic!("{error}") };
+            let Error::Indefinite { source, .. } = &error else {
+                panic!("{error}")
+            };
             assert!(source.to_string().contains(says), "{source}");
             let took = monotonic().saturating_duration_since(began);
-            assert!(took > Duration::from_secs(3) && took <= OUTAGE_WAIT * 2, "{took:?}");
+            assert!(
+                took > Duration::from_secs(3) && took <= OUTAGE_WAIT * 2,
+                "{took:?}"
+            );
         }
     }
 
@@ -152,7 +181,11 @@ mod tests {
         let sent = AtomicUsize::new(0);
         let answer = repeat(OUTAGE_WAIT, READ, || async {
             sent.fetch_add(1, Ordering::SeqCst);
-            Err::<(), _>(Error::Refused { operation: Operation::Get, key: "k".into(), source: "no".into() })
+            Err::<(), _>(Error::Refused {
+                operation: Operation::Get,
+                key: "k".into(),
+                source: "no".into(),
+            })
         });
         assert!(answer.await.is_err());
         assert_eq!(sent.load(Ordering::SeqCst), 1);

@@ -7,7 +7,9 @@ use async_trait::async_trait;
 use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use aws_types::SdkConfig;
 use http::StatusCode;
-use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
+};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Builder};
 
 use crate::runtime::freeze::Renewed;
@@ -60,18 +62,24 @@ impl S3Options {
     /// Settings for an S3-compatible server with a fixed access key.
     #[must_use]
     pub fn at(endpoint: &str, key_id: &str, secret_key: &str) -> Self {
-        let key = Credentials::builder().access_key_id(key_id).secret_access_key(secret_key);
+        let key = Credentials::builder()
+            .access_key_id(key_id)
+            .secret_access_key(secret_key);
         Self {
             endpoint: Some(endpoint.to_owned()),
             region: None,
-            credentials: Some(SharedCredentialsProvider::new(key.provider_name("fixed").build())),
+            credentials: Some(SharedCredentialsProvider::new(
+                key.provider_name("fixed").build(),
+            )),
             clock: None,
         }
     }
 
     /// URL that requests are sent to.
     pub(crate) fn endpoint_url(&self) -> String {
-        self.endpoint.clone().unwrap_or_else(|| format!("https://{}", self.aws_host()))
+        self.endpoint
+            .clone()
+            .unwrap_or_else(|| format!("https://{}", self.aws_host()))
     }
 
     fn region(&self) -> &str {
@@ -79,13 +87,19 @@ impl S3Options {
     }
 
     fn aws_host(&self) -> String {
-        format!("s3.{}.{}", self.region(), Partition::of(self.region()).domain)
+        format!(
+            "s3.{}.{}",
+            self.region(),
+            Partition::of(self.region()).domain
+        )
     }
 
     /// Builder for a client with the address of this bucket.
     fn builder(&self, bucket: &str) -> Result<AmazonS3Builder, Invalid> {
         let region = self.region();
-        let builder = AmazonS3Builder::new().with_bucket_name(bucket).with_region(region);
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name(bucket)
+            .with_region(region);
         if let Some(endpoint) = &self.endpoint {
             check_endpoint(endpoint)?;
             Ok(builder.with_endpoint(endpoint))
@@ -102,7 +116,9 @@ impl S3Options {
             Ok(builder.with_endpoint(self.endpoint_url()))
         } else {
             let url = format!("https://{bucket}.{}", self.aws_host());
-            Ok(builder.with_endpoint(url).with_virtual_hosted_style_request(true))
+            Ok(builder
+                .with_endpoint(url)
+                .with_virtual_hosted_style_request(true))
         }
     }
 }
@@ -118,11 +134,17 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<(), Invalid> {
 }
 
 /// Creates a store for a bucket. Sends no request, so the bucket may not exist.
-pub(crate) fn s3(bucket: &str, prefix: &str, options: &S3Options) -> Result<Arc<dyn Store>, Invalid> {
+pub(crate) fn s3(
+    bucket: &str,
+    prefix: &str,
+    options: &S3Options,
+) -> Result<Arc<dyn Store>, Invalid> {
     // Fails if it is installed already, which is fine: the whole process uses the same provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let Some(provider) = options.credentials.clone() else {
-        return Err(Invalid(format!("cannot talk to bucket `{bucket}`: there are no credentials")));
+        return Err(Invalid(format!(
+            "cannot talk to bucket `{bucket}`: there are no credentials"
+        )));
     };
     let client = ClientOptions::new()
         .with_allow_http(options.endpoint_url().starts_with("http://"))
@@ -132,7 +154,10 @@ pub(crate) fn s3(bucket: &str, prefix: &str, options: &S3Options) -> Result<Arc<
     let builder = options
         .builder(bucket)?
         .with_credentials(Arc::new(CredentialCache::new(provider, Clock::system())))
-        .with_http_connector(SharedConnector { clock: options.clock.clone(), client: Arc::default() })
+        .with_http_connector(SharedConnector {
+            clock: options.clock.clone(),
+            client: Arc::default(),
+        })
         // Some S3-compatible services do not support bulk deletes.
         .with_disable_bulk_delete(true)
         .with_client_options(client);
@@ -150,26 +175,44 @@ fn build_store(
         return Ok(Arc::new(adapter(&builder, bucket, prefix)?));
     }
     let (bucket, prefix) = (bucket.to_owned(), prefix.to_owned());
-    Ok(Arc::new(Sessions(Renewed::new(clock, move || adapter(&builder, &bucket, &prefix))?)))
+    Ok(Arc::new(Sessions(Renewed::new(clock, move || {
+        adapter(&builder, &bucket, &prefix)
+    })?)))
 }
 
 fn adapter(builder: &AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Adapter, Invalid> {
     // The two clients share credentials and connections.
     let build = |retry| {
         let client = builder.clone().with_retry(retry).build();
-        client.map(Arc::new).map_err(|error| Invalid(format!("cannot talk to bucket `{bucket}`: {error}")))
+        client
+            .map(Arc::new)
+            .map_err(|error| Invalid(format!("cannot talk to bucket `{bucket}`: {error}")))
     };
     let backoff = BackoffConfig {
         init_backoff: Duration::from_millis(50),
         max_backoff: Duration::from_secs(3),
         base: 2.0,
     };
-    let retrying = build(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT })?;
-    let single_attempt = build(RetryConfig { max_retries: 0, ..RetryConfig::default() })?;
+    let retrying = build(RetryConfig {
+        backoff,
+        max_retries: RETRIES_MAX,
+        retry_timeout: RETRY_TIMEOUT,
+    })?;
+    let single_attempt = build(RetryConfig {
+        max_retries: 0,
+        ..RetryConfig::default()
+    })?;
     let listing = Listing::new(retrying.clone(), !bucket.ends_with(DIRECTORY_BUCKET_SUFFIX));
     let bucket = format!("bucket `{bucket}`");
     let (prefix, clock) = (prefix.to_owned(), StoreClock::Server);
-    Ok(Adapter { bucket, prefix, retrying, single_attempt, listing, clock })
+    Ok(Adapter {
+        bucket,
+        prefix,
+        retrying,
+        single_attempt,
+        listing,
+        clock,
+    })
 }
 
 /// Creates one HTTP client and returns it again, so that all clients of a bucket share their connections.
@@ -185,8 +228,13 @@ impl HttpConnector for SharedConnector {
             return Ok(client.clone());
         }
         let clock = self.clock.clone();
-        let client = Connections::client(options.clone(), clock.clone().unwrap_or_else(Clock::system))?;
-        let client = HttpClient::new(ResponseReader { client, clock, limiter: Limiter::new() });
+        let client =
+            Connections::client(options.clone(), clock.clone().unwrap_or_else(Clock::system))?;
+        let client = HttpClient::new(ResponseReader {
+            client,
+            clock,
+            limiter: Limiter::new(),
+        });
         Ok(self.client.get_or_init(|| client).clone())
     }
 }
@@ -207,10 +255,16 @@ impl HttpService for ResponseReader {
         let observe = self.clock.as_ref().map(Clock::expect_date);
         let kind = RequestKind::of(&request);
         let mut response = correct(kind, self.client.execute(request).await?).await?;
-        if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
+        if matches!(
+            response.status(),
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
+        ) {
             self.limiter.refused(sent_at);
         }
-        let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());
+        let date = response
+            .headers()
+            .get(http::header::DATE)
+            .and_then(|date| date.to_str().ok());
         if let Some(ms) = date.and_then(http_date_ms) {
             response.extensions_mut().insert(ResponseDate { ms });
             if let Some(observe) = observe {
@@ -231,7 +285,10 @@ mod tests {
     use super::*;
 
     fn options(region: &str) -> S3Options {
-        S3Options { region: Some(region.to_owned()), ..S3Options::default() }
+        S3Options {
+            region: Some(region.to_owned()),
+            ..S3Options::default()
+        }
     }
 
     #[tokio::test]
@@ -239,15 +296,33 @@ mod tests {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let regions = "eu-west-1 cn-north-1 eusc-de-east-1 us-gov-west-1 us-iso-east-1 us-isob-east-1 eu-isoe-west-1 \
             us-isof-south-1";
-        for (region, bucket) in regions.split(' ').flat_map(|region| [(region, "logs"), (region, "my.logs")])
+        for (region, bucket) in regions
+            .split(' ')
+            .flat_map(|region| [(region, "logs"), (region, "my.logs")])
         {
-            let params = Params::builder().region(region).bucket(bucket).build().unwrap();
-            let expected = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &params).await.unwrap();
+            let params = Params::builder()
+                .region(region)
+                .bucket(bucket)
+                .build()
+                .unwrap();
+            let expected = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &params)
+                .await
+                .unwrap();
             let builder = options(region).builder(bucket).unwrap();
-            let client = builder.with_access_key_id("id").with_secret_access_key("hush").build().unwrap();
+            let client = builder
+                .with_access_key_id("id")
+                .with_secret_access_key("hush")
+                .build()
+                .unwrap();
             // Shows the URL without a request.
-            let url = client.signed_url(http::Method::GET, &"k".into(), REQUEST_TIMEOUT).await.unwrap();
-            assert!(url.as_str().starts_with(&format!("{}/k?", expected.url())), "{url}, {expected:?}");
+            let url = client
+                .signed_url(http::Method::GET, &"k".into(), REQUEST_TIMEOUT)
+                .await
+                .unwrap();
+            assert!(
+                url.as_str().starts_with(&format!("{}/k?", expected.url())),
+                "{url}, {expected:?}"
+            );
         }
     }
 
@@ -259,21 +334,33 @@ mod tests {
     impl HttpService for Throttling {
         async fn call(&self, _: HttpRequest) -> Result<HttpResponse, HttpError> {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            Ok(http::Response::builder().status(503).body(String::new().into()).unwrap())
+            Ok(http::Response::builder()
+                .status(503)
+                .body(String::new().into())
+                .unwrap())
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_throttling_store_gets_few_requests() {
-        let client =
-            ResponseReader { client: HttpClient::new(Throttling), clock: None, limiter: Limiter::new() };
+        let client = ResponseReader {
+            client: HttpClient::new(Throttling),
+            clock: None,
+            limiter: Limiter::new(),
+        };
         let sent = std::cell::Cell::new(0);
         let senders = (0..300).map(|_| async {
-            while client.call(HttpRequest::new(String::new().into())).await.is_ok() {
+            while client
+                .call(HttpRequest::new(String::new().into()))
+                .await
+                .is_ok()
+            {
                 sent.set(sent.get() + 1);
             }
         });
-        tokio::time::timeout(Duration::from_secs(2), futures::future::join_all(senders)).await.unwrap_err();
+        tokio::time::timeout(Duration::from_secs(2), futures::future::join_all(senders))
+            .await
+            .unwrap_err();
         // Without the limit, there are 12,000.
         assert!((400..900).contains(&sent.get()), "{sent:?} requests");
     }
@@ -285,9 +372,15 @@ mod tests {
     #[async_trait]
     impl HttpService for Distant {
         async fn call(&self, _: HttpRequest) -> Result<HttpResponse, HttpError> {
-            let date = format!("Thu, 01 Jan 1970 00:00:{:02} GMT", self.0.local_ms() / 1_000);
+            let date = format!(
+                "Thu, 01 Jan 1970 00:00:{:02} GMT",
+                self.0.local_ms() / 1_000
+            );
             self.0.advance_ms(1_500);
-            Ok(http::Response::builder().header("date", date).body(String::new().into()).unwrap())
+            Ok(http::Response::builder()
+                .header("date", date)
+                .body(String::new().into())
+                .unwrap())
         }
     }
 
@@ -295,9 +388,16 @@ mod tests {
     async fn late_responses_do_not_set_a_right_clock_back() {
         let clock = Clock::manual(10_650);
         let client = HttpClient::new(Distant(clock.clone()));
-        let client = ResponseReader { client, clock: Some(clock.clone()), limiter: Limiter::new() };
+        let client = ResponseReader {
+            client,
+            clock: Some(clock.clone()),
+            limiter: Limiter::new(),
+        };
         for _ in 0..3 {
-            client.call(HttpRequest::new(String::new().into())).await.unwrap();
+            client
+                .call(HttpRequest::new(String::new().into()))
+                .await
+                .unwrap();
             assert_eq!((clock.follows_dates(), clock.offset_ms()), (true, 0));
         }
     }
@@ -305,8 +405,13 @@ mod tests {
     #[test]
     fn a_directory_bucket_outside_of_the_standard_domain_is_refused() {
         assert!(options("us-east-1").builder("fast--use1-az4--x-s3").is_ok());
-        let error = options("cn-north-1").builder("fast--cnn1-az1--x-s3").unwrap_err();
-        assert!(error.0.contains("does not support in cn-north-1"), "{error}");
+        let error = options("cn-north-1")
+            .builder("fast--cnn1-az1--x-s3")
+            .unwrap_err();
+        assert!(
+            error.0.contains("does not support in cn-north-1"),
+            "{error}"
+        );
     }
 
     /// A directory bucket in place of the network. It counts its sessions.
@@ -316,7 +421,10 @@ mod tests {
     #[async_trait]
     impl HttpService for DirectoryBucket {
         async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-            self.0.fetch_add(usize::from(request.uri().query() == Some("session")), Ordering::SeqCst);
+            self.0.fetch_add(
+                usize::from(request.uri().query() == Some("session")),
+                Ordering::SeqCst,
+            );
             let session = "<CreateSessionResult><Credentials><SessionToken>t</SessionToken><AccessKeyId>i</AccessKeyId>\
                 <SecretAccessKey>k</SecretAccessKey><Expiration>2100-01-01T00:00:00Z</Expiration></Credentials>\
                 </CreateSessionResult>";
@@ -326,8 +434,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_directory_bucket_gets_a_new_session_after_a_freeze() {
-        let (bucket, clock, sessions) =
-            ("b--use1-az4--x-s3", Clock::manual(0), Arc::<AtomicUsize>::default());
+        let (bucket, clock, sessions) = (
+            "b--use1-az4--x-s3",
+            Clock::manual(0),
+            Arc::<AtomicUsize>::default(),
+        );
         let client = Arc::new(HttpClient::new(DirectoryBucket(sessions.clone())).into());
         let builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
@@ -335,7 +446,10 @@ mod tests {
             .with_secret_access_key("key")
             .with_s3_express(true)
             .with_disable_bulk_delete(true)
-            .with_http_connector(SharedConnector { clock: None, client });
+            .with_http_connector(SharedConnector {
+                clock: None,
+                client,
+            });
         let store = build_store(builder, bucket, "", clock.clone()).unwrap();
         for (frozen_ms, expected) in [(0, 1), (1_000, 1), (300_000, 2), (0, 2)] {
             clock.step_ms(frozen_ms);

@@ -13,8 +13,12 @@ pub(crate) async fn read_secret(id: &str) -> Result<String, Source> {
     let shared = service_config(None).await?;
     let mut config = config::Builder::from(&shared);
     config.set_endpoint_url(endpoint(&shared, "secrets manager"));
-    let request = Client::from_conf(config.build()).get_secret_value().secret_id(id);
+    let request = Client::from_conf(config.build())
+        .get_secret_value()
+        .secret_id(id);
     let secret = Box::pin(request.send()).await;
     let secret = secret.map_err(|error| explain_sdk_error("Secrets Manager", &error))?;
-    Ok(secret.secret_string.ok_or("the secret is binary: store the token as text")?)
+    Ok(secret
+        .secret_string
+        .ok_or("the secret is binary: store the token as text")?)
 }

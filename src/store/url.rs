@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::{fmt, str::FromStr, sync::Arc};
 
 use crate::store::s3::{DIRECTORY_BUCKET_SUFFIX, S3Options, s3};
-use crate::store::{Store, copied::MaybeCopied, is_key, local::LocalStore, memory::memory, place::real_path};
+use crate::store::{
+    Store, copied::MaybeCopied, is_key, local::LocalStore, memory::memory, place::real_path,
+};
 use crate::types::{error::Invalid, limits::ROOT_PREFIX_BYTES_MAX};
 
 /// Length of bucket names.
@@ -32,14 +34,17 @@ impl StoreUrl {
     /// Bucket and key prefix of an `s3://` URL. The prefix is empty or ends with `/`.
     #[must_use]
     pub fn bucket(&self) -> Option<(&str, &str)> {
-        let Location::S3 { bucket, prefix, .. } = &self.0 else { return None };
+        let Location::S3 { bucket, prefix, .. } = &self.0 else {
+            return None;
+        };
         Some((bucket, prefix))
     }
 
     /// Whether the store is in a directory bucket (S3 Express One Zone).
     #[must_use]
     pub fn is_directory_bucket(&self) -> bool {
-        self.bucket().is_some_and(|(bucket, _)| bucket.ends_with(DIRECTORY_BUCKET_SUFFIX))
+        self.bucket()
+            .is_some_and(|(bucket, _)| bucket.ends_with(DIRECTORY_BUCKET_SUFFIX))
     }
 
     /// Whether the store is a local folder.
@@ -49,21 +54,30 @@ impl StoreUrl {
 
     /// Folder of a `file://` URL.
     pub(super) fn folder(&self) -> Option<&Path> {
-        let Location::File(folder) = &self.0 else { return None };
+        let Location::File(folder) = &self.0 else {
+            return None;
+        };
         Some(folder)
     }
 
     /// A URL of this store that stays valid when a symbolic link changes.
     pub(crate) fn without_links(&self) -> Self {
-        self.folder().map_or_else(|| self.clone(), |folder| Self(Location::File(real_path(folder))))
+        self.folder().map_or_else(
+            || self.clone(),
+            |folder| Self(Location::File(real_path(folder))),
+        )
     }
 
     /// Connection settings of this store. A server in the URL replaces the configured one.
     pub(crate) fn options(&self, configured: &S3Options) -> S3Options {
         match &self.0 {
-            Location::S3 { endpoint: endpoint @ Some(_), .. } => {
-                S3Options { endpoint: endpoint.clone(), ..configured.clone() }
-            }
+            Location::S3 {
+                endpoint: endpoint @ Some(_),
+                ..
+            } => S3Options {
+                endpoint: endpoint.clone(),
+                ..configured.clone()
+            },
             _ => configured.clone(),
         }
     }
@@ -96,10 +110,16 @@ impl FromStr for StoreUrl {
             }
             return Ok(Self(Location::File(PathBuf::from(folder))));
         }
-        let server = ["http://", "https://"].into_iter().find(|scheme| url.starts_with(scheme));
+        let server = ["http://", "https://"]
+            .into_iter()
+            .find(|scheme| url.starts_with(scheme));
         let (endpoint, rest) = match (server, url.strip_prefix("s3://")) {
             (Some(scheme), _) => {
-                let (host, rest) = url.split_at(scheme.len()).1.split_once('/').unwrap_or_default();
+                let (host, rest) = url
+                    .split_at(scheme.len())
+                    .1
+                    .split_once('/')
+                    .unwrap_or_default();
                 (Some(format!("{scheme}{host}")), rest)
             }
             (None, Some(rest)) => (None, rest),
@@ -123,15 +143,27 @@ impl FromStr for StoreUrl {
                  `A-Z a-z 0-9 ! . _ / -` with no empty, `.` or `..` part"
             )));
         }
-        let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        Ok(Self(Location::S3 { endpoint, bucket: bucket.to_owned(), prefix }))
+        let prefix = if prefix.is_empty() {
+            String::new()
+        } else {
+            format!("{prefix}/")
+        };
+        Ok(Self(Location::S3 {
+            endpoint,
+            bucket: bucket.to_owned(),
+            prefix,
+        }))
     }
 }
 
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Location::S3 { endpoint, bucket, prefix } => {
+            Location::S3 {
+                endpoint,
+                bucket,
+                prefix,
+            } => {
                 let server = endpoint.as_ref().map_or("s3:/", String::as_str);
                 f.write_str(format!("{server}/{bucket}/{prefix}").trim_end_matches('/'))
             }
@@ -172,8 +204,11 @@ mod tests {
         ] {
             assert_eq!(url.parse::<StoreUrl>().unwrap().to_string(), url);
         }
-        let written =
-            [("file:/a", "file:///a"), ("s3://logs/", "s3://logs"), ("s3://logs/p/", "s3://logs/p")];
+        let written = [
+            ("file:/a", "file:///a"),
+            ("s3://logs/", "s3://logs"),
+            ("s3://logs/p/", "s3://logs/p"),
+        ];
         for (given, kept) in written {
             assert_eq!(given.parse::<StoreUrl>().unwrap().to_string(), kept);
         }
@@ -199,30 +234,53 @@ mod tests {
         ];
         for (url, expected) in table {
             let said = url.parse::<StoreUrl>().unwrap_err().to_string();
-            assert!(said.contains(expected) && said.contains(&format!("`{url}`")), "{url}: {said}");
+            assert!(
+                said.contains(expected) && said.contains(&format!("`{url}`")),
+                "{url}: {said}"
+            );
         }
     }
 
     #[test]
     fn an_endpoint_must_be_an_http_url() {
         let options = S3Options::at("localhost:9000", "id", "hush");
-        let said = open(&"s3://logs".parse().unwrap(), &options).unwrap_err().to_string();
-        assert!(said.contains("`localhost:9000`") && said.contains("http://"), "{said}");
+        let said = open(&"s3://logs".parse().unwrap(), &options)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            said.contains("`localhost:9000`") && said.contains("http://"),
+            "{said}"
+        );
         assert!(!format!("{options:?}").contains("hush"));
     }
 
     #[test]
     fn a_bucket_cannot_be_opened_without_credentials() {
-        let said = open(&"s3://logs".parse().unwrap(), &S3Options::default()).unwrap_err().to_string();
-        assert!(said.contains("`logs`") && said.contains("no credentials"), "{said}");
+        let said = open(&"s3://logs".parse().unwrap(), &S3Options::default())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            said.contains("`logs`") && said.contains("no credentials"),
+            "{said}"
+        );
     }
 
     #[test]
     fn the_endpoint_of_a_bucket_does_not_depend_on_its_name() {
-        let endpoint = |url: &str, options: &S3Options| url.parse::<StoreUrl>().unwrap().endpoint(options);
-        let aws = S3Options { region: Some("eu-central-1".to_owned()), ..S3Options::default() };
-        assert_eq!(endpoint("s3://logs/p", &aws), "https://s3.eu-central-1.amazonaws.com");
-        assert_eq!(endpoint("s3://logs", &S3Options::at("http://a:1", "i", "s")), "http://a:1");
+        let endpoint =
+            |url: &str, options: &S3Options| url.parse::<StoreUrl>().unwrap().endpoint(options);
+        let aws = S3Options {
+            region: Some("eu-central-1".to_owned()),
+            ..S3Options::default()
+        };
+        assert_eq!(
+            endpoint("s3://logs/p", &aws),
+            "https://s3.eu-central-1.amazonaws.com"
+        );
+        assert_eq!(
+            endpoint("s3://logs", &S3Options::at("http://a:1", "i", "s")),
+            "http://a:1"
+        );
         assert_eq!(endpoint("file:///a", &aws), "file:///a");
     }
 }

@@ -21,16 +21,25 @@ const PAGES_MAX: usize = 32;
 /// Checks the next entries that a catalog marker stands for, and replaces the marker by one for the rest.
 pub(super) async fn check(engine: &Engine, marker: CatalogMarker, content: &[u8]) -> Result<()> {
     let (basin, store) = (marker.basin, engine.store_of(marker.basin));
-    let checked = str::from_utf8(content).ok().filter(|key| key::parse_catalog_entry(basin, key).is_some());
+    let checked = str::from_utf8(content)
+        .ok()
+        .filter(|key| key::parse_catalog_entry(basin, key).is_some());
     let start_after = checked.map(str::to_owned);
-    let mut pages = Pages::new(ListQuery { prefix: key::catalog(basin), start_after, limit: LIST_KEYS });
+    let mut pages = Pages::new(ListQuery {
+        prefix: key::catalog(basin),
+        start_after,
+        limit: LIST_KEYS,
+    });
     let (mut last_key, mut entries) = (None, Vec::new());
     for _ in 0..PAGES_MAX {
-        let Some(page) = pages.next(&*store).await? else { break };
+        let Some(page) = pages.next(&*store).await? else {
+            break;
+        };
         last_key = page.last().map(|last| last.key.clone());
         for listed in page {
-            let entry = key::parse_catalog_entry(basin, &listed.key)
-                .filter(|entry| marker.covers(entry.created_at_ms) && !key::is_restored(entry.incarnation));
+            let entry = key::parse_catalog_entry(basin, &listed.key).filter(|entry| {
+                marker.covers(entry.created_at_ms) && !key::is_restored(entry.incarnation)
+            });
             entries.extend(entry.map(|entry| (entry, listed.last_modified_ms)));
         }
         if entries.len() >= LIST_KEYS {
@@ -38,7 +47,10 @@ pub(super) async fn check(engine: &Engine, marker: CatalogMarker, content: &[u8]
         }
     }
     let check = |(entry, written_ms)| check_entry(engine, basin, entry, written_ms);
-    stream::iter(entries).map(Ok).try_for_each_concurrent(CONCURRENT_REQUESTS, check).await?;
+    stream::iter(entries)
+        .map(Ok)
+        .try_for_each_concurrent(CONCURRENT_REQUESTS, check)
+        .await?;
     if let Some(checked) = last_key.filter(|_| !pages.has_ended()) {
         store.put(&marker.next_step().key(), checked.into()).await?;
     }
@@ -52,23 +64,41 @@ async fn check_entry(
     entry: CatalogEntry,
     written_ms: u64,
 ) -> Result<()> {
-    let identity = Identity { kind: StreamKind::S2, container: basin, name: entry.name };
+    let identity = Identity {
+        kind: StreamKind::S2,
+        container: basin,
+        name: entry.name,
+    };
     let store = engine.store_of(basin);
-    let is_live = |found: &Manifest| found.header.is_live() && found.header.incarnation == entry.incarnation;
+    let is_live =
+        |found: &Manifest| found.header.is_live() && found.header.incarnation == entry.incarnation;
     match load::<Manifest>(&*store, &identity).await {
         Ok(Some(found)) if is_live(&found.doc) => {
-            if found.doc.is_self_contained() || engine.stream(&identity).leave_ended_journal().await.is_ok() {
+            if found.doc.is_self_contained()
+                || engine.stream(&identity).leave_ended_journal().await.is_ok()
+            {
                 return Ok(());
             }
         }
         // A stream with chunks has a marker, whose visit reports the loss.
-        Ok(_) if LostStream::find(&*store, &identity, entry.incarnation).await?.is_some() => return Ok(()),
+        Ok(_)
+            if LostStream::find(&*store, &identity, entry.incarnation)
+                .await?
+                .is_some() =>
+        {
+            return Ok(());
+        }
         Err(error) if !error.is_damaged() => return Err(error.into()),
         // Damage is left to a visit, so that it does not stop the check of the others.
         Ok(_) | Err(_) => {}
     }
     // The entry may have arrived late.
-    let at_ms = written_ms.saturating_add(CREATION_MS_MAX).max(engine.clock().now_ms());
-    engine.stream(&identity).schedule_visit(entry.incarnation, at_ms).await?;
+    let at_ms = written_ms
+        .saturating_add(CREATION_MS_MAX)
+        .max(engine.clock().now_ms());
+    engine
+        .stream(&identity)
+        .schedule_visit(entry.incarnation, at_ms)
+        .await?;
     Ok(())
 }

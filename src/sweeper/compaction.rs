@@ -78,7 +78,10 @@ pub(crate) struct UnusedObject {
 
 impl From<Listed> for UnusedObject {
     fn from(listed: Listed) -> Self {
-        Self { key: listed.key, bytes: listed.size }
+        Self {
+            key: listed.key,
+            bytes: listed.size,
+        }
     }
 }
 
@@ -120,8 +123,14 @@ impl<'a> Compaction<'a> {
     /// Compacts the references of one level of the manifest.
     async fn compact_level(&mut self, level: usize, refs: &[Ref]) -> Result<()> {
         let mut rest = refs;
-        let removable = refs.iter().take_while(|r| self.removable.contains_all(r)).count();
-        if let Some((old, kept)) = refs.split_at_checked(removable).filter(|(old, _)| !old.is_empty()) {
+        let removable = refs
+            .iter()
+            .take_while(|r| self.removable.contains_all(r))
+            .count();
+        if let Some((old, kept)) = refs
+            .split_at_checked(removable)
+            .filter(|(old, _)| !old.is_empty())
+        {
             let mut removed = 0;
             for r in old {
                 if self.done.unused.len() >= REMOVED_OBJECTS_MAX {
@@ -151,7 +160,11 @@ impl<'a> Compaction<'a> {
 
     fn edit(&mut self, level: usize, old: &[Ref], new: Vec<Ref>) {
         if !old.is_empty() {
-            self.done.edits.push(Edit { level, old: old.to_vec(), new });
+            self.done.edits.push(Edit {
+                level,
+                old: old.to_vec(),
+                new,
+            });
         }
     }
 
@@ -170,7 +183,11 @@ impl<'a> Compaction<'a> {
                 return Ok(None);
             }
             let page = self.load_page(&r).await?;
-            let removable = page.refs.iter().take_while(|r| self.removable.contains_all(r)).count();
+            let removable = page
+                .refs
+                .iter()
+                .take_while(|r| self.removable.contains_all(r))
+                .count();
             let (old, kept) = page.refs.split_at(removable);
             let mut refs = Vec::with_capacity(kept.len());
             let mut is_changed = !old.is_empty();
@@ -193,10 +210,17 @@ impl<'a> Compaction<'a> {
             }
             self.add_unused_object(&r);
             let new = Ref::over(ObjectId::fresh(), page.level, &refs);
-            let new = new.ok_or_else(|| Error::Invariant("a compacted index page is empty".to_owned()))?;
+            let new =
+                new.ok_or_else(|| Error::Invariant("a compacted index page is empty".to_owned()))?;
             if !self.is_dry_run {
-                let page = Page { incarnation: self.incarnation, level: page.level, refs };
-                self.store.put(&new.key(&self.hash, self.incarnation), page.encode()).await?;
+                let page = Page {
+                    incarnation: self.incarnation,
+                    level: page.level,
+                    refs,
+                };
+                self.store
+                    .put(&new.key(&self.hash, self.incarnation), page.encode())
+                    .await?;
             }
             Ok(Some(new))
         })
@@ -208,7 +232,11 @@ impl<'a> Compaction<'a> {
         let (merged, rest) = refs.split_at(merged);
         // Chunks that a lifecycle rule will delete are copied before anything is merged.
         let has_copies = self.to_copy.0 < self.to_copy.1;
-        let (ranges, considered) = if has_copies { (Vec::new(), 0) } else { chunks_to_merge(rest) };
+        let (ranges, considered) = if has_copies {
+            (Vec::new(), 0)
+        } else {
+            chunks_to_merge(rest)
+        };
         let mut replaced = Vec::new();
         let mut all = Vec::with_capacity(refs.len());
         let mut at = 0;
@@ -223,9 +251,14 @@ impl<'a> Compaction<'a> {
                 all.push(new.unwrap_or(r));
             }
             at = range.end;
-            let Some(group) = rest.get(range).filter(|group| !group.is_empty()) else { continue };
-            let merged =
-                if self.may_rewrite(group) { self.merge_chunks(group).await.map(Some) } else { Ok(None) };
+            let Some(group) = rest.get(range).filter(|group| !group.is_empty()) else {
+                continue;
+            };
+            let merged = if self.may_rewrite(group) {
+                self.merge_chunks(group).await.map(Some)
+            } else {
+                Ok(None)
+            };
             match merged {
                 Ok(Some(new)) => {
                     replaced.push((group.to_vec(), new));
@@ -271,7 +304,9 @@ impl<'a> Compaction<'a> {
         let (store, hash, incarnation) = (self.store, self.hash, self.incarnation);
         let is_dry_run = self.is_dry_run;
         let requests = copies.into_iter().map(|(r, copy)| async move {
-            let Some(new) = copy.filter(|_| !is_dry_run) else { return Ok((r, copy)) };
+            let Some(new) = copy.filter(|_| !is_dry_run) else {
+                return Ok((r, copy));
+            };
             let old = r.key(&hash, incarnation);
             if store.copy(&old, &new.key(&hash, incarnation)).await? {
                 return Ok((r, copy));
@@ -290,7 +325,15 @@ impl<'a> Compaction<'a> {
 
     /// The copy that a chunk needs, if it needs one and the limit of the visit allows it.
     fn plan_copy(&mut self, r: &Ref) -> Option<Ref> {
-        let Target::Chunk { first, footer_at, footer_crc, bytes, writer, .. } = r.target else {
+        let Target::Chunk {
+            first,
+            footer_at,
+            footer_crc,
+            bytes,
+            writer,
+            ..
+        } = r.target
+        else {
             return None;
         };
         if !needs_copy(r, self.class) || self.done.is_unfinished {
@@ -301,8 +344,19 @@ impl<'a> Compaction<'a> {
             return None;
         }
         self.done.copied += 1;
-        let target = Target::Chunk { class: self.class, first, footer_at, footer_crc, bytes, writer };
-        Some(Ref { id: ObjectId::fresh(), target, ..*r })
+        let target = Target::Chunk {
+            class: self.class,
+            first,
+            footer_at,
+            footer_crc,
+            bytes,
+            writer,
+        };
+        Some(Ref {
+            id: ObjectId::fresh(),
+            target,
+            ..*r
+        })
     }
 
     /// Merges chunks into one. All records keep their sequence number, timestamp and arrival time.
@@ -318,7 +372,8 @@ impl<'a> Compaction<'a> {
             let mut objects = futures::stream::iter(loads).buffered(CONCURRENT_REQUESTS);
             for r in refs {
                 let object = objects.try_next().await?;
-                let object = object.ok_or_else(|| Error::Invariant("a chunk was not loaded".to_owned()))?;
+                let object =
+                    object.ok_or_else(|| Error::Invariant("a chunk was not loaded".to_owned()))?;
                 let merged = read_records(&object, r, self.incarnation, |arrival_ms, record| {
                     writer.continue_at(arrival_ms);
                     writer.push(record.timestamp, &record.headers, &record.body);
@@ -328,7 +383,9 @@ impl<'a> Compaction<'a> {
             drop(objects);
             let encoded = writer.finish();
             target = encoded.target(self.class);
-            Purpose::Ordinary.scope(self.store.put(&self.chunk_key(id), encoded.bytes)).await?;
+            Purpose::Ordinary
+                .scope(self.store.put(&self.chunk_key(id), encoded.bytes))
+                .await?;
         }
         self.done.merged += refs.len();
         for r in refs {
@@ -361,7 +418,10 @@ impl<'a> Compaction<'a> {
 
     fn add_unused_object(&mut self, r: &Ref) {
         let key = r.key(&self.hash, self.incarnation);
-        self.done.unused.push(UnusedObject { key, bytes: r.chunk_bytes() });
+        self.done.unused.push(UnusedObject {
+            key,
+            bytes: r.chunk_bytes(),
+        });
     }
 
     /// Key of a new chunk.
@@ -388,7 +448,9 @@ pub(crate) async fn load_page(
     r: &Ref,
 ) -> Result<Arc<Page>> {
     let stored = StoredPage::fetch(store, hash, incarnation, r).await?;
-    Ok(Arc::new(stored.decode()?.ok_or(Error::Missing(stored.key))?))
+    Ok(Arc::new(
+        stored.decode()?.ok_or(Error::Missing(stored.key))?,
+    ))
 }
 
 #[cfg(test)]
@@ -408,19 +470,36 @@ mod tests {
         let stream = basin.stream("s").unwrap();
         stream.ensure(StreamConfigLayer::default()).await.unwrap();
         for _ in 0..6 {
-            stream.append([Record::new(vec![0; 900_000])]).await.unwrap();
+            stream
+                .append([Record::new(vec![0; 900_000])])
+                .await
+                .unwrap();
         }
         let store = &**leat.service().engine().store();
-        let listed = crate::store::list_all(store, key::MANIFESTS.to_owned()).await.unwrap();
+        let listed = crate::store::list_all(store, key::MANIFESTS.to_owned())
+            .await
+            .unwrap();
         let manifest =
             Manifest::decode_any(&store.get(&listed[0].key).await.unwrap().unwrap().bytes).unwrap();
         let options = Options::default();
         let compact = || {
-            Purpose::Reclaim.scope(Compaction::run(store, &manifest, Removable::new(&manifest, 0), &options))
+            Purpose::Reclaim.scope(Compaction::run(
+                store,
+                &manifest,
+                Removable::new(&manifest, 0),
+                &options,
+            ))
         };
         assert_eq!(compact().await.unwrap().merged, 6);
         disk.fill();
         let compacted = compact().await.unwrap();
-        assert_eq!((compacted.merged, compacted.compacted_to, compacted.is_unfinished), (0, None, false));
+        assert_eq!(
+            (
+                compacted.merged,
+                compacted.compacted_to,
+                compacted.is_unfinished
+            ),
+            (0, None, false)
+        );
     }
 }

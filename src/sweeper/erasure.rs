@@ -40,8 +40,14 @@ impl<'a> ErasureVisit<'a> {
     pub(super) async fn run(mut self, marker: &Listed, key: &str) -> Result<()> {
         let store = self.store();
         let is_valid = key.starts_with(key::ERASURES) && is_key(key);
-        let stored = if is_valid { StoredErasure::load(store, key).await? } else { None };
-        let Some(mut stored) = stored else { return self.remove_stray(marker).await };
+        let stored = if is_valid {
+            StoredErasure::load(store, key).await?
+        } else {
+            None
+        };
+        let Some(mut stored) = stored else {
+            return self.remove_stray(marker).await;
+        };
         if stored.doc.stage() == Stage::Waiting && self.try_end_wait(&mut stored.doc).await? {
             stored.doc.is_cleaning = true;
             stored.doc.restart();
@@ -51,15 +57,23 @@ impl<'a> ErasureVisit<'a> {
             .advance_stored(&mut stored, Deadline::after(WORK_TIME_MAX))
             .await
             .map_err(|error| failed(key, error))?;
-        if stored.doc.stage() == Stage::Objects && Box::pin(self.try_remove_objects(&stored)).await? {
+        if stored.doc.stage() == Stage::Objects
+            && Box::pin(self.try_remove_objects(&stored)).await?
+        {
             stored.doc.set_stage(Stage::Clean);
             stored.save(store).await?;
         }
-        let later_ms = stored.doc.cleanup_ms().unwrap_or(0).max(self.now_ms() + RETRY_MS);
+        let later_ms = stored
+            .doc
+            .cleanup_ms()
+            .unwrap_or(0)
+            .max(self.now_ms() + RETRY_MS);
         match stored.doc.stage() {
             Stage::Clean => {}
             Stage::Waiting | Stage::Objects if stored.doc.journals.is_some() => {
-                stored.schedule(store, key::due_not_before(later_ms)).await?;
+                stored
+                    .schedule(store, key::due_not_before(later_ms))
+                    .await?;
             }
             _ => stored.schedule(store, self.now_ms()).await?,
         }
@@ -86,12 +100,20 @@ impl<'a> ErasureVisit<'a> {
         // A journal has a due marker for the next day or so, until its records are removed.
         let journals = journal_survey::scheduled(self.store(), self.now_ms() + LATE_MS_MAX).await?;
         let mut ids: Vec<_> = journals.iter().map(ToString::to_string).collect();
-        ids.retain(|id| erasure.journals.as_ref().is_none_or(|earlier| earlier.ids.contains(id)));
+        ids.retain(|id| {
+            erasure
+                .journals
+                .as_ref()
+                .is_none_or(|earlier| earlier.ids.contains(id))
+        });
         Ok(erasure.journals.insert(Journals { ids }).ids.is_empty() && is_due)
     }
 
     /// Removes the objects outside the streams of an erasure that may have their records. Returns whether none is left.
-    async fn try_remove_objects(&mut self, StoredErasure { key, doc, .. }: &StoredErasure) -> Result<bool> {
+    async fn try_remove_objects(
+        &mut self,
+        StoredErasure { key, doc, .. }: &StoredErasure,
+    ) -> Result<bool> {
         for part in &doc.parts {
             let mut attempts = 1;
             let is_clean = loop {
@@ -111,19 +133,27 @@ impl<'a> ErasureVisit<'a> {
         }
         // An entry of a journal can have records of any stream.
         let mut names = vec![format!("/{}", key::JOURNALS)];
-        names.extend(
-            doc.parts.iter().flat_map(|of| [of.incarnation().to_string(), of.identity().hash().to_string()]),
-        );
+        names.extend(doc.parts.iter().flat_map(|of| {
+            [
+                of.incarnation().to_string(),
+                of.identity().hash().to_string(),
+            ]
+        }));
         let mut set_aside = list_all(self.store(), SET_ASIDE.to_owned()).await?;
         set_aside.retain(|listed| names.iter().any(|name| listed.key.contains(name)));
         let set_aside: Vec<_> = set_aside.into_iter().map(UnusedObject::from).collect();
-        garbage::remove(self.store(), &set_aside, self.report).await.map(|()| true)
+        garbage::remove(self.store(), &set_aside, self.report)
+            .await
+            .map(|()| true)
     }
 
     /// Removes the orphans of one stream, as a visit does (I-12). Returns whether none is left.
     async fn try_remove_orphans(&mut self, key: &str, part: &Part) -> Result<bool> {
-        let (store, stream, now_ms) =
-            (self.store(), self.service.engine().stream(&part.identity()), self.now_ms());
+        let (store, stream, now_ms) = (
+            self.store(),
+            self.service.engine().stream(&part.identity()),
+            self.now_ms(),
+        );
         let Some(found) = stream.reload().await.map_err(|error| failed(key, error))? else {
             // A lost manifest waits for its repair.
             return Ok(part.end == 0);
@@ -138,29 +168,46 @@ impl<'a> ErasureVisit<'a> {
             return Ok(listed.is_empty() && found.doc.header.state != State::Deleting);
         }
         listed.extend(submissions);
-        if garbage::orphans(store, &found.doc, &listed, now_ms).await?.is_empty() {
+        if garbage::orphans(store, &found.doc, &listed, now_ms)
+            .await?
+            .is_empty()
+        {
             return Ok(true);
         }
-        let committed = match async { Rewrite::begin(&stream, &found.doc).await?.end_uploads().await }.await {
+        let committed = match async {
+            Rewrite::begin(&stream, &found.doc)
+                .await?
+                .end_uploads()
+                .await
+        }
+        .await
+        {
             Ok(Some(committed)) => committed,
             Ok(None) | Err(engine::Error::NoStream) => return Ok(false),
             Err(error) => return Err(failed(key, error)),
         };
         let orphans = garbage::orphans(store, &committed, &listed, now_ms).await?;
         self.report.orphans_removed += orphans.len() as u64;
-        garbage::remove(store, &orphans, self.report).await.map(|()| true)
+        garbage::remove(store, &orphans, self.report)
+            .await
+            .map(|()| true)
     }
 }
 
 /// Lists the inboxes of a stream that no commit has used, and at which no visit looks. They can have the submission of a process
 /// that has stopped.
-async fn list_first_submissions(store: &dyn Store, current: &Manifest, part: &Part) -> Result<Vec<Listed>> {
+async fn list_first_submissions(
+    store: &dyn Store,
+    current: &Manifest,
+    part: &Part,
+) -> Result<Vec<Listed>> {
     if current.inbox.epoch > 0 {
         return Ok(Vec::new());
     }
     let mut listed = list_all(store, key::inbox(&current.hash, part.incarnation())).await?;
     if current.has_used_express() {
-        listed.extend(list_all(store, key::express_inbox(&current.hash, part.incarnation())).await?);
+        listed
+            .extend(list_all(store, key::express_inbox(&current.hash, part.incarnation())).await?);
     }
     Ok(listed)
 }

@@ -29,7 +29,10 @@ pub(crate) struct IndexWork {
 impl IndexWork {
     /// Builds segments for a while.
     pub(crate) async fn run(stream: &Stream, now_ms: u64) -> engine::Result<Self> {
-        let completed = match StreamIndex(stream).complete(Deadline::after(BUILD_TIME_MAX)).await {
+        let completed = match StreamIndex(stream)
+            .complete(Deadline::after(BUILD_TIME_MAX))
+            .await
+        {
             Ok(None) | Err(engine::Error::NoStream) => return Ok(Self::default()),
             Ok(Some(completed)) => completed,
             Err(error) => return Err(error),
@@ -63,7 +66,11 @@ impl IndexWork {
 
     /// Notes in the next version that its index is complete, if it is.
     pub(crate) fn update(&self, next: &mut Manifest) {
-        if let Some(mut index) = next.header.event_index().filter(|index| Some(index.id) == self.completed) {
+        if let Some(mut index) = next
+            .header
+            .event_index()
+            .filter(|index| Some(index.id) == self.completed)
+        {
             index.is_incomplete = false;
             next.header.set_event_index(Some(index));
         }

@@ -39,13 +39,25 @@ pub(crate) async fn list_incarnation(
 ) -> Result<Vec<Listed>> {
     let hash = &manifest.hash;
     // Uploads that were never committed are in the class of the current configuration.
-    let current = if manifest.header.is_live() { manifest.data_class().bit() } else { 0 };
+    let current = if manifest.header.is_live() {
+        manifest.data_class().bit()
+    } else {
+        0
+    };
     // No manifest knows what an interrupted restore has uploaded.
     let is_own = manifest.header.is_live() && manifest.header.incarnation == incarnation;
     let is_unknown = key::is_restored(incarnation) && !is_own;
-    let used = if is_unknown { u32::MAX } else { manifest.classes_used | current };
-    let classes = DataClass::ALL.into_iter().filter(|class| used & class.bit() != 0);
-    let mut prefixes: Vec<_> = classes.map(|class| key::chunks(class, hash, incarnation)).collect();
+    let used = if is_unknown {
+        u32::MAX
+    } else {
+        manifest.classes_used | current
+    };
+    let classes = DataClass::ALL
+        .into_iter()
+        .filter(|class| used & class.bit() != 0);
+    let mut prefixes: Vec<_> = classes
+        .map(|class| key::chunks(class, hash, incarnation))
+        .collect();
     if is_unknown || manifest.may_have_chunks() || manifest.header.min_writer < INDEX_USED_SINCE {
         prefixes.push(key::pages(hash, incarnation));
     }
@@ -78,7 +90,12 @@ pub(crate) async fn orphans(
     }
     let mut used = HashSet::new();
     let durable = manifest.log.durable.as_deref();
-    used.extend(durable.into_iter().flat_map(DurableState::objects).map(|object| object.id));
+    used.extend(
+        durable
+            .into_iter()
+            .flat_map(DurableState::objects)
+            .map(|object| object.id),
+    );
     for refs in &manifest.levels {
         add_used(store, manifest, refs, &mut used).await?;
     }
@@ -109,10 +126,17 @@ fn add_used<'a>(
 }
 
 /// Removes objects and adds them to the report.
-pub(crate) async fn remove(store: &dyn Store, objects: &[UnusedObject], report: &mut Report) -> Result<()> {
+pub(crate) async fn remove(
+    store: &dyn Store,
+    objects: &[UnusedObject],
+    report: &mut Report,
+) -> Result<()> {
     let keys: Vec<_> = objects.iter().map(|object| object.key.clone()).collect();
     let removals = futures::stream::iter(keys).map(|key| async move { store.delete(&key).await });
-    removals.buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
+    removals
+        .buffer_unordered(CONCURRENT_REQUESTS)
+        .try_collect::<()>()
+        .await?;
     count(objects, report);
     Ok(())
 }

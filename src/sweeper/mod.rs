@@ -123,7 +123,11 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { dry_run: false, visits_max: 1_000_000, collect_every_ms: 7 * 24 * 60 * 60 * 1_000 }
+        Self {
+            dry_run: false,
+            visits_max: 1_000_000,
+            collect_every_ms: 7 * 24 * 60 * 60 * 1_000,
+        }
     }
 }
 
@@ -148,9 +152,18 @@ impl Sweeper {
     /// Creates a sweeper for the store of this service.
     #[must_use]
     pub fn new(service: Service, options: Options) -> Self {
-        let (store, clock) = (service.engine().store().clone(), service.engine().clock().clone());
+        let (store, clock) = (
+            service.engine().store().clone(),
+            service.engine().clock().clone(),
+        );
         let large_visits = Semaphore::new(CONCURRENT_LARGE_VISITS);
-        Self { store, service, clock, options, large_visits }
+        Self {
+            store,
+            service,
+            clock,
+            options,
+            large_visits,
+        }
     }
 
     /// Makes one sweep: visits the streams that are due, until nothing is left to do. Starts no visit after the deadline.
@@ -163,13 +176,21 @@ impl Sweeper {
     async fn visit_all_due(&self, deadline: Option<Deadline>) -> Result<Report> {
         let started = monotonic();
         let now_ms = self.read_clock().await?;
-        let mut report = Report { dry_run: self.options.dry_run, ..Report::default() };
+        let mut report = Report {
+            dry_run: self.options.dry_run,
+            ..Report::default()
+        };
         // Markers that this sweep has processed. Some of them stay.
         let mut done = HashSet::new();
         loop {
             let visits_max = self.options.visits_max - done.len();
-            let Due { markers, has_more, may_have_feeds } =
-                self.due_markers(&done, visits_max.min(MARKERS_AT_ONCE)).await?;
+            let Due {
+                markers,
+                has_more,
+                may_have_feeds,
+            } = self
+                .due_markers(&done, visits_max.min(MARKERS_AT_ONCE))
+                .await?;
             if may_have_feeds && done.is_empty() && !self.options.dry_run {
                 report.failures += Box::pin(self.service.feeds().sweep().sweep_feeds(deadline))
                     .await
@@ -286,31 +307,52 @@ impl Sweeper {
         let is_due = |listed: &Listed| key::due_at_ms(&listed.key).is_some_and(|at| at <= now_ms);
         let mut due: Vec<Listed> = Vec::new();
         let mut may_have_feeds = false;
-        let mut pages =
-            Pages::new(ListQuery { prefix: key::DUE.to_owned(), start_after: None, limit: LIST_KEYS });
+        let mut pages = Pages::new(ListQuery {
+            prefix: key::DUE.to_owned(),
+            start_after: None,
+            limit: LIST_KEYS,
+        });
         while let Some(page) = pages.next(&*self.store).await? {
-            let not_due = page.last().filter(|last| !is_due(last)).map(|last| last.key.clone());
+            let not_due = page
+                .last()
+                .filter(|last| !is_due(last))
+                .map(|last| last.key.clone());
             may_have_feeds |= page.iter().any(|listed| listed.key == key::ANY_FEED);
-            due.extend(page.into_iter().filter(|l| is_due(l) && !done.contains(&digest(&l.key))));
+            due.extend(
+                page.into_iter()
+                    .filter(|l| is_due(l) && !done.contains(&digest(&l.key))),
+            );
             if due.len() > limit {
                 due.truncate(limit);
-                return Ok(Due { markers: due, has_more: true, may_have_feeds: true });
+                return Ok(Due {
+                    markers: due,
+                    has_more: true,
+                    may_have_feeds: true,
+                });
             }
             match not_due.as_deref() {
                 None => {}
                 // The sign of feeds and the catalog markers follow those that are not due yet.
                 Some(last) if last < AFTER_SLOTS => pages.skip_past(AFTER_SLOTS.to_owned()),
-                Some(last) if last < key::DUE_CATALOGS => pages.skip_past(format!("{}0", key::DUE_CATALOGS)),
+                Some(last) if last < key::DUE_CATALOGS => {
+                    pages.skip_past(format!("{}0", key::DUE_CATALOGS))
+                }
                 Some(_) => break,
             }
         }
-        Ok(Due { markers: due, has_more: false, may_have_feeds })
+        Ok(Due {
+            markers: due,
+            has_more: false,
+            may_have_feeds,
+        })
     }
 
     /// Processes a due marker: visits a stream, or continues the deletion of a basin.
     async fn process(&self, listed: &Listed, report: &mut Report) -> Result<()> {
         // If the marker is gone, another sweeper has processed it.
-        let Some(object) = self.store.get(&listed.key).await? else { return Ok(()) };
+        let Some(object) = self.store.get(&listed.key).await? else {
+            return Ok(());
+        };
         if let Some(marker) = CatalogMarker::parse(&listed.key) {
             return match self.options.dry_run {
                 true => Ok(()),
@@ -318,23 +360,45 @@ impl Sweeper {
             };
         }
         if key::is_due_erasure(&listed.key) {
-            let (visit, key) =
-                (ErasureVisit { service: &self.service, report }, String::from_utf8_lossy(&object.bytes));
-            return if self.options.dry_run { Ok(()) } else { visit.run(listed, &key).boxed().await };
+            let (visit, key) = (
+                ErasureVisit {
+                    service: &self.service,
+                    report,
+                },
+                String::from_utf8_lossy(&object.bytes),
+            );
+            return if self.options.dry_run {
+                Ok(())
+            } else {
+                visit.run(listed, &key).boxed().await
+            };
         }
         let marker = decode_marker(&listed.key, &object.bytes)?;
         match marker.clone() {
-            DueMarker::Stream { kind, container, name, incarnation, is_final } => {
+            DueMarker::Stream {
+                kind,
+                container,
+                name,
+                incarnation,
+                is_final,
+            } => {
                 let due = DueStream {
                     key: listed.key.clone(),
                     written_ms: listed.last_modified_ms,
-                    stream: self.service.engine().stream(&Identity { kind, container, name }),
+                    stream: self.service.engine().stream(&Identity {
+                        kind,
+                        container,
+                        name,
+                    }),
                     store: self.service.engine().store_of(container),
                     incarnation,
                     is_final,
                 };
                 if UsageStream::Minutes.has(&due.stream.identity) && !self.options.dry_run {
-                    self.service.sum_up_usage().await.map_err(|error| due.failed(error))?;
+                    self.service
+                        .sum_up_usage()
+                        .await
+                        .map_err(|error| due.failed(error))?;
                 }
                 self.visit(&due, report).await
             }
@@ -344,8 +408,9 @@ impl Sweeper {
             }
             DueMarker::Journal { id } => {
                 let settled = self.service.engine().settle_journal(id).await;
-                let settled = settled
-                    .map_err(|error| ErrorWithCause::new(format!("cannot remove journal {id}"), error))?;
+                let settled = settled.map_err(|error| {
+                    ErrorWithCause::new(format!("cannot remove journal {id}"), error)
+                })?;
                 match settled {
                     Settled::Removed { entries } => report.objects_removed += entries,
                     Settled::Later { at_ms } => {
@@ -360,9 +425,15 @@ impl Sweeper {
                     report.basins_deleted += 1;
                     return Ok(());
                 }
-                let progress = self.service.continue_basin_deletion(&name, incarnation).await;
+                let progress = self
+                    .service
+                    .continue_basin_deletion(&name, incarnation)
+                    .await;
                 let progress = progress.map_err(|error| {
-                    ErrorWithCause::new(format!("cannot complete the deletion of basin `{name}`"), error)
+                    ErrorWithCause::new(
+                        format!("cannot complete the deletion of basin `{name}`"),
+                        error,
+                    )
                 })?;
                 let is_old = listed.last_modified_ms.saturating_add(GRACE_MS) < self.clock.now_ms();
                 if progress != DeletionProgress::NotBegun || is_old {

@@ -77,8 +77,12 @@ impl Edit {
     /// Applies the edit. Returns `false` and changes nothing if the manifest does not contain the old references. Appends
     /// since the edit was made do not matter, because they add references at the end.
     pub(crate) fn apply(&self, manifest: &mut Manifest) -> bool {
-        let Some(refs) = manifest.levels.get_mut(self.level) else { return false };
-        let Some(first) = self.old.first() else { return false };
+        let Some(refs) = manifest.levels.get_mut(self.level) else {
+            return false;
+        };
+        let Some(first) = self.old.first() else {
+            return false;
+        };
         let at = refs.partition_point(|r| r.base_seq < first.base_seq);
         let end = at + self.old.len();
         if refs.get(at..end) != Some(&self.old[..]) {

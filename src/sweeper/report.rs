@@ -95,12 +95,22 @@ impl fmt::Display for Report {
         writeln!(f, "{title}")?;
         let removed = match self.objects_removed {
             0 => "0".to_owned(),
-            objects => format!("{objects} ({}), {} orphans", size(self.bytes_removed), self.orphans_removed),
+            objects => format!(
+                "{objects} ({}), {} orphans",
+                size(self.bytes_removed),
+                self.orphans_removed
+            ),
         };
         let lines = [
             ("streams visited", self.streams_visited.to_string()),
-            ("streams deleted", format!("{} (empty or expired)", self.streams_deleted)),
-            ("streams purged", format!("{} (deleted earlier)", self.streams_purged)),
+            (
+                "streams deleted",
+                format!("{} (empty or expired)", self.streams_deleted),
+            ),
+            (
+                "streams purged",
+                format!("{} (deleted earlier)", self.streams_purged),
+            ),
             ("basins deleted", self.basins_deleted.to_string()),
             ("objects removed", removed),
             ("chunks merged", self.chunks_merged.to_string()),
@@ -111,7 +121,10 @@ impl fmt::Display for Report {
         }
         if self.more_is_due {
             let lag = duration(self.lag_seconds);
-            writeln!(f, "More streams are waiting, the oldest for {lag}: run `leat sweep` again.")?;
+            writeln!(
+                f,
+                "More streams are waiting, the oldest for {lag}: run `leat sweep` again."
+            )?;
         }
         if self.copies_late > 0 {
             writeln!(

@@ -56,7 +56,9 @@ enum Attempt {
 /// Whether decisions about `found` are still valid. A process that changes the retention or the collection epoch also
 /// changes the due marker in the manifest (`Manifest::check_next`).
 fn is_unchanged(found: &Manifest, now: &Manifest) -> bool {
-    now.header.is_live() && now.header.incarnation == found.header.incarnation && now.due == found.due
+    now.header.is_live()
+        && now.header.incarnation == found.header.incarnation
+        && now.due == found.due
 }
 
 impl Sweeper {
@@ -72,15 +74,26 @@ impl Sweeper {
                 Err(error) => return Err(error),
             }
         }
-        Err(missing.map_or_else(|| Error::Busy(due.stream.identity.name.to_string()), Error::Missing))
+        Err(missing.map_or_else(
+            || Error::Busy(due.stream.identity.name.to_string()),
+            Error::Missing,
+        ))
     }
 
     async fn try_visit(&self, due: &DueStream, report: &mut Report) -> Result<Attempt> {
         let mut found = due.stream.reload().await.map_err(|e| due.failed(e))?;
-        if let Some(version) =
-            found.as_ref().filter(|of| of.doc.header.feed_role().is_some() && !self.options.dry_run)
+        if let Some(version) = found
+            .as_ref()
+            .filter(|of| of.doc.header.feed_role().is_some() && !self.options.dry_run)
         {
-            match Box::pin(self.service.feeds().sweep().release_from_feed(&due.stream, &version.doc)).await {
+            match Box::pin(
+                self.service
+                    .feeds()
+                    .sweep()
+                    .release_from_feed(&due.stream, &version.doc),
+            )
+            .await
+            {
                 Err(error) if !version.doc.header.is_live() => return Err(due.failed(error)),
                 // Chunks may have to be copied in time. The records that the feed needs stay.
                 Err(error) => {
@@ -92,10 +105,17 @@ impl Sweeper {
         }
         match found {
             Some(found) if found.doc.header.state == State::Deleting => {
-                Ok(if self.options.dry_run { Attempt::Finished } else { Attempt::Changed })
+                Ok(if self.options.dry_run {
+                    Attempt::Finished
+                } else {
+                    Attempt::Changed
+                })
             }
             None => self.end_interrupted_creation(due, report).await,
-            Some(found) if found.doc.header.incarnation == due.incarnation && found.doc.header.is_live() => {
+            Some(found)
+                if found.doc.header.incarnation == due.incarnation
+                    && found.doc.header.is_live() =>
+            {
                 // Streams without chunks need a few small requests only.
                 let _permit = match found.doc.may_have_chunks() {
                     true => self.large_visits.acquire().await.ok(),
@@ -108,7 +128,11 @@ impl Sweeper {
     }
 
     /// Handles a creation that was interrupted before it wrote the manifest. A tombstone prevents that it is completed later.
-    async fn end_interrupted_creation(&self, due: &DueStream, report: &mut Report) -> Result<Attempt> {
+    async fn end_interrupted_creation(
+        &self,
+        due: &DueStream,
+        report: &mut Report,
+    ) -> Result<Attempt> {
         if self.options.dry_run {
             due.check_not_lost().await?;
             report.streams_purged += 1;
@@ -124,14 +148,20 @@ impl Sweeper {
                 .is_awaited_by_feed(due.stream.identity.hash())
                 .await
                 .map_err(|e| due.failed(e))?
-            && due.stream.reload().await.map_err(|e| due.failed(e))?.is_none()
+            && due
+                .stream
+                .reload()
+                .await
+                .map_err(|e| due.failed(e))?
+                .is_none()
         {
-            return Err(
-                due.failed("its manifest was lost, and a feed waits for its changes: run `leat repair`")
-            );
+            return Err(due.failed(
+                "its manifest was lost, and a feed waits for its changes: run `leat repair`",
+            ));
         }
-        let entry = listed
-            .unwrap_or_else(|| CatalogEntry::unknown(due.stream.identity.name.clone(), due.incarnation));
+        let entry = listed.unwrap_or_else(|| {
+            CatalogEntry::unknown(due.stream.identity.name.clone(), due.incarnation)
+        });
         match self
             .service
             .lifecycle()
@@ -140,12 +170,19 @@ impl Sweeper {
             .map_err(|e| due.failed(e))?
         {
             EntryState::Lost(lost) => Err(due.failed(lost)),
-            EntryState::Live(_) | EntryState::BeingCreated | EntryState::Ended => Ok(Attempt::Changed),
+            EntryState::Live(_) | EntryState::BeingCreated | EntryState::Ended => {
+                Ok(Attempt::Changed)
+            }
         }
     }
 
     /// Removes all objects of a deleted incarnation. `current` is the tombstone or the manifest of a later incarnation.
-    async fn purge(&self, due: &DueStream, current: &Manifest, report: &mut Report) -> Result<Attempt> {
+    async fn purge(
+        &self,
+        due: &DueStream,
+        current: &Manifest,
+        report: &mut Report,
+    ) -> Result<Attempt> {
         let is_own_tombstone = current.header.incarnation == due.incarnation;
         let named = current.catalog_entry(&due.stream.identity.name);
         let entries = match is_own_tombstone && named.is_known() {
@@ -167,7 +204,9 @@ impl Sweeper {
             return Ok(Attempt::Finished);
         }
         for entry in entries {
-            due.store.delete(&key::catalog_entry(due.stream.identity.container, &entry)).await?;
+            due.store
+                .delete(&key::catalog_entry(due.stream.identity.container, &entry))
+                .await?;
         }
         garbage::remove(&*due.store, &objects, report).await?;
         due.stream.remove_outdated_versions(current).await?;
@@ -185,10 +224,16 @@ impl Sweeper {
 
     /// Catalog entries of a deleted incarnation. There is one if the creation or deletion was interrupted.
     async fn catalog_entries(&self, due: &DueStream) -> Result<Vec<CatalogEntry>> {
-        let Identity { container, name, .. } = &due.stream.identity;
+        let Identity {
+            container, name, ..
+        } = &due.stream.identity;
         let listed = list_all(&*due.store, key::catalog_name(*container, name)).await?;
-        let entries = listed.iter().filter_map(|listed| key::parse_catalog_entry(*container, &listed.key));
-        Ok(entries.filter(|entry| entry.incarnation == due.incarnation).collect())
+        let entries = listed
+            .iter()
+            .filter_map(|listed| key::parse_catalog_entry(*container, &listed.key));
+        Ok(entries
+            .filter(|entry| entry.incarnation == due.incarnation)
+            .collect())
     }
 
     async fn visit_live(
@@ -209,7 +254,11 @@ impl Sweeper {
         }
         if let Some(has_ended) = self.end_if_over(due, &found, report).await? {
             // Another due marker leads to the objects of a stream that has ended.
-            return Ok(if has_ended { Attempt::Finished } else { Attempt::Changed });
+            return Ok(if has_ended {
+                Attempt::Finished
+            } else {
+                Attempt::Changed
+            });
         }
         let mut visit_report = Report::default();
         let attempt = self.visit_used(due, found, &mut visit_report).await?;
@@ -233,10 +282,19 @@ impl Sweeper {
             is_empty.then_some(true)
         } else if is_empty {
             let may_end = |now: &Manifest| is_empty_for_too_long(now, now_ms);
-            let ended = self.service.lifecycle().end_stream(&due.stream, due.incarnation, may_end).await;
+            let ended = self
+                .service
+                .lifecycle()
+                .end_stream(&due.stream, due.incarnation, may_end)
+                .await;
             Some(ended.map_err(|e| due.failed(e))?)
         } else if found.doc.log.durable.is_some() {
-            let ended = self.service.durable().deletion().end_if_unusable(&due.stream, found, SLACK_MS).await;
+            let ended = self
+                .service
+                .durable()
+                .deletion()
+                .end_if_unusable(&due.stream, found, SLACK_MS)
+                .await;
             ended.map_err(|e| due.failed(e))?.then_some(true)
         } else {
             None
@@ -285,11 +343,15 @@ impl Sweeper {
         }
         let mut index = IndexWork::default();
         if base.header.event_index().is_some() {
-            index = Box::pin(IndexWork::run(&due.stream, started_ms)).await.map_err(|e| due.failed(e))?;
+            index = Box::pin(IndexWork::run(&due.stream, started_ms))
+                .await
+                .map_err(|e| due.failed(e))?;
             garbage::remove(&*due.store, &index.unused, report).await?;
         }
         let next = self.schedule_next_visit(due, base, (progress, &index), !orphans.is_empty());
-        let Some(committed) = next.await? else { return Ok(Attempt::Changed) };
+        let Some(committed) = next.await? else {
+            return Ok(Attempt::Changed);
+        };
         if !orphans.is_empty() {
             // Writers may have committed some of them before that.
             orphans = garbage::orphans(&*due.store, &committed, &listed, started_ms).await?;
@@ -298,7 +360,10 @@ impl Sweeper {
         garbage::remove(&*due.store, &orphans, report).await?;
         due.stream.remove_outdated_versions(base).await?;
         if !committed.is_self_contained() {
-            due.stream.leave_ended_journal().await.map_err(|e| due.failed(e))?;
+            due.stream
+                .leave_ended_journal()
+                .await
+                .map_err(|e| due.failed(e))?;
         }
         match base.due == due.key {
             true => due.store.delete(&due.key).await?,
@@ -330,7 +395,9 @@ impl Sweeper {
         report.chunks_copied += compacted.copied as u64;
         let progress = Progress {
             compacted_to: compacted.compacted_to,
-            copied_to: compacted.copied_to.filter(|_| base.maintenance.copy.is_some()),
+            copied_to: compacted
+                .copied_to
+                .filter(|_| base.maintenance.copy.is_some()),
             collected_ms: None,
             is_unfinished: compacted.is_unfinished,
         };
@@ -341,8 +408,12 @@ impl Sweeper {
                 // An older upload may have been removed as an orphan.
                 let is_recent = self.clock.now_ms().saturating_sub(started_ms) <= UPLOAD_AGE_MS_MAX;
                 let maintenance = progress.update(now.maintenance);
-                let mut next = Manifest { maintenance, ..now.next() };
-                let is_valid = is_recent && compacted.edits.iter().all(|edit| edit.apply(&mut next));
+                let mut next = Manifest {
+                    maintenance,
+                    ..now.next()
+                };
+                let is_valid =
+                    is_recent && compacted.edits.iter().all(|edit| edit.apply(&mut next));
                 removable.remove_inline(&mut next);
                 is_valid.then_some(next)
             };
@@ -356,7 +427,10 @@ impl Sweeper {
 
     /// Whether to search for orphans. A stream without chunks has some only if its first large append was interrupted.
     fn is_collection_due(&self, manifest: &Manifest, now_ms: u64) -> bool {
-        let since_ms = manifest.maintenance.collected_ms.max(manifest.created_at_ms);
+        let since_ms = manifest
+            .maintenance
+            .collected_ms
+            .max(manifest.created_at_ms);
         let wait_ms = match manifest.may_have_chunks() {
             true => self.options.collect_every_ms,
             false => COLLECT_WITHOUT_CHUNKS_MS,
@@ -371,7 +445,13 @@ impl Sweeper {
         base: &Manifest,
         mut change: impl FnMut(&Manifest) -> Option<Manifest>,
     ) -> Result<Option<Box<Manifest>>> {
-        let change = |now: &Manifest| if is_unchanged(base, now) { change(now) } else { None };
+        let change = |now: &Manifest| {
+            if is_unchanged(base, now) {
+                change(now)
+            } else {
+                None
+            }
+        };
         match due.stream.update_stored(change).await {
             Ok(Updated::Changed(committed)) => Ok(Some(committed)),
             // It may have been deleted since `base`.
@@ -393,7 +473,10 @@ impl Sweeper {
     ) -> Result<Option<Box<Manifest>>> {
         let now_ms = self.clock.now_ms();
         let visited = |now: &Manifest| {
-            let mut next = Manifest { maintenance: progress.update(now.maintenance), ..now.next() };
+            let mut next = Manifest {
+                maintenance: progress.update(now.maintenance),
+                ..now.next()
+            };
             index.update(&mut next);
             next.log.settle_trims(now_ms);
             Removable::new(now, now_ms).remove_inline(&mut next);
@@ -414,7 +497,11 @@ impl Sweeper {
             at_ms = at_ms.min(now_ms + OUTDATED_MS + SLACK_MS);
         }
         // Round up to the next slot, so that the visit is not too early. If work remains, the next sweep continues it.
-        let at_ms = if at_ms > now_ms { key::due_not_before(at_ms) } else { at_ms };
+        let at_ms = if at_ms > now_ms {
+            key::due_not_before(at_ms)
+        } else {
+            at_ms
+        };
         let next_due = due.stream.schedule_visit(due.incarnation, at_ms).await?;
         let name_marker = |now: &Manifest| {
             let mut next = visited(now);
@@ -439,7 +526,14 @@ impl DueStream {
     }
 
     /// The error of a visit.
-    pub(crate) fn failed(&self, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-        ErrorWithCause::new(format!("cannot visit stream `{}`", self.stream.identity.name), source).into()
+    pub(crate) fn failed(
+        &self,
+        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Error {
+        ErrorWithCause::new(
+            format!("cannot visit stream `{}`", self.stream.identity.name),
+            source,
+        )
+        .into()
     }
 }

@@ -27,7 +27,8 @@ impl Progress {
 
     /// Shows the progress of an activity with a known number of things.
     pub(crate) fn show_of(activity: &'static str, total: u64, things: &'static str) -> Self {
-        let template = format!("{activity}: {{human_pos}} of {{human_len}} {things}{{msg}} ({{eta}} left)");
+        let template =
+            format!("{activity}: {{human_pos}} of {{human_len}} {things}{{msg}} ({{eta}} left)");
         Self::with(ProgressBar::new(total), &template)
     }
 
@@ -36,7 +37,9 @@ impl Progress {
             return Self(None);
         }
         let style = ProgressStyle::with_template(&format!("{{spinner}} {template}"));
-        let bar = bar.with_style(style.expect("the template is valid")).with_finish(ProgressFinish::AndClear);
+        let bar = bar
+            .with_style(style.expect("the template is valid"))
+            .with_finish(ProgressFinish::AndClear);
         bar.enable_steady_tick(TICK);
         Self(Some(Arc::new((bar, AtomicU64::new(0)))))
     }
@@ -44,7 +47,9 @@ impl Progress {
     /// Writes a line to stderr, also if that is no terminal.
     pub(crate) fn say(&self, line: &str) {
         let write = || drop(writeln!(io::stderr(), "{line}"));
-        self.0.as_deref().map_or_else(write, |(bar, _)| bar.suspend(write));
+        self.0
+            .as_deref()
+            .map_or_else(write, |(bar, _)| bar.suspend(write));
     }
 
     /// Counts things that are done.
@@ -57,7 +62,10 @@ impl Progress {
     /// Counts bytes that were read or written.
     pub(crate) fn add_bytes(&self, bytes: u64) {
         if let Some((bar, sum)) = self.0.as_deref() {
-            bar.set_message(format!(", {}", size(sum.fetch_add(bytes, Ordering::Relaxed) + bytes)));
+            bar.set_message(format!(
+                ", {}",
+                size(sum.fetch_add(bytes, Ordering::Relaxed) + bytes)
+            ));
         }
     }
 }

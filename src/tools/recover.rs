@@ -32,7 +32,11 @@ pub enum Outcome {
 }
 
 /// Finds lost streams, asks, and restores them.
-pub async fn run(store: Arc<dyn Store>, config: RecoverConfig, out: &mut impl Write) -> io::Result<Outcome> {
+pub async fn run(
+    store: Arc<dyn Store>,
+    config: RecoverConfig,
+    out: &mut impl Write,
+) -> io::Result<Outcome> {
     let placement = Placement::new(store.clone());
     let lost = find(&*store, &placement).await.map_err(io::Error::other)?;
     if lost.is_empty() {
@@ -45,14 +49,24 @@ pub async fn run(store: Arc<dyn Store>, config: RecoverConfig, out: &mut impl Wr
         lost.len()
     )?;
     for Lost { copy, .. } in lost.iter().take(PRINTED_MAX) {
-        let name = copy.identity.as_ref().map(|identity| identity.name.to_string()).unwrap_or_default();
+        let name = copy
+            .identity
+            .as_ref()
+            .map(|identity| identity.name.to_string())
+            .unwrap_or_default();
         writeln!(out, "{:>12}  {name}", copy.log.next_seq_num)?;
     }
     if lost.len() > PRINTED_MAX {
         writeln!(out, "  and {} more", lost.len() - PRINTED_MAX)?;
     }
-    if lost.iter().any(|lost| lost.copy.header.membership().is_some()) {
-        writeln!(out, "Their feeds would show them again from the start, each under a new incarnation.")?;
+    if lost
+        .iter()
+        .any(|lost| lost.copy.header.membership().is_some())
+    {
+        writeln!(
+            out,
+            "Their feeds would show them again from the start, each under a new incarnation."
+        )?;
     }
     if config.dry_run {
         return Ok(Outcome::Restored);
@@ -61,7 +75,9 @@ pub async fn run(store: Arc<dyn Store>, config: RecoverConfig, out: &mut impl Wr
         writeln!(out, "Nothing was changed.")?;
         return Ok(Outcome::Cancelled);
     }
-    let restored = stream::iter(&lost).map(|lost| placement.restore(lost)).buffer_unordered(STREAMS_AT_ONCE);
+    let restored = stream::iter(&lost)
+        .map(|lost| placement.restore(lost))
+        .buffer_unordered(STREAMS_AT_ONCE);
     let restored: Vec<bool> = restored.try_collect().await.map_err(io::Error::other)?;
     let restored = restored.into_iter().filter(|restored| *restored).count();
     writeln!(out, "Restored streams: {restored}.")?;
@@ -82,5 +98,9 @@ async fn find(store: &dyn Store, placement: &Placement) -> Result<Vec<Lost>, sto
             found => found.map_err(storage::Error::Store),
         }
     });
-    found.try_buffered(STREAMS_AT_ONCE).try_filter_map(|lost| ready(Ok(lost))).try_collect().await
+    found
+        .try_buffered(STREAMS_AT_ONCE)
+        .try_filter_map(|lost| ready(Ok(lost)))
+        .try_collect()
+        .await
 }

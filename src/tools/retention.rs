@@ -39,9 +39,15 @@ impl<'a> Plan<'a> {
         wanted: RetentionPolicy,
     ) -> Result<Self, BoxError> {
         let record: BasinRecord = service.containers().open_container(name).await?;
-        let default =
-            record.config.default_stream_config.resolve(service.default_storage_class()).retention_policy;
-        let (basin, progress) = (Container::Basin(record), Progress::show("Checking", "streams"));
+        let default = record
+            .config
+            .default_stream_config
+            .resolve(service.default_storage_class())
+            .retention_policy;
+        let (basin, progress) = (
+            Container::Basin(record),
+            Progress::show("Checking", "streams"),
+        );
         let mut plan = Self {
             service,
             name,
@@ -55,7 +61,11 @@ impl<'a> Plan<'a> {
         let mut streams = walk::streams(service.engine(), &basin, Names::All);
         while let Some(found) = streams.try_next().await? {
             progress.add(1);
-            let Found::Stream(FoundStream { version: Ok(version), .. }) = found else {
+            let Found::Stream(FoundStream {
+                version: Ok(version),
+                ..
+            }) = found
+            else {
                 plan.unreadable += 1;
                 continue;
             };
@@ -92,7 +102,10 @@ impl<'a> Plan<'a> {
     /// Yields the number of changed streams. One that fails does not keep the others from their retention.
     pub(crate) async fn apply(&self) -> Result<u64, BoxError> {
         // The default comes first, so that streams get it which are created during the walk.
-        let patch = BasinConfigPatch { default_stream_config: self.patch(), ..BasinConfigPatch::default() };
+        let patch = BasinConfigPatch {
+            default_stream_config: self.patch(),
+            ..BasinConfigPatch::default()
+        };
         self.service.reconfigure_basin(self.name, patch).await?;
         let streams = walk::streams(self.service.engine(), &self.basin, Names::All);
         let changes = streams.map_ok(async |found| Ok(Box::pin(self.change(found)).await));
@@ -119,14 +132,18 @@ impl<'a> Plan<'a> {
 
     /// Yields 1 if the stream had another retention, and otherwise 0.
     async fn change(&self, found: Found) -> Result<u64, String> {
-        let FoundStream { identity, version, .. } = match found {
+        let FoundStream {
+            identity, version, ..
+        } = match found {
             Found::Stream(stream) => stream,
             Found::DamagedEntry(key) => return Err(format!("catalog entry {key:?} is damaged")),
         };
         let failed = |error: &(dyn Error + 'static)| {
             format!("stream {:?}: {}", identity.name.as_str(), describe(error))
         };
-        let live = version.map_err(|error| failed(&error))?.filter(|version| version.doc.header.is_live());
+        let live = version
+            .map_err(|error| failed(&error))?
+            .filter(|version| version.doc.header.is_live());
         let Some(live) = live else { return Ok(0) };
         let differs = live.doc.config.retention_policy != self.wanted;
         // The built-in retention must be noted as chosen, or the first event would make it infinite.
@@ -134,9 +151,15 @@ impl<'a> Plan<'a> {
             return Ok(0);
         }
         if live.doc.is_feed() {
-            return Box::pin(self.change_feed()).await.map_err(|error| failed(&error));
+            return Box::pin(self.change_feed())
+                .await
+                .map_err(|error| failed(&error));
         }
-        match self.service.reconfigure_stream(self.name, &identity.name, self.patch()).await {
+        match self
+            .service
+            .reconfigure_stream(self.name, &identity.name, self.patch())
+            .await
+        {
             Ok(_) => Ok(u64::from(differs)),
             Err(service::Error::StreamNotFound(_)) => Ok(0),
             Err(error) => Err(failed(&error)),
@@ -146,25 +169,49 @@ impl<'a> Plan<'a> {
     async fn change_feed(&self) -> service::durable::Result<u64> {
         let basin = self.basin.name();
         // A feed that is being removed must not be enabled again.
-        let feed = self.service.feed(&basin).await?.filter(|feed| feed.state != FeedState::Removing);
+        let feed = self
+            .service
+            .feed(&basin)
+            .await?
+            .filter(|feed| feed.state != FeedState::Removing);
         let Some(feed) = feed else { return Ok(0) };
-        let config = FeedConfig { retention_policy: Some(self.wanted), ..feed.config };
+        let config = FeedConfig {
+            retention_policy: Some(self.wanted),
+            ..feed.config
+        };
         self.service.enable_feed(&basin, &config).await.map(|_| 1)
     }
 
     fn patch(&self) -> StreamConfigPatch {
-        StreamConfigPatch { retention_policy: Patch::Set(self.wanted), ..StreamConfigPatch::default() }
+        StreamConfigPatch {
+            retention_policy: Patch::Set(self.wanted),
+            ..StreamConfigPatch::default()
+        }
     }
 }
 
 impl fmt::Display for Plan<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [wanted, default] = [self.wanted, self.default]
-            .map(|policy| policy.age_secs().map_or_else(|| "infinite".to_owned(), duration));
+        let [wanted, default] = [self.wanted, self.default].map(|policy| {
+            policy
+                .age_secs()
+                .map_or_else(|| "infinite".to_owned(), duration)
+        });
         let [longer, shorter] = [self.longer, self.shorter].map(|number| count(number, "stream"));
-        let feed = if self.basin.header().feed_link().is_some() { ", counting the feed" } else { "" };
-        writeln!(f, "Default retention of basin `{}`: now {default}, afterwards {wanted}.", self.name)?;
-        writeln!(f, "The new retention is longer for {longer} and shorter for {shorter}{feed}.")?;
+        let feed = if self.basin.header().feed_link().is_some() {
+            ", counting the feed"
+        } else {
+            ""
+        };
+        writeln!(
+            f,
+            "Default retention of basin `{}`: now {default}, afterwards {wanted}.",
+            self.name
+        )?;
+        writeln!(
+            f,
+            "The new retention is longer for {longer} and shorter for {shorter}{feed}."
+        )?;
         if self.unreadable > 0 {
             writeln!(f, "{} cannot be read.", count(self.unreadable, "stream"))?;
         }
@@ -173,5 +220,7 @@ impl fmt::Display for Plan<'_> {
 }
 
 fn is_shorter(policy: RetentionPolicy, than: RetentionPolicy) -> bool {
-    policy.age_secs().is_some_and(|secs| than.age_secs().is_none_or(|other| secs < other))
+    policy
+        .age_secs()
+        .is_some_and(|secs| than.age_secs().is_none_or(|other| secs < other))
 }

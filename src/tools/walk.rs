@@ -43,14 +43,24 @@ impl Container {
             None => key::parse_basin(key).map(ContainerName::Basin),
         };
         let records = objects(store, key::BASINS, None).chain(objects(store, key::BUCKETS, None));
-        records.try_filter_map(|listed| ready(Ok(parse(&listed.key)))).try_collect().await
+        records
+            .try_filter_map(|listed| ready(Ok(parse(&listed.key))))
+            .try_collect()
+            .await
     }
 
     /// Loads the record; `None` if the name was never used.
-    pub(crate) async fn load(store: &dyn Store, name: &ContainerName) -> Result<Option<Self>, Error> {
+    pub(crate) async fn load(
+        store: &dyn Store,
+        name: &ContainerName,
+    ) -> Result<Option<Self>, Error> {
         Ok(match name {
-            ContainerName::Basin(name) => load(store, name).await?.map(|found| Self::Basin(found.doc)),
-            ContainerName::Bucket(name) => load(store, name).await?.map(|found| Self::Bucket(found.doc)),
+            ContainerName::Basin(name) => {
+                load(store, name).await?.map(|found| Self::Basin(found.doc))
+            }
+            ContainerName::Bucket(name) => load(store, name)
+                .await?
+                .map(|found| Self::Bucket(found.doc)),
         })
     }
 
@@ -107,7 +117,11 @@ impl Container {
 
     /// Identity of a stream in it.
     pub(crate) fn identity(&self, name: &StreamName) -> Identity {
-        Identity { kind: self.kind(), container: self.header().incarnation, name: name.clone() }
+        Identity {
+            kind: self.kind(),
+            container: self.header().incarnation,
+            name: name.clone(),
+        }
     }
 }
 
@@ -118,8 +132,17 @@ pub(crate) async fn unowned_catalogs(
 ) -> Result<(Vec<Incarnation>, usize), Error> {
     // Catalogs are listed first, because they are written after their records.
     let mut catalogs = Vec::new();
-    let mut pages = Pages::new(ListQuery { prefix: "catalog/".to_owned(), start_after: None, limit: 1 });
-    while let Some(first) = pages.next(store).await.map_err(Error::Store)?.and_then(|mut page| page.pop()) {
+    let mut pages = Pages::new(ListQuery {
+        prefix: "catalog/".to_owned(),
+        start_after: None,
+        limit: 1,
+    });
+    while let Some(first) = pages
+        .next(store)
+        .await
+        .map_err(Error::Store)?
+        .and_then(|mut page| page.pop())
+    {
         if let Some(id) = first.key.split('/').nth(1).and_then(Incarnation::parse) {
             pages.skip_past((key::catalog(id) + "z").max(first.key));
             catalogs.push(id);
@@ -136,7 +159,9 @@ pub(crate) async fn unowned_catalogs(
 }
 
 /// Incarnations of all basins and buckets with a readable record, and the number of damaged records.
-pub(crate) async fn incarnations(store: &dyn Store) -> Result<(HashSet<Incarnation>, usize), Error> {
+pub(crate) async fn incarnations(
+    store: &dyn Store,
+) -> Result<(HashSet<Incarnation>, usize), Error> {
     let (mut owned, mut damaged) = (HashSet::new(), 0);
     for name in Container::names(store).await? {
         match Container::load(store, &name).await {
@@ -148,11 +173,24 @@ pub(crate) async fn incarnations(store: &dyn Store) -> Result<(HashSet<Incarnati
 }
 
 /// Whether one of the first names in the catalog of a basin or bucket has a manifest that is no tombstone.
-pub(crate) async fn has_streams(store: &dyn Store, kind: StreamKind, id: Incarnation) -> Result<bool, Error> {
-    let first = ListQuery { prefix: key::catalog(id), start_after: None, limit: 16 };
+pub(crate) async fn has_streams(
+    store: &dyn Store,
+    kind: StreamKind,
+    id: Incarnation,
+) -> Result<bool, Error> {
+    let first = ListQuery {
+        prefix: key::catalog(id),
+        start_after: None,
+        limit: 16,
+    };
     for listed in store.list(first).await.map_err(Error::Store)? {
-        let Some(CatalogEntry { name, .. }) = key::parse_catalog_entry(id, &listed.key) else { continue };
-        let found = match store.get(&key::manifest(&StreamHash::new(kind, id, name.as_str()))).await {
+        let Some(CatalogEntry { name, .. }) = key::parse_catalog_entry(id, &listed.key) else {
+            continue;
+        };
+        let found = match store
+            .get(&key::manifest(&StreamHash::new(kind, id, name.as_str())))
+            .await
+        {
             Err(error) if is_lost(&error) => return Ok(true),
             found => found.map_err(Error::Store)?,
         };
@@ -207,7 +245,10 @@ pub(crate) fn streams<'a>(
             Ok(found)
         })
     };
-    catalog(&**engine.store(), container, names).map_ok(load).try_buffered(STREAMS_AT_ONCE).boxed()
+    catalog(&**engine.store(), container, names)
+        .map_ok(load)
+        .try_buffered(STREAMS_AT_ONCE)
+        .boxed()
 }
 
 /// The names in a catalog with their entries, not loaded yet.
@@ -224,24 +265,44 @@ fn catalog<'a>(
     };
     let (prefix, after, mut current) = match &names {
         Names::All => (key::catalog(id), None, None),
-        Names::After(name) => (key::catalog(id), Some(key::catalog_after(id, name.as_str())), None),
+        Names::After(name) => (
+            key::catalog(id),
+            Some(key::catalog_after(id, name.as_str())),
+            None,
+        ),
         Names::WithPrefix(prefix) => (key::catalog_prefix(id, prefix), None, None),
-        Names::Only(name) => (key::catalog_name(id, name), None, Some(named(name, Vec::new()))),
+        Names::Only(name) => (
+            key::catalog_name(id, name),
+            None,
+            Some(named(name, Vec::new())),
+        ),
     };
     let mut group = move |listed: Option<Listed>| {
-        let Some(Listed { key, .. }) = listed else { return current.take().map(Found::Stream) };
-        let Some(entry) = key::parse_catalog_entry(id, &key) else { return Some(Found::DamagedEntry(key)) };
+        let Some(Listed { key, .. }) = listed else {
+            return current.take().map(Found::Stream);
+        };
+        let Some(entry) = key::parse_catalog_entry(id, &key) else {
+            return Some(Found::DamagedEntry(key));
+        };
         match (&names, &mut current) {
-            (Names::WithPrefix(prefix), _) if !entry.name.as_str().starts_with(prefix.as_str()) => None,
+            (Names::WithPrefix(prefix), _) if !entry.name.as_str().starts_with(prefix.as_str()) => {
+                None
+            }
             (_, Some(same)) if same.identity.name == entry.name => {
                 same.entries.push(entry);
                 None
             }
-            _ => current.replace(named(&entry.name.clone(), vec![entry])).map(Found::Stream),
+            _ => current
+                .replace(named(&entry.name.clone(), vec![entry]))
+                .map(Found::Stream),
         }
     };
-    let with_end = objects(store, &prefix, after).map_ok(Some).chain(stream::iter([Ok(None)]));
-    with_end.try_filter_map(move |listed| ready(Ok(group(listed)))).boxed()
+    let with_end = objects(store, &prefix, after)
+        .map_ok(Some)
+        .chain(stream::iter([Ok(None)]));
+    with_end
+        .try_filter_map(move |listed| ready(Ok(group(listed))))
+        .boxed()
 }
 
 /// The current version of a stream with the records in its journal, a tombstone, or `None` if it was never created.
@@ -252,7 +313,10 @@ pub(crate) async fn load_stream(
     for pause in PAUSES {
         match engine.load_stream(identity).await {
             Err(engine::Error::Storage(error))
-                if matches!(*error, storage::Error::Store(store::Error::Indefinite { .. })) =>
+                if matches!(
+                    *error,
+                    storage::Error::Store(store::Error::Indefinite { .. })
+                ) =>
             {
                 tokio::time::sleep(pause).await;
             }
@@ -268,7 +332,11 @@ pub(crate) fn objects<'a>(
     prefix: &str,
     start_after: Option<String>,
 ) -> BoxStream<'a, Result<Listed, Error>> {
-    let first = ListQuery { prefix: prefix.to_owned(), start_after, limit: LIST_PAGE_NAMES_MAX };
+    let first = ListQuery {
+        prefix: prefix.to_owned(),
+        start_after,
+        limit: LIST_PAGE_NAMES_MAX,
+    };
     let pages = stream::try_unfold(Pages::new(first), move |mut pages| async move {
         let page = pages.next(store).await.map_err(Error::Store)?;
         Ok::<_, Error>(page.map(|page| (stream::iter(page).map(Ok), pages)))
@@ -284,6 +352,8 @@ pub(crate) fn spawned<T: Send + 'static>(
     let task = AbortOnDropHandle::new(tokio::spawn(work));
     task.map(|done| {
         // Only the end of the runtime cancels a task that is awaited.
-        done.unwrap_or_else(|error| resume_unwind(error.try_into_panic().unwrap_or_else(|e| Box::new(e))))
+        done.unwrap_or_else(|error| {
+            resume_unwind(error.try_into_panic().unwrap_or_else(|e| Box::new(e)))
+        })
     })
 }

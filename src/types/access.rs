@@ -88,7 +88,10 @@ impl Operations {
     /// The set with these bits. Unknown ones are dropped, so that a newer token permits less in an older process.
     #[must_use]
     pub fn from_bits(bits: u32) -> Self {
-        Self { bits: bits & Operation::ALL.iter().copied().collect::<Self>().bits, may_erase: false }
+        Self {
+            bits: bits & Operation::ALL.iter().copied().collect::<Self>().bits,
+            may_erase: false,
+        }
     }
 
     /// This set, with or without the permission to erase.
@@ -110,14 +113,22 @@ impl Operations {
 
     /// Operations in the order of [`Operation::ALL`].
     pub fn iter(self) -> impl Iterator<Item = Operation> {
-        Operation::ALL.iter().copied().filter(move |operation| self.contains(*operation))
+        Operation::ALL
+            .iter()
+            .copied()
+            .filter(move |operation| self.contains(*operation))
     }
 }
 
 impl FromIterator<Operation> for Operations {
     fn from_iter<I: IntoIterator<Item = Operation>>(operations: I) -> Self {
-        let bits = operations.into_iter().fold(0, |bits, operation| bits | 1 << operation as u32);
-        Self { bits, may_erase: false }
+        let bits = operations
+            .into_iter()
+            .fold(0, |bits, operation| bits | 1 << operation as u32);
+        Self {
+            bits,
+            may_erase: false,
+        }
     }
 }
 
@@ -242,7 +253,9 @@ impl Scope {
             && match resource {
                 Resource::Account => true,
                 Resource::Basin(basin) => self.basins.contain(basin),
-                Resource::Stream(basin, stream) => self.basins.contain(basin) && self.streams.contain(stream),
+                Resource::Stream(basin, stream) => {
+                    self.basins.contain(basin) && self.streams.contain(stream)
+                }
                 Resource::Token(id) => self.access_tokens.contain(id),
             }
     }
@@ -254,7 +267,9 @@ impl Scope {
             && self.streams.are_within(&other.streams)
             && self.access_tokens.are_within(&other.access_tokens)
             && (!self.operations.may_erase || other.operations.may_erase)
-            && Operation::ALL.iter().all(|operation| !self.permits(*operation) || other.permits(*operation))
+            && Operation::ALL
+                .iter()
+                .all(|operation| !self.permits(*operation) || other.permits(*operation))
     }
 }
 
@@ -275,7 +290,8 @@ impl AccessToken {
     /// Whether the token has expired.
     #[must_use]
     pub fn has_expired(&self, now_ms: u64) -> bool {
-        self.expires_at_ns.is_some_and(|at_ns| at_ns / 1_000_000 <= now_ms)
+        self.expires_at_ns
+            .is_some_and(|at_ns| at_ns / 1_000_000 <= now_ms)
     }
 
     /// Text that is added to stream names in requests.
@@ -316,9 +332,19 @@ mod tests {
         let nothing = [Names::None, prefix("x"), exact("abc"), exact("abcde")];
         for &operation in Operation::ALL {
             let (group, mode) = operation.group();
-            let by_group = |groups| Scope { groups, ..Scope::default() };
-            let by_name = |operations: Operations| Scope { operations, ..Scope::default() };
-            let others = Operation::ALL.iter().copied().filter(|other| *other != operation).collect();
+            let by_group = |groups| Scope {
+                groups,
+                ..Scope::default()
+            };
+            let by_name = |operations: Operations| Scope {
+                operations,
+                ..Scope::default()
+            };
+            let others = Operation::ALL
+                .iter()
+                .copied()
+                .filter(|other| *other != operation)
+                .collect();
             let other_groups = Groups::from_bits(!Groups::default().with(group, mode, true).bits());
             for (scope, is_permitted) in [
                 (by_group(Groups::default().with(group, mode, true)), true),
@@ -328,15 +354,21 @@ mod tests {
                 (by_name(others), false),
                 (Scope::default(), false),
             ] {
-                assert_eq!(scope.permits(operation), is_permitted, "{operation:?} {scope:?}");
+                assert_eq!(
+                    scope.permits(operation),
+                    is_permitted,
+                    "{operation:?} {scope:?}"
+                );
                 let with = |basins: &Names, streams: &Names, access_tokens: &Names| Scope {
                     basins: basins.clone(),
                     streams: streams.clone(),
                     access_tokens: access_tokens.clone(),
                     ..scope.clone()
                 };
-                for (names, is_named) in
-                    everything.iter().map(|n| (n, true)).chain(nothing.iter().map(|n| (n, false)))
+                for (names, is_named) in everything
+                    .iter()
+                    .map(|n| (n, true))
+                    .chain(nothing.iter().map(|n| (n, false)))
                 {
                     let is_allowed = is_permitted && is_named;
                     let (all, none) = (&prefix(""), &Names::None);
@@ -346,7 +378,11 @@ mod tests {
                         (with(all, names, none), Resource::Stream("b", "abcd")),
                         (with(none, none, names), Resource::Token("abcd")),
                     ] {
-                        assert_eq!(scope.allows(operation, resource), is_allowed, "{scope:?} {resource:?}");
+                        assert_eq!(
+                            scope.allows(operation, resource),
+                            is_allowed,
+                            "{scope:?} {resource:?}"
+                        );
                     }
                     assert!(!with(none, all, all).allows(operation, Resource::Stream("abcd", "s")));
                     assert!(!with(all, none, all).allows(operation, Resource::Stream("abcd", "s")));
@@ -357,20 +393,41 @@ mod tests {
 
     #[test]
     fn a_scope_is_within_another_if_that_permits_all_of_it() {
-        let sets = [Names::None, exact("ab"), exact("abc"), prefix("abc"), prefix("ab"), prefix("")];
+        let sets = [
+            Names::None,
+            exact("ab"),
+            exact("abc"),
+            prefix("abc"),
+            prefix("ab"),
+            prefix(""),
+        ];
         let names = ["", "a", "ab", "abc", "abcd", "b"];
-        for (one, other) in sets.iter().flat_map(|one| sets.iter().map(move |other| (one, other))) {
-            let expected = names.iter().all(|name| !one.contain(name) || other.contain(name));
+        for (one, other) in sets
+            .iter()
+            .flat_map(|one| sets.iter().map(move |other| (one, other)))
+        {
+            let expected = names
+                .iter()
+                .all(|name| !one.contain(name) || other.contain(name));
             assert_eq!(one.are_within(other), expected, "{one:?} {other:?}");
         }
-        let reader = Scope { operations: [Operation::Read].into_iter().collect(), ..Scope::default() };
+        let reader = Scope {
+            operations: [Operation::Read].into_iter().collect(),
+            ..Scope::default()
+        };
         let readers = Scope {
             groups: Groups::default().with(Group::Stream, Mode::Read, true),
             streams: prefix("a"),
             ..Scope::default()
         };
         assert!(reader.is_within(&readers) && !readers.is_within(&reader));
-        assert!(!Scope { streams: prefix(""), ..reader }.is_within(&readers));
+        assert!(
+            !Scope {
+                streams: prefix(""),
+                ..reader
+            }
+            .is_within(&readers)
+        );
     }
 
     #[test]
@@ -395,7 +452,10 @@ mod tests {
             id: id.clone(),
             expires_at_ns,
             auto_prefix_streams: true,
-            scope: Scope { streams: prefix("p/"), ..Scope::default() },
+            scope: Scope {
+                streams: prefix("p/"),
+                ..Scope::default()
+            },
         };
         assert!(!token(None).has_expired(u64::MAX));
         assert!(token(Some(5_000_000)).has_expired(5) && !token(Some(5_000_000)).has_expired(4));

@@ -231,7 +231,9 @@ impl StreamConfigPatch {
             storage_class: self.storage_class.apply(current.storage_class),
             retention_policy: self.retention_policy.apply(current.retention_policy),
             timestamping_mode: self.timestamping_mode.apply(current.timestamping_mode),
-            timestamping_uncapped: self.timestamping_uncapped.apply(current.timestamping_uncapped),
+            timestamping_uncapped: self
+                .timestamping_uncapped
+                .apply(current.timestamping_uncapped),
             delete_on_empty_min_age_secs: self
                 .delete_on_empty_min_age_secs
                 .apply(current.delete_on_empty_min_age_secs),
@@ -257,8 +259,15 @@ impl BasinConfig {
     #[must_use]
     pub fn event_store() -> Self {
         let retention_policy = Some(RetentionPolicy::Infinite);
-        let default_stream_config = StreamConfigLayer { retention_policy, ..StreamConfigLayer::default() };
-        Self { default_stream_config, create_stream_on_append: true, ..Self::default() }
+        let default_stream_config = StreamConfigLayer {
+            retention_policy,
+            ..StreamConfigLayer::default()
+        };
+        Self {
+            default_stream_config,
+            create_stream_on_append: true,
+            ..Self::default()
+        }
     }
 }
 
@@ -289,10 +298,16 @@ impl BasinConfigPatch {
     #[must_use]
     pub fn apply(self, current: BasinConfig) -> BasinConfig {
         BasinConfig {
-            default_stream_config: self.default_stream_config.apply(current.default_stream_config),
+            default_stream_config: self
+                .default_stream_config
+                .apply(current.default_stream_config),
             stream_cipher: self.stream_cipher.apply(current.stream_cipher),
-            create_stream_on_append: self.create_stream_on_append.unwrap_or(current.create_stream_on_append),
-            create_stream_on_read: self.create_stream_on_read.unwrap_or(current.create_stream_on_read),
+            create_stream_on_append: self
+                .create_stream_on_append
+                .unwrap_or(current.create_stream_on_append),
+            create_stream_on_read: self
+                .create_stream_on_read
+                .unwrap_or(current.create_stream_on_read),
         }
     }
 }
@@ -303,7 +318,10 @@ mod tests {
 
     #[test]
     fn a_setting_comes_from_the_request_then_the_basin_then_the_default() {
-        let request = StreamConfigLayer { timestamping_uncapped: Some(true), ..Default::default() };
+        let request = StreamConfigLayer {
+            timestamping_uncapped: Some(true),
+            ..Default::default()
+        };
         let basin = StreamConfigLayer {
             timestamping_uncapped: Some(false),
             retention_policy: Some(RetentionPolicy::Infinite),
@@ -318,11 +336,22 @@ mod tests {
 
     #[test]
     fn a_removed_setting_gets_the_value_of_the_basin() {
-        let stream = StreamConfig { retention_policy: RetentionPolicy::Age(5), ..Default::default() };
-        let patch = StreamConfigPatch { retention_policy: Patch::Clear, ..Default::default() };
-        let basin =
-            StreamConfigLayer { retention_policy: Some(RetentionPolicy::Age(9)), ..Default::default() };
-        let resolved = patch.apply(stream.into()).merge(basin).resolve(StorageClass::Standard);
+        let stream = StreamConfig {
+            retention_policy: RetentionPolicy::Age(5),
+            ..Default::default()
+        };
+        let patch = StreamConfigPatch {
+            retention_policy: Patch::Clear,
+            ..Default::default()
+        };
+        let basin = StreamConfigLayer {
+            retention_policy: Some(RetentionPolicy::Age(9)),
+            ..Default::default()
+        };
+        let resolved = patch
+            .apply(stream.into())
+            .merge(basin)
+            .resolve(StorageClass::Standard);
         assert_eq!(resolved.retention_policy, RetentionPolicy::Age(9));
     }
 }

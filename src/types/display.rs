@@ -33,7 +33,9 @@ pub(crate) fn records(range: &Range<u64>) -> String {
 #[must_use]
 pub fn duration(secs: u64) -> String {
     const UNITS: [(u64, &str); 3] = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
-    let unit = UNITS.into_iter().find(|(unit_secs, _)| secs >= *unit_secs && secs.is_multiple_of(*unit_secs));
+    let unit = UNITS
+        .into_iter()
+        .find(|(unit_secs, _)| secs >= *unit_secs && secs.is_multiple_of(*unit_secs));
     let (unit_secs, name) = unit.unwrap_or((1, "second"));
     count(secs / unit_secs, name)
 }
@@ -66,8 +68,13 @@ mod tests {
 
     #[test]
     fn durations_have_the_largest_unit_without_a_fraction() {
-        let table =
-            [(0, "0 seconds"), (1, "1 second"), (90, "90 seconds"), (3_600, "1 hour"), (604_800, "7 days")];
+        let table = [
+            (0, "0 seconds"),
+            (1, "1 second"),
+            (90, "90 seconds"),
+            (3_600, "1 hour"),
+            (604_800, "7 days"),
+        ];
         for (secs, expected) in table {
             assert_eq!(duration(secs), expected);
         }

@@ -27,9 +27,16 @@ impl ContentType {
         let text = text.trim();
         check_length("`content-type`", text.len(), 0..=CONTENT_TYPE_BYTES_MAX)?;
         let is_sendable = text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\t'));
-        let parts = text.split(';').next().unwrap_or_default().trim().split_once('/');
+        let parts = text
+            .split(';')
+            .next()
+            .unwrap_or_default()
+            .trim()
+            .split_once('/');
         if !is_sendable || parts.is_none_or(|(kind, of)| kind.is_empty() || of.is_empty()) {
-            return Err(Invalid(format!("`content-type` must be a media type, got {text:?}")));
+            return Err(Invalid(format!(
+                "`content-type` must be a media type, got {text:?}"
+            )));
         }
         Ok(Self(text.to_owned()))
     }
@@ -43,7 +50,12 @@ impl ContentType {
     /// Type and subtype in lower case, without parameters: `text/plain`.
     #[must_use]
     pub fn media_type(&self) -> String {
-        self.0.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+        self.0
+            .split(';')
+            .next()
+            .unwrap_or_default()
+            .trim()
+            .to_ascii_lowercase()
     }
 
     /// Whether both have the same media type.
@@ -105,7 +117,11 @@ impl Producer {
     /// Checks the length of the producer id.
     pub fn new(id: &str, epoch: u64, seq: u64) -> Result<Self, Invalid> {
         check_length("a producer id", id.len(), 1..=PRODUCER_ID_BYTES_MAX)?;
-        Ok(Self { id: id.to_owned(), epoch, seq })
+        Ok(Self {
+            id: id.to_owned(),
+            epoch,
+            seq,
+        })
     }
 
     /// Producer id.
@@ -288,9 +304,16 @@ mod tests {
         assert!(json.is_json() && !json.is_text());
         assert!(json.matches(&ContentType::new("application/json").expect("valid")));
         assert!(!json.matches(&ContentType::octet_stream()));
-        for bad in
-            ["", "json", "/", "a/", "/b", "a/b\u{e9}", "a/b\r\nx: y", &format!("a/{}", "b".repeat(300))]
-        {
+        for bad in [
+            "",
+            "json",
+            "/",
+            "a/",
+            "/b",
+            "a/b\u{e9}",
+            "a/b\r\nx: y",
+            &format!("a/{}", "b".repeat(300)),
+        ] {
             assert!(ContentType::new(bad).is_err(), "{bad}");
         }
     }

@@ -33,7 +33,9 @@ impl Cipher {
     /// Parses the number in stored documents.
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
-        [Self::Aegis256, Self::Aes256Gcm].into_iter().find(|cipher| *cipher as u32 == number)
+        [Self::Aegis256, Self::Aes256Gcm]
+            .into_iter()
+            .find(|cipher| *cipher as u32 == number)
     }
 
     /// Largest number of records in a stream with this cipher. The random nonces of AES-256-GCM are so short that two
@@ -76,7 +78,10 @@ impl EncryptionKey {
             .map_err(|_position| Invalid("the key is not base64".to_owned()))?;
         match decoded.split_first_chunk() {
             Some((key, _)) if length == Self::BYTES => Ok(Zeroizing::new(*key)),
-            _ => Err(Invalid(format!("the key must have {} bytes, got {length}", Self::BYTES))),
+            _ => Err(Invalid(format!(
+                "the key must have {} bytes, got {length}",
+                Self::BYTES
+            ))),
         }
     }
 }
@@ -113,6 +118,9 @@ mod tests {
             let error = decode(bad).expect_err(why);
             assert!(error.contains(why) && !error.contains("secret"), "{error}");
         }
-        assert_eq!(format!("{:?}", EncryptionKey::new("secret")), "Ok(EncryptionKey)");
+        assert_eq!(
+            format!("{:?}", EncryptionKey::new("secret")),
+            "Ok(EncryptionKey)"
+        );
     }
 }

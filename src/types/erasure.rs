@@ -37,36 +37,56 @@ impl Erase {
     #[must_use]
     pub fn positions(positions: impl IntoIterator<Item = u64>) -> Self {
         let selector = Selector::Positions(positions.into_iter().collect());
-        Self { selector, confirms_all: false, is_dry_run: false }
+        Self {
+            selector,
+            confirms_all: false,
+            is_dry_run: false,
+        }
     }
 
     /// The events that match a query. One that matches everything is refused: use [`Erase::everything`].
     #[must_use]
     pub fn matching(query: impl Into<Query>) -> Self {
-        Self { selector: Selector::Query(query.into()), confirms_all: false, is_dry_run: false }
+        Self {
+            selector: Selector::Query(query.into()),
+            confirms_all: false,
+            is_dry_run: false,
+        }
     }
 
     /// All events that the stream has.
     #[must_use]
     pub fn everything() -> Self {
-        Self { confirms_all: true, ..Self::matching(Query::all()) }
+        Self {
+            confirms_all: true,
+            ..Self::matching(Query::all())
+        }
     }
 
     /// Only counts the records, and changes nothing.
     #[must_use]
     pub fn dry_run(self) -> Self {
-        Self { is_dry_run: true, ..self }
+        Self {
+            is_dry_run: true,
+            ..self
+        }
     }
 
     /// Checks the limits, and that a query for everything is confirmed.
     pub(crate) fn check(&self) -> Result<(), Invalid> {
         match &self.selector {
-            Selector::Positions(positions) if (1..=ERASED_POSITIONS_MAX).contains(&positions.len()) => Ok(()),
+            Selector::Positions(positions)
+                if (1..=ERASED_POSITIONS_MAX).contains(&positions.len()) =>
+            {
+                Ok(())
+            }
             Selector::Positions(positions) => Err(Invalid(format!(
                 "an erasure needs 1 to {ERASED_POSITIONS_MAX} positions, got {}",
                 positions.len()
             ))),
-            Selector::Query(query) if query.is_unrestricted() && !self.confirms_all && !self.is_dry_run => {
+            Selector::Query(query)
+                if query.is_unrestricted() && !self.confirms_all && !self.is_dry_run =>
+            {
                 let why = "this query matches every event, because it has no item, or an item without types and tags: \
                            to erase all of them, add `\"confirm_all\":true`, or use `Erase::everything` in Rust";
                 Err(Invalid(why.to_owned()))
@@ -116,8 +136,14 @@ pub(crate) struct TermCounts {
 impl TermCounts {
     /// Empty counts for a query, or for an erasure by positions.
     pub(crate) fn new(query: Option<&Query>) -> Self {
-        let tags = query.into_iter().flat_map(Query::items).flat_map(|item| &item.tags);
-        Self { named_tags: tags.map(|tag| tag.as_bytes().to_vec()).collect(), ..Self::default() }
+        let tags = query
+            .into_iter()
+            .flat_map(Query::items)
+            .flat_map(|item| &item.tags);
+        Self {
+            named_tags: tags.map(|tag| tag.as_bytes().to_vec()).collect(),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn add(&mut self, terms: &Terms<'_>) {

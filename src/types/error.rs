@@ -18,18 +18,31 @@ pub struct ErrorWithCause {
 impl ErrorWithCause {
     /// Creates an error.
     pub fn new(message: impl Into<String>, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self { message: message.into(), source: cause.into() }
+        Self {
+            message: message.into(),
+            source: cause.into(),
+        }
     }
 }
 
 /// Checks the length of a value. The error calls it `name`.
-pub(crate) fn check_length(name: &str, bytes: usize, allowed: RangeInclusive<usize>) -> Result<(), Invalid> {
+pub(crate) fn check_length(
+    name: &str,
+    bytes: usize,
+    allowed: RangeInclusive<usize>,
+) -> Result<(), Invalid> {
     if allowed.contains(&bytes) {
         return Ok(());
     }
     let (min, max) = allowed.into_inner();
-    let allowed = if min == 0 { format!("at most {max}") } else { format!("{min} to {max}") };
-    Err(Invalid(format!("{name} must be {allowed} bytes long, got {bytes}")))
+    let allowed = if min == 0 {
+        format!("at most {max}")
+    } else {
+        format!("{min} to {max}")
+    };
+    Err(Invalid(format!(
+        "{name} must be {allowed} bytes long, got {bytes}"
+    )))
 }
 
 /// Formats an error and its causes on one line, separated by colons.
@@ -64,6 +77,9 @@ mod tests {
     #[test]
     fn an_error_and_its_causes_are_formatted_on_one_line() {
         let under = std::fmt::Error.to_string();
-        assert_eq!(describe(&Upper(std::fmt::Error)), format!("the upper half: {under}"));
+        assert_eq!(
+            describe(&Upper(std::fmt::Error)),
+            format!("the upper half: {under}")
+        );
     }
 }

@@ -58,7 +58,10 @@ impl NewEvent {
     /// Adds a header.
     #[must_use]
     pub fn with_metadata(mut self, name: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        self.metadata.push(Header { name: name.into(), value: value.into() });
+        self.metadata.push(Header {
+            name: name.into(),
+            value: value.into(),
+        });
         self
     }
 }
@@ -66,7 +69,15 @@ impl NewEvent {
 impl TryFrom<NewEvent> for Record {
     type Error = Invalid;
 
-    fn try_from(NewEvent { event_type, tags, id, metadata, data }: NewEvent) -> Result<Self, Invalid> {
+    fn try_from(
+        NewEvent {
+            event_type,
+            tags,
+            id,
+            metadata,
+            data,
+        }: NewEvent,
+    ) -> Result<Self, Invalid> {
         if tags.len() > EVENT_TAGS_MAX {
             return Err(Invalid(format!(
                 "an event may have at most {EVENT_TAGS_MAX} tags, got {}",
@@ -75,21 +86,35 @@ impl TryFrom<NewEvent> for Record {
         }
         let mut headers = Vec::with_capacity(2 + tags.len() + metadata.len());
         let tags = tags.into_iter().map(|tag| (TAG, tag));
-        for (name, value) in [(TYPE, event_type)].into_iter().chain(tags).chain(id.map(|id| (ID, id))) {
+        for (name, value) in [(TYPE, event_type)]
+            .into_iter()
+            .chain(tags)
+            .chain(id.map(|id| (ID, id)))
+        {
             check_length(name, value.len(), 1..=TERM_BYTES_MAX)?;
-            headers.push(Header { name: name.into(), value: value.into() });
+            headers.push(Header {
+                name: name.into(),
+                value: value.into(),
+            });
         }
         let is_reserved = |name: &Bytes| {
-            name.is_empty() || name.starts_with(b"leat-") || [TYPE, TAG, ID].iter().any(|own| name == own)
+            name.is_empty()
+                || name.starts_with(b"leat-")
+                || [TYPE, TAG, ID].iter().any(|own| name == own)
         };
-        if let Some(Header { name, .. }) = metadata.iter().find(|header| is_reserved(&header.name)) {
+        if let Some(Header { name, .. }) = metadata.iter().find(|header| is_reserved(&header.name))
+        {
             return Err(Invalid(format!(
                 "`metadata` cannot have the name {:?}: a name must not be empty, `type`, `tag` or `id`, or begin with `leat-`",
                 String::from_utf8_lossy(name)
             )));
         }
         headers.extend(metadata);
-        Ok(Self { timestamp: None, headers, body: data })
+        Ok(Self {
+            timestamp: None,
+            headers,
+            body: data,
+        })
     }
 }
 
@@ -121,21 +146,38 @@ pub struct StoredEvent {
 
 impl StoredEvent {
     pub(crate) fn new(
-        SequencedRecord { seq_num, timestamp, mut headers, body }: SequencedRecord,
+        SequencedRecord {
+            seq_num,
+            timestamp,
+            mut headers,
+            body,
+        }: SequencedRecord,
         source: Source,
     ) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let Terms { event_type, tags, id, stream, is_lost, .. } =
-            Header::terms(&headers, source).unwrap_or_default();
+        let Terms {
+            event_type,
+            tags,
+            id,
+            stream,
+            is_lost,
+            ..
+        } = Header::terms(&headers, source).unwrap_or_default();
         let (event_type, id, stream) = (event_type.map(text), id.map(text), stream.map(text));
         let tags = tags.into_iter().map(text).collect();
-        for first in [TYPE, ID].into_iter().chain(stream.is_some().then_some("leat-stream")) {
+        for first in [TYPE, ID]
+            .into_iter()
+            .chain(stream.is_some().then_some("leat-stream"))
+        {
             if let Some(index) = headers.iter().position(|header| header.name == first) {
                 headers.remove(index);
             }
         }
         headers.retain(|header| header.name != TAG);
-        let is_erased = body.is_empty() && headers.iter().any(|of| of.name == ERASED && of.value == "true");
+        let is_erased = body.is_empty()
+            && headers
+                .iter()
+                .any(|of| of.name == ERASED && of.value == "true");
         Self {
             position: seq_num,
             timestamp,
@@ -168,7 +210,9 @@ impl FromStr for History {
         let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let parsed = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
         parsed.map(Self).ok_or_else(|| {
-            Invalid("`history` must be the 16 hexadecimal digits that a read has returned".to_owned())
+            Invalid(
+                "`history` must be the 16 hexadecimal digits that a read has returned".to_owned(),
+            )
         })
     }
 }
@@ -189,19 +233,29 @@ impl Condition {
     /// Demands that no event of the stream matches.
     #[must_use]
     pub fn no_match(query: impl Into<Query>) -> Self {
-        Self { fail_if_events_match: query.into(), after: None, history: None }
+        Self {
+            fail_if_events_match: query.into(),
+            after: None,
+            history: None,
+        }
     }
 
     /// Lets only the events after this position count. It is usually the `head` of a read.
     #[must_use]
     pub fn after(self, after: impl Into<Option<u64>>) -> Self {
-        Self { after: after.into(), ..self }
+        Self {
+            after: after.into(),
+            ..self
+        }
     }
 
     /// Demands that the stream still has this history.
     #[must_use]
     pub fn in_history(self, history: impl Into<Option<History>>) -> Self {
-        Self { history: history.into(), ..self }
+        Self {
+            history: history.into(),
+            ..self
+        }
     }
 
     /// Position of the first event that counts.
@@ -299,19 +353,28 @@ impl EventRead {
     /// Reads only the events after this position.
     #[must_use]
     pub fn after(self, after: impl Into<Option<u64>>) -> Self {
-        Self { after: after.into(), ..self }
+        Self {
+            after: after.into(),
+            ..self
+        }
     }
 
     /// Reads only the events before this position.
     #[must_use]
     pub fn before(self, before: impl Into<Option<u64>>) -> Self {
-        Self { before: before.into(), ..self }
+        Self {
+            before: before.into(),
+            ..self
+        }
     }
 
     /// Demands that the stream still has this history.
     #[must_use]
     pub fn in_history(self, history: impl Into<Option<History>>) -> Self {
-        Self { history: history.into(), ..self }
+        Self {
+            history: history.into(),
+            ..self
+        }
     }
 
     /// Position of the first event that the read asks for.
@@ -322,7 +385,10 @@ impl EventRead {
     /// Reads the newest events first.
     #[must_use]
     pub fn backwards(self) -> Self {
-        Self { direction: Direction::Backwards, ..self }
+        Self {
+            direction: Direction::Backwards,
+            ..self
+        }
     }
 
     /// Allows the read to miss what other processes have appended within this time.
@@ -334,7 +400,10 @@ impl EventRead {
 
 impl<Q: Into<Query>> From<Q> for EventRead {
     fn from(query: Q) -> Self {
-        Self { query: query.into(), ..Self::default() }
+        Self {
+            query: query.into(),
+            ..Self::default()
+        }
     }
 }
 

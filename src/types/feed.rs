@@ -15,8 +15,14 @@ use crate::types::name::StreamName;
 use crate::types::record::{Header, Record, SequencedRecord};
 
 /// Names of the first headers of an event in a basin. Only `lost` has the last one.
-const HEADERS: [&str; 6] =
-    ["leat-type", "leat-stream", "leat-incarnation", "leat-seq-num", "leat-timestamp", "leat-next-seq-num"];
+const HEADERS: [&str; 6] = [
+    "leat-type",
+    "leat-stream",
+    "leat-incarnation",
+    "leat-seq-num",
+    "leat-timestamp",
+    "leat-next-seq-num",
+];
 
 /// Number of these headers before those of a copied record.
 pub(crate) const OWN_HEADERS: usize = 5;
@@ -38,7 +44,12 @@ pub struct FeedConfig {
 impl Default for FeedConfig {
     fn default() -> Self {
         let name = StreamName::try_from("$all").expect("the name is valid");
-        Self { name, bodies: true, history: false, retention_policy: None }
+        Self {
+            name,
+            bodies: true,
+            history: false,
+            retention_policy: None,
+        }
     }
 }
 
@@ -90,7 +101,9 @@ pub enum EventKind {
 impl EventKind {
     const ALL: [Self; 8] = {
         use EventKind::*;
-        [Created, Record, Reference, Fence, Trim, Closed, Deleted, Lost]
+        [
+            Created, Record, Reference, Fence, Trim, Closed, Deleted, Lost,
+        ]
     };
 
     /// Name in events and filters.
@@ -113,10 +126,15 @@ impl FromStr for EventKind {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        Self::ALL.into_iter().find(|kind| kind.as_str() == text).ok_or_else(|| {
-            let known = Self::ALL.map(Self::as_str).join(", ");
-            Invalid(format!("unknown event type {text:?}; known types are {known}"))
-        })
+        Self::ALL
+            .into_iter()
+            .find(|kind| kind.as_str() == text)
+            .ok_or_else(|| {
+                let known = Self::ALL.map(Self::as_str).join(", ");
+                Invalid(format!(
+                    "unknown event type {text:?}; known types are {known}"
+                ))
+            })
     }
 }
 
@@ -172,11 +190,19 @@ impl FeedEvent {
             return Self::parse_message(&record.body);
         }
         // By their places, because the headers of the original record may have the same names.
-        let mut values =
-            record.headers.iter().zip(HEADERS).map_while(|(header, name)| {
-                str::from_utf8(&header.value).ok().filter(|_| header.name == name)
+        let mut values = record
+            .headers
+            .iter()
+            .zip(HEADERS)
+            .map_while(|(header, name)| {
+                str::from_utf8(&header.value)
+                    .ok()
+                    .filter(|_| header.name == name)
             });
-        let (kind, stream) = (values.next()?.parse().ok()?, StreamName::try_from(values.next()?).ok()?);
+        let (kind, stream) = (
+            values.next()?.parse().ok()?,
+            StreamName::try_from(values.next()?).ok()?,
+        );
         let incarnation = Incarnation::parse(values.next()?)?;
         let mut number = || values.next()?.parse::<u64>().ok();
         let (seq_num, timestamp) = (number()?, number()?);
@@ -185,7 +211,14 @@ impl FeedEvent {
             EventKind::Lost => number()?,
             _ => seq_num.checked_add(1)?,
         };
-        Some(Self { kind, stream, incarnation, seq_num, next_seq_num, timestamp })
+        Some(Self {
+            kind,
+            stream,
+            incarnation,
+            seq_num,
+            next_seq_num,
+            timestamp,
+        })
     }
 
     fn parse_message(body: &[u8]) -> Option<Self> {
@@ -202,21 +235,46 @@ impl FeedEvent {
 
     /// The record of the feed, with a copy of `content`.
     pub(crate) fn encode(&self, form: EventForm, content: Option<&SequencedRecord>) -> Record {
-        let Self { kind, stream, incarnation, seq_num, next_seq_num, timestamp } = self;
+        let Self {
+            kind,
+            stream,
+            incarnation,
+            seq_num,
+            next_seq_num,
+            timestamp,
+        } = self;
         let body = content.map(|content| &content.body);
         if form == EventForm::Headers {
-            let texts = [kind.as_str().to_owned(), stream.as_str().to_owned(), incarnation.to_string()];
-            let numbers =
-                [seq_num, timestamp].into_iter().chain((*kind == EventKind::Lost).then_some(next_seq_num));
-            let own = HEADERS.into_iter().zip(texts.into_iter().chain(numbers.map(u64::to_string)));
-            let own = own.map(|(name, value)| Header { name: name.into(), value: value.into() });
+            let texts = [
+                kind.as_str().to_owned(),
+                stream.as_str().to_owned(),
+                incarnation.to_string(),
+            ];
+            let numbers = [seq_num, timestamp]
+                .into_iter()
+                .chain((*kind == EventKind::Lost).then_some(next_seq_num));
+            let own = HEADERS
+                .into_iter()
+                .zip(texts.into_iter().chain(numbers.map(u64::to_string)));
+            let own = own.map(|(name, value)| Header {
+                name: name.into(),
+                value: value.into(),
+            });
             // The empty name of a command would make the event a command to the feed.
-            let copied = content.iter().flat_map(|content| &content.headers).filter(|of| !of.name.is_empty());
+            let copied = content
+                .iter()
+                .flat_map(|content| &content.headers)
+                .filter(|of| !of.name.is_empty());
             let headers = own.chain(copied.cloned()).collect();
-            return Record { timestamp: None, headers, body: body.cloned().unwrap_or_default() };
+            return Record {
+                timestamp: None,
+                headers,
+                body: body.cloned().unwrap_or_default(),
+            };
         }
-        let data =
-            body.filter(|_| form == EventForm::Json).and_then(|body| serde_json::from_slice(body).ok());
+        let data = body
+            .filter(|_| form == EventForm::Json)
+            .and_then(|body| serde_json::from_slice(body).ok());
         let message = Message {
             r#type: kind.as_str(),
             stream: stream.as_str().into(),
@@ -225,10 +283,15 @@ impl FeedEvent {
             next_offset: &format!("{next_seq_num:016x}"),
             timestamp: *timestamp,
             data,
-            data_base64: body.filter(|_| data.is_none()).map(|body| BASE64_STANDARD.encode(body)),
+            data_base64: body
+                .filter(|_| data.is_none())
+                .map(|body| BASE64_STANDARD.encode(body)),
         };
         let body = Bytes::from(serde_json::to_vec(&message).expect("all fields are JSON"));
-        Record { body, ..Record::default() }
+        Record {
+            body,
+            ..Record::default()
+        }
     }
 }
 

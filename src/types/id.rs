@@ -100,12 +100,17 @@ byte_id! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SessionId(pub u64);
 
-#[allow(clippy::disallowed_methods, reason = "every other use of randomness goes through here")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "every other use of randomness goes through here"
+)]
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     match machine::simulated() {
         Some(machine) => machine.fill(&mut bytes),
-        None => getrandom::fill(&mut bytes).expect("the operating system has a source of randomness"),
+        None => {
+            getrandom::fill(&mut bytes).expect("the operating system has a source of randomness")
+        }
     }
     bytes
 }

@@ -35,7 +35,10 @@ pub fn simulate<T>(machine: Arc<dyn Machine>, run: impl FnOnce() -> T) -> T {
 
 /// The machine of the surrounding call of [`simulate`], if there is one.
 pub(crate) fn simulated() -> Option<Arc<dyn Machine>> {
-    SIMULATED.try_with(|machine| machine.borrow().clone()).ok().flatten()
+    SIMULATED
+        .try_with(|machine| machine.borrow().clone())
+        .ok()
+        .flatten()
 }
 
 #[cfg(test)]
@@ -60,7 +63,9 @@ mod tests {
     fn a_machine_is_simulated_during_the_call_only_even_if_it_panics() {
         let seen = simulate(Arc::new(Constant), || (Clock::system().now_ms(), random()));
         assert_eq!(seen, (7, [7; 16]));
-        assert!(std::panic::catch_unwind(|| simulate(Arc::new(Constant), || panic!("failed"))).is_err());
+        assert!(
+            std::panic::catch_unwind(|| simulate(Arc::new(Constant), || panic!("failed"))).is_err()
+        );
         assert!(simulated().is_none());
     }
 }

@@ -117,7 +117,9 @@ impl TryFrom<&str> for ContainerName {
     fn try_from(text: &str) -> Result<Self, Invalid> {
         BasinName::try_from(text)
             .map(Self::Basin)
-            .or_else(|invalid| BucketName::try_from(text).map_or(Err(invalid), |name| Ok(Self::Bucket(name))))
+            .or_else(|invalid| {
+                BucketName::try_from(text).map_or(Err(invalid), |name| Ok(Self::Bucket(name)))
+            })
     }
 }
 
@@ -143,10 +145,16 @@ impl TryFrom<&str> for BasinName {
     type Error = Invalid;
 
     fn try_from(text: &str) -> Result<Self, Invalid> {
-        check_length("basin name", text.len(), BASIN_NAME_BYTES_MIN..=BASIN_NAME_BYTES_MAX)?;
+        check_length(
+            "basin name",
+            text.len(),
+            BASIN_NAME_BYTES_MIN..=BASIN_NAME_BYTES_MAX,
+        )?;
         check_basin_bytes(text, "basin name")?;
         if text.ends_with('-') {
-            return Err(Invalid("basin name must end with a lowercase letter or a digit".to_owned()));
+            return Err(Invalid(
+                "basin name must end with a lowercase letter or a digit".to_owned(),
+            ));
         }
         Ok(Self(text.into()))
     }
@@ -168,13 +176,18 @@ impl NamePart for BasinNamePart {
 }
 
 fn check_basin_bytes(text: &str, field: &str) -> Result<(), Invalid> {
-    if let Some(bad) = text.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-')) {
+    if let Some(bad) = text
+        .chars()
+        .find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-'))
+    {
         return Err(Invalid(format!(
             "{field} may contain only lowercase letters, digits and hyphens, got {bad:?}"
         )));
     }
     if text.starts_with('-') {
-        return Err(Invalid(format!("{field} must begin with a lowercase letter or a digit")));
+        return Err(Invalid(format!(
+            "{field} must begin with a lowercase letter or a digit"
+        )));
     }
     Ok(())
 }
@@ -183,8 +196,15 @@ impl TryFrom<&str> for BucketName {
     type Error = Invalid;
 
     fn try_from(text: &str) -> Result<Self, Invalid> {
-        check_length("bucket name", text.len(), BUCKET_NAME_BYTES_MIN..=BUCKET_NAME_BYTES_MAX)?;
-        if let Some(bad) = text.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '_' | '-')) {
+        check_length(
+            "bucket name",
+            text.len(),
+            BUCKET_NAME_BYTES_MIN..=BUCKET_NAME_BYTES_MAX,
+        )?;
+        if let Some(bad) = text
+            .chars()
+            .find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '_' | '-'))
+        {
             return Err(Invalid(format!(
                 "bucket name may contain only lowercase letters, digits, `_` and `-`, got {bad:?}"
             )));
@@ -283,9 +303,16 @@ mod tests {
         for good in ["abcdefgh", "0-0-0-0-0", &"a".repeat(48)] {
             assert!(BasinName::try_from(good).is_ok(), "{good}");
         }
-        for bad in
-            ["", "abcdefg", &"a".repeat(49), "-abcdefgh", "abcdefgh-", "abcdefgH", "abc_defgh", "äbcdefgh"]
-        {
+        for bad in [
+            "",
+            "abcdefg",
+            &"a".repeat(49),
+            "-abcdefgh",
+            "abcdefgh-",
+            "abcdefgH",
+            "abc_defgh",
+            "äbcdefgh",
+        ] {
             assert!(BasinName::try_from(bad).is_err(), "{bad}");
         }
         assert!(BasinNamePart::parse("", "prefix").is_ok());
@@ -305,7 +332,18 @@ mod tests {
 
     #[test]
     fn stream_names_are_any_utf8_text_except_nul_and_relative_paths() {
-        for good in ["a", "a/../b", "a//b", "a/", "...", " ", "é", "e\u{301}", "😀", &"ü".repeat(256)] {
+        for good in [
+            "a",
+            "a/../b",
+            "a//b",
+            "a/",
+            "...",
+            " ",
+            "é",
+            "e\u{301}",
+            "😀",
+            &"ü".repeat(256),
+        ] {
             assert!(StreamName::try_from(good).is_ok(), "{good}");
         }
         for bad in ["", ".", "..", "a\0b", &"ü".repeat(257)] {

@@ -30,10 +30,18 @@ pub struct Query(Vec<QueryItem>);
 #[non_exhaustive]
 pub struct QueryItem {
     /// Types, of which the event must have one.
-    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "list",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub types: Vec<String>,
     /// Tags, of which the event must have all.
-    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "list",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub tags: Vec<String>,
     /// In a feed, the stream that the event must come from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -80,19 +88,31 @@ impl QueryItem {
     }
 
     fn texts(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let (types, tags) =
-            (self.types.iter().map(|of| ("type", of)), self.tags.iter().map(|of| ("tag", of)));
-        types.chain(tags).chain(self.stream.iter().map(|of| ("stream", of)))
+        let (types, tags) = (
+            self.types.iter().map(|of| ("type", of)),
+            self.tags.iter().map(|of| ("tag", of)),
+        );
+        types
+            .chain(tags)
+            .chain(self.stream.iter().map(|of| ("stream", of)))
     }
 
     pub(crate) fn matches(&self, terms: &Terms<'_>) -> bool {
-        self.tags.iter().all(|tag| terms.tags.contains(&tag.as_bytes()))
-            && (self.types.is_empty() || self.types.iter().any(|of| terms.event_type == Some(of.as_bytes())))
+        self.tags
+            .iter()
+            .all(|tag| terms.tags.contains(&tag.as_bytes()))
+            && (self.types.is_empty()
+                || self
+                    .types
+                    .iter()
+                    .any(|of| terms.event_type == Some(of.as_bytes())))
             && self.has_stream_of(terms)
     }
 
     fn has_stream_of(&self, terms: &Terms<'_>) -> bool {
-        self.stream.as_ref().is_none_or(|stream| terms.stream == Some(stream.as_bytes()))
+        self.stream
+            .as_ref()
+            .is_none_or(|stream| terms.stream == Some(stream.as_bytes()))
     }
 }
 
@@ -134,13 +154,19 @@ impl Query {
 
     /// Puts a prefix before the streams that the items name.
     pub(crate) fn prefix_streams(&mut self, prefix: &str) {
-        self.0.iter_mut().flat_map(|item| &mut item.stream).for_each(|stream| stream.insert_str(0, prefix));
+        self.0
+            .iter_mut()
+            .flat_map(|item| &mut item.stream)
+            .for_each(|stream| stream.insert_str(0, prefix));
     }
 
     /// Checks the limits.
     pub(crate) fn check(&self) -> Result<(), Invalid> {
-        let too_many =
-            |what, max, got| Err(Invalid(format!("a query may have at most {max} {what}, got {got}")));
+        let too_many = |what, max, got| {
+            Err(Invalid(format!(
+                "a query may have at most {max} {what}, got {got}"
+            )))
+        };
         if self.0.len() > QUERY_ITEMS_MAX {
             return too_many("items", QUERY_ITEMS_MAX, self.0.len());
         }
@@ -161,9 +187,14 @@ impl Query {
 
     /// A record that stands for lost ones matches every query, because they may have. In a feed, their stream still counts.
     pub(crate) fn matches(&self, terms: &Terms<'_>) -> bool {
-        let may_have_matched =
-            |item: &QueryItem| terms.is_lost && (terms.stream.is_none() || item.has_stream_of(terms));
-        self.0.is_empty() || self.0.iter().any(|item| item.matches(terms) || may_have_matched(item))
+        let may_have_matched = |item: &QueryItem| {
+            terms.is_lost && (terms.stream.is_none() || item.has_stream_of(terms))
+        };
+        self.0.is_empty()
+            || self
+                .0
+                .iter()
+                .any(|item| item.matches(terms) || may_have_matched(item))
     }
 }
 
@@ -203,7 +234,10 @@ pub(crate) struct Terms<'a> {
 
 impl<'a> Terms<'a> {
     /// The terms in the headers of a record, or `None` if it is a command.
-    pub(crate) fn parse(headers: impl Iterator<Item = (&'a [u8], &'a [u8])>, source: Source) -> Option<Self> {
+    pub(crate) fn parse(
+        headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        source: Source,
+    ) -> Option<Self> {
         let (mut terms, mut is_reference) = (Self::default(), false);
         for (index, (name, value)) in headers.enumerate() {
             // The feed's own headers count by their places, because a writer may use the same names.
@@ -220,8 +254,10 @@ impl<'a> Terms<'a> {
                 _ => {}
             }
         }
-        terms.is_bare_reference =
-            is_reference && terms.event_type.is_none() && terms.tags.is_empty() && terms.id.is_none();
+        terms.is_bare_reference = is_reference
+            && terms.event_type.is_none()
+            && terms.tags.is_empty()
+            && terms.id.is_none();
         Some(terms)
     }
 }
@@ -268,17 +304,33 @@ mod tests {
     use super::*;
 
     fn terms(headers: &[(&'static str, &'static str)], source: Source) -> Option<Terms<'static>> {
-        Terms::parse(headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())), source)
+        Terms::parse(
+            headers
+                .iter()
+                .map(|(name, value)| (name.as_bytes(), value.as_bytes())),
+            source,
+        )
     }
 
     #[test]
     fn an_item_needs_one_of_its_types_and_all_of_its_tags() {
-        let event =
-            terms(&[("type", "a"), ("type", "b"), ("tag", "x"), ("tag", "y")], Source::Stream).unwrap();
+        let event = terms(
+            &[("type", "a"), ("type", "b"), ("tag", "x"), ("tag", "y")],
+            Source::Stream,
+        )
+        .unwrap();
         let matches = |item: QueryItem| Query::from(item).matches(&event);
         assert!(matches(QueryItem::default()) && Query::all().matches(&event));
-        assert!(matches(QueryItem::tag("x").with_tag("y").with_type("c").with_type("a")));
-        assert!(!matches(QueryItem::of_type("b")), "only the first type counts");
+        assert!(matches(
+            QueryItem::tag("x")
+                .with_tag("y")
+                .with_type("c")
+                .with_type("a")
+        ));
+        assert!(
+            !matches(QueryItem::of_type("b")),
+            "only the first type counts"
+        );
         assert!(!matches(QueryItem::tag("x").with_tag("z")));
         assert!(Query::tag("z").or(QueryItem::tag("y")).matches(&event));
     }
@@ -288,10 +340,18 @@ mod tests {
         assert!(terms(&[("", "trim")], Source::Stream).is_none());
         assert!(Query::tag("x").matches(&terms(&[("leat-lost", "true")], Source::Stream).unwrap()));
         assert!(Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Feed).unwrap()));
-        assert!(!Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Stream).unwrap()));
-        let copy =
-            terms(&[("leat-type", "record"), ("leat-stream", "a"), ("leat-lost", "true")], Source::Feed)
-                .unwrap();
+        assert!(
+            !Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Stream).unwrap())
+        );
+        let copy = terms(
+            &[
+                ("leat-type", "record"),
+                ("leat-stream", "a"),
+                ("leat-lost", "true"),
+            ],
+            Source::Feed,
+        )
+        .unwrap();
         let matches = |stream| Query::from(QueryItem::tag("x").with_stream(stream)).matches(&copy);
         assert!(matches("a") && !matches("b"));
     }

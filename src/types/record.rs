@@ -14,8 +14,8 @@ use crate::types::durable::{AppendConditions, Refused};
 use crate::types::error::{Invalid, check_length};
 use crate::types::id::Incarnation;
 use crate::types::limits::{
-    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX, DURABLE_APPEND_RECORDS_MAX,
-    FENCING_TOKEN_BYTES_MAX, RECORD_METERED_BYTES_MAX,
+    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX,
+    DURABLE_APPEND_RECORDS_MAX, FENCING_TOKEN_BYTES_MAX, RECORD_METERED_BYTES_MAX,
 };
 use crate::types::query::{Guard, Source, Terms};
 
@@ -33,7 +33,10 @@ pub struct Header {
 impl Header {
     /// The terms in the headers of a record, or `None` if it is a command.
     pub(crate) fn terms(headers: &[Self], source: Source) -> Option<Terms<'_>> {
-        Terms::parse(headers.iter().map(|header| (&*header.name, &*header.value)), source)
+        Terms::parse(
+            headers.iter().map(|header| (&*header.name, &*header.value)),
+            source,
+        )
     }
 }
 
@@ -72,7 +75,10 @@ pub struct SequencedRecord {
 /// Metered bytes of a record with these headers and this body.
 #[must_use]
 pub fn metered_bytes(headers: &[Header], body: &Bytes) -> u64 {
-    let of_headers: usize = headers.iter().map(|h| 2 + h.name.len() + h.value.len()).sum();
+    let of_headers: usize = headers
+        .iter()
+        .map(|h| 2 + h.name.len() + h.value.len())
+        .sum();
     (8 + of_headers + body.len()) as u64
 }
 
@@ -118,13 +124,19 @@ impl Record {
     /// A record with this body, and without headers.
     #[must_use]
     pub fn new(body: impl Into<Bytes>) -> Self {
-        Self { body: body.into(), ..Self::default() }
+        Self {
+            body: body.into(),
+            ..Self::default()
+        }
     }
 
     /// Adds a header.
     #[must_use]
     pub fn with_header(mut self, name: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        self.headers.push(Header { name: name.into(), value: value.into() });
+        self.headers.push(Header {
+            name: name.into(),
+            value: value.into(),
+        });
         self
     }
 
@@ -141,7 +153,8 @@ impl Record {
         }
         let [header] = self.headers.as_slice() else {
             return Err(Invalid(
-                "a header with an empty name makes a command record, which has exactly one header".to_owned(),
+                "a header with an empty name makes a command record, which has exactly one header"
+                    .to_owned(),
             ));
         };
         match &*header.value {
@@ -172,7 +185,9 @@ pub fn check_record_count(count: usize) -> Result<(), Invalid> {
     if (1..=BATCH_RECORDS_MAX).contains(&count) {
         return Ok(());
     }
-    Err(Invalid(format!("a batch must hold 1 to {BATCH_RECORDS_MAX} records, got {count}")))
+    Err(Invalid(format!(
+        "a batch must hold 1 to {BATCH_RECORDS_MAX} records, got {count}"
+    )))
 }
 
 /// Batch of records to append, and the conditions for it.
@@ -210,7 +225,9 @@ impl AppendInput {
                     "record {index} must be at most {RECORD_METERED_BYTES_MAX} metered bytes, got {metered}"
                 )));
             }
-            record.command().map_err(|Invalid(why)| Invalid(format!("record {index}: {why}")))?;
+            record
+                .command()
+                .map_err(|Invalid(why)| Invalid(format!("record {index}: {why}")))?;
             metered_bytes += metered;
         }
         if metered_bytes > BATCH_METERED_BYTES_MAX {
@@ -253,7 +270,10 @@ impl AppendInput {
 
     /// Creates an append to a Durable Stream. It has other limits than an S2 append, and may have no records, for
     /// example to close the stream.
-    pub fn with_conditions(records: Vec<Record>, conditions: AppendConditions) -> Result<Self, Invalid> {
+    pub fn with_conditions(
+        records: Vec<Record>,
+        conditions: AppendConditions,
+    ) -> Result<Self, Invalid> {
         if records.len() > DURABLE_APPEND_RECORDS_MAX {
             return Err(Invalid(format!(
                 "an append must hold at most {DURABLE_APPEND_RECORDS_MAX} messages, got {}",
@@ -303,8 +323,10 @@ impl AppendInput {
         match_seq_num: u64,
         conditions: Option<Box<AppendConditions>>,
     ) -> Self {
-        let (metered_bytes, match_seq_num) =
-            (records.iter().map(Record::metered_bytes).sum(), Some(match_seq_num));
+        let (metered_bytes, match_seq_num) = (
+            records.iter().map(Record::metered_bytes).sum(),
+            Some(match_seq_num),
+        );
         Self {
             records,
             metered_bytes,
@@ -319,7 +341,10 @@ impl AppendInput {
 
     /// A copy with this guard.
     pub(crate) fn with_guard(&self, guard: Option<Guard>) -> Self {
-        Self { guard: guard.map(Box::new), ..self.clone() }
+        Self {
+            guard: guard.map(Box::new),
+            ..self.clone()
+        }
     }
 
     pub(crate) fn is_for_feed(&self) -> bool {
@@ -509,27 +534,47 @@ mod tests {
     use super::*;
 
     fn command(value: &'static [u8], body: &'static [u8]) -> Record {
-        let header = Header { name: Bytes::new(), value: Bytes::from_static(value) };
-        Record { timestamp: None, headers: vec![header], body: Bytes::from_static(body) }
+        let header = Header {
+            name: Bytes::new(),
+            value: Bytes::from_static(value),
+        };
+        Record {
+            timestamp: None,
+            headers: vec![header],
+            body: Bytes::from_static(body),
+        }
     }
 
     #[test]
     fn a_record_with_one_nameless_header_is_a_command() {
         assert_eq!(Record::default().command(), Ok(None));
-        assert_eq!(command(b"trim", &[0, 0, 0, 0, 0, 0, 1, 0]).command(), Ok(Some(Command::Trim(256))));
+        assert_eq!(
+            command(b"trim", &[0, 0, 0, 0, 0, 0, 1, 0]).command(),
+            Ok(Some(Command::Trim(256)))
+        );
         let fence = Command::Fence(FencingToken::new("t".to_owned()).expect("short"));
         assert_eq!(command(b"fence", b"t").command(), Ok(Some(fence)));
-        for bad in [command(b"trim", b"short"), command(b"seal", b""), command(b"fence", &[0xff])] {
+        for bad in [
+            command(b"trim", b"short"),
+            command(b"seal", b""),
+            command(b"fence", &[0xff]),
+        ] {
             assert!(bad.command().is_err(), "{bad:?}");
         }
         let mut beside = command(b"fence", b"");
-        beside.headers.push(Header { name: Bytes::from_static(b"a"), value: Bytes::new() });
+        beside.headers.push(Header {
+            name: Bytes::from_static(b"a"),
+            value: Bytes::new(),
+        });
         assert!(beside.command().is_err());
     }
 
     #[test]
     fn batches_beyond_the_limits_are_rejected() {
-        let record = |len: usize| Record { body: Bytes::from(vec![0; len]), ..Record::default() };
+        let record = |len: usize| Record {
+            body: Bytes::from(vec![0; len]),
+            ..Record::default()
+        };
         let input = |records| AppendInput::new(records, None, None);
         assert!(input(vec![]).is_err());
         assert!(input(vec![record(0); 1_000]).is_ok());

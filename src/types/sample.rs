@@ -15,7 +15,12 @@ impl<T> Sample<T> {
     /// Creates a sample of at most this many items.
     #[must_use]
     pub fn new(items_max: usize) -> Self {
-        Self { items: Vec::new(), items_max, added: 0, step: 1 }
+        Self {
+            items: Vec::new(),
+            items_max,
+            added: 0,
+            step: 1,
+        }
     }
 
     /// Adds the next item of the series.

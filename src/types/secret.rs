@@ -26,7 +26,9 @@ pub fn new_token(id: &TokenId) -> String {
 /// Id in the text of a token; `None` if the text is not that of an issued token.
 #[must_use]
 pub fn token_id(token: &[u8]) -> Option<TokenId> {
-    let bytes = BASE64_URL_SAFE_NO_PAD.decode(token.strip_prefix(START.as_bytes())?).ok()?;
+    let bytes = BASE64_URL_SAFE_NO_PAD
+        .decode(token.strip_prefix(START.as_bytes())?)
+        .ok()?;
     TokenId::try_from(std::str::from_utf8(bytes.get(RANDOM_BYTES..)?).ok()?).ok()
 }
 
@@ -45,7 +47,13 @@ impl SigningKey {
     /// The public key.
     #[must_use]
     pub fn public_key(&self) -> PublicKey {
-        PublicKey(self.0.public_key().as_ref().try_into().expect("a public key has 32 bytes"))
+        PublicKey(
+            self.0
+                .public_key()
+                .as_ref()
+                .try_into()
+                .expect("a public key has 32 bytes"),
+        )
     }
 
     /// Signs a message.
@@ -63,7 +71,9 @@ impl PublicKey {
     /// Whether the holder of the token has signed this message.
     #[must_use]
     pub fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
-        UnparsedPublicKey::new(&ED25519, self.0).verify(message, signature).is_ok()
+        UnparsedPublicKey::new(&ED25519, self.0)
+            .verify(message, signature)
+            .is_ok()
     }
 }
 
@@ -76,9 +86,21 @@ mod tests {
         let id = TokenId::try_from("chat/é").expect("valid");
         let (one, other) = (new_token(&id), new_token(&id));
         assert_ne!(one, other);
-        assert!(one.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)), "{one}");
+        assert!(
+            one.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)),
+            "{one}"
+        );
         assert_eq!(token_id(one.as_bytes()), Some(id));
-        for bad in ["", "leat_", "leat_AAAA", "test", &one[1..], &format!("{one}="), &one[..47]] {
+        for bad in [
+            "",
+            "leat_",
+            "leat_AAAA",
+            "test",
+            &one[1..],
+            &format!("{one}="),
+            &one[..47],
+        ] {
             assert_eq!(token_id(bad.as_bytes()), None, "{bad}");
         }
     }

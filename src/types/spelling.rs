@@ -9,9 +9,16 @@ const SHORT_LETTERS_MAX: usize = 4;
 const LONG_LETTERS_MIN: usize = 11;
 
 /// The known name that is most similar to a misspelled one; `None` if the name is known, or unlike all known ones.
-pub(crate) fn correction<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let similar = known.into_iter().filter_map(|known| Some((known != name, typos(name, known)?, known)));
-    similar.min().and_then(|(differs, _, known)| differs.then_some(known))
+pub(crate) fn correction<'a>(
+    name: &str,
+    known: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let similar = known
+        .into_iter()
+        .filter_map(|known| Some((known != name, typos(name, known)?, known)));
+    similar
+        .min()
+        .and_then(|(differs, _, known)| differs.then_some(known))
 }
 
 /// Number of missing, added, replaced and swapped letters, if it is small for the length of the known name.
@@ -39,22 +46,33 @@ pub(crate) fn is_one_of(name: &str, names: &[&str]) -> bool {
 
 /// A name without the differences between `seq_num`, `seq-num` and `seqNum`.
 fn letters(name: &str) -> impl Iterator<Item = char> {
-    name.chars().filter(|letter| !matches!(letter, '_' | '-' | ' ')).map(|letter| letter.to_ascii_lowercase())
+    name.chars()
+        .filter(|letter| !matches!(letter, '_' | '-' | ' '))
+        .map(|letter| letter.to_ascii_lowercase())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const KNOWN: [&str; 6] =
-        ["mode", "offset", "match_seq_num", "retention_policy", "max-bytes", "max_bytes"];
+    const KNOWN: [&str; 6] = [
+        "mode",
+        "offset",
+        "match_seq_num",
+        "retention_policy",
+        "max-bytes",
+        "max_bytes",
+    ];
 
     #[test]
     fn longer_names_are_recognized_with_more_errors() {
         for (right, names) in [
             ("mode", &["Mode", "mdoe", "mde", "moode"][..]),
             ("offset", &["ofset", "offsets", "offzet", "offset "]),
-            ("match_seq_num", &["matchSeqNum", "mach_seq_num", "match_seq_no"]),
+            (
+                "match_seq_num",
+                &["matchSeqNum", "mach_seq_num", "match_seq_no"],
+            ),
             ("retention_policy", &["retension_policy", "retensionPolcy"]),
         ] {
             for name in names {
@@ -65,7 +83,16 @@ mod tests {
 
     #[test]
     fn known_names_and_other_words_are_not_corrected() {
-        let others = ["", "_", "node", "model", "onset", "match_timestamp", "retention_class", "min_bytes"];
+        let others = [
+            "",
+            "_",
+            "node",
+            "model",
+            "onset",
+            "match_timestamp",
+            "retention_class",
+            "min_bytes",
+        ];
         for name in KNOWN.into_iter().chain(others) {
             assert_eq!(correction(name, KNOWN), None, "{name}");
         }

@@ -63,8 +63,13 @@ pub(crate) struct Period {
 impl Period {
     /// The time of the store at `now`, if it has reported this one for a request that was `sent` then.
     pub(crate) fn reported(store_ms: u64, sent: Reading, now: Reading) -> Self {
-        let latest_ms = store_ms.saturating_add(ROUNDED_OFF_MS).saturating_add(now.longest_ms_since(sent));
-        Self { earliest_ms: store_ms, latest_ms }
+        let latest_ms = store_ms
+            .saturating_add(ROUNDED_OFF_MS)
+            .saturating_add(now.longest_ms_since(sent));
+        Self {
+            earliest_ms: store_ms,
+            latest_ms,
+        }
     }
 
     /// The time in this period that is nearest to another one.
@@ -74,7 +79,9 @@ impl Period {
 
     /// Time between two periods; 0 if they overlap.
     fn distance_ms(self, other: Self) -> u64 {
-        self.earliest_ms.max(other.earliest_ms).saturating_sub(self.latest_ms.min(other.latest_ms))
+        self.earliest_ms
+            .max(other.earliest_ms)
+            .saturating_sub(self.latest_ms.min(other.latest_ms))
     }
 
     pub(crate) fn length_ms(self) -> u64 {
@@ -91,26 +98,46 @@ struct Bounds {
 
 impl Bounds {
     fn new(reported: Period, now: Reading) -> Self {
-        Self { earliest: (reported.earliest_ms, now), latest: (reported.latest_ms, now) }
+        Self {
+            earliest: (reported.earliest_ms, now),
+            latest: (reported.latest_ms, now),
+        }
     }
 
     /// Adds a response, unless it contradicts the earlier ones.
     fn narrowed(self, reported: Period, now: Reading) -> Option<Self> {
         let (known, new) = (self.at(now), Self::new(reported, now));
-        let earliest = if known.earliest_ms < reported.earliest_ms { new.earliest } else { self.earliest };
-        let latest = if reported.latest_ms < known.latest_ms { new.latest } else { self.latest };
+        let earliest = if known.earliest_ms < reported.earliest_ms {
+            new.earliest
+        } else {
+            self.earliest
+        };
+        let latest = if reported.latest_ms < known.latest_ms {
+            new.latest
+        } else {
+            self.latest
+        };
         (known.distance_ms(reported) == 0).then_some(Self { earliest, latest })
     }
 
     fn at(self, now: Reading) -> Period {
         Period {
-            earliest_ms: self.earliest.0.saturating_add(now.shortest_ms_since(self.earliest.1)),
-            latest_ms: self.latest.0.saturating_add(now.longest_ms_since(self.latest.1)),
+            earliest_ms: self
+                .earliest
+                .0
+                .saturating_add(now.shortest_ms_since(self.earliest.1)),
+            latest_ms: self
+                .latest
+                .0
+                .saturating_add(now.longest_ms_since(self.latest.1)),
         }
     }
 
     fn corrected(self, now: Reading) -> Period {
-        let Period { earliest_ms, latest_ms } = self.at(now);
+        let Period {
+            earliest_ms,
+            latest_ms,
+        } = self.at(now);
         Period {
             earliest_ms: corrected_ms(now.wall_ms, earliest_ms),
             latest_ms: corrected_ms(now.wall_ms, latest_ms),
@@ -131,10 +158,18 @@ struct Dissent {
 impl Dissent {
     /// Whether it shows that a clock was set, or that the earlier responses were wrong.
     fn prevails(self, now: Reading) -> bool {
-        let confirms_local_clock =
-            self.bounds.corrected(now) == Period { earliest_ms: now.wall_ms, latest_ms: now.wall_ms };
-        let (responses_min, ms_min) = if self.is_far { (2, FAR_DISSENT_MS_MIN) } else { (3, DISSENT_MS_MIN) };
-        confirms_local_clock || self.responses >= responses_min && now.longest_ms_since(self.since) >= ms_min
+        let confirms_local_clock = self.bounds.corrected(now)
+            == Period {
+                earliest_ms: now.wall_ms,
+                latest_ms: now.wall_ms,
+            };
+        let (responses_min, ms_min) = if self.is_far {
+            (2, FAR_DISSENT_MS_MIN)
+        } else {
+            (3, DISSENT_MS_MIN)
+        };
+        confirms_local_clock
+            || self.responses >= responses_min && now.longest_ms_since(self.since) >= ms_min
     }
 }
 
@@ -149,13 +184,21 @@ pub(crate) struct StoreTime {
 
 impl StoreTime {
     pub(crate) fn new(reported: Period, now: Reading) -> Self {
-        Self { bounds: Bounds::new(reported, now), dissent: None, measured: now }
+        Self {
+            bounds: Bounds::new(reported, now),
+            dissent: None,
+            measured: now,
+        }
     }
 
     /// Adds a response. A single one that contradicts the others may come from a cache, or from a server with a wrong clock.
     pub(crate) fn narrowed(self, reported: Period, now: Reading) -> Self {
         if let Some(bounds) = self.bounds.narrowed(reported, now) {
-            return Self { bounds, dissent: None, measured: now };
+            return Self {
+                bounds,
+                dissent: None,
+                measured: now,
+            };
         }
         let continued = self.dissent.and_then(|earlier| {
             Some(Dissent {
@@ -172,8 +215,16 @@ impl StoreTime {
             is_far,
         });
         match dissent.prevails(now) {
-            true => Self { bounds: dissent.bounds, dissent: None, measured: now },
-            false => Self { dissent: Some(dissent), measured: now, ..self },
+            true => Self {
+                bounds: dissent.bounds,
+                dissent: None,
+                measured: now,
+            },
+            false => Self {
+                dissent: Some(dissent),
+                measured: now,
+                ..self
+            },
         }
     }
 
@@ -189,9 +240,14 @@ impl StoreTime {
 }
 
 fn corrected_ms(local_ms: u64, store_ms: u64) -> u64 {
-    let excess_ms = local_ms.abs_diff(store_ms).saturating_sub(TOLERANCE_MS.unsigned_abs());
+    let excess_ms = local_ms
+        .abs_diff(store_ms)
+        .saturating_sub(TOLERANCE_MS.unsigned_abs());
     let correction_ms = excess_ms.saturating_mul(2);
-    store_ms.clamp(local_ms.saturating_sub(correction_ms), local_ms.saturating_add(correction_ms))
+    store_ms.clamp(
+        local_ms.saturating_sub(correction_ms),
+        local_ms.saturating_add(correction_ms),
+    )
 }
 
 #[cfg(test)]
@@ -203,7 +259,10 @@ mod tests {
     const START_MS: u64 = 1_000_000_000;
 
     fn at(ms: u64) -> Reading {
-        Reading { wall_ms: START_MS + ms, steady_ms: ms }
+        Reading {
+            wall_ms: START_MS + ms,
+            steady_ms: ms,
+        }
     }
 
     /// The response to a request from `sent_ms` to `answered_ms`, which a store with this offset has executed in between.
@@ -225,9 +284,13 @@ mod tests {
     #[test]
     fn responses_that_contradict_the_earlier_ones_replace_them_only_if_they_persist() {
         // The offset of the first response, that of the others, which come every ten seconds, and how many of these it takes.
-        for (first_ms, later_ms, needed) in
-            [(0, 3_600_000, 2), (0, -3_600_000, 2), (0, -9_000, 4), (9_000, 0, 1), (3_600_000, 0, 1)]
-        {
+        for (first_ms, later_ms, needed) in [
+            (0, 3_600_000, 2),
+            (0, -3_600_000, 2),
+            (0, -9_000, 4),
+            (9_000, 0, 1),
+            (3_600_000, 0, 1),
+        ] {
             let mut known = StoreTime::new(response(first_ms, [0; 3]), at(0));
             for number in 1..=needed {
                 let (ms, reported) = (number * 10_000, response(later_ms, [number * 10_000; 3]));

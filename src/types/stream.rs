@@ -82,6 +82,10 @@ impl ListRequest<StreamNamePart> {
     /// The largest page after a name, or from the start.
     pub(crate) fn after(name: Option<&StreamName>) -> Self {
         let start_after = name.map(StreamNamePart::from).unwrap_or_default();
-        Self { prefix: StreamNamePart::default(), start_after, limit: LIST_PAGE_NAMES_MAX }
+        Self {
+            prefix: StreamNamePart::default(),
+            start_after,
+            limit: LIST_PAGE_NAMES_MAX,
+        }
     }
 }

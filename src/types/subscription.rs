@@ -23,13 +23,18 @@ impl TryFrom<&str> for SubscriptionName {
 
     fn try_from(text: &str) -> Result<Self, Invalid> {
         check_length("subscription name", text.len(), 1..=128)?;
-        if let Some(bad) = text.chars().find(|c| !c.is_ascii_alphanumeric() && !"-_.:".contains(*c)) {
+        if let Some(bad) = text
+            .chars()
+            .find(|c| !c.is_ascii_alphanumeric() && !"-_.:".contains(*c))
+        {
             return Err(Invalid(format!(
                 "subscription name may contain only letters, digits, `-`, `_`, `.` and `:`, got {bad:?}"
             )));
         }
         if text.starts_with('.') {
-            return Err(Invalid("subscription name must not begin with `.`".to_owned()));
+            return Err(Invalid(
+                "subscription name must not begin with `.`".to_owned(),
+            ));
         }
         Ok(Self(text.into()))
     }
@@ -90,9 +95,15 @@ mod tests {
             ("**/a/**/*/b", "x/a/b/b", "x/a/b"),
         ];
         for (pattern, matching, other) in table {
-            assert!(matches_pattern(pattern, matching) && !matches_pattern(pattern, other), "{pattern}");
+            assert!(
+                matches_pattern(pattern, matching) && !matches_pattern(pattern, other),
+                "{pattern}"
+            );
         }
-        assert!(!matches_pattern(&"**/a/".repeat(100), &("a/".repeat(250) + "b")));
+        assert!(!matches_pattern(
+            &"**/a/".repeat(100),
+            &("a/".repeat(250) + "b")
+        ));
     }
 
     #[test]

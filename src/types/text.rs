@@ -20,7 +20,9 @@ pub(crate) fn without_bom(text: &[u8]) -> Result<&[u8], Invalid> {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=0x7f, 0, ..] | [0, 1..=0x7f, ..] => "UTF-16",
         _ => return Ok(text),
     };
-    Err(Invalid(format!("the text is encoded as {encoding}; convert it to UTF-8")))
+    Err(Invalid(format!(
+        "the text is encoded as {encoding}; convert it to UTF-8"
+    )))
 }
 
 /// Parses JSON, which may begin with a byte order mark.
@@ -42,9 +44,9 @@ pub(crate) fn event_data<'a>(
     base64: Option<&str>,
 ) -> Result<Cow<'a, [u8]>, Invalid> {
     match (data, base64) {
-        (Some(data), Some(_)) if data.get() != "null" => {
-            Err(Invalid("give either `data` or `data_base64`, not both".to_owned()))
-        }
+        (Some(data), Some(_)) if data.get() != "null" => Err(Invalid(
+            "give either `data` or `data_base64`, not both".to_owned(),
+        )),
         (_, Some(text)) => STANDARD
             .decode(text)
             .map(Cow::Owned)
@@ -94,9 +96,16 @@ fn skip_string(bytes: &mut impl Iterator<Item = u8>) {
 
 /// Describes an error of the parser in this text, for people who do not know Rust.
 pub(crate) fn explain_json(json: &[u8], error: &serde_json::Error) -> Invalid {
-    let why = error.to_string().replace("expected u64", "expected a whole number");
-    let why = why.replace("invalid unicode code point", "the text is not encoded as UTF-8");
-    let line = json.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
+    let why = error
+        .to_string()
+        .replace("expected u64", "expected a whole number");
+    let why = why.replace(
+        "invalid unicode code point",
+        "the text is not encoded as UTF-8",
+    );
+    let line = json
+        .split(|byte| *byte == b'\n')
+        .nth(error.line().saturating_sub(1));
     let found = line.and_then(|line| line.get(error.column().checked_sub(1)?..));
     let cause = match found.filter(|_| error.is_syntax()).unwrap_or_default() {
         [b'/', b'/' | b'*', ..] | [b'#', ..] => "; JSON has no comments",

@@ -54,12 +54,20 @@ impl Clock {
     /// Creates a clock for tests, which only changes with [`Clock::advance_ms`] and [`Clock::step_ms`].
     #[must_use]
     pub fn manual(start_ms: u64) -> Self {
-        Self::new(Source::Manual(Arc::new((AtomicU64::new(start_ms), AtomicU64::new(0)))))
+        Self::new(Source::Manual(Arc::new((
+            AtomicU64::new(start_ms),
+            AtomicU64::new(0),
+        ))))
     }
 
     fn new(source: Source) -> Self {
         let (offset_ms, steady_offset_ms) = Default::default();
-        let clock = Self { source, offset_ms, steady_offset_ms, store_time: watch::Sender::new(None) };
+        let clock = Self {
+            source,
+            offset_ms,
+            steady_offset_ms,
+            store_time: watch::Sender::new(None),
+        };
         clock.accept_jump();
         clock
     }
@@ -75,7 +83,10 @@ impl Clock {
     /// Sets a manual clock to another time, as an administrator does. Has no effect on the system clock.
     pub fn step_ms(&self, by_ms: i64) {
         if let Source::Manual(times) = &self.source {
-            times.0.store(self.local_ms().saturating_add_signed(by_ms), Ordering::SeqCst);
+            times.0.store(
+                self.local_ms().saturating_add_signed(by_ms),
+                Ordering::SeqCst,
+            );
         }
     }
 
@@ -106,10 +117,15 @@ impl Clock {
     /// within them after each response.
     pub(crate) fn corrected(&self) -> Period {
         let known = *self.store_time.borrow();
-        known.map(|known| known.corrected(self.read())).unwrap_or_else(|| {
-            let now_ms = self.now_ms();
-            Period { earliest_ms: now_ms, latest_ms: now_ms }
-        })
+        known
+            .map(|known| known.corrected(self.read()))
+            .unwrap_or_else(|| {
+                let now_ms = self.now_ms();
+                Period {
+                    earliest_ms: now_ms,
+                    latest_ms: now_ms,
+                }
+            })
     }
 
     /// Whether the responses of the store have dates.
@@ -135,9 +151,13 @@ impl Clock {
                 Some(known) => known.narrowed(reported, now),
                 None => StoreTime::new(reported, now),
             };
-            let now_ms = next.corrected(now).nearest_ms(now.wall_ms.saturating_add_signed(self.offset_ms()));
-            self.offset_ms.store(difference_ms(now_ms, now.wall_ms), Ordering::Relaxed);
-            self.steady_offset_ms.store(self.steady_offset(), Ordering::Relaxed);
+            let now_ms = next
+                .corrected(now)
+                .nearest_ms(now.wall_ms.saturating_add_signed(self.offset_ms()));
+            self.offset_ms
+                .store(difference_ms(now_ms, now.wall_ms), Ordering::Relaxed);
+            self.steady_offset_ms
+                .store(self.steady_offset(), Ordering::Relaxed);
             *known = Some(next);
         });
     }
@@ -146,14 +166,19 @@ impl Clock {
     /// are more exact, so it has no effect beside them.
     pub(crate) fn observe_since(&self, sent: Reading, store_ms: u64) {
         if !self.follows_dates() {
-            self.observe_store_ms(Period::reported(store_ms, sent, self.read()).nearest_ms(self.now_ms()));
+            self.observe_store_ms(
+                Period::reported(store_ms, sent, self.read()).nearest_ms(self.now_ms()),
+            );
         }
     }
 
     /// The smallest offset that explains a time which the store had between `sent` and now.
     pub(crate) fn smallest_offset_ms(&self, sent: Reading, store_ms: u64) -> i64 {
         let now = self.read();
-        difference_ms(Period::reported(store_ms, sent, now).nearest_ms(now.wall_ms), now.wall_ms)
+        difference_ms(
+            Period::reported(store_ms, sent, now).nearest_ms(now.wall_ms),
+            now.wall_ms,
+        )
     }
 
     /// Adjusts the clock to the exact time that the store has now. It replaces what earlier responses have said.
@@ -161,7 +186,11 @@ impl Clock {
         let measured = difference_ms(store_ms, self.local_ms());
         // Small changes are ignored, so that the time does not go back and forth.
         if (measured - self.offset_ms()).abs() >= OFFSET_IGNORED_MS {
-            let offset = if measured.abs() < OFFSET_IGNORED_MS { 0 } else { measured };
+            let offset = if measured.abs() < OFFSET_IGNORED_MS {
+                0
+            } else {
+                measured
+            };
             self.offset_ms.store(offset, Ordering::Relaxed);
         }
         self.accept_jump();
@@ -177,14 +206,17 @@ impl Clock {
     /// store must be measured again.
     #[must_use]
     pub fn has_jumped(&self) -> bool {
-        self.steady_offset().abs_diff(self.steady_offset_ms.load(Ordering::Relaxed)) >= JUMP_MS
+        self.steady_offset()
+            .abs_diff(self.steady_offset_ms.load(Ordering::Relaxed))
+            >= JUMP_MS
     }
 
     /// Whether the clock has jumped, or the last date is old.
     pub(crate) fn is_outdated(&self) -> bool {
         let known = *self.store_time.borrow();
         self.has_jumped()
-            || known.is_some_and(|known| self.read().longest_ms_since(known.measured) > MEASURED_MS_MAX)
+            || known
+                .is_some_and(|known| self.read().longest_ms_since(known.measured) > MEASURED_MS_MAX)
     }
 
     /// Whether the time of the store must be measured before a change gets an arrival time.
@@ -196,7 +228,8 @@ impl Clock {
     /// Trusts the local time as it is now: after a measurement, or if the store does not report its own time.
     pub fn accept_jump(&self) {
         self.store_time.send_replace(None);
-        self.steady_offset_ms.store(self.steady_offset(), Ordering::Relaxed);
+        self.steady_offset_ms
+            .store(self.steady_offset(), Ordering::Relaxed);
     }
 
     fn steady_offset(&self) -> u64 {
@@ -208,11 +241,15 @@ impl Clock {
     pub(crate) fn read(&self) -> Reading {
         let steady_ms = match &self.source {
             Source::System(start) => {
-                u64::try_from(monotonic().saturating_duration_since(*start).as_millis()).unwrap_or(u64::MAX)
+                u64::try_from(monotonic().saturating_duration_since(*start).as_millis())
+                    .unwrap_or(u64::MAX)
             }
             Source::Manual(times) => times.1.load(Ordering::SeqCst),
         };
-        Reading { wall_ms: self.local_ms(), steady_ms }
+        Reading {
+            wall_ms: self.local_ms(),
+            steady_ms,
+        }
     }
 }
 
@@ -220,18 +257,26 @@ fn difference_ms(minuend_ms: u64, subtrahend_ms: u64) -> i64 {
     i64::try_from(i128::from(minuend_ms) - i128::from(subtrahend_ms)).unwrap_or(0)
 }
 
-#[allow(clippy::disallowed_methods, reason = "every other read of the wall clock goes through here")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "every other read of the wall clock goes through here"
+)]
 fn wall_ms() -> u64 {
     if let Some(machine) = machine::simulated() {
         return machine.wall_ms();
     }
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Monotonic time, for measuring durations. It is the clock of tokio, which tests can stop.
 #[must_use]
-#[allow(clippy::disallowed_methods, reason = "every other read of the monotonic clock goes through here")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "every other read of the monotonic clock goes through here"
+)]
 pub fn monotonic() -> Instant {
     tokio::time::Instant::now().into_std()
 }
@@ -251,7 +296,10 @@ impl Deadline {
     #[must_use]
     pub fn after(after: Duration) -> Self {
         let millis = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
-        Self { at: monotonic() + after, wall_ms: wall_ms().saturating_add(millis) }
+        Self {
+            at: monotonic() + after,
+            wall_ms: wall_ms().saturating_add(millis),
+        }
     }
 
     /// Remaining time, or zero if the deadline has passed.
@@ -291,28 +339,34 @@ pub fn rfc3339_ns(ns: u64) -> String {
 fn format(ns: i128) -> String {
     time::OffsetDateTime::from_unix_timestamp_nanos(ns)
         .ok()
-        .and_then(|at| at.format(&time::format_description::well_known::Rfc3339).ok())
+        .and_then(|at| {
+            at.format(&time::format_description::well_known::Rfc3339)
+                .ok()
+        })
         .unwrap_or_else(|| "9999-12-31T23:59:59Z".to_owned())
 }
 
 /// Parses an RFC 3339 time. Times before 1970 become 0.
 #[must_use]
 pub fn rfc3339_ms(text: &str) -> Option<u64> {
-    let at = time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
+    let at =
+        time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
     Some(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
 }
 
 /// Parses an RFC 3339 time as nanoseconds since 1970. `None` if it is invalid or after the year 2554.
 #[must_use]
 pub fn parse_rfc3339_ns(text: &str) -> Option<u64> {
-    let at = time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
+    let at =
+        time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
     u64::try_from(at.unix_timestamp_nanos().max(0)).ok()
 }
 
 /// Parses the time of an HTTP header such as `Date`.
 #[must_use]
 pub fn http_date_ms(text: &str) -> Option<u64> {
-    let at = time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc2822).ok()?;
+    let at =
+        time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc2822).ok()?;
     u64::try_from(at.unix_timestamp()).ok()?.checked_mul(1_000)
 }
 
@@ -346,7 +400,10 @@ mod tests {
 
     /// Sends a request whose response needs this time for its way back, to a store that is ahead by `offset_ms`.
     fn request(clock: &Clock, offset_ms: i64, late_ms: u64) {
-        let (observe, store_ms) = (clock.expect_date(), clock.local_ms().saturating_add_signed(offset_ms));
+        let (observe, store_ms) = (
+            clock.expect_date(),
+            clock.local_ms().saturating_add_signed(offset_ms),
+        );
         clock.advance_ms(late_ms);
         observe(store_ms / 1_000 * 1_000);
     }
@@ -372,7 +429,14 @@ mod tests {
         clock.step_ms(60_000);
         assert!(clock.is_in_doubt());
         request(&clock, 0, 10);
-        assert_eq!((clock.offset_ms(), clock.corrected().length_ms(), clock.is_in_doubt()), (0, 0, false));
+        assert_eq!(
+            (
+                clock.offset_ms(),
+                clock.corrected().length_ms(),
+                clock.is_in_doubt()
+            ),
+            (0, 0, false)
+        );
     }
 
     #[test]
@@ -405,8 +469,16 @@ mod tests {
 
     #[test]
     fn http_dates_are_parsed() {
-        assert_eq!(http_date_ms("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777_000));
-        for bad in ["", "soon", "Sun, 06 Nov 1994", "Mon, 01 Jan 0001 00:00:00 GMT"] {
+        assert_eq!(
+            http_date_ms("Sun, 06 Nov 1994 08:49:37 GMT"),
+            Some(784_111_777_000)
+        );
+        for bad in [
+            "",
+            "soon",
+            "Sun, 06 Nov 1994",
+            "Mon, 01 Jan 0001 00:00:00 GMT",
+        ] {
             assert_eq!(http_date_ms(bad), None, "{bad}");
         }
     }

@@ -120,7 +120,10 @@ impl Counter {
     /// Parses the number in stored usage. Newer versions of Leat may have more counters.
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
-        Self::ALL.iter().copied().find(|counter| counter.number() == number)
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|counter| counter.number() == number)
     }
 
     /// Counter of an operation; `None` if the engine counts it. Streamed reads have another one.
@@ -130,7 +133,10 @@ impl Counter {
             Operation::Read if is_streamed => Some(Self::StreamingReads),
             Operation::Read => Some(Self::UnaryReads),
             Operation::Append => None,
-            _ => Self::ALL.iter().copied().find(|counter| counter.as_str() == operation.as_str()),
+            _ => Self::ALL
+                .iter()
+                .copied()
+                .find(|counter| counter.as_str() == operation.as_str()),
         }
     }
 
@@ -149,7 +155,10 @@ impl Counter {
     /// Whether this counts requests to the store and not what clients do.
     #[must_use]
     pub fn is_of_store(self) -> bool {
-        matches!(self, Self::StoreWrites | Self::StoreReads | Self::StoreBytesWritten | Self::StoreBytesRead)
+        matches!(
+            self,
+            Self::StoreWrites | Self::StoreReads | Self::StoreBytesWritten | Self::StoreBytesRead
+        )
     }
 
     /// Appends to streams of this class.
@@ -221,9 +230,15 @@ mod tests {
     fn every_counter_has_a_number_of_its_own() {
         for counter in Counter::ALL {
             assert_eq!(Counter::from_number(counter.number()), Some(*counter));
-            let groups =
-                [counter.is_account_operation(), counter.is_basin_operation(), counter.is_of_store()];
-            assert!(groups.into_iter().filter(|is_in| *is_in).count() <= 1, "{counter:?}");
+            let groups = [
+                counter.is_account_operation(),
+                counter.is_basin_operation(),
+                counter.is_of_store(),
+            ];
+            assert!(
+                groups.into_iter().filter(|is_in| *is_in).count() <= 1,
+                "{counter:?}"
+            );
         }
         assert_eq!(Counter::from_number(0), None);
     }
@@ -232,6 +247,9 @@ mod tests {
     fn intervals_begin_at_full_minutes_hours_and_days() {
         let secs = 1_796_042_466;
         let starts = Interval::ALL.map(|interval| interval.start_of(secs) % 86_400);
-        assert_eq!(starts, [secs % 86_400 / 60 * 60, secs % 86_400 / 3_600 * 3_600, 0]);
+        assert_eq!(
+            starts,
+            [secs % 86_400 / 60 * 60, secs % 86_400 / 3_600 * 3_600, 0]
+        );
     }
 }

@@ -32,31 +32,59 @@ pub(crate) fn build(breaks: &[Break]) -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     // Cargo sets these for a test. A build script that watches them would run again.
     for (name, _) in std::env::vars() {
-        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.starts_with(prefix)) {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+        {
             cargo.env_remove(name);
         }
     }
     let built = cargo
-        .args(["test", "--no-run", "--test=engine", "--message-format=json-render-diagnostics"])
-        .arg(format!("--config=profile.dev.package.{PACKAGE}.opt-level=1"))
+        .args([
+            "test",
+            "--no-run",
+            "--test=engine",
+            "--message-format=json-render-diagnostics",
+        ])
+        .arg(format!(
+            "--config=profile.dev.package.{PACKAGE}.opt-level=1"
+        ))
         .arg("--manifest-path")
         .arg(copy.join("Cargo.toml"))
         .arg("--target-dir")
-        .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it lies in the target folder"))
+        .arg(
+            Path::new(env!("CARGO_TARGET_TMPDIR"))
+                .parent()
+                .expect("it lies in the target folder"),
+        )
         .stderr(Stdio::inherit())
         .output()
         .expect("cargo starts");
-    assert!(built.status.success(), "the copy in {} cannot be built", copy.display());
-    let messages = serde_json::Deserializer::from_slice(&built.stdout).into_iter::<serde_json::Value>();
-    messages.flatten().find_map(|it| it["executable"].as_str().map(PathBuf::from)).expect("an executable")
+    assert!(
+        built.status.success(),
+        "the copy in {} cannot be built",
+        copy.display()
+    );
+    let messages =
+        serde_json::Deserializer::from_slice(&built.stdout).into_iter::<serde_json::Value>();
+    messages
+        .flatten()
+        .find_map(|it| it["executable"].as_str().map(PathBuf::from))
+        .expect("an executable")
 }
 
 /// Copies a file or folder. Files that are up to date keep their time, so that cargo does not build them again.
 fn copy_changed(path: &Path, copy: &Path, breaks: &[Break]) {
     if let Ok(entries) = fs::read_dir(root().join(path)) {
-        for old in fs::read_dir(copy.join(path)).into_iter().flatten().flatten() {
+        for old in fs::read_dir(copy.join(path))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             if !root().join(path).join(old.file_name()).exists() {
-                fs::remove_file(old.path()).or_else(|_| fs::remove_dir_all(old.path())).expect("removed");
+                fs::remove_file(old.path())
+                    .or_else(|_| fs::remove_dir_all(old.path()))
+                    .expect("removed");
             }
         }
         for entry in entries {
@@ -82,7 +110,10 @@ fn with_switches(path: &Path, mut text: String, breaks: &[Break]) -> String {
         for edit in edits.iter().filter(|edit| *path == *edit.file) {
             let old = edit.find().unwrap_or_else(|why| panic!("{name}: {why}"));
             let switch = format!("(if crate::is_broken({name:?}) {{ {} }} else {{ ", edit.new);
-            insertions.extend([(old.start, old.len(), switch), (old.end, 0, " })".to_owned())]);
+            insertions.extend([
+                (old.start, old.len(), switch),
+                (old.end, 0, " })".to_owned()),
+            ]);
         }
     }
     insertions.sort_by_key(|(at, length, _)| (Reverse(*at), *length));
@@ -94,14 +125,24 @@ fn with_switches(path: &Path, mut text: String, breaks: &[Break]) -> String {
 
 /// Renames the package, adds the switch, and leaves out the binary and the other tests, which take long to build.
 fn adapt(path: &Path, text: String) -> String {
-    let renamed = || text.replace(concat!('"', env!("CARGO_PKG_NAME"), '"'), &format!("{PACKAGE:?}"));
+    let renamed = || {
+        text.replace(
+            concat!('"', env!("CARGO_PKG_NAME"), '"'),
+            &format!("{PACKAGE:?}"),
+        )
+    };
     let disable = |text: String, test: &str| text.replace(test, &format!("#[cfg(any())] {test}"));
     match path.to_str() {
         Some("Cargo.lock") => renamed(),
         Some("Cargo.toml") => {
             let is_needed = |table: &&str| !table.contains("[[") && !table.starts_with("[lints");
             let lints = "\n\n[lints.rust]\nwarnings = \"allow\"\n";
-            renamed().split("\n\n").filter(is_needed).collect::<Vec<_>>().join("\n\n") + lints
+            renamed()
+                .split("\n\n")
+                .filter(is_needed)
+                .collect::<Vec<_>>()
+                .join("\n\n")
+                + lints
         }
         Some("src/lib.rs") => format!(
             "{text}\nfn is_broken(name: &str) -> bool {{\n    use std::sync::LazyLock;\n    \
@@ -109,7 +150,9 @@ fn adapt(path: &Path, text: String) -> String {
              *NAME == name\n}}\n"
         ),
         _ if path.starts_with("tests/engine") && !path.starts_with("tests/engine/simulation") => {
-            ["#[test]", "#[tokio::test", "#[apply(simulated_test!)]"].into_iter().fold(text, disable)
+            ["#[test]", "#[tokio::test", "#[apply(simulated_test!)]"]
+                .into_iter()
+                .fold(text, disable)
         }
         _ => text,
     }

@@ -35,7 +35,8 @@ fn main_scenario() -> String {
 }
 
 pub(crate) fn load() -> Vec<Break> {
-    let breaks: Vec<Break> = serde_saphyr::from_str(&read("tests/breaks/list.yaml")).expect("a valid list");
+    let breaks: Vec<Break> =
+        serde_saphyr::from_str(&read("tests/breaks/list.yaml")).expect("a valid list");
     let mut names = BTreeSet::new();
     for Break { name, .. } in &breaks {
         assert!(names.insert(name), "two breaks have the name `{name}`");
@@ -50,15 +51,31 @@ impl Edit {
         let mut scope = 0..text.len();
         if let Some(function) = &self.function {
             let heads = ['(', '<'].map(|next| format!("fn {function}{next}"));
-            let starts = heads.iter().flat_map(|head| text.match_indices(head)).map(|(at, _)| at + 1);
+            let starts = heads
+                .iter()
+                .flat_map(|head| text.match_indices(head))
+                .map(|(at, _)| at + 1);
             let start = self.only(starts, function)?;
-            scope = start..text[start..].find("fn ").map_or(text.len(), |length| start + length);
+            scope = start
+                ..text[start..]
+                    .find("fn ")
+                    .map_or(text.len(), |length| start + length);
         }
         // Without white space, so that the list does not depend on the formatting.
-        let (places, code): (Vec<_>, Vec<_>) =
-            scope.map(|at| (at, text.as_bytes()[at])).filter(|(_, byte)| !byte.is_ascii_whitespace()).unzip();
-        let old: Vec<_> = self.old.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
-        let starts = code.windows(old.len()).enumerate().filter(|(_, part)| *part == old).map(|(at, _)| at);
+        let (places, code): (Vec<_>, Vec<_>) = scope
+            .map(|at| (at, text.as_bytes()[at]))
+            .filter(|(_, byte)| !byte.is_ascii_whitespace())
+            .unzip();
+        let old: Vec<_> = self
+            .old
+            .bytes()
+            .filter(|byte| !byte.is_ascii_whitespace())
+            .collect();
+        let starts = code
+            .windows(old.len())
+            .enumerate()
+            .filter(|(_, part)| *part == old)
+            .map(|(at, _)| at);
         let start = self.only(starts, &self.old)?;
         Ok(places[start]..places[start + old.len() - 1] + 1)
     }
@@ -66,7 +83,11 @@ impl Edit {
     fn only(&self, places: impl Iterator<Item = usize>, text: &str) -> Result<usize, String> {
         match places.collect::<Vec<_>>()[..] {
             [only] => Ok(only),
-            ref all => Err(format!("`{text}` occurs {} times in {}", all.len(), self.file)),
+            ref all => Err(format!(
+                "`{text}` occurs {} times in {}",
+                all.len(),
+                self.file
+            )),
         }
     }
 }

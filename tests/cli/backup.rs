@@ -17,36 +17,68 @@ async fn leat(line: &str, variables: &[(String, String)], code: i32, part: &str)
     let run = move || crate::leat(&args.split(' ').collect::<Vec<_>>(), &variables);
     let output = tokio::task::spawn_blocking(run).await.unwrap();
     let text = crate::stdout(&output) + &crate::stderr(&output);
-    assert!(output.status.code() == Some(code) && text.contains(part), "{line}: {text}");
+    assert!(
+        output.status.code() == Some(code) && text.contains(part),
+        "{line}: {text}"
+    );
     text
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drill_back_up_under_load_delete_the_basin_restore_and_compare() {
     let s3 = S3::shared().await;
-    let (store, backup, aws) = (s3.store(&unique("drill")), s3.store(&unique("backup")), s3.variables());
-    let server = ServerOptions::on(&store).variables(&aws).flag("--append-timeout-ms", "15000").start();
+    let (store, backup, aws) = (
+        s3.store(&unique("drill")),
+        s3.store(&unique("backup")),
+        s3.variables(),
+    );
+    let server = ServerOptions::on(&store)
+        .variables(&aws)
+        .flag("--append-timeout-ms", "15000")
+        .start();
     let client = Client::with_basin_on(&server, "drill-basin").await;
-    let streams: Vec<_> = (0..16).map(|n| (format!("order-{n}"), AtomicUsize::new(0))).collect();
+    let streams: Vec<_> = (0..16)
+        .map(|n| (format!("order-{n}"), AtomicUsize::new(0)))
+        .collect();
     let is_saved = AtomicBool::new(false);
     let write = async |(stream, acknowledged): &(String, AtomicUsize)| {
         client.stream(stream).await;
         while !is_saved.load(SeqCst) && acknowledged.load(SeqCst) < 900 {
             let n = acknowledged.load(SeqCst);
             client
-                .append_bodies(stream, &[&format!("{n}{}", ".".repeat(if n == 1 { 40_000 } else { 99 }))])
+                .append_bodies(
+                    stream,
+                    &[&format!(
+                        "{n}{}",
+                        ".".repeat(if n == 1 { 40_000 } else { 99 })
+                    )],
+                )
                 .await;
             acknowledged.fetch_add(1, SeqCst);
         }
-        client.read(stream, "seq_num=0").await.is(200).json()["records"].as_array().unwrap().clone()
+        client.read(stream, "seq_num=0").await.is(200).json()["records"]
+            .as_array()
+            .unwrap()
+            .clone()
     };
     let save = async {
         let mut counts = Vec::new();
         for least in [3, 12] {
-            eventually("appends", async || streams.iter().all(|(_, count)| count.load(SeqCst) >= least))
-                .await;
-            counts = streams.iter().map(|(_, count)| count.load(SeqCst)).collect();
-            leat(&format!("backup --store {store} --to {backup}"), &aws, 0, "16 streams").await;
+            eventually("appends", async || {
+                streams.iter().all(|(_, count)| count.load(SeqCst) >= least)
+            })
+            .await;
+            counts = streams
+                .iter()
+                .map(|(_, count)| count.load(SeqCst))
+                .collect();
+            leat(
+                &format!("backup --store {store} --to {backup}"),
+                &aws,
+                0,
+                "16 streams",
+            )
+            .await;
         }
         is_saved.store(true, SeqCst);
         counts
@@ -55,28 +87,55 @@ async fn drill_back_up_under_load_delete_the_basin_restore_and_compare() {
 
     client.delete("/basins/drill-basin").send().await.is(202);
     client.basin_is_gone().await;
-    leat(&format!("restore --store {store} --from {backup} drill-basin --yes"), &aws, 0, "16 streams").await;
+    leat(
+        &format!("restore --store {store} --from {backup} drill-basin --yes"),
+        &aws,
+        0,
+        "16 streams",
+    )
+    .await;
     leat(&format!("sweep --store {store}"), &aws, 0, "").await;
-    leat(&format!("inspect --store {store} --verify"), &aws, 0, "no problems").await;
+    leat(
+        &format!("inspect --store {store} --verify"),
+        &aws,
+        0,
+        "no problems",
+    )
+    .await;
     for (((stream, _), written), least) in streams.iter().zip(written).zip(before_backup) {
         let read = client.read(stream, "seq_num=0").await.is(200).json();
         let read = read["records"].as_array().unwrap();
         assert!(read.len() >= least && written.starts_with(read), "{stream}");
-        assert_eq!(client.append_bodies(stream, &["more"]).await["start"]["seq_num"], read.len());
+        assert_eq!(
+            client.append_bodies(stream, &["more"]).await["start"]["seq_num"],
+            read.len()
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_folder_moves_to_a_bucket_with_its_tokens_and_protection() {
     const ROOT: &str = "the-root-token-of-this-test";
-    let (folder, s3) = (tempfile::tempdir().unwrap(), S3::in_process(Ignored::Nothing));
+    let (folder, s3) = (
+        tempfile::tempdir().unwrap(),
+        S3::in_process(Ignored::Nothing),
+    );
     let (path, store, aws) = (folder.path().display(), s3.store("moved"), s3.variables());
     let root = crate::variables([("LEAT_ROOT_TOKEN", ROOT)]);
-    let old = ServerOptions::on(&format!("{path}/data")).variables(&root).start();
+    let old = ServerOptions::on(&format!("{path}/data"))
+        .variables(&root)
+        .start();
     let client = Client::on(&old, "demo-basin").with_token(ROOT);
-    client.create_basin(json!({ "create_stream_on_append": true })).await;
+    client
+        .create_basin(json!({ "create_stream_on_append": true }))
+        .await;
     client.append_bodies("s", &["a", "b"]).await;
-    client.put("/basins/demo-basin/protection").json(&json!({ "protected": true })).send().await.is(200);
+    client
+        .put("/basins/demo-basin/protection")
+        .json(&json!({ "protected": true }))
+        .send()
+        .await
+        .is(200);
     let scope = json!({ "basins": { "prefix": "" }, "streams": { "prefix": "" }, "ops": ["read"] });
     let token = client
         .post("/access-tokens")
@@ -88,39 +147,109 @@ async fn a_folder_moves_to_a_bucket_with_its_tokens_and_protection() {
 
     let save = format!("backup --store {path}/data --to {path}/backup");
     let printed = leat(&format!("{save} --format json"), &[], 0, "").await;
-    let saved: Value = serde_json::from_str(&printed).expect("a pipe gets the report, and no progress");
+    let saved: Value =
+        serde_json::from_str(&printed).expect("a pipe gets the report, and no progress");
     leat(&format!("{save} demo-basin"), &[], 0, "1 stream").await;
     let at = saved["generation"]["started_at"].as_str().unwrap();
     leat(&format!("generations --from {path}/backup"), &[], 0, at).await;
-    leat(&format!("generations --from {path}/backup --verify"), &[], 0, "2 generations").await;
-    leat(&format!("generations --from {path}/backup --keep-days 0"), &[], 0, "kept 2 generations").await;
+    leat(
+        &format!("generations --from {path}/backup --verify"),
+        &[],
+        0,
+        "2 generations",
+    )
+    .await;
+    leat(
+        &format!("generations --from {path}/backup --keep-days 0"),
+        &[],
+        0,
+        "kept 2 generations",
+    )
+    .await;
 
     let restore = format!("restore --from {path}/backup --store {store} --at {at}");
-    leat(&format!("{restore} --dry-run"), &aws, 0, "1 stream with 18 B, 1 basin or bucket, 1 access token")
-        .await;
+    leat(
+        &format!("{restore} --dry-run"),
+        &aws,
+        0,
+        "1 stream with 18 B, 1 basin or bucket, 1 access token",
+    )
+    .await;
     leat(&restore, &aws, 1, "Nothing was changed").await;
     leat(&format!("{restore} --yes"), &aws, 0, "(new, empty)").await;
-    leat(&restore, &aws, 0, "Already in the store, and left unchanged: 1 stream").await;
-    let new = ServerOptions::on(&store).variables(&aws).variables(&root).start();
+    leat(
+        &restore,
+        &aws,
+        0,
+        "Already in the store, and left unchanged: 1 stream",
+    )
+    .await;
+    let new = ServerOptions::on(&store)
+        .variables(&aws)
+        .variables(&root)
+        .start();
     let client = Client::on(&new, "demo-basin");
-    let read = client.with_token(token["access_token"].as_str().unwrap()).read("s", "seq_num=0").await;
+    let read = client
+        .with_token(token["access_token"].as_str().unwrap())
+        .read("s", "seq_num=0")
+        .await;
     assert_eq!(read.is(200).bodies(), ["a", "b"]);
-    assert!(client.with_token(ROOT).delete("/streams/s").send().await.text().contains("protected"));
+    assert!(
+        client
+            .with_token(ROOT)
+            .delete("/streams/s")
+            .send()
+            .await
+            .text()
+            .contains("protected")
+    );
 
     for (line, code, part) in [
-        (format!("backup --store {store} --to {path}/backup"), 1, "use another folder or prefix"),
-        (format!("backup --store {store} --to {path}/data"), 1, "is a store, not a backup"),
-        (format!("backup --store {store} --to {store}/data/4d"), 1, "is within the store"),
-        (format!("{save} other-basin"), 1, "there is no basin `other-basin`"),
-        (format!("{save} --keep-days 1w"), 2, "a number from 0 to 36500"),
-        (format!("generations --from {path}/none"), 1, "there is no backup at"),
-        (format!("{restore} demo-basin t"), 1, "has basin `demo-basin`, stream \"t\""),
+        (
+            format!("backup --store {store} --to {path}/backup"),
+            1,
+            "use another folder or prefix",
+        ),
+        (
+            format!("backup --store {store} --to {path}/data"),
+            1,
+            "is a store, not a backup",
+        ),
+        (
+            format!("backup --store {store} --to {store}/data/4d"),
+            1,
+            "is within the store",
+        ),
+        (
+            format!("{save} other-basin"),
+            1,
+            "there is no basin `other-basin`",
+        ),
+        (
+            format!("{save} --keep-days 1w"),
+            2,
+            "a number from 0 to 36500",
+        ),
+        (
+            format!("generations --from {path}/none"),
+            1,
+            "there is no backup at",
+        ),
+        (
+            format!("{restore} demo-basin t"),
+            1,
+            "has basin `demo-basin`, stream \"t\"",
+        ),
         (
             format!("restore --from {path}/backup --store {store} --at 2020-01-01"),
             1,
             "no complete generation up to",
         ),
-        (format!("restore --from {path}/backup --at yesterday"), 2, "such as 2026-11-30"),
+        (
+            format!("restore --from {path}/backup --at yesterday"),
+            2,
+            "such as 2026-11-30",
+        ),
     ] {
         leat(&line, &aws, code, part).await;
     }
@@ -129,7 +258,10 @@ async fn a_folder_moves_to_a_bucket_with_its_tokens_and_protection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_at_another_endpoint_has_its_own_credentials_and_no_rule_may_remove_it() {
     let [source, target] = [(); 2].map(|()| S3::in_process(Ignored::Nothing));
-    let (proxy, folder) = (FaultProxy::before(&target.address).await, tempfile::tempdir().unwrap());
+    let (proxy, folder) = (
+        FaultProxy::before(&target.address).await,
+        tempfile::tempdir().unwrap(),
+    );
     let profiles = folder.path().join("config");
     let profile = format!(
         "[profile vault]\naws_access_key_id = vault-key\naws_secret_access_key = s\nendpoint_url = http://{}\n",
@@ -137,24 +269,37 @@ async fn a_backup_at_another_endpoint_has_its_own_credentials_and_no_rule_may_re
     );
     std::fs::write(&profiles, profile).unwrap();
     let mut aws = source.variables();
-    aws.extend(crate::variables([("AWS_CONFIG_FILE", profiles.to_str().unwrap())]));
+    aws.extend(crate::variables([(
+        "AWS_CONFIG_FILE",
+        profiles.to_str().unwrap(),
+    )]));
     let store = source.store("leat");
     leat(&format!("setup --store {store}"), &aws, 0, "").await;
     let rule = "<Status>Enabled</Status><Filter><Prefix>old/</Prefix></Filter><Expiration><Days>90</Days></Expiration>";
     set_rule(&target, "vault", rule).await;
 
     let save = format!("backup --store {store} --backup-profile vault --to s3://vault");
-    leat(&format!("{save}/old"), &aws, 1, "the rule `theirs` deletes objects under `old/` after 90 days")
-        .await;
+    leat(
+        &format!("{save}/old"),
+        &aws,
+        1,
+        "the rule `theirs` deletes objects under `old/` after 90 days",
+    )
+    .await;
     leat(&format!("{save}/new"), &aws, 0, "Saved generation").await;
-    assert!(proxy.seen("PUT", "/generations/") > 0 && proxy.signers().iter().all(|key| key == "vault-key"));
+    assert!(
+        proxy.seen("PUT", "/generations/") > 0
+            && proxy.signers().iter().all(|key| key == "vault-key")
+    );
 }
 
 /// A folder `data` with the stream `s`, which has a chunk. Returns the command that saves it.
 async fn folder_with_chunk(path: &Path) -> String {
     let server = ServerOptions::on(&format!("{}/data", path.display())).start();
     let client = Client::on(&server, "demo-basin");
-    client.create_basin(json!({ "create_stream_on_append": true })).await;
+    client
+        .create_basin(json!({ "create_stream_on_append": true }))
+        .await;
     client.append_bodies("s", &[&"x".repeat(50_000)]).await;
     format!("backup --store {0}/data --to {0}/backup", path.display())
 }
@@ -162,17 +307,40 @@ async fn folder_with_chunk(path: &Path) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_and_export_fail_after_a_lost_stream_was_created_again() {
     let folder = tempfile::tempdir().unwrap();
-    let (save, store) = (folder_with_chunk(folder.path()).await, format!("{}/data", folder.path().display()));
+    let (save, store) = (
+        folder_with_chunk(folder.path()).await,
+        format!("{}/data", folder.path().display()),
+    );
     leat(&save, &[], 0, "1 stream").await;
     std::fs::remove_dir_all(format!("{store}/manifest")).unwrap();
     let server = ServerOptions::on(&store).start();
-    Client::on(&server, "demo-basin").append_bodies("s", &["new"]).await;
-    let exported = leat(&format!("export demo-basin --store {store}"), &[], 1, "was lost").await;
+    Client::on(&server, "demo-basin")
+        .append_bodies("s", &["new"])
+        .await;
+    let exported = leat(
+        &format!("export demo-basin --store {store}"),
+        &[],
+        1,
+        "was lost",
+    )
+    .await;
     assert!(exported.contains(r#""body":"new""#), "{exported}");
-    leat(&format!("{save} --keep-days 0"), &[], 1, "an earlier state is kept in generation").await;
+    leat(
+        &format!("{save} --keep-days 0"),
+        &[],
+        1,
+        "an earlier state is kept in generation",
+    )
+    .await;
     leat(&format!("repair --store {store} --yes"), &[], 0, "lost-").await;
     leat(&format!("{save} --accept-losses"), &[], 0, "Given up").await;
-    leat(&format!("{save} --keep-days 0"), &[], 0, "kept 1 generation.").await;
+    leat(
+        &format!("{save} --keep-days 0"),
+        &[],
+        0,
+        "kept 1 generation.",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -183,11 +351,28 @@ async fn a_copy_of_a_store_gets_its_backup_only_when_the_original_is_gone() {
     std::os::unix::fs::symlink(path.join("data"), path.join("link")).unwrap();
     leat(&save.replace("/data", "/link"), &[], 0, "1 stream").await;
     assert!(
-        Command::new("cp").arg("-R").args([path.join("data"), path.join("copy")]).status().unwrap().success()
+        Command::new("cp")
+            .arg("-R")
+            .args([path.join("data"), path.join("copy")])
+            .status()
+            .unwrap()
+            .success()
     );
     std::fs::remove_file(path.join("link")).unwrap();
-    leat(&save.replace("/data", "/copy"), &[], 1, "/data`, which still exists").await;
-    leat(&format!("{} --moved", save.replace("/data", "/copy")), &[], 0, "1 stream").await;
+    leat(
+        &save.replace("/data", "/copy"),
+        &[],
+        1,
+        "/data`, which still exists",
+    )
+    .await;
+    leat(
+        &format!("{} --moved", save.replace("/data", "/copy")),
+        &[],
+        0,
+        "1 stream",
+    )
+    .await;
     leat(&save, &[], 1, "/copy`, which still exists").await;
     std::fs::remove_dir_all(path.join("copy")).unwrap();
     leat(&save, &[], 0, "1 stream").await;
@@ -196,23 +381,37 @@ async fn a_copy_of_a_store_gets_its_backup_only_when_the_original_is_gone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_command_takes_an_express_folder_that_is_not_mounted_for_lost() {
     let folder = tempfile::tempdir().unwrap();
-    let (express, away) = (format!("{}/express", folder.path().display()), folder.path().join("away"));
-    let stores = format!("--store {}/data --express-store {express}", folder.path().display());
+    let (express, away) = (
+        format!("{}/express", folder.path().display()),
+        folder.path().join("away"),
+    );
+    let stores = format!(
+        "--store {}/data --express-store {express}",
+        folder.path().display()
+    );
     let server = ServerOptions::on(&format!("{}/data", folder.path().display()))
         .flag("--express-store", &express)
         .start();
     let client = Client::on(&server, "demo-basin");
-    let config =
-        json!({ "create_stream_on_append": true, "default_stream_config": { "storage_class": "express" } });
+    let config = json!({ "create_stream_on_append": true, "default_stream_config": { "storage_class": "express" } });
     client.create_basin(config).await;
     client.append_bodies("s", &["a"]).await;
     drop(server);
     std::fs::rename(&express, &away).unwrap();
     std::fs::create_dir(&express).unwrap();
-    for command in
-        ["repair --yes", "repair demo-basin --dry-run", "inspect demo-basin --verify", "export demo-basin"]
-    {
-        let text = leat(&format!("{command} {stores}"), &[], 1, "mount or connect it").await;
+    for command in [
+        "repair --yes",
+        "repair demo-basin --dry-run",
+        "inspect demo-basin --verify",
+        "export demo-basin",
+    ] {
+        let text = leat(
+            &format!("{command} {stores}"),
+            &[],
+            1,
+            "mount or connect it",
+        )
+        .await;
         assert!(!text.contains("LOST"), "{text}");
     }
     std::fs::remove_dir_all(&express).unwrap();
@@ -225,29 +424,55 @@ async fn an_erasure_shows_in_the_audit_log_the_export_an_inspection_and_a_restor
     let folder = tempfile::tempdir().unwrap();
     let [store, backup] =
         ["store", "backup"].map(|name| format!("file://{}", folder.path().join(name).display()));
-    let run = async |line: &str, part: &str| leat(&format!("{line} --store {store}"), &[], 0, part).await;
+    let run =
+        async |line: &str, part: &str| leat(&format!("{line} --store {store}"), &[], 0, part).await;
     let server = ServerOptions::on(&store).flag("--log", "info").start();
     let client = Client::with_basin_on(&server, "shop-basin").await;
     client.stream("s").await;
     client
-        .append("s", json!({"records": [{"headers": [["tag", "customer:7"]], "body": "Main Street"}]}))
+        .append(
+            "s",
+            json!({"records": [{"headers": [["tag", "customer:7"]], "body": "Main Street"}]}),
+        )
         .await
         .is(200);
     run(&format!("backup --to {backup}"), "1 stream").await;
     let query = json!({"query": [{"tags": ["customer:7"]}]});
     eventually("the erasure", async || {
-        client.post("/streams/s/erase").json(&query).send().await.status == 200
+        client
+            .post("/streams/s/erase")
+            .json(&query)
+            .send()
+            .await
+            .status
+            == 200
     })
     .await;
-    eventually("the audit log", async || server.log().contains("erased records: 1, copies: 0")).await;
+    eventually("the audit log", async || {
+        server.log().contains("erased records: 1, copies: 0")
+    })
+    .await;
     assert!(!server.log().contains("customer:7") && !server.log().contains("Main Street"));
-    assert!(!run("export shop-basin s", "leat-erased").await.contains("Main Street"));
-    run("inspect shop-basin s", "1 record: erased; the last bytes wait for a sweep after").await;
-    for (flag, warning, body) in
-        [("", "would bring erased records back", ""), (" --undo-erasures", "come back", "Main Street")]
-    {
+    assert!(
+        !run("export shop-basin s", "leat-erased")
+            .await
+            .contains("Main Street")
+    );
+    run(
+        "inspect shop-basin s",
+        "1 record: erased; the last bytes wait for a sweep after",
+    )
+    .await;
+    for (flag, warning, body) in [
+        ("", "would bring erased records back", ""),
+        (" --undo-erasures", "come back", "Main Street"),
+    ] {
         client.delete("/streams/s").send().await.is(202);
-        run(&format!("restore --from {backup} shop-basin --yes{flag}"), warning).await;
+        run(
+            &format!("restore --from {backup} shop-basin --yes{flag}"),
+            warning,
+        )
+        .await;
         assert_eq!(client.read_all("s").await, [body]);
     }
 }

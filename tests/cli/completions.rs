@@ -9,7 +9,10 @@ fn bash_completes_commands_and_flags() {
     let script = stdout(&leat(&["completions", "bash"], &[]));
     let complete = "COMP_WORDS=(leat res); COMP_CWORD=1; _leat leat res leat; echo $COMPREPLY
         COMP_WORDS=(leat inspect --veri); COMP_CWORD=2; _leat leat --veri inspect; echo $COMPREPLY";
-    let output = Command::new("bash").args(["-c", &format!("{script}\n{complete}")]).output().unwrap();
+    let output = Command::new("bash")
+        .args(["-c", &format!("{script}\n{complete}")])
+        .output()
+        .unwrap();
     assert_eq!(stdout(&output), "restore\n--verify\n");
 }
 

@@ -28,7 +28,11 @@ use std::process::Output;
 /// Runs the built binary to its end.
 fn leat(args: &[&str], variables: &[(String, String)]) -> Output {
     let variables = variables.iter().map(|(name, value)| (name, value));
-    support::server::leat().args(args).envs(variables).output().expect("the binary runs")
+    support::server::leat()
+        .args(args)
+        .envs(variables)
+        .output()
+        .expect("the binary runs")
 }
 
 /// Owned names and values of environment variables.

@@ -17,19 +17,43 @@ async fn a_repair_needs_consent_only_for_losses() {
         );
     };
     std::fs::remove_dir_all(folder.path().join("catalog")).expect("removed");
-    run(&["repair", "demo-basin", "other"], 0, "1 repair without loss, 0 with loss.");
+    run(
+        &["repair", "demo-basin", "other"],
+        0,
+        "1 repair without loss, 0 with loss.",
+    );
     run(&["repair"], 0, "Checked 2 streams: found no problems.");
 
     let chunks = files(folder.path(), "data");
-    chunks.iter().for_each(|chunk| std::fs::write(chunk, "cut off").expect("written"));
-    run(&["repair", "--dry-run", "--yes"], 1, "LOST:   records 0 to ");
-    run(&["repair"], 1, "Run the command in a terminal, or with --yes.");
-    assert_eq!((files(folder.path(), "data"), files(folder.path(), "meta/damaged")), (chunks, Vec::new()));
+    chunks
+        .iter()
+        .for_each(|chunk| std::fs::write(chunk, "cut off").expect("written"));
+    run(
+        &["repair", "--dry-run", "--yes"],
+        1,
+        "LOST:   records 0 to ",
+    );
+    run(
+        &["repair"],
+        1,
+        "Run the command in a terminal, or with --yes.",
+    );
+    assert_eq!(
+        (
+            files(folder.path(), "data"),
+            files(folder.path(), "meta/damaged")
+        ),
+        (chunks, Vec::new())
+    );
     run(&["repair", "demo-basin", "--yes"], 0, "found no problems.");
     run(&["inspect", "--verify"], 0, "120 records");
     assert!(!files(folder.path(), "meta/damaged/data").is_empty());
 
-    run(&["repair", "demo-basin", "nothing"], 1, "there is no stream `nothing`");
+    run(
+        &["repair", "demo-basin", "nothing"],
+        1,
+        "there is no stream `nothing`",
+    );
     run(&["repair", "--bucket"], 2, "<BASIN>");
 }
 
@@ -37,16 +61,26 @@ async fn a_repair_needs_consent_only_for_losses() {
 async fn a_stream_is_restored_after_it_was_repaired_and_deleted() {
     let [folder, backup] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary folder"));
     let server = ServerOptions::on_folder(folder.path()).start();
-    let (client, backup) = (filled(&server).await, format!("file://{}", backup.path().display()));
+    let (client, backup) = (
+        filled(&server).await,
+        format!("file://{}", backup.path().display()),
+    );
     let run = |args: &[&str]| {
         let output = leat(folder.path(), args);
         assert!(output.status.success(), "{args:?}: {}", text(&output));
         text(&output)
     };
     run(&["backup", "--to", &backup]);
-    files(folder.path(), "manifest").iter().for_each(|path| std::fs::write(path, "").expect("written"));
+    files(folder.path(), "manifest")
+        .iter()
+        .for_each(|path| std::fs::write(path, "").expect("written"));
     run(&["repair", "--yes"]);
-    client.root("DELETE", "/v1/streams/other").header("s2-basin", "demo-basin").send().await.is(202);
+    client
+        .root("DELETE", "/v1/streams/other")
+        .header("s2-basin", "demo-basin")
+        .send()
+        .await
+        .is(202);
     run(&["restore", "--from", &backup, "demo-basin", "other", "--yes"]);
     run(&["sweep"]);
     assert!(run(&["inspect", "--verify", "demo-basin", "other"]).contains("60 records"));

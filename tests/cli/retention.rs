@@ -13,32 +13,64 @@ async fn one_command_changes_all_streams_the_feed_and_the_default_and_asks_befor
     let folder = Folder::new();
     let server = folder.serve();
     let client = Client::with_basin_on(&server, "demo-basin").await;
-    client.put("/basins/demo-basin/feed").json(&json!({"name": "log", "bodies": false})).send().await.is(200);
+    client
+        .put("/basins/demo-basin/feed")
+        .json(&json!({"name": "log", "bodies": false}))
+        .send()
+        .await
+        .is(200);
     client.stream("a").await;
     client.append_bodies("a", &["kept"]).await;
-    client.stream_with("b", json!({"timestamping": {"uncapped": true}})).await;
+    client
+        .stream_with("b", json!({"timestamping": {"uncapped": true}}))
+        .await;
     let all_have = async |wanted: serde_json::Value| {
         for path in ["/streams/a", "/streams/b", "/basins/demo-basin/feed"] {
-            assert_eq!(client.get(path).send().await.is(200).json()["retention_policy"], wanted, "{path}");
+            assert_eq!(
+                client.get(path).send().await.is(200).json()["retention_policy"],
+                wanted,
+                "{path}"
+            );
         }
     };
-    assert!(folder.ok("retention demo-basin infinite --dry-run", "").contains("longer for 3 streams"));
     assert!(
-        folder.fails("retention demo-basin 12h", "", "nothing was changed").contains("shorter for 3 streams")
+        folder
+            .ok("retention demo-basin infinite --dry-run", "")
+            .contains("longer for 3 streams")
+    );
+    assert!(
+        folder
+            .fails("retention demo-basin 12h", "", "nothing was changed")
+            .contains("shorter for 3 streams")
     );
     all_have(json!({"age": 604_800})).await;
     folder.ok("retention demo-basin 12h --yes", "");
     all_have(json!({"age": 43_200})).await;
 
-    client.put("/basins/demo-basin/protection").json(&json!({"protected": true})).send().await.is(200);
+    client
+        .put("/basins/demo-basin/protection")
+        .json(&json!({"protected": true}))
+        .send()
+        .await
+        .is(200);
     for changed in ["Changed 3 streams", "Changed 0 streams"] {
-        assert!(folder.ok("retention demo-basin infinite", "").contains(changed));
+        assert!(
+            folder
+                .ok("retention demo-basin infinite", "")
+                .contains(changed)
+        );
     }
     folder.fails("retention demo-basin 30d --yes", "", "is protected");
     all_have(json!({"infinite": {}})).await;
     client.stream("new").await;
-    assert_eq!(client.get("/streams/new").send().await.json()["retention_policy"], json!({"infinite": {}}));
-    assert_eq!(client.get("/streams/b").send().await.json()["timestamping"]["uncapped"], true);
+    assert_eq!(
+        client.get("/streams/new").send().await.json()["retention_policy"],
+        json!({"infinite": {}})
+    );
+    assert_eq!(
+        client.get("/streams/b").send().await.json()["timestamping"]["uncapped"],
+        true
+    );
     assert_eq!(client.read_all("a").await, ["kept"]);
 }
 
@@ -52,15 +84,26 @@ fn a_damaged_stream_is_named_and_the_others_are_changed() {
         }
     }
     folder.ok("import demo-basin intact", r#"{"body":""}"#);
-    folder.fails("retention demo-basin 30d --yes", "", "changed 1 stream, but 1 stream may still");
+    folder.fails(
+        "retention demo-basin 30d --yes",
+        "",
+        "changed 1 stream, but 1 stream may still",
+    );
     folder.fails("retention demo-basin 30d --yes", "", "stream \"damaged\": ");
-    assert!(folder.ok("inspect demo-basin intact", "").contains("30 days"));
+    assert!(
+        folder
+            .ok("inspect demo-basin intact", "")
+            .contains("30 days")
+    );
 }
 
 #[test]
 fn a_retention_without_a_clear_unit_is_refused() {
     for retention in ["30", "6m", "0d", "1.5d", "999999999999999999d"] {
         let output = Folder::new().run(&format!("retention demo-basin {retention}"), "");
-        assert!(output.status.code() == Some(2) && stderr(&output).contains("such as `30d`"), "{retention}");
+        assert!(
+            output.status.code() == Some(2) && stderr(&output).contains("such as `30d`"),
+            "{retention}"
+        );
     }
 }

@@ -16,13 +16,23 @@ const WITHIN: Duration = Duration::from_secs(20);
 /// Returns a client that uses one HTTP version.
 fn client(http2: bool) -> reqwest::Client {
     leat::serve::install_crypto();
-    let builder = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).no_proxy();
-    let builder = if http2 { builder.http2_prior_knowledge() } else { builder.http1_only() };
+    let builder = reqwest::Client::builder()
+        .tls_danger_accept_invalid_certs(true)
+        .no_proxy();
+    let builder = if http2 {
+        builder.http2_prior_knowledge()
+    } else {
+        builder.http1_only()
+    };
     builder.build().expect("a client")
 }
 
 async fn version(client: &reqwest::Client, server: &Server) -> reqwest::Version {
-    let response = client.get(format!("{}/health", server.url)).send().await.expect("an answer");
+    let response = client
+        .get(format!("{}/health", server.url))
+        .send()
+        .await
+        .expect("an answer");
     assert_eq!(response.status(), 200);
     response.version()
 }
@@ -31,21 +41,42 @@ async fn version(client: &reqwest::Client, server: &Server) -> reqwest::Version 
 fn help_and_version_are_printed_to_stdout() {
     let help = leat(&["--help"], &[]);
     assert_eq!(help.status.code(), Some(0));
-    for word in ["LEAT_STORE", "LEAT_LISTEN", "127.0.0.1:4437", "Examples:", "AWS_ENDPOINT_URL"] {
+    for word in [
+        "LEAT_STORE",
+        "LEAT_LISTEN",
+        "127.0.0.1:4437",
+        "Examples:",
+        "AWS_ENDPOINT_URL",
+    ] {
         assert!(stdout(&help).contains(word), "{word}");
     }
     let version = leat(&["--version"], &[]);
     assert_eq!(version.status.code(), Some(0));
-    assert_eq!(stdout(&version), format!("leat {}\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(
+        stdout(&version),
+        format!("leat {}\n", env!("CARGO_PKG_VERSION"))
+    );
 }
 
 #[test]
 fn invalid_flags_and_variables_are_reported_together() {
-    let output =
-        leat(&["--store", "gs://x"], &variables([("LEAT_LISTEN", "nowhere"), ("LEAT_LOG_FORMAT", "xml")]));
+    let output = leat(
+        &["--store", "gs://x"],
+        &variables([("LEAT_LISTEN", "nowhere"), ("LEAT_LOG_FORMAT", "xml")]),
+    );
     assert_eq!(output.status.code(), Some(2));
-    for word in ["--store", "s3://bucket[/prefix]", "LEAT_LISTEN", "LEAT_LOG_FORMAT", "`text` or `json`"] {
-        assert!(stderr(&output).contains(word), "{word} in {}", stderr(&output));
+    for word in [
+        "--store",
+        "s3://bucket[/prefix]",
+        "LEAT_LISTEN",
+        "LEAT_LOG_FORMAT",
+        "`text` or `json`",
+    ] {
+        assert!(
+            stderr(&output).contains(word),
+            "{word} in {}",
+            stderr(&output)
+        );
     }
 }
 
@@ -61,27 +92,54 @@ fn a_port_in_use_is_reported_in_one_line() {
     let server = ServerOptions::on("memory:").start();
     let output = leat(&["--store", "memory:", "--listen", &server.address], &[]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains(&format!("cannot listen on {}", server.address)), "{}", stderr(&output));
+    assert!(
+        stderr(&output).contains(&format!("cannot listen on {}", server.address)),
+        "{}",
+        stderr(&output)
+    );
     assert_eq!(stdout(&output), "");
 }
 
 #[test]
 fn a_missing_tls_file_is_reported_by_name() {
-    let output =
-        leat(&["--store", "memory:", "--tls-cert", "no-such.pem", "--tls-key", "no-such-key.pem"], &[]);
+    let output = leat(
+        &[
+            "--store",
+            "memory:",
+            "--tls-cert",
+            "no-such.pem",
+            "--tls-key",
+            "no-such-key.pem",
+        ],
+        &[],
+    );
     assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("no-such.pem"), "{}", stderr(&output));
+    assert!(
+        stderr(&output).contains("no-such.pem"),
+        "{}",
+        stderr(&output)
+    );
 }
 
 /// On such a store, two concurrent writers would both succeed.
 #[test]
 fn a_store_that_ignores_preconditions_is_refused() {
-    for (ignored, header) in [(Ignored::IfNoneMatch, "If-None-Match"), (Ignored::IfMatch, "If-Match")] {
+    for (ignored, header) in [
+        (Ignored::IfNoneMatch, "If-None-Match"),
+        (Ignored::IfMatch, "If-Match"),
+    ] {
         let address = s3_server::start(ignored);
         assert_eq!(request(&address, "PUT", "/bucket"), Some(200));
-        let output = leat(&["--store", "s3://bucket", "--listen", "127.0.0.1:0"], &s3::variables(&address));
+        let output = leat(
+            &["--store", "s3://bucket", "--listen", "127.0.0.1:0"],
+            &s3::variables(&address),
+        );
         assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
-        assert!(stderr(&output).contains(header), "{header} in {}", stderr(&output));
+        assert!(
+            stderr(&output).contains(header),
+            "{header} in {}",
+            stderr(&output)
+        );
     }
 }
 
@@ -91,9 +149,15 @@ fn the_banner_shows_address_store_access_and_a_request_to_try() {
     let server = ServerOptions::on_folder(folder.path()).start();
     let [address, store, access, request] = &server.banner;
     assert!(address.ends_with(&server.url), "{address}");
-    assert!(store.ends_with(&format!("file://{} (new, empty)", folder.path().display())), "{store}");
+    assert!(
+        store.ends_with(&format!("file://{} (new, empty)", folder.path().display())),
+        "{store}"
+    );
     assert!(access.contains("everyone"), "{access}");
-    assert!(request.contains(" curl ") && request.contains(&server.url), "{request}");
+    assert!(
+        request.contains(" curl ") && request.contains(&server.url),
+        "{request}"
+    );
 }
 
 #[test]
@@ -101,12 +165,25 @@ fn an_address_other_than_loopback_needs_a_token() {
     let refused = leat(&["--store", "memory:", "--listen", "0.0.0.0:0"], &[]);
     assert_eq!(refused.status.code(), Some(2));
     for word in ["LEAT_ROOT_TOKEN", "--auth none"] {
-        assert!(stderr(&refused).contains(word), "{word} in {}", stderr(&refused));
+        assert!(
+            stderr(&refused).contains(word),
+            "{word} in {}",
+            stderr(&refused)
+        );
     }
-    let function =
-        leat(&[], &variables([("AWS_LAMBDA_RUNTIME_API", "127.0.0.1:1"), ("LEAT_STORE", "memory:")]));
+    let function = leat(
+        &[],
+        &variables([
+            ("AWS_LAMBDA_RUNTIME_API", "127.0.0.1:1"),
+            ("LEAT_STORE", "memory:"),
+        ]),
+    );
     assert_eq!(function.status.code(), Some(2), "{}", stderr(&function));
-    assert!(stderr(&function).contains("LEAT_ROOT_TOKEN"), "{}", stderr(&function));
+    assert!(
+        stderr(&function).contains("LEAT_ROOT_TOKEN"),
+        "{}",
+        stderr(&function)
+    );
 }
 
 #[tokio::test]
@@ -119,9 +196,15 @@ async fn all_routes_but_health_checks_need_the_token_which_is_never_logged() {
         .variables(&variables([("LEAT_ROOT_TOKEN", TOKEN)]))
         .flag("--log", "trace")
         .start();
-    let by_file = ServerOptions::on("memory:").flag("--root-token-file", &file.to_string_lossy()).start();
+    let by_file = ServerOptions::on("memory:")
+        .flag("--root-token-file", &file.to_string_lossy())
+        .start();
     for server in [&by_variable, &by_file] {
-        assert!(server.banner[2].contains("root token"), "{:?}", server.banner);
+        assert!(
+            server.banner[2].contains("root token"),
+            "{:?}",
+            server.banner
+        );
         let client = client(false);
         let status = async |path: &str, token: Option<&str>| {
             let mut request = client.get(format!("{}{path}", server.url));
@@ -135,7 +218,11 @@ async fn all_routes_but_health_checks_need_the_token_which_is_never_logged() {
         }
         for path in ["/v1/basins", "/v1/locations", "/metrics"] {
             assert_eq!(status(path, None).await, 401, "{path}");
-            assert_eq!(status(path, Some("hush-0123456789abcdeg")).await, 401, "{path}");
+            assert_eq!(
+                status(path, Some("hush-0123456789abcdeg")).await,
+                401,
+                "{path}"
+            );
             assert_eq!(status(path, Some(TOKEN)).await, 200, "{path}");
         }
         assert_eq!(
@@ -150,10 +237,14 @@ async fn all_routes_but_health_checks_need_the_token_which_is_never_logged() {
 #[tokio::test]
 async fn many_wrong_tokens_are_not_logged_one_by_one() {
     const TOKEN: &str = "hush-0123456789abcdef";
-    let server = ServerOptions::on("memory:").variables(&variables([("LEAT_ROOT_TOKEN", TOKEN)])).start();
+    let server = ServerOptions::on("memory:")
+        .variables(&variables([("LEAT_ROOT_TOKEN", TOKEN)]))
+        .start();
     let client = client(false);
     let status = async |token: &str| {
-        let request = client.get(format!("{}/v1/basins", server.url)).bearer_auth(token);
+        let request = client
+            .get(format!("{}/v1/basins", server.url))
+            .bearer_auth(token);
         request.send().await.expect("an answer").status().as_u16()
     };
     let wrong = futures::future::join_all((0..25).map(|_| status("hush-0123456789abcdeg")));
@@ -163,21 +254,35 @@ async fn many_wrong_tokens_are_not_logged_one_by_one() {
 
 #[test]
 fn a_missing_token_file_is_reported_by_name() {
-    let missing = leat(&["--store", "memory:", "--root-token-file", "/nowhere/token"], &[]);
+    let missing = leat(
+        &["--store", "memory:", "--root-token-file", "/nowhere/token"],
+        &[],
+    );
     assert_eq!(missing.status.code(), Some(1));
-    assert!(stderr(&missing).contains("/nowhere/token"), "{}", stderr(&missing));
+    assert!(
+        stderr(&missing).contains("/nowhere/token"),
+        "{}",
+        stderr(&missing)
+    );
 }
 
 #[tokio::test]
 async fn http_1_and_http_2_without_tls_share_the_port() {
     let server = ServerOptions::on("memory:").start();
-    assert_eq!(version(&client(false), &server).await, reqwest::Version::HTTP_11);
-    assert_eq!(version(&client(true), &server).await, reqwest::Version::HTTP_2);
+    assert_eq!(
+        version(&client(false), &server).await,
+        reqwest::Version::HTTP_11
+    );
+    assert_eq!(
+        version(&client(true), &server).await,
+        reqwest::Version::HTTP_2
+    );
 }
 
 /// Writes a new certificate for `localhost` and its key into a folder. Returns the certificate.
 fn write_certificate(folder: &Path) -> String {
-    let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
+    let made =
+        rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
     std::fs::write(folder.join("cert.pem"), made.cert.pem()).expect("the folder can be written");
     std::fs::write(folder.join("key.pem"), made.signing_key.serialize_pem())
         .expect("the folder can be written");
@@ -201,8 +306,16 @@ async fn sighup_replaces_the_tls_certificate() {
     // A client that trusts only this certificate.
     let accepts = async |certificate: &str| {
         let root = reqwest::Certificate::from_pem(certificate.as_bytes()).expect("a certificate");
-        let client = reqwest::Client::builder().no_proxy().tls_certs_only([root]).build().expect("a client");
-        client.get(server.url.replace("127.0.0.1", "localhost") + "/health").send().await.is_ok()
+        let client = reqwest::Client::builder()
+            .no_proxy()
+            .tls_certs_only([root])
+            .build()
+            .expect("a client");
+        client
+            .get(server.url.replace("127.0.0.1", "localhost") + "/health")
+            .send()
+            .await
+            .is_ok()
     };
     assert!(accepts(&first).await, "{}", server.log());
     let second = write_certificate(folder.path());
@@ -219,7 +332,10 @@ async fn sighup_replaces_the_tls_certificate() {
         assert!(started.elapsed() < WITHIN, "{}", server.log());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(accepts(&second).await, "the server keeps a certificate that works");
+    assert!(
+        accepts(&second).await,
+        "the server keeps a certificate that works"
+    );
 }
 
 #[tokio::test]
@@ -228,8 +344,13 @@ async fn tls_supports_both_http_versions() {
     write_certificate(folder.path());
     let server = start_with_tls(folder.path());
     assert!(server.url.starts_with("https://"), "{}", server.url);
-    assert_eq!(version(&client(false), &server).await, reqwest::Version::HTTP_11);
-    let either = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).no_proxy();
+    assert_eq!(
+        version(&client(false), &server).await,
+        reqwest::Version::HTTP_11
+    );
+    let either = reqwest::Client::builder()
+        .tls_danger_accept_invalid_certs(true)
+        .no_proxy();
     let either = either.build().expect("a client");
     assert_eq!(version(&either, &server).await, reqwest::Version::HTTP_2);
 }
@@ -263,19 +384,28 @@ fn the_server_raises_its_limit_of_open_files() {
         .args(plain.get_args());
     let mut server = Process::start("leat", &mut limited);
     assert!(server.line(WITHIN).contains("is ready"));
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.id())).expect("the server runs");
-    let files = limits.lines().find(|line| line.starts_with("Max open files")).expect("a known limit");
+    let limits =
+        std::fs::read_to_string(format!("/proc/{}/limits", server.id())).expect("the server runs");
+    let files = limits
+        .lines()
+        .find(|line| line.starts_with("Max open files"))
+        .expect("a known limit");
     let values: Vec<_> = files.split_whitespace().skip(3).take(2).collect();
     assert_eq!(values[0], values[1], "{files}");
 }
 
 #[test]
 fn the_log_can_be_json() {
-    let mut server = ServerOptions::on("memory:").flag("--log-format", "json").start();
+    let mut server = ServerOptions::on("memory:")
+        .flag("--log-format", "json")
+        .start();
     server.sigterm();
     server.wait(WITHIN);
     let log = server.log();
-    let line = log.lines().find(|line| line.contains("shutting down")).unwrap_or_else(|| panic!("{log}"));
+    let line = log
+        .lines()
+        .find(|line| line.contains("shutting down"))
+        .unwrap_or_else(|| panic!("{log}"));
     let event: serde_json::Value = serde_json::from_str(line).expect("JSON");
     assert_eq!(event["message"], "shutting down");
     assert_eq!(event["level"], "INFO");
@@ -285,19 +415,31 @@ fn the_log_can_be_json() {
 fn broken_outputs() -> [Stdio; 2] {
     let (reader, writer) = pipe().expect("a pipe");
     drop(reader);
-    [writer.into(), File::options().write(true).open("/dev/full").expect("the device exists").into()]
+    [
+        writer.into(),
+        File::options()
+            .write(true)
+            .open("/dev/full")
+            .expect("the device exists")
+            .into(),
+    ]
 }
 
 #[test]
 fn a_server_without_a_working_log_and_stdout_answers_requests() {
     for (stdout, stderr) in broken_outputs().into_iter().zip(broken_outputs()) {
         // The banner cannot tell which port the system selects, so the test selects one.
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
+        let listener =
+            std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         let address = listener.local_addr().expect("bound").to_string();
         drop(listener);
         let mut command = server::leat();
         command.args(["--store", "memory:", "--log", "trace", "--listen", &address]);
-        let mut server = command.stdout(stdout).stderr(stderr).spawn().expect("the binary runs");
+        let mut server = command
+            .stdout(stdout)
+            .stderr(stderr)
+            .spawn()
+            .expect("the binary runs");
         let started = Instant::now();
         let status = loop {
             let status = request(&address, "PUT", "/v1/stream/some-stream");
@@ -319,10 +461,23 @@ fn a_report_may_end_in_a_closed_pipe_but_not_on_a_full_disk() {
     for command in ["setup", "inspect", "sweep"] {
         for (stdout, code) in broken_outputs().into_iter().zip([0, 1]) {
             let mut leat = server::leat();
-            let output =
-                leat.args([command, "--store", &store]).stdout(stdout).output().expect("the binary runs");
-            assert_eq!(output.status.code(), Some(code), "{command}: {}", stderr(&output));
-            assert_eq!(stderr(&output).contains("error: "), code != 0, "{command}: {}", stderr(&output));
+            let output = leat
+                .args([command, "--store", &store])
+                .stdout(stdout)
+                .output()
+                .expect("the binary runs");
+            assert_eq!(
+                output.status.code(),
+                Some(code),
+                "{command}: {}",
+                stderr(&output)
+            );
+            assert_eq!(
+                stderr(&output).contains("error: "),
+                code != 0,
+                "{command}: {}",
+                stderr(&output)
+            );
         }
     }
 }

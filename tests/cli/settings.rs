@@ -28,21 +28,34 @@ async fn line_ends_are_removed_from_flags_and_from_variables_of_leat_and_aws() {
             ("LEAT_MEMORY_MIB", "64"),
         ]));
         all.iter_mut().for_each(|(_, value)| value.push_str(end));
-        let server = ServerOptions::on(&format!("s3://bucket{end}")).variables(&all).start();
-        Client::on(&server, "some-basin").with_token("0123456789abcdef").get("/basins").send().await.is(200);
+        let server = ServerOptions::on(&format!("s3://bucket{end}"))
+            .variables(&all)
+            .start();
+        Client::on(&server, "some-basin")
+            .with_token("0123456789abcdef")
+            .get("/basins")
+            .send()
+            .await
+            .is(200);
     }
 }
 
 #[test]
 fn an_aws_variable_that_cannot_be_sent_is_reported_by_name() {
     let address = s3_server::start(Ignored::Nothing);
-    for (name, value) in
-        [("AWS_REGION", "us-east-1 "), ("AWS_REGION", "\"us-east-1\""), ("AWS_SESSION_TOKEN", "a\nb")]
-    {
+    for (name, value) in [
+        ("AWS_REGION", "us-east-1 "),
+        ("AWS_REGION", "\"us-east-1\""),
+        ("AWS_SESSION_TOKEN", "a\nb"),
+    ] {
         let all = [s3::variables(&address), variables([(name, value)]).to_vec()].concat();
         let output = leat(&["inspect", "--store", "s3://bucket"], &all);
         assert_eq!(output.status.code(), Some(2));
-        assert!(stderr(&output).contains(&format!("{name} contains the character")), "{}", stderr(&output));
+        assert!(
+            stderr(&output).contains(&format!("{name} contains the character")),
+            "{}",
+            stderr(&output)
+        );
     }
 }
 
@@ -50,12 +63,27 @@ fn an_aws_variable_that_cannot_be_sent_is_reported_by_name() {
 async fn a_folder_is_found_by_its_path_and_despite_a_line_end() {
     let folder = folder_with_store("my data").await;
     let inspect = |store: &str| {
-        server::leat().arg("inspect").env("LEAT_STORE", store).current_dir(&folder).output().unwrap()
+        server::leat()
+            .arg("inspect")
+            .env("LEAT_STORE", store)
+            .current_dir(&folder)
+            .output()
+            .unwrap()
     };
     let path = format!("{}/my data", folder.path().display());
-    for store in ["./my data", "./my data/", "./my data/../my data", &path, &format!("file://{path}\r")] {
+    for store in [
+        "./my data",
+        "./my data/",
+        "./my data/../my data",
+        &path,
+        &format!("file://{path}\r"),
+    ] {
         let output = inspect(store);
-        assert!(stdout(&output).contains("known-basin"), "{store:?}: {}", stderr(&output));
+        assert!(
+            stdout(&output).contains("known-basin"),
+            "{store:?}: {}",
+            stderr(&output)
+        );
     }
     assert!(stderr(&inspect("my data")).contains("write `./my data`"));
 }
@@ -72,7 +100,12 @@ async fn a_store_whose_name_ends_with_a_line_end_is_not_replaced_by_an_empty_one
 
 #[test]
 fn a_misspelled_variable_causes_a_warning_with_the_right_name() {
-    let log = |name, store| stderr(&leat(&["setup", "--store", store], &variables([(name, "hush")])));
+    let log = |name, store| {
+        stderr(&leat(
+            &["setup", "--store", store],
+            &variables([(name, "hush")]),
+        ))
+    };
     for (name, right) in [
         ("LEAT_STOR", "LEAT_STORE"),
         ("leat_store", "LEAT_STORE"),
@@ -88,16 +121,29 @@ fn a_misspelled_variable_causes_a_warning_with_the_right_name() {
             );
         }
     }
-    for name in ["LEAT_URL", "LEAT_TOKEN", "LEAT_PORT", "LEAT_SERVICE_HOST", "LEAT_ROLE", "LEAT_LISTEN"] {
+    for name in [
+        "LEAT_URL",
+        "LEAT_TOKEN",
+        "LEAT_PORT",
+        "LEAT_SERVICE_HOST",
+        "LEAT_ROLE",
+        "LEAT_LISTEN",
+    ] {
         assert!(!log(name, "memory:").contains("did you mean"), "{name}");
     }
 }
 
 #[test]
 fn help_is_also_a_command() {
-    for (command, flag) in [(&["help"][..], &["--help"][..]), (&["help", "setup"], &["setup", "--help"])] {
+    for (command, flag) in [
+        (&["help"][..], &["--help"][..]),
+        (&["help", "setup"], &["setup", "--help"]),
+    ] {
         let output = leat(command, &[]);
-        assert_eq!((output.status.code(), stdout(&output)), (Some(0), stdout(&leat(flag, &[]))));
+        assert_eq!(
+            (output.status.code(), stdout(&output)),
+            (Some(0), stdout(&leat(flag, &[])))
+        );
     }
 }
 
@@ -106,7 +152,10 @@ fn tls_files_may_have_a_byte_order_mark_and_line_ends_of_windows() {
     let folder = tempfile::tempdir().unwrap();
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let mut options = ServerOptions::on("memory:");
-    for (flag, pem) in [("--tls-cert", made.cert.pem()), ("--tls-key", made.signing_key.serialize_pem())] {
+    for (flag, pem) in [
+        ("--tls-cert", made.cert.pem()),
+        ("--tls-key", made.signing_key.serialize_pem()),
+    ] {
         let file = folder.path().join(flag);
         std::fs::write(&file, format!("\u{feff}{}", pem.replace('\n', "\r\n"))).unwrap();
         options = options.flag(flag, file.to_str().unwrap());

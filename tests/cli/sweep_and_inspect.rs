@@ -28,10 +28,16 @@ pub(crate) fn files(folder: &Path, part: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![folder.join(part)];
     while let Some(next) = open.pop() {
-        let Ok(entries) = std::fs::read_dir(&next) else { continue };
+        let Ok(entries) = std::fs::read_dir(&next) else {
+            continue;
+        };
         for entry in entries {
             let path = entry.expect("readable").path();
-            if path.is_dir() { open.push(path) } else { found.push(path) }
+            if path.is_dir() {
+                open.push(path)
+            } else {
+                found.push(path)
+            }
         }
     }
     found
@@ -64,28 +70,66 @@ async fn inspect_shows_the_store_a_basin_and_a_stream() {
     assert!(!shown.contains("BUCKET"), "{shown}");
     let shown = text(&leat(folder.path(), &["inspect", "demo-basin"]));
     for stream in ["orders/42", "other"] {
-        let line = shown.lines().find(|line| line.ends_with(&format!(" 7 days     {stream}")));
-        assert!(line.expect("listed").starts_with("live   0      60    53.3 KiB  20"), "{shown}");
+        let line = shown
+            .lines()
+            .find(|line| line.ends_with(&format!(" 7 days     {stream}")));
+        assert!(
+            line.expect("listed")
+                .starts_with("live   0      60    53.3 KiB  20"),
+            "{shown}"
+        );
     }
-    let shown = text(&leat(folder.path(), &["inspect", "demo-basin", "orders/42"]));
-    for part in ["60, sequence numbers 0 to 59", "53.3 KiB", "7 days", "next sweep        20"] {
+    let shown = text(&leat(
+        folder.path(),
+        &["inspect", "demo-basin", "orders/42"],
+    ));
+    for part in [
+        "60, sequence numbers 0 to 59",
+        "53.3 KiB",
+        "7 days",
+        "next sweep        20",
+    ] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
-    let chunks: Vec<_> = shown.lines().filter(|line| line.starts_with("chunk ")).collect();
-    assert_eq!(chunks.len() * 2, files(folder.path(), "data").len(), "{shown}");
+    let chunks: Vec<_> = shown
+        .lines()
+        .filter(|line| line.starts_with("chunk "))
+        .collect();
+    assert_eq!(
+        chunks.len() * 2,
+        files(folder.path(), "data").len(),
+        "{shown}"
+    );
     let key = chunks[0].rsplit(' ').next().expect("a key");
     assert!(folder.path().join(key).is_file(), "{key}");
-    let stream = report(folder.path(), &["inspect", "demo-basin", "orders/42", "--format", "json"]);
-    let in_chunks = stream["objects"].as_array().unwrap().iter().map(|object| object["records"].as_u64());
+    let stream = report(
+        folder.path(),
+        &["inspect", "demo-basin", "orders/42", "--format", "json"],
+    );
+    let in_chunks = stream["objects"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|object| object["records"].as_u64());
     let in_chunks: u64 = in_chunks.map(Option::unwrap).sum();
-    assert_eq!(in_chunks + stream["inline_records"].as_u64().unwrap(), 60, "{stream}");
+    assert_eq!(
+        in_chunks + stream["inline_records"].as_u64().unwrap(),
+        60,
+        "{stream}"
+    );
     for (args, part) in [
         (
             &["inspect", "gone-basin"][..],
             "there is no basin `gone-basin`; to inspect a bucket of Durable Streams, add `--bucket`",
         ),
-        (&["inspect", "gone-basin", "--verify"], "there is no basin `gone-basin`"),
-        (&["inspect", "demo-basin", "nothing"], "there is no stream `nothing` in basin `demo-basin`"),
+        (
+            &["inspect", "gone-basin", "--verify"],
+            "there is no basin `gone-basin`",
+        ),
+        (
+            &["inspect", "demo-basin", "nothing"],
+            "there is no stream `nothing` in basin `demo-basin`",
+        ),
         (
             &["inspect", "demo-basin", "nothing", "--verify"],
             "there is no stream `nothing` in basin `demo-basin`",
@@ -101,7 +145,12 @@ async fn inspect_shows_the_store_a_basin_and_a_stream() {
 fn commands_for_an_existing_store_fail_without_one_and_create_nothing() {
     let parent = tempfile::tempdir().expect("a temporary folder");
     let folder = parent.path().join("mistyped");
-    for args in [&["inspect"][..], &["inspect", "--verify"], &["sweep", "--dry-run"], &["sweep"]] {
+    for args in [
+        &["inspect"][..],
+        &["inspect", "--verify"],
+        &["sweep", "--dry-run"],
+        &["sweep"],
+    ] {
         let refused = leat(&folder, args);
         assert_eq!(refused.status.code(), Some(1), "{args:?}");
         let expected = format!(
@@ -116,16 +165,23 @@ fn commands_for_an_existing_store_fail_without_one_and_create_nothing() {
 #[tokio::test]
 async fn inspect_and_dry_runs_change_no_file() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = ServerOptions::on_folder(folder.path()).flag("--sweep-interval-ms", "0").start();
+    let server = ServerOptions::on_folder(folder.path())
+        .flag("--sweep-interval-ms", "0")
+        .start();
     let client = filled(&server).await;
     client.delete("/streams/other").send().await.is(202);
     drop(server);
     let versions = || {
         let modified = |file: PathBuf| {
-            let at = std::fs::metadata(&file).and_then(|metadata| metadata.modified()).expect("readable");
+            let at = std::fs::metadata(&file)
+                .and_then(|metadata| metadata.modified())
+                .expect("readable");
             (file, at)
         };
-        files(folder.path(), "").into_iter().map(modified).collect::<std::collections::BTreeMap<_, _>>()
+        files(folder.path(), "")
+            .into_iter()
+            .map(modified)
+            .collect::<std::collections::BTreeMap<_, _>>()
     };
     let before = versions();
     for args in [
@@ -147,33 +203,58 @@ async fn inspect_shows_buckets_and_durable_streams() {
     let server = ServerOptions::on_folder(folder.path()).start();
     let client = Client::on(&server, "unused");
     let empty = text(&leat(folder.path(), &["inspect"]));
-    assert!(empty.contains("The store has no basins and no buckets."), "{empty}");
+    assert!(
+        empty.contains("The store has no basins and no buckets."),
+        "{empty}"
+    );
     let path = "/v1/stream/chats/42";
-    let create = client.root("PUT", path).header("content-type", "text/plain").header("stream-ttl", "3600");
+    let create = client
+        .root("PUT", path)
+        .header("content-type", "text/plain")
+        .header("stream-ttl", "3600");
     create.send().await.is(201);
     for seq in 0..2 {
-        let call = client.root("POST", path).header("content-type", "text/plain").body("hello");
-        let call = call.header("producer-id", "phone").header("producer-epoch", "3");
+        let call = client
+            .root("POST", path)
+            .header("content-type", "text/plain")
+            .body("hello");
+        let call = call
+            .header("producer-id", "phone")
+            .header("producer-epoch", "3");
         call.header("producer-seq", &seq.to_string())
             .header("stream-seq", &format!("m{seq}"))
             .send()
             .await
             .is(200);
     }
-    let snapshot = client.root("PUT", "/ds/chats/42/snapshot/0000000000000001").body("so far");
+    let snapshot = client
+        .root("PUT", "/ds/chats/42/snapshot/0000000000000001")
+        .body("so far");
     snapshot.header("content-type", "a/b").send().await.is(204);
-    let fork = client.root("PUT", "/ds/chats/fork").header("stream-forked-from", "/v1/stream/chats/42");
+    let fork = client
+        .root("PUT", "/ds/chats/fork")
+        .header("stream-forked-from", "/v1/stream/chats/42");
     fork.header("stream-closed", "true").send().await.is(201);
     let store = text(&leat(folder.path(), &["inspect"]));
     assert!(store.contains("\nBUCKET  STATE  CREATED  "), "{store}");
-    assert!(store.contains("RETENTION  PROTECTED\nchats   live   20"), "{store}");
+    assert!(
+        store.contains("RETENTION  PROTECTED\nchats   live   20"),
+        "{store}"
+    );
     let shown = text(&leat(folder.path(), &["inspect", "--bucket", "chats"]));
-    let line =
-        |name: &str| shown.lines().find(|line| line.ends_with(name)).unwrap_or_else(|| panic!("{shown}"));
+    let line = |name: &str| {
+        shown
+            .lines()
+            .find(|line| line.ends_with(name))
+            .unwrap_or_else(|| panic!("{shown}"))
+    };
     assert!(shown.starts_with("Bucket chats\n"), "{shown}");
     assert!(line(" 42").starts_with("ready "), "{shown}");
     assert!(line(" fork").starts_with("closed "), "{shown}");
-    let shown = text(&leat(folder.path(), &["inspect", "--bucket", "chats", "42"]));
+    let shown = text(&leat(
+        folder.path(),
+        &["inspect", "--bucket", "chats", "42"],
+    ));
     for part in [
         "text/plain",
         "1, sequence numbers 1 to 1",
@@ -185,32 +266,55 @@ async fn inspect_shows_buckets_and_durable_streams() {
     ] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
-    let fork = report(folder.path(), &["inspect", "--bucket", "chats", "fork", "--format", "json"]);
+    let fork = report(
+        folder.path(),
+        &["inspect", "--bucket", "chats", "fork", "--format", "json"],
+    );
     let durable = &fork["durable"];
-    assert_eq!((&durable["is_closed"], &durable["forked_from"]["stream"]), (&json!(true), &json!("42")));
-    assert_eq!((&durable["forked_from"]["at"], &durable["snapshot"]), (&json!(2), &Value::Null), "{fork}");
+    assert_eq!(
+        (&durable["is_closed"], &durable["forked_from"]["stream"]),
+        (&json!(true), &json!("42"))
+    );
+    assert_eq!(
+        (&durable["forked_from"]["at"], &durable["snapshot"]),
+        (&json!(2), &Value::Null),
+        "{fork}"
+    );
     // A deleted stream is kept while it has forks.
     client.root("DELETE", path).send().await.is(204);
-    let bucket = report(folder.path(), &["inspect", "--bucket", "chats", "--format", "json"]);
+    let bucket = report(
+        folder.path(),
+        &["inspect", "--bucket", "chats", "--format", "json"],
+    );
     assert_eq!(
         (&bucket["kind"], &bucket["streams"][0]["durable"]["stage"]),
         (&json!("bucket"), &json!("deleted"))
     );
     let sound = leat(folder.path(), &["inspect", "--bucket", "chats", "--verify"]);
     assert_eq!(sound.status.code(), Some(0), "{}", text(&sound));
-    assert!(text(&sound).contains("Checked 2 streams"), "{}", text(&sound));
+    assert!(
+        text(&sound).contains("Checked 2 streams"),
+        "{}",
+        text(&sound)
+    );
     for (args, part) in [
         (
             &["inspect", "--bucket", "gone"][..],
             "there is no bucket `gone`; to inspect a basin, leave out `--bucket`",
         ),
-        (&["inspect", "--bucket", "chats", "nothing"], "there is no stream `nothing` in bucket `chats`"),
+        (
+            &["inspect", "--bucket", "chats", "nothing"],
+            "there is no stream `nothing` in bucket `chats`",
+        ),
     ] {
         let refused = leat(folder.path(), args);
         assert_eq!(refused.status.code(), Some(1));
         assert!(text(&refused).contains(part), "{}", text(&refused));
     }
-    assert_eq!(leat(folder.path(), &["inspect", "chats"]).status.code(), Some(2));
+    assert_eq!(
+        leat(folder.path(), &["inspect", "chats"]).status.code(),
+        Some(2)
+    );
 }
 
 #[tokio::test]
@@ -220,7 +324,10 @@ async fn verify_finds_damaged_and_missing_chunks() {
     let _client = filled(&server).await;
     let sound = leat(folder.path(), &["inspect", "--verify"]);
     assert_eq!(sound.status.code(), Some(0), "{}", text(&sound));
-    assert!(text(&sound).contains("2 streams") && text(&sound).contains("120 records: found no problems."));
+    assert!(
+        text(&sound).contains("2 streams")
+            && text(&sound).contains("120 records: found no problems.")
+    );
     let chunks = files(folder.path(), "data");
     let mut bytes = std::fs::read(&chunks[0]).expect("readable");
     let middle = bytes.len() / 2;
@@ -229,11 +336,25 @@ async fn verify_finds_damaged_and_missing_chunks() {
     std::fs::remove_file(&chunks[1]).expect("removed");
     let damaged = report(folder.path(), &["inspect", "--verify", "--format", "json"]);
     let problems = damaged["problems"].as_array().unwrap();
-    let messages: Vec<_> = problems.iter().map(|problem| problem["message"].as_str().unwrap()).collect();
+    let messages: Vec<_> = problems
+        .iter()
+        .map(|problem| problem["message"].as_str().unwrap())
+        .collect();
     assert_eq!(messages.len(), 2, "{messages:?}");
-    assert!(messages.iter().any(|message| message.contains("checksum")), "{messages:?}");
-    assert!(messages.iter().any(|message| message.ends_with("is missing")), "{messages:?}");
-    assert_eq!(leat(folder.path(), &["inspect", "--verify"]).status.code(), Some(1));
+    assert!(
+        messages.iter().any(|message| message.contains("checksum")),
+        "{messages:?}"
+    );
+    assert!(
+        messages
+            .iter()
+            .any(|message| message.ends_with("is missing")),
+        "{messages:?}"
+    );
+    assert_eq!(
+        leat(folder.path(), &["inspect", "--verify"]).status.code(),
+        Some(1)
+    );
 }
 
 #[tokio::test]
@@ -246,8 +367,14 @@ async fn verify_checks_the_usage_of_the_store() {
     let sound = leat(folder.path(), &["inspect", "--verify"]);
     assert_eq!(sound.status.code(), Some(0), "{}", text(&sound));
     let hash = UsageStream::Minutes.identity().hash();
-    let manifest = files(folder.path(), "manifest").into_iter().find(|path| path.ends_with(hash.to_string()));
-    std::fs::write(manifest.expect("the server has written its usage"), "damaged").expect("written");
+    let manifest = files(folder.path(), "manifest")
+        .into_iter()
+        .find(|path| path.ends_with(hash.to_string()));
+    std::fs::write(
+        manifest.expect("the server has written its usage"),
+        "damaged",
+    )
+    .expect("written");
     let damaged = text(&leat(folder.path(), &["inspect", "--verify"]));
     assert!(damaged.contains("store, stream minutes: "), "{damaged}");
 }
@@ -257,14 +384,25 @@ async fn encrypted_streams_are_shown_and_verified_without_the_key() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let server = ServerOptions::on_folder(folder.path()).start();
     let client = Client::on(&server, "demo-basin");
-    client.create_basin(json!({"stream_cipher": "aes-256-gcm"})).await;
+    client
+        .create_basin(json!({"stream_cipher": "aes-256-gcm"}))
+        .await;
     client.stream("s").await;
     for body in ["small".to_owned(), "x".repeat(100_000)] {
-        let append = client.post(&records("s")).json(&json!({"records": [{"body": body}]}));
-        append.header("s2-encryption-key", &format!("{}=", "A".repeat(43))).send().await.is(200);
+        let append = client
+            .post(&records("s"))
+            .json(&json!({"records": [{"body": body}]}));
+        append
+            .header("s2-encryption-key", &format!("{}=", "A".repeat(43)))
+            .send()
+            .await
+            .is(200);
     }
     let shown = text(&leat(folder.path(), &["inspect", "demo-basin", "s"]));
-    assert!(shown.contains("aes-256-gcm") && shown.contains("97.7 KiB"), "{shown}");
+    assert!(
+        shown.contains("aes-256-gcm") && shown.contains("97.7 KiB"),
+        "{shown}"
+    );
     let verified = leat(folder.path(), &["inspect", "--verify"]);
     assert!(verified.status.success(), "{}", text(&verified));
 }
@@ -275,13 +413,25 @@ async fn verify_checks_the_streams_of_buckets() {
     let server = ServerOptions::on_folder(folder.path()).start();
     let client = Client::on(&server, "unused");
     let path = "/v1/stream/chats/42";
-    client.root("PUT", path).header("content-type", "text/plain").send().await.is(201);
+    client
+        .root("PUT", path)
+        .header("content-type", "text/plain")
+        .send()
+        .await
+        .is(201);
     for _ in 0..2 {
-        let call = client.root("POST", path).header("content-type", "text/plain");
+        let call = client
+            .root("POST", path)
+            .header("content-type", "text/plain");
         call.body("x".repeat(100_000)).send().await.is(204);
     }
     let snapshot = "/ds/chats/42/snapshot/0000000000000001";
-    client.root("PUT", snapshot).body("so far").send().await.is(204);
+    client
+        .root("PUT", snapshot)
+        .body("so far")
+        .send()
+        .await
+        .is(204);
     let sound = leat(folder.path(), &["inspect", "--verify"]);
     assert_eq!(sound.status.code(), Some(0), "{}", text(&sound));
     // The snapshot counts as a record, and the messages that it replaces stay until the next sweep.
@@ -293,25 +443,41 @@ async fn verify_checks_the_streams_of_buckets() {
     let damaged = report(folder.path(), &["inspect", "--verify", "--format", "json"]);
     let problems = damaged["problems"].as_array().unwrap();
     assert_eq!(problems.len(), 3, "{damaged}");
-    assert!(problems.iter().all(|p| p["bucket"] == "chats" && p["stream"] == "42"), "{damaged}");
     assert!(
-        text(&leat(folder.path(), &["inspect", "--verify"])).contains("bucket chats, stream 42: object `")
+        problems
+            .iter()
+            .all(|p| p["bucket"] == "chats" && p["stream"] == "42"),
+        "{damaged}"
+    );
+    assert!(
+        text(&leat(folder.path(), &["inspect", "--verify"]))
+            .contains("bucket chats, stream 42: object `")
     );
 }
 
 #[tokio::test]
 async fn a_sweep_removes_the_objects_of_a_deleted_stream() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = ServerOptions::on_folder(folder.path()).flag("--sweep-interval-ms", "0").start();
+    let server = ServerOptions::on_folder(folder.path())
+        .flag("--sweep-interval-ms", "0")
+        .start();
     let client = filled(&server).await;
     let before = files(folder.path(), "data").len();
     client.delete("/streams/other").send().await.is(202);
     let told = report(folder.path(), &["sweep", "--dry-run", "--format", "json"]);
-    assert_eq!((told["dry_run"].clone(), told["streams_purged"].clone()), (json!(true), json!(1)), "{told}");
+    assert_eq!(
+        (told["dry_run"].clone(), told["streams_purged"].clone()),
+        (json!(true), json!(1)),
+        "{told}"
+    );
     assert_eq!(files(folder.path(), "data").len(), before);
     let output = leat(folder.path(), &["sweep"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
-    assert!(text(&output).contains("streams purged    1 (deleted earlier)"), "{}", text(&output));
+    assert!(
+        text(&output).contains("streams purged    1 (deleted earlier)"),
+        "{}",
+        text(&output)
+    );
     assert_eq!(files(folder.path(), "data").len(), before / 2);
     assert_eq!(client.tail("orders/42").await, 60);
     let verified = leat(folder.path(), &["inspect", "--verify"]);
@@ -321,19 +487,32 @@ async fn a_sweep_removes_the_objects_of_a_deleted_stream() {
 #[tokio::test]
 async fn a_server_sweeps_regularly() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = ServerOptions::on_folder(folder.path()).flag("--sweep-interval-ms", "1000").start();
+    let server = ServerOptions::on_folder(folder.path())
+        .flag("--sweep-interval-ms", "1000")
+        .start();
     let client = filled(&server).await;
     for stream in ["other", "orders%2F42"] {
-        client.delete(&format!("/streams/{stream}")).send().await.is(202);
+        client
+            .delete(&format!("/streams/{stream}"))
+            .send()
+            .await
+            .is(202);
     }
     let until = std::time::Instant::now() + WITHIN;
     loop {
         let metrics = client.root("GET", "/metrics").send().await.is(200).text();
         let counts = metrics.contains("leat_sweep_objects_removed_total");
-        if counts && files(folder.path(), "data").is_empty() && server.log().contains("sweep finished") {
+        if counts
+            && files(folder.path(), "data").is_empty()
+            && server.log().contains("sweep finished")
+        {
             break;
         }
-        assert!(std::time::Instant::now() < until, "nothing was removed: {}", server.log());
+        assert!(
+            std::time::Instant::now() < until,
+            "nothing was removed: {}",
+            server.log()
+        );
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
 }

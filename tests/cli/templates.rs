@@ -9,10 +9,15 @@ const SERVERS: &str = include_str!("../../infra/server.yaml");
 
 /// The words of a template that begin with one of these prefixes.
 fn words<'a>(template: &'a str, prefixes: &[&str]) -> BTreeSet<&'a str> {
-    let lines = template.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let words =
-        lines.flat_map(|line| line.split([' ', ',', '[', ']'])).map(|word| word.trim_end_matches(':'));
-    words.filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix))).collect()
+    let lines = template
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'));
+    let words = lines
+        .flat_map(|line| line.split([' ', ',', '[', ']']))
+        .map(|word| word.trim_end_matches(':'));
+    words
+        .filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
+        .collect()
 }
 
 #[test]
@@ -42,14 +47,22 @@ fn the_bucket_policy_protects_every_object_that_is_written_only_once_or_by_compa
     let mut checked = Vec::new();
     for row in include_str!("../../docs/design/objects.md").lines() {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
-        let [_, _object, keys, _content, written, _] = cells[..] else { continue };
-        let Some(key) = keys.split('`').nth(1) else { continue };
+        let [_, _object, keys, _content, written, _] = cells[..] else {
+            continue;
+        };
+        let Some(key) = keys.split('`').nth(1) else {
+            continue;
+        };
         // A bucket policy does not apply to the express store.
-        if (written.contains("compare-and-swap") || written.contains("once")) && !key.starts_with("express/")
+        if (written.contains("compare-and-swap") || written.contains("once"))
+            && !key.starts_with("express/")
         {
             assert!(protects(key), "{key}");
             checked.push(key);
         }
     }
-    assert!(checked.iter().any(|key| key.starts_with("meta/erasures/")), "{checked:?}");
+    assert!(
+        checked.iter().any(|key| key.starts_with("meta/erasures/")),
+        "{checked:?}"
+    );
 }

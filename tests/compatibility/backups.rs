@@ -15,24 +15,50 @@ pub(crate) async fn open(release: &str) -> (Upgraded, Backup) {
 
 async fn assert_intact(backup: &Backup, generations: u64) {
     let verified = backup.verify().await.unwrap();
-    assert_eq!((verified.generations, verified.problems.count), (generations, 0), "{verified}");
+    assert_eq!(
+        (verified.generations, verified.problems.count),
+        (generations, 0),
+        "{verified}"
+    );
 }
 
 /// Restores the newest generation into a new store, and compares that with the answers of the release.
 pub(crate) async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
     let new = store.empty().await;
-    let restore = backup.restore(&new.service(), Selection::Store, None).await.unwrap();
+    let restore = backup
+        .restore(&new.service(), Selection::Store, None)
+        .await
+        .unwrap();
     let report = restore.run(Expired::Remove, Mode::Apply).await.unwrap();
     // The basin with events has one of each.
-    let count = 3 + u64::from(store.fixture.answers.iter().any(|answer| answer.basin == EVENTS_BASIN));
-    assert_eq!((report.feeds, report.subscriptions, report.problems.count), (count, count, 0), "{report}");
+    let count = 3 + u64::from(
+        store
+            .fixture
+            .answers
+            .iter()
+            .any(|answer| answer.basin == EVENTS_BASIN),
+    );
+    assert_eq!(
+        (report.feeds, report.subscriptions, report.problems.count),
+        (count, count, 0),
+        "{report}"
+    );
     assert_eq!(new.problems().await, [""; 0]);
     // Feeds and signing keys are new, and the lists have streams with the former events. `order-2` may have grown.
     let differing = ["feed", "$all", "subscriptions", "jwks", &records("order-2")];
     let client = new.client();
-    for Recorded { basin, path, response } in &store.fixture.answers {
+    for Recorded {
+        basin,
+        path,
+        response,
+    } in &store.fixture.answers
+    {
         if path != "/v1/streams" && !differing.iter().any(|part| path.contains(part)) {
-            assert_contains(&Recorded::get(&client, basin, path).await.response, response, path);
+            assert_contains(
+                &Recorded::get(&client, basin, path).await.response,
+                response,
+                path,
+            );
         }
     }
     new
@@ -45,10 +71,21 @@ async fn a_backup_is_verified_and_restored_with_its_tokens_feeds_and_subscriptio
         assert_intact(&backup, 2).await;
         let client = restore(&store, &backup).await.client();
         let reader = client.with_token(store.fixture.token.as_ref().unwrap());
-        assert_eq!(reader.read("order-2", "seq_num=0").await.is(200).bodies(), ["placed"]);
+        assert_eq!(
+            reader.read("order-2", "seq_num=0").await.is(200).bodies(),
+            ["placed"]
+        );
         assert_busy_feed(&client).await;
-        let mailer = client.get(&format!("/basins/{BASIN}/subscriptions/mailer")).send().await.is(200).json();
-        assert!(mailer["status"] == "paused" && mailer["prefix"] == "order-", "{mailer}");
+        let mailer = client
+            .get(&format!("/basins/{BASIN}/subscriptions/mailer"))
+            .send()
+            .await
+            .is(200)
+            .json();
+        assert!(
+            mailer["status"] == "paused" && mailer["prefix"] == "order-",
+            "{mailer}"
+        );
     }
 }
 
@@ -58,13 +95,29 @@ async fn a_backup_gets_a_generation_that_shares_its_objects_and_is_pruned() {
         let (store, backup) = open(release).await;
         store.clock.advance_ms(DAY_MS);
         store.client().append_bodies("order-2", &["paid"]).await;
-        let saved = backup.save(&store.service(), None, Copies::Changes).await.unwrap();
-        assert!(saved.generation.damage.count == 0 && saved.written_bytes < 100_000, "{saved}");
+        let saved = backup
+            .save(&store.service(), None, Copies::Changes)
+            .await
+            .unwrap();
+        assert!(
+            saved.generation.damage.count == 0 && saved.written_bytes < 100_000,
+            "{saved}"
+        );
         assert_intact(&backup, 3).await;
 
-        let pruned = backup.prune(store.fixture.written_ms, Mode::Apply).await.unwrap();
+        let pruned = backup
+            .prune(store.fixture.written_ms, Mode::Apply)
+            .await
+            .unwrap();
         assert_eq!((pruned.generations, pruned.kept), (2, 1), "{pruned}");
         assert_intact(&backup, 1).await;
-        assert_eq!(restore(&store, &backup).await.client().read_all("order-2").await, ["placed", "paid"]);
+        assert_eq!(
+            restore(&store, &backup)
+                .await
+                .client()
+                .read_all("order-2")
+                .await,
+            ["placed", "paid"]
+        );
     }
 }

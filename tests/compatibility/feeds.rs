@@ -29,8 +29,11 @@ impl Webhooks for Receiver {
     async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
         let call: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(url.rsplit('/').next(), call["subscription_id"].as_str());
-        let note = |event: &Value| json!([call["subscription_id"], event["position"], event["body"]]);
-        self.0.lock().extend(call["events"].as_array().unwrap().iter().map(note));
+        let note =
+            |event: &Value| json!([call["subscription_id"], event["position"], event["body"]]);
+        self.0
+            .lock()
+            .extend(call["events"].as_array().unwrap().iter().map(note));
         Ok(Bytes::new())
     }
 }
@@ -40,18 +43,32 @@ pub(crate) async fn deliver(store: &Upgraded, basin: &str) -> Value {
     let (service, receiver) = (store.service(), Arc::new(Receiver::default()));
     service.set_webhooks(receiver.clone());
     let basin = (&BasinName::try_from(basin).unwrap()).into();
-    service.deliver(&basin, Deadline::after(Duration::from_secs(60))).await.unwrap();
+    service
+        .deliver(&basin, Deadline::after(Duration::from_secs(60)))
+        .await
+        .unwrap();
     receiver.0.lock().drain(..).collect()
 }
 
 /// Asserts that the feed of the busy basin has each record once, in the order of its stream.
 pub(crate) async fn assert_busy_feed(client: &Client) {
-    let read = in_basin(client.root("GET", "/v1/streams/$all/records?seq_num=0"), BUSY_BASIN);
+    let read = in_basin(
+        client.root("GET", "/v1/streams/$all/records?seq_num=0"),
+        BUSY_BASIN,
+    );
     let bodies = read.send().await.is(200).bodies();
     for number in 0..BUSY_STREAMS {
         let end = format!(" of busy-{number}.");
-        let expected: Vec<_> = (0..BUSY_RECORDS).map(|round| format!("record {round}{end}")).collect();
-        assert!(bodies.iter().filter(|body| body.ends_with(&end)).eq(&expected), "{end} {bodies:?}");
+        let expected: Vec<_> = (0..BUSY_RECORDS)
+            .map(|round| format!("record {round}{end}"))
+            .collect();
+        assert!(
+            bodies
+                .iter()
+                .filter(|body| body.ends_with(&end))
+                .eq(&expected),
+            "{end} {bodies:?}"
+        );
     }
 }
 
@@ -78,16 +95,31 @@ async fn subscriptions_continue_at_their_positions() {
         let client = store.client();
         assert_eq!(deliver(&store, BASIN).await, json!([]));
         client.append_bodies("order-1", &["shipped"]).await;
-        assert_eq!(deliver(&store, BASIN).await, json!([["mailer", 5, "shipped"]]));
+        assert_eq!(
+            deliver(&store, BASIN).await,
+            json!([["mailer", 5, "shipped"]])
+        );
         client.append_bodies("other", &["not selected"]).await;
         let resume = client.patch(&format!("/basins/{BASIN}/subscriptions/paused"));
         resume.json(&json!({"paused": false})).send().await.is(200);
-        let backlog = json!([["paused", 2, "paid"], ["paused", 4, "placed"], ["paused", 5, "shipped"]]);
+        let backlog = json!([
+            ["paused", 2, "paid"],
+            ["paused", 4, "placed"],
+            ["paused", 5, "shipped"]
+        ]);
         assert_eq!(deliver(&store, BASIN).await, backlog);
 
-        let claim = || client.root("POST", &format!("{WAKES}/claim")).json(&json!({"worker": "w"})).send();
+        let claim = || {
+            client
+                .root("POST", &format!("{WAKES}/claim"))
+                .json(&json!({"worker": "w"}))
+                .send()
+        };
         let wake = claim().await.is(200).json();
-        assert_eq!(wake["streams"][0]["acked_offset"], "0000000000000001", "{wake}");
+        assert_eq!(
+            wake["streams"][0]["acked_offset"], "0000000000000001",
+            "{wake}"
+        );
         acknowledge(&client, &wake, 2).send().await.is(200);
         claim().await.is(409);
     }

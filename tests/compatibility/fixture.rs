@@ -77,7 +77,8 @@ pub(crate) struct Recorded {
 
 impl Fixture {
     fn path(release: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/compatibility/stores/{release}.json.zst"))
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join(format!("tests/compatibility/stores/{release}.json.zst"))
     }
 
     pub(crate) fn load(release: &str) -> Self {
@@ -86,45 +87,67 @@ impl Fixture {
     }
 
     pub(crate) fn save(&self, release: &str) {
-        let file = std::fs::File::create_new(Self::path(release)).expect("a fixture is never replaced");
+        let file =
+            std::fs::File::create_new(Self::path(release)).expect("a fixture is never replaced");
         zstd::stream::copy_encode(&serde_json::to_vec_pretty(self).unwrap()[..], file, 15).unwrap();
     }
 }
 
 impl Recorded {
     pub(crate) async fn get(client: &Client, basin: &str, path: &str) -> Self {
-        let answer = in_basin(client.root("GET", path), basin).open().await.unwrap();
+        let answer = in_basin(client.root("GET", path), basin)
+            .open()
+            .await
+            .unwrap();
         let mut response = json!({"status": answer.status().as_u16()});
         for name in ["stream-next-offset", "stream-closed"] {
-            response[name] = answer.headers().get(name).map(|value| value.to_str().unwrap()).into();
+            response[name] = answer
+                .headers()
+                .get(name)
+                .map(|value| value.to_str().unwrap())
+                .into();
         }
         // The wording of errors may change.
         if answer.status().is_success() {
             let text = answer.text().await.unwrap();
             response["body"] = serde_json::from_str(&text).unwrap_or(Value::String(text));
         }
-        Self { basin: basin.to_owned(), path: path.to_owned(), response }
+        Self {
+            basin: basin.to_owned(),
+            path: path.to_owned(),
+            response,
+        }
     }
 }
 
 /// Adds the headers for a basin.
 pub(crate) fn in_basin(call: Call, basin: &str) -> Call {
     let call = call.header("s2-basin", basin);
-    if CIPHERS.contains(&basin) { call.header("s2-encryption-key", ENCRYPTION_KEY) } else { call }
+    if CIPHERS.contains(&basin) {
+        call.header("s2-encryption-key", ENCRYPTION_KEY)
+    } else {
+        call
+    }
 }
 
 /// Acknowledges the first messages of `chats/1` for a wake, and ends the wake.
 pub(crate) fn acknowledge(client: &Client, wake: &Value, messages: u64) -> Call {
     let acks = json!([{"stream": "chats/1", "offset": format!("{messages:016x}")}]);
-    let body =
-        json!({"wake_id": wake["wake_id"], "generation": wake["generation"], "acks": acks, "done": true});
-    client.with_token(wake["token"].as_str().unwrap()).root("POST", &format!("{WAKES}/ack")).json(&body)
+    let body = json!({"wake_id": wake["wake_id"], "generation": wake["generation"], "acks": acks, "done": true});
+    client
+        .with_token(wake["token"].as_str().unwrap())
+        .root("POST", &format!("{WAKES}/ack"))
+        .json(&body)
 }
 
 /// An append of an idempotent producer to the Durable Stream `lobby`.
 pub(crate) fn produce(client: &Client, seq: u64) -> Call {
-    let call = client.root("POST", "/ds/rooms/lobby").json(&seq.into()).header("producer-id", "worker");
-    call.header("producer-epoch", "0").header("producer-seq", &seq.to_string())
+    let call = client
+        .root("POST", "/ds/rooms/lobby")
+        .json(&seq.into())
+        .header("producer-id", "worker");
+    call.header("producer-epoch", "0")
+        .header("producer-seq", &seq.to_string())
 }
 
 /// The data of an event of `shop`. Two hundred of them need a chunk.

@@ -18,25 +18,41 @@ use crate::upgrade::later_releases;
 fn after_power_failure(release: &str) -> TempDir {
     let (mut fixture, folder) = (Fixture::load(release), tempfile::tempdir().unwrap());
     let last = format!("record {} of busy-", BUSY_RECORDS - 1);
-    let has_last =
-        |content: &str| String::from_utf8_lossy(&BASE64_STANDARD.decode(content).unwrap()).contains(&last);
+    let has_last = |content: &str| {
+        String::from_utf8_lossy(&BASE64_STANDARD.decode(content).unwrap()).contains(&last)
+    };
     let files = &mut fixture.store.files;
     files.retain(|path, content| !(path.starts_with("journal") && has_last(content)));
-    let rest: Vec<_> = files.iter().filter(|(_, content)| has_last(content)).map(|(path, _)| path).collect();
-    assert!(!rest.is_empty() && rest.iter().all(|path| path.starts_with(".leat/next")), "{rest:?}");
+    let rest: Vec<_> = files
+        .iter()
+        .filter(|(_, content)| has_last(content))
+        .map(|(path, _)| path)
+        .collect();
+    assert!(
+        !rest.is_empty() && rest.iter().all(|path| path.starts_with(".leat/next")),
+        "{rest:?}"
+    );
     fixture.store.unpack(&folder.path().join("leat-data"));
     fixture.backup.unpack(&folder.path().join("backup"));
     folder
 }
 
 fn folders() -> impl Iterator<Item = TempDir> {
-    later_releases().iter().filter(|name| name.ends_with("-folder")).map(|name| after_power_failure(name))
+    later_releases()
+        .iter()
+        .filter(|name| name.ends_with("-folder"))
+        .map(|name| after_power_failure(name))
 }
 
 /// Runs a command that must succeed, and returns what it has printed.
 fn run(folder: &Path, line: &str) -> String {
-    let output = leat().args(line.split(' ')).current_dir(folder).output().unwrap();
-    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    let output = leat()
+        .args(line.split(' '))
+        .current_dir(folder)
+        .output()
+        .unwrap();
+    let [stdout, stderr] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     assert!(output.status.success(), "{line}: {stdout}{stderr}");
     stdout
 }
@@ -51,7 +67,10 @@ async fn a_server_continues_the_streams_and_the_feed_after_the_last_entry_of_the
             let input = json!({"records": [{"body": "new"}], "match_seq_num": BUSY_RECORDS});
             client.append(&stream, input).await.is(200);
             let earlier = (0..BUSY_RECORDS).map(|round| format!("record {round} of {stream}."));
-            assert_eq!(client.read_all(&stream).await, earlier.chain(["new".into()]).collect::<Vec<_>>());
+            assert_eq!(
+                client.read_all(&stream).await,
+                earlier.chain(["new".into()]).collect::<Vec<_>>()
+            );
         }
         assert_busy_feed(&client).await;
         run(folder.path(), &format!("inspect --verify {BUSY_BASIN}"));
@@ -66,8 +85,14 @@ fn the_commands_restore_continue_and_prune_the_backup_in_its_new_place() {
         assert_eq!(exported.lines().count(), BUSY_STREAMS * BUSY_RECORDS);
         let restore = |store: &str| {
             run("generations --from ./backup --verify");
-            run(&format!("restore --from ./backup --store {store} {BUSY_BASIN} --yes"));
-            assert!(run(&format!("export --store {store} {BUSY_BASIN} --prefix busy-")) == exported);
+            run(&format!(
+                "restore --from ./backup --store {store} {BUSY_BASIN} --yes"
+            ));
+            assert!(
+                run(&format!(
+                    "export --store {store} {BUSY_BASIN} --prefix busy-"
+                )) == exported
+            );
         };
         restore("./before");
         run("backup --to ./backup --keep-days 0");

@@ -12,7 +12,9 @@ use leat::inspect::Inspector;
 use leat::service::durable::{Append, Creation, DurableRef, MissingBucket, ReadFrom};
 use leat::service::{self, Service, s2::StreamRef, usage::Prices};
 use leat::storage::cas::document::load;
-use leat::storage::format::{basin::BasinRecord, identity::Identity, manifest_limits::ManifestLimits};
+use leat::storage::format::{
+    basin::BasinRecord, identity::Identity, manifest_limits::ManifestLimits,
+};
 use leat::storage::key::StreamKind;
 use leat::storage::startup::{self, OpenMode, OpenedStore};
 use leat::store::{self, ETag, Fetched, ListQuery, Listed, Object, S3Options, Store, StoreUrl};
@@ -33,10 +35,21 @@ struct OwnStore(Arc<dyn Store>);
 #[async_trait::async_trait]
 impl Store for OwnStore {
     async fn get(&self, key: &str) -> store::Result<Option<Object>> {
-        let Some(Object { bytes, etag, last_modified_ms, response_date_ms }) = self.0.get(key).await? else {
+        let Some(Object {
+            bytes,
+            etag,
+            last_modified_ms,
+            response_date_ms,
+        }) = self.0.get(key).await?
+        else {
             return Ok(None);
         };
-        Ok(Some(Object { bytes, etag, last_modified_ms, response_date_ms }))
+        Ok(Some(Object {
+            bytes,
+            etag,
+            last_modified_ms,
+            response_date_ms,
+        }))
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> store::Result<Fetched> {
@@ -72,8 +85,18 @@ impl Store for OwnStore {
     }
 
     async fn list(&self, query: ListQuery) -> store::Result<Vec<Listed>> {
-        let ListQuery { prefix, start_after, limit } = query;
-        self.0.list(ListQuery { prefix, start_after, limit }).await
+        let ListQuery {
+            prefix,
+            start_after,
+            limit,
+        } = query;
+        self.0
+            .list(ListQuery {
+                prefix,
+                start_after,
+                limit,
+            })
+            .await
     }
 }
 
@@ -114,29 +137,68 @@ async fn use_s2(service: &Service, basin: &BasinName, name: &StreamName) -> Resu
         Provision::Updated | Provision::Noop => panic!("the basin is new"),
     }
     let stream = StreamRef::new(basin.clone(), name.clone());
-    assert!(matches!(service.check_tail(&stream).await, Err(service::Error::StreamNotFound(_))));
-    service.create_stream(basin, name, StreamConfigLayer::default(), None).await?;
-    let record = Record { timestamp: None, headers: Vec::new(), body: "paid".into() };
-    assert_eq!(service.append(&stream, AppendInput::new(vec![record], Some(0), None)?).await?.end.seq_num, 1);
+    assert!(matches!(
+        service.check_tail(&stream).await,
+        Err(service::Error::StreamNotFound(_))
+    ));
+    service
+        .create_stream(basin, name, StreamConfigLayer::default(), None)
+        .await?;
+    let record = Record {
+        timestamp: None,
+        headers: Vec::new(),
+        body: "paid".into(),
+    };
+    assert_eq!(
+        service
+            .append(&stream, AppendInput::new(vec![record], Some(0), None)?)
+            .await?
+            .end
+            .seq_num,
+        1
+    );
     let request = ReadRequest {
         start: ReadStart::SeqNum(0),
         beyond_tail: BeyondTail::Refuse,
-        limits: ReadLimits { count: Some(1), bytes: None, until: None },
+        limits: ReadLimits {
+            count: Some(1),
+            bytes: None,
+            until: None,
+        },
         wait_secs: None,
     };
-    assert_eq!(service.read(&stream, request).await?.records[0].body, "paid");
+    assert_eq!(
+        service.read(&stream, request).await?.records[0].body,
+        "paid"
+    );
     Ok(())
 }
 
 async fn use_durable_streams(service: &Service, name: StreamName) -> Result {
-    let stream =
-        DurableRef { bucket: BucketName::try_from("chats")?, name, missing_bucket: MissingBucket::Create };
+    let stream = DurableRef {
+        bucket: BucketName::try_from("chats")?,
+        name,
+        missing_bucket: MissingBucket::Create,
+    };
     let content_type = Some(ContentType::new("text/plain")?);
     service
-        .create_durable(&stream, &Creation { content_type: content_type.clone(), ..Creation::default() })
+        .create_durable(
+            &stream,
+            &Creation {
+                content_type: content_type.clone(),
+                ..Creation::default()
+            },
+        )
         .await?;
     service
-        .append_durable(&stream, Append { content_type, body: "hello".into(), ..Append::default() })
+        .append_durable(
+            &stream,
+            Append {
+                content_type,
+                body: "hello".into(),
+                ..Append::default()
+            },
+        )
         .await?;
     let mut reader = service.read_durable(&stream, ReadFrom::Start).await?;
     assert_eq!(reader.messages(1_024).await?[0].body, "hello");
@@ -163,7 +225,9 @@ async fn use_router(service: Service) -> Result {
         forwarder: Some(forwarder?),
     };
     let router: axum::Router = api::router(service, options);
-    let response = router.oneshot(http::Request::get("/ds/chats/42").body(Body::empty())?).await?;
+    let response = router
+        .oneshot(http::Request::get("/ds/chats/42").body(Body::empty())?)
+        .await?;
     assert_eq!(to_bytes(response.into_body(), 1_024).await?, "hello");
     Ok(())
 }
@@ -172,33 +236,75 @@ async fn use_router(service: Service) -> Result {
 async fn a_program_embeds_leat_with_a_store_of_its_own() -> Result {
     let (url, clock): (StoreUrl, _) = ("memory:".parse()?, Clock::system());
     let store: Arc<dyn Store> = Arc::new(OwnStore(store::open(&url, &S3Options::default())?));
-    let OpenedStore { record, was_probed, was_recorded } =
-        startup::open(&*store, "own", OpenMode::Probe, &clock).await?;
+    let OpenedStore {
+        record,
+        was_probed,
+        was_recorded,
+    } = startup::open(&*store, "own", OpenMode::Probe, &clock).await?;
     assert!(was_probed && was_recorded);
 
     let service = Service::new(store.clone(), clock.clone(), options());
-    let (basin, name) = (BasinName::try_from("orders-eu")?, StreamName::try_from("42")?);
+    let (basin, name) = (
+        BasinName::try_from("orders-eu")?,
+        StreamName::try_from("42")?,
+    );
     use_s2(&service, &basin, &name).await?;
     use_durable_streams(&service, name.clone()).await?;
     use_router(service.clone()).await?;
 
-    let container = load::<BasinRecord>(&*store, &basin).await?.ok_or("no basin")?.doc.header.incarnation;
+    let container = load::<BasinRecord>(&*store, &basin)
+        .await?
+        .ok_or("no basin")?
+        .doc
+        .header
+        .incarnation;
     let engine = Engine::new(store.clone(), clock, options().engine);
-    let stream: Arc<Stream> = engine.stream(&Identity { kind: StreamKind::S2, container, name });
+    let stream: Arc<Stream> = engine.stream(&Identity {
+        kind: StreamKind::S2,
+        container,
+        name,
+    });
     let version: Arc<ManifestVersion> = stream.refresh_live().await?;
-    assert_eq!((stream.identity.container, version.doc.log.next_seq_num), (container, 1));
+    assert_eq!(
+        (stream.identity.container, version.doc.log.next_seq_num),
+        (container, 1)
+    );
 
-    let sweeper =
-        Sweeper::new(service, sweeper::Options { dry_run: false, visits_max: 10, collect_every_ms: 0 });
-    assert!(tokio::spawn(async move { sweeper.sweep(None).await }).await??.is_successful());
+    let sweeper = Sweeper::new(
+        service,
+        sweeper::Options {
+            dry_run: false,
+            visits_max: 10,
+            collect_every_ms: 0,
+        },
+    );
+    assert!(
+        tokio::spawn(async move { sweeper.sweep(None).await })
+            .await??
+            .is_successful()
+    );
     let verification = Inspector::new(store, record).verify(None, None).await?;
-    assert_eq!((verification.streams, verification.records, verification.problems), (2, 2, Vec::new()));
+    assert_eq!(
+        (
+            verification.streams,
+            verification.records,
+            verification.problems
+        ),
+        (2, 2, Vec::new())
+    );
     Ok(())
 }
 
 /// Private fields decide these traits, so that they can get lost unnoticed.
 const _: () = {
-    const fn has_auto_traits<T: Send + Sync + Unpin + std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
-    has_auto_traits::<(leat::config::Config, leat::memory::Held, leat::lambda::EmbeddedMetrics)>();
+    const fn has_auto_traits<
+        T: Send + Sync + Unpin + std::panic::UnwindSafe + std::panic::RefUnwindSafe,
+    >() {
+    }
+    has_auto_traits::<(
+        leat::config::Config,
+        leat::memory::Held,
+        leat::lambda::EmbeddedMetrics,
+    )>();
     has_auto_traits::<(service::Options, engine::Meter, store::LocalStore)>();
 };

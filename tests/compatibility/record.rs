@@ -8,7 +8,9 @@ use leat::store::{self, S3Options, list_all};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
-use crate::fixture::{BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES};
+use crate::fixture::{
+    BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES,
+};
 use crate::fixture::{Contents, Fixture, Recorded, acknowledge, in_basin, note, produce};
 use crate::fixture::{ERASED, EVENTS, EVENTS_BASIN, PARKING};
 use crate::support::client::{Call, Client, WITHIN, eventually, records};
@@ -36,34 +38,66 @@ enum Kind {
 async fn record_a_release() {
     let [release, binary] = ["RELEASE", "BINARY"].map(|name| std::env::var(name).expect(name));
     let binary = std::fs::canonicalize(binary).unwrap();
-    let kind = if release == EARLY_RELEASES[0] { Kind::Folder } else { Kind::Bucket };
+    let kind = if release == EARLY_RELEASES[0] {
+        Kind::Folder
+    } else {
+        Kind::Bucket
+    };
     record(&release, &binary, kind).await.save(&release);
     if !EARLY_RELEASES.contains(&release.as_str()) {
-        record(&release, &binary, Kind::Folder).await.save(&format!("{release}-folder"));
+        record(&release, &binary, Kind::Folder)
+            .await
+            .save(&format!("{release}-folder"));
     }
 }
 
 async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
     let (s3, folder) = (S3::start(), tempfile::tempdir().unwrap());
     let (stores, backup_url): (&[&str], _) = match kind {
-        Kind::Bucket => (&["--store", BUCKET_URL, "--express-store", FOLDER_URL], "s3://leat/backup"),
+        Kind::Bucket => (
+            &["--store", BUCKET_URL, "--express-store", FOLDER_URL],
+            "s3://leat/backup",
+        ),
         Kind::Folder => (&["--store", FOLDER_URL], "./backup"),
     };
     let leat = |args: &[&str]| {
         let mut command = without_settings(binary.to_str().unwrap());
-        command.args(args).args(stores).current_dir(&folder).envs(s3.variables());
+        command
+            .args(args)
+            .args(stores)
+            .current_dir(&folder)
+            .envs(s3.variables());
         command
     };
-    let back_up = || assert!(leat(&["backup", "--to", backup_url]).status().unwrap().success());
+    let back_up = || {
+        assert!(
+            leat(&["backup", "--to", backup_url])
+                .status()
+                .unwrap()
+                .success()
+        )
+    };
     let address = format!("127.0.0.1:{}", free_port());
-    let mut command =
-        leat(&["serve", "--listen", &address, "--sweep-interval-ms", "0", "--append-timeout-ms", "30000"]);
-    command.env("LEAT_ROOT_TOKEN", ROOT_TOKEN).env("LEAT_USAGE_INTERVAL_MS", "1000");
+    let mut command = leat(&[
+        "serve",
+        "--listen",
+        &address,
+        "--sweep-interval-ms",
+        "0",
+        "--append-timeout-ms",
+        "30000",
+    ]);
+    command
+        .env("LEAT_ROOT_TOKEN", ROOT_TOKEN)
+        .env("LEAT_USAGE_INTERVAL_MS", "1000");
     let mut server = Process::start("leat", command.env("LEAT_WEBHOOK_HOSTS", "127.0.0.1"));
     wait_for(&mut server, &address, "/health", WITHIN);
 
     let client = Client::at(&format!("http://{address}"), BASIN).with_token(ROOT_TOKEN);
-    let mut recorder = Recorder { client, fixture: Fixture::default() };
+    let mut recorder = Recorder {
+        client,
+        fixture: Fixture::default(),
+    };
     recorder.write_s2_streams().await;
     recorder.write_durable_streams().await;
     if release != EARLY_RELEASES[0] {
@@ -96,14 +130,21 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
 
 async fn contents(s3: &S3, url: &str, folder: &Path) -> Contents {
     let options = S3Options::at(&format!("http://{}", s3.address), "test", "test");
-    let (bucket, mut contents) = (store::open(&url.parse().unwrap(), &options).unwrap(), Contents::default());
+    let (bucket, mut contents) = (
+        store::open(&url.parse().unwrap(), &options).unwrap(),
+        Contents::default(),
+    );
     for listed in list_all(&*bucket, String::new()).await.unwrap() {
         let object = bucket.get(&listed.key).await.unwrap().unwrap();
-        contents.objects.insert(listed.key, BASE64_STANDARD.encode(object.bytes));
+        contents
+            .objects
+            .insert(listed.key, BASE64_STANDARD.encode(object.bytes));
     }
     for path in files(folder).iter().filter(|path| path.exists()) {
         let content = BASE64_STANDARD.encode(std::fs::read(path).unwrap());
-        contents.files.insert(path.strip_prefix(folder).unwrap().to_owned(), content);
+        contents
+            .files
+            .insert(path.strip_prefix(folder).unwrap().to_owned(), content);
     }
     contents
 }
@@ -112,7 +153,11 @@ fn files(path: &Path) -> Vec<PathBuf> {
     match path.is_dir() {
         // Random bytes that only hold space.
         true if path.ends_with(".leat/reserve") => Vec::new(),
-        true => path.read_dir().unwrap().flat_map(|entry| files(&entry.unwrap().path())).collect(),
+        true => path
+            .read_dir()
+            .unwrap()
+            .flat_map(|entry| files(&entry.unwrap().path()))
+            .collect(),
         false => vec![path.to_owned()],
     }
 }
@@ -139,7 +184,12 @@ impl Recorder {
     async fn create_basin(&self, basin: &str, cipher: Option<&str>) {
         let streams = json!({"retention_policy": {"infinite": {}}, "storage_class": "standard"});
         let config = json!({"create_stream_on_append": true, "default_stream_config": streams, "stream_cipher": cipher});
-        send(self.client.post("/basins").json(&json!({"basin": basin, "config": config}))).await;
+        send(
+            self.client
+                .post("/basins")
+                .json(&json!({"basin": basin, "config": config})),
+        )
+        .await;
     }
 
     async fn append(&self, basin: &str, stream: &str, record: Value) {
@@ -159,41 +209,94 @@ impl Recorder {
         for basin in [BASIN, "empty-basin", "deleted-basin"] {
             self.create_basin(basin, None).await;
         }
-        self.append("deleted-basin", "s", json!({"body": large(0)})).await;
+        self.append("deleted-basin", "s", json!({"body": large(0)}))
+            .await;
         send(self.client.delete("/basins/deleted-basin")).await;
         send(self.client.put("/streams/empty").json(&json!({}))).await;
-        send(self.client.put("/streams/month").json(&json!({"retention_policy": {"age": 30 * 86_400}})))
-            .await;
-        self.append(BASIN, "short/é", json!({"timestamp": 7, "headers": [["a", "b"]], "body": "first"}))
-            .await;
-        self.append(BASIN, "short/é", json!({"headers": [["", "fence"]], "body": "writer"})).await;
+        send(
+            self.client
+                .put("/streams/month")
+                .json(&json!({"retention_policy": {"age": 30 * 86_400}})),
+        )
+        .await;
+        self.append(
+            BASIN,
+            "short/é",
+            json!({"timestamp": 7, "headers": [["a", "b"]], "body": "first"}),
+        )
+        .await;
+        self.append(
+            BASIN,
+            "short/é",
+            json!({"headers": [["", "fence"]], "body": "writer"}),
+        )
+        .await;
         // Seventy chunks need an index page.
-        for (stream, chunks) in [("long", 70), ("deleted", 70), ("again", 1), ("month", 1), ("trimmed", 3)] {
+        for (stream, chunks) in [
+            ("long", 70),
+            ("deleted", 70),
+            ("again", 1),
+            ("month", 1),
+            ("trimmed", 3),
+        ] {
             for number in 0..chunks {
-                self.append(BASIN, stream, json!({"body": large(number)})).await;
+                self.append(BASIN, stream, json!({"body": large(number)}))
+                    .await;
             }
         }
-        self.append(BASIN, "trimmed", json!({"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{2}"}))
-            .await;
+        self.append(
+            BASIN,
+            "trimmed",
+            json!({"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{2}"}),
+        )
+        .await;
         for stream in ["deleted", "again"] {
             send(self.client.delete(&format!("/streams/{stream}"))).await;
         }
-        self.append(BASIN, "again", json!({"body": "second incarnation"})).await;
+        self.append(BASIN, "again", json!({"body": "second incarnation"}))
+            .await;
         self.record(BASIN, "/v1/streams/deleted").await;
-        let is_trimmed =
-            async || send(self.client.get("/streams/trimmed/records?seq_num=0")).await.len() < 50_000;
+        let is_trimmed = async || {
+            send(self.client.get("/streams/trimmed/records?seq_num=0"))
+                .await
+                .len()
+                < 50_000
+        };
         eventually("the trim takes effect", is_trimmed).await;
     }
 
     async fn write_durable_streams(&mut self) {
         let client = &self.client;
         send(client.root("PUT", "/ds/rooms")).await;
-        send(client.root("PUT", "/ds/rooms/lobby").json(&json!([1, large(2), 3]))).await;
-        send(client.root("PUT", "/ds/rooms/fork").header("stream-forked-from", "/ds/rooms/lobby")).await;
+        send(
+            client
+                .root("PUT", "/ds/rooms/lobby")
+                .json(&json!([1, large(2), 3])),
+        )
+        .await;
+        send(
+            client
+                .root("PUT", "/ds/rooms/fork")
+                .header("stream-forked-from", "/ds/rooms/lobby"),
+        )
+        .await;
         send(produce(client, 0)).await;
-        send(client.root("PUT", "/ds/rooms/lobby/snapshot/0000000000000001").json(&json!({"sum": 1}))).await;
-        let closed = client.root("PUT", "/v1/stream/closed").header("content-type", "text/plain");
-        send(closed.header("stream-closed", "true").header("stream-ttl", "2592000").body("text")).await;
+        send(
+            client
+                .root("PUT", "/ds/rooms/lobby/snapshot/0000000000000001")
+                .json(&json!({"sum": 1})),
+        )
+        .await;
+        let closed = client
+            .root("PUT", "/v1/stream/closed")
+            .header("content-type", "text/plain");
+        send(
+            closed
+                .header("stream-closed", "true")
+                .header("stream-ttl", "2592000")
+                .body("text"),
+        )
+        .await;
         for path in [
             "/ds/rooms",
             "/ds/rooms/streams",
@@ -208,26 +311,40 @@ impl Recorder {
 
     async fn write_later_features(&mut self) {
         let scope = json!({"basins": {"exact": BASIN}, "streams": {"prefix": ""}, "ops": ["read"]});
-        let issued =
-            send(self.client.post("/access-tokens").json(&json!({"id": "reader", "scope": scope}))).await;
-        self.fixture.token =
-            serde_json::from_str::<Value>(&issued).unwrap()["access_token"].as_str().map(Into::into);
+        let issued = send(
+            self.client
+                .post("/access-tokens")
+                .json(&json!({"id": "reader", "scope": scope})),
+        )
+        .await;
+        self.fixture.token = serde_json::from_str::<Value>(&issued).unwrap()["access_token"]
+            .as_str()
+            .map(Into::into);
         self.record(BASIN, "/v1/access-tokens").await;
         for cipher in CIPHERS {
             self.create_basin(cipher, Some(cipher)).await;
-            self.append(cipher, "secret", json!({"headers": [["a", "b"]], "body": "secret"})).await;
+            self.append(
+                cipher,
+                "secret",
+                json!({"headers": [["a", "b"]], "body": "secret"}),
+            )
+            .await;
         }
-        send(self.client.put("/streams/express").json(&json!({"storage_class": "express"}))).await;
+        send(
+            self.client
+                .put("/streams/express")
+                .json(&json!({"storage_class": "express"})),
+        )
+        .await;
         for body in [large(0), "only in the express store".to_owned()] {
             self.append(BASIN, "express", json!({"body": body})).await;
         }
         // Many small appends make the server write a journal.
         let streams = ["busy-0", "busy-1", "busy-2", "busy-3"];
         for round in 0..40 {
-            join_all(
-                streams
-                    .map(|stream| self.append(BASIN, stream, json!({"body": format!("{stream} {round}")}))),
-            )
+            join_all(streams.map(|stream| {
+                self.append(BASIN, stream, json!({"body": format!("{stream} {round}")}))
+            }))
             .await;
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
@@ -240,22 +357,40 @@ impl Recorder {
         let event = |position| json!({"type": "booked", "id": format!("event-{position}"), "tags": [format!("seat:{position}")], "data": note(position)});
         for first in (0..EVENTS).step_by(200) {
             let events: Vec<_> = (first..first + 200).map(event).collect();
-            let append = in_basin(self.client.root("POST", "/v1/streams/shop/events"), EVENTS_BASIN);
+            let append = in_basin(
+                self.client.root("POST", "/v1/streams/shop/events"),
+                EVENTS_BASIN,
+            );
             send(append.json(&json!({"events": events}))).await;
         }
-        let index = || in_basin(self.client.root("PUT", "/v1/streams/shop/index"), EVENTS_BASIN);
-        eventually("the index is complete", async || send(index()).await.contains(r#""is_complete":true"#))
-            .await;
+        let index = || {
+            in_basin(
+                self.client.root("PUT", "/v1/streams/shop/index"),
+                EVENTS_BASIN,
+            )
+        };
+        eventually("the index is complete", async || {
+            send(index()).await.contains(r#""is_complete":true"#)
+        })
+        .await;
         // The feed gets its copies before the erasure.
-        send(in_basin(self.client.root("GET", "/v1/streams/$all/records/tail"), EVENTS_BASIN)).await;
+        send(in_basin(
+            self.client.root("GET", "/v1/streams/$all/records/tail"),
+            EVENTS_BASIN,
+        ))
+        .await;
     }
 
     /// Leaves an erasure that waits for its cleanup.
     async fn park_and_erase(&mut self) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/picky", listener.local_addr().unwrap());
-        send(self.client.root("PUT", PARKING).json(&json!({"url": url, "stream": "shop", "park_after": 3})))
-            .await;
+        send(
+            self.client
+                .root("PUT", PARKING)
+                .json(&json!({"url": url, "stream": "shop", "park_after": 3})),
+        )
+        .await;
         for change in [
             json!({"paused": true, "position": ERASED}),
             json!({"park": ERASED}),
@@ -264,11 +399,20 @@ impl Recorder {
             send(self.client.root("PATCH", PARKING).json(&change)).await;
         }
         let query = json!({"query": [{"tags": [format!("seat:{ERASED}")]}]});
-        let erase =
-            || in_basin(self.client.root("POST", "/v1/streams/shop/erase"), EVENTS_BASIN).json(&query);
-        eventually("the erasure is complete", async || send(erase()).await.contains(r#""is_complete":true"#))
+        let erase = || {
+            in_basin(
+                self.client.root("POST", "/v1/streams/shop/erase"),
+                EVENTS_BASIN,
+            )
+            .json(&query)
+        };
+        eventually("the erasure is complete", async || {
+            send(erase()).await.contains(r#""is_complete":true"#)
+        })
+        .await;
+        let parked = self
+            .record(EVENTS_BASIN, &format!("{PARKING}/parked"))
             .await;
-        let parked = self.record(EVENTS_BASIN, &format!("{PARKING}/parked")).await;
         assert_eq!(parked["parked"].as_array().unwrap().len(), 2, "{parked}");
     }
 
@@ -276,19 +420,29 @@ impl Recorder {
     async fn write_feeds(&mut self) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let receiver = format!("http://{}", listener.local_addr().unwrap());
-        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(async || "")).into_future());
+        tokio::spawn(
+            axum::serve(listener, axum::Router::new().fallback(async || "")).into_future(),
+        );
         let (client, basin) = (&self.client, format!("/v1/basins/{BASIN}"));
         let put = async |path: &str, body: Value| send(client.root("PUT", path).json(&body)).await;
         put(&format!("{basin}/feed"), json!({})).await;
         for name in ["mailer", "paused"] {
-            let settings =
-                json!({"url": format!("{receiver}/{name}"), "prefix": "order-", "types": ["record"]});
+            let settings = json!({"url": format!("{receiver}/{name}"), "prefix": "order-", "types": ["record"]});
             put(&format!("{basin}/subscriptions/{name}"), settings).await;
         }
         let pause = client.root("PATCH", &format!("{basin}/subscriptions/paused"));
         send(pause.json(&json!({"paused": true}))).await;
-        for (stream, body) in [("order-1", "placed"), ("order-1", "paid"), ("order-2", "placed")] {
-            self.append(BASIN, stream, json!({"headers": [["type", body]], "body": body})).await;
+        for (stream, body) in [
+            ("order-1", "placed"),
+            ("order-1", "paid"),
+            ("order-2", "placed"),
+        ] {
+            self.append(
+                BASIN,
+                stream,
+                json!({"headers": [["type", body]], "body": body}),
+            )
+            .await;
         }
         let pause = client.root("PATCH", &format!("{basin}/subscriptions/paused"));
         send(pause.json(&json!({"position": 2}))).await;
@@ -299,22 +453,56 @@ impl Recorder {
         .await;
 
         put("/v1/stream/chats/wakes", json!([])).await;
-        put(WAKES, json!({"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wakes"})).await;
+        put(
+            WAKES,
+            json!({"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wakes"}),
+        )
+        .await;
         put("/v1/stream/chats/1", json!(["hello", "again"])).await;
-        let wake = send(client.root("POST", &format!("{WAKES}/claim")).json(&json!({"worker": "w"}))).await;
-        send(acknowledge(client, &serde_json::from_str(&wake).unwrap(), 1)).await;
+        let wake = send(
+            client
+                .root("POST", &format!("{WAKES}/claim"))
+                .json(&json!({"worker": "w"})),
+        )
+        .await;
+        send(acknowledge(
+            client,
+            &serde_json::from_str(&wake).unwrap(),
+            1,
+        ))
+        .await;
         put(&format!("{basin}/protection"), json!({"protected": true})).await;
     }
 
     async fn record_feeds(&mut self) {
         let basin = format!("/v1/basins/{BASIN}");
-        let of_basin = ["protection", "feed", "subscriptions/mailer", "subscriptions/paused"];
-        let others = ["/v1/streams/$all/records?seq_num=0&count=5", "/v1/buckets/chats/feed", WAKES];
-        let others = [&others[..], &["/v1/stream/chats/1?offset=-1", "/v1/stream/__ds/jwks.json"]].concat();
-        for path in of_basin.map(|part| format!("{basin}/{part}")).iter().map(String::as_str).chain(others) {
+        let of_basin = [
+            "protection",
+            "feed",
+            "subscriptions/mailer",
+            "subscriptions/paused",
+        ];
+        let others = [
+            "/v1/streams/$all/records?seq_num=0&count=5",
+            "/v1/buckets/chats/feed",
+            WAKES,
+        ];
+        let others = [
+            &others[..],
+            &["/v1/stream/chats/1?offset=-1", "/v1/stream/__ds/jwks.json"],
+        ]
+        .concat();
+        for path in of_basin
+            .map(|part| format!("{basin}/{part}"))
+            .iter()
+            .map(String::as_str)
+            .chain(others)
+        {
             assert_ne!(self.record(BASIN, path).await, Value::Null, "{path}");
             // The lag depends on the time of the request.
-            if let Value::Object(body) = &mut self.fixture.answers.last_mut().unwrap().response["body"] {
+            if let Value::Object(body) =
+                &mut self.fixture.answers.last_mut().unwrap().response["body"]
+            {
                 body.remove("lag_ms");
             }
         }
@@ -327,8 +515,12 @@ impl Recorder {
         for round in 0..BUSY_RECORDS {
             let write = async |number| {
                 let stream = format!("busy-{number}");
-                self.append(BUSY_BASIN, &stream, json!({"body": format!("record {round} of {stream}.")}))
-                    .await;
+                self.append(
+                    BUSY_BASIN,
+                    &stream,
+                    json!({"body": format!("record {round} of {stream}.")}),
+                )
+                .await;
             };
             join_all((0..BUSY_STREAMS).map(write)).await;
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -337,20 +529,29 @@ impl Recorder {
 
     /// Records all basins and streams, with their configurations and records.
     async fn record_basins(&mut self) {
-        for basin in self.record(BASIN, "/v1/basins").await["basins"].as_array().unwrap() {
+        for basin in self.record(BASIN, "/v1/basins").await["basins"]
+            .as_array()
+            .unwrap()
+        {
             let basin = basin["name"].as_str().unwrap();
             self.record(basin, &format!("/v1/basins/{basin}")).await;
-            for stream in self.record(basin, "/v1/streams").await["streams"].as_array().unwrap() {
+            for stream in self.record(basin, "/v1/streams").await["streams"]
+                .as_array()
+                .unwrap()
+            {
                 // A read of a feed would collect its changes.
                 if stream["name"] == "$all" {
                     continue;
                 }
                 let path = format!("/v1{}", records(stream["name"].as_str().unwrap()));
                 self.record(basin, path.trim_end_matches("/records")).await;
-                let tail =
-                    self.record(basin, &format!("{path}/tail")).await["tail"]["seq_num"].as_u64().unwrap();
+                let tail = self.record(basin, &format!("{path}/tail")).await["tail"]["seq_num"]
+                    .as_u64()
+                    .unwrap();
                 for from in (0..tail).step_by(20) {
-                    let page = self.record(basin, &format!("{path}?seq_num={from}&count=20")).await;
+                    let page = self
+                        .record(basin, &format!("{path}?seq_num={from}&count=20"))
+                        .await;
                     assert!(page["records"][0].is_object(), "{path}: {page}");
                 }
             }

@@ -7,11 +7,15 @@ fn names(path: &Path) -> BTreeSet<String> {
     let text = fs::read_to_string(path).unwrap();
     let mut names = BTreeSet::new();
     let mut section = "";
-    for line in text.lines().filter(|line| line.ends_with(':') && !line.contains('#')) {
+    for line in text
+        .lines()
+        .filter(|line| line.ends_with(':') && !line.contains('#'))
+    {
         match line.strip_prefix("  ") {
             None => section = line,
             Some(name)
-                if !name.starts_with(' ') && ["Parameters:", "Resources:", "Outputs:"].contains(&section) =>
+                if !name.starts_with(' ')
+                    && ["Parameters:", "Resources:", "Outputs:"].contains(&section) =>
             {
                 names.insert(format!("{section} {name}"));
             }

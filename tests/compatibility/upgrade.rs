@@ -14,12 +14,21 @@ use leat::sweeper::{self, Sweeper};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
-use crate::fixture::{BASIN, BUCKET_URL, Contents, Fixture, ROOT_TOKEN, Recorded, in_basin, produce};
+use crate::fixture::{
+    BASIN, BUCKET_URL, Contents, Fixture, ROOT_TOKEN, Recorded, in_basin, produce,
+};
 use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 6] = ["8bc9126", "87075dc", "67c712e", "67c712e-folder", "b62a749", "b62a749-folder"];
+const RELEASES: [&str; 6] = [
+    "8bc9126",
+    "87075dc",
+    "67c712e",
+    "67c712e-folder",
+    "b62a749",
+    "b62a749-folder",
+];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The fixtures that have feeds, subscriptions and a backup.
@@ -41,17 +50,37 @@ pub(crate) struct Upgraded {
 }
 
 /// The main store and the express store of these contents. Files have the real time, so tests continue on a copy in memory.
-pub(crate) async fn in_memory(contents: &Contents, clock: &Clock) -> (Arc<dyn Store>, Arc<dyn Store>) {
-    let (bucket, local, folder) = (Timed::by(clock), Timed::by(clock), tempfile::tempdir().unwrap());
+pub(crate) async fn in_memory(
+    contents: &Contents,
+    clock: &Clock,
+) -> (Arc<dyn Store>, Arc<dyn Store>) {
+    let (bucket, local, folder) = (
+        Timed::by(clock),
+        Timed::by(clock),
+        tempfile::tempdir().unwrap(),
+    );
     for (key, content) in &contents.objects {
-        bucket.put(key, BASE64_STANDARD.decode(content).unwrap().into()).await.unwrap();
+        bucket
+            .put(key, BASE64_STANDARD.decode(content).unwrap().into())
+            .await
+            .unwrap();
     }
     contents.unpack(folder.path());
     let files = LocalStore::new(folder.path());
     for listed in list_all(&files, String::new()).await.unwrap() {
-        local.put(&listed.key, files.get(&listed.key).await.unwrap().unwrap().bytes).await.unwrap();
+        local
+            .put(
+                &listed.key,
+                files.get(&listed.key).await.unwrap().unwrap().bytes,
+            )
+            .await
+            .unwrap();
     }
-    if contents.objects.is_empty() { (local, bucket) } else { (bucket, local) }
+    if contents.objects.is_empty() {
+        (local, bucket)
+    } else {
+        (bucket, local)
+    }
 }
 
 impl Upgraded {
@@ -60,25 +89,46 @@ impl Upgraded {
         let clock = Clock::manual(fixture.written_ms);
         let (main, express) = in_memory(&fixture.store, &clock).await;
         let open = async |store: &Arc<dyn Store>, url: &str| {
-            let opened =
-                startup::open(&**store, "memory", OpenMode::Existing, &Clock::system()).await.unwrap();
-            NamedStore { store: store.clone(), record: opened.record, url: url.to_owned() }
+            let opened = startup::open(&**store, "memory", OpenMode::Existing, &Clock::system())
+                .await
+                .unwrap();
+            NamedStore {
+                store: store.clone(),
+                record: opened.record,
+                url: url.to_owned(),
+            }
         };
         let named = open(&main, BUCKET_URL).await;
         if let Some(known) = &named.record.express {
-            startup::check_express(&named, Some(&open(&express, &known.url).await), OpenMode::Existing)
-                .await
-                .unwrap();
+            startup::check_express(
+                &named,
+                Some(&open(&express, &known.url).await),
+                OpenMode::Existing,
+            )
+            .await
+            .unwrap();
         }
-        Self { fixture, store: WithExpress::new(main, express, key::EXPRESS), record: named.record, clock }
+        Self {
+            fixture,
+            store: WithExpress::new(main, express, key::EXPRESS),
+            record: named.record,
+            clock,
+        }
     }
 
     /// A new store with the same clock.
     pub(crate) async fn empty(&self) -> Self {
         let (main, express) = in_memory(&Contents::default(), &self.clock).await;
-        let opened = startup::open(&*main, "memory", OpenMode::Probe, &Clock::system()).await.unwrap();
+        let opened = startup::open(&*main, "memory", OpenMode::Probe, &Clock::system())
+            .await
+            .unwrap();
         let store = WithExpress::new(main, express, key::EXPRESS);
-        Self { fixture: Fixture::default(), store, record: opened.record, clock: self.clock.clone() }
+        Self {
+            fixture: Fixture::default(),
+            store,
+            record: opened.record,
+            clock: self.clock.clone(),
+        }
     }
 
     /// A process without caches.
@@ -91,7 +141,11 @@ impl Upgraded {
     /// A client of such a process.
     pub(crate) fn client(&self) -> Client {
         let auth = Auth::Token(RootToken::new(ROOT_TOKEN).unwrap());
-        let options = ApiOptions { auth, clock: self.clock.clone(), ..ApiOptions::default() };
+        let options = ApiOptions {
+            auth,
+            clock: self.clock.clone(),
+            ..ApiOptions::default()
+        };
         Client::of_router(api::router(self.service(), options), BASIN).with_token(ROOT_TOKEN)
     }
 
@@ -101,27 +155,51 @@ impl Upgraded {
     }
 
     pub(crate) async fn problems(&self) -> Vec<String> {
-        self.inspector().verify(None, None).await.unwrap().problems.iter().map(ToString::to_string).collect()
+        self.inspector()
+            .verify(None, None)
+            .await
+            .unwrap()
+            .problems
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     /// Sweeps four times, with this time before each, and verifies the store.
     pub(crate) async fn sweep(&self, every_ms: u64) {
         for _ in 0..4 {
             self.clock.advance_ms(every_ms);
-            let report = Sweeper::new(self.service(), sweeper::Options::default()).sweep(None).await.unwrap();
+            let report = Sweeper::new(self.service(), sweeper::Options::default())
+                .sweep(None)
+                .await
+                .unwrap();
             assert!(report.is_successful(), "{report}");
         }
         assert_eq!(self.problems().await, [""; 0]);
     }
 
     pub(crate) async fn keys(&self, prefix: &str) -> Vec<String> {
-        list_all(&self.store, prefix.to_owned()).await.unwrap().into_iter().map(|listed| listed.key).collect()
+        list_all(&self.store, prefix.to_owned())
+            .await
+            .unwrap()
+            .into_iter()
+            .map(|listed| listed.key)
+            .collect()
     }
 
     async fn assert_same_answers(&self) {
         let client = self.client();
-        for Recorded { basin, path, response } in &self.fixture.answers {
-            assert_contains(&Recorded::get(&client, basin, path).await.response, response, path);
+        for Recorded {
+            basin,
+            path,
+            response,
+        } in &self.fixture.answers
+        {
+            assert_contains(
+                &Recorded::get(&client, basin, path).await.response,
+                response,
+                path,
+            );
         }
     }
 }
@@ -136,7 +214,9 @@ pub(crate) fn assert_contains(now: &Value, then: &Value, at: &str) {
         }
         (Value::Array(now), Value::Array(then)) => {
             assert_eq!(now.len(), then.len(), "{at}");
-            now.iter().zip(then).for_each(|(now, then)| assert_contains(now, then, at));
+            now.iter()
+                .zip(then)
+                .for_each(|(now, then)| assert_contains(now, then, at));
         }
         _ => assert_eq!(now, then, "{at}"),
     }
@@ -158,24 +238,48 @@ async fn every_stream_continues_where_the_release_has_stopped() {
     for release in RELEASES {
         let store = Upgraded::open(release).await;
         let (client, mut reads) = (store.client(), Vec::new());
-        for Recorded { basin, path, response } in &store.fixture.answers {
-            let Some(records) = path.strip_suffix("/tail") else { continue };
+        for Recorded {
+            basin,
+            path,
+            response,
+        } in &store.fixture.answers
+        {
+            let Some(records) = path.strip_suffix("/tail") else {
+                continue;
+            };
             let tail = &response["body"]["tail"]["seq_num"];
             let input = json!({"records": [{"body": "new"}], "match_seq_num": tail});
-            in_basin(client.root("POST", records), basin).json(&input).send().await.is(200);
+            in_basin(client.root("POST", records), basin)
+                .json(&input)
+                .send()
+                .await
+                .is(200);
             reads.push((basin, format!("{records}?seq_num={tail}")));
         }
         let fenced = json!({"records": [{"body": "x"}], "fencing_token": "other"});
-        assert_eq!(client.append("short/é", fenced).await.is(412).json()["fencing_token_mismatch"], "writer");
+        assert_eq!(
+            client.append("short/é", fenced).await.is(412).json()["fencing_token_mismatch"],
+            "writer"
+        );
         produce(&client, 0).send().await.is(204);
         produce(&client, 1).send().await.is(200);
         store.sweep(2 * DAY_MS).await;
         let client = store.client();
         assert!(reads.len() >= 6);
         for (basin, path) in reads {
-            assert_eq!(in_basin(client.root("GET", &path), basin).send().await.bodies(), ["new"], "{path}");
+            assert_eq!(
+                in_basin(client.root("GET", &path), basin)
+                    .send()
+                    .await
+                    .bodies(),
+                ["new"],
+                "{path}"
+            );
         }
-        let lobby = client.root("GET", "/ds/rooms/lobby?offset=0000000000000002").send().await;
+        let lobby = client
+            .root("GET", "/ds/rooms/lobby?offset=0000000000000002")
+            .send()
+            .await;
         assert_eq!(lobby.json(), json!([3, 0, 1]));
     }
 }
@@ -184,37 +288,73 @@ async fn every_stream_continues_where_the_release_has_stopped() {
 async fn nothing_is_left_of_deleted_and_expired_streams() {
     for release in RELEASES {
         let store = Upgraded::open(release).await;
-        assert!(store.keys("index/").await.len() >= 2, "of a live and of a deleted stream");
+        assert!(
+            store.keys("index/").await.len() >= 2,
+            "of a live and of a deleted stream"
+        );
         let client = store.client();
         if later_releases().contains(&release) {
-            client.root("DELETE", &format!("/v1/basins/{BASIN}")).send().await.is(403);
+            client
+                .root("DELETE", &format!("/v1/basins/{BASIN}"))
+                .send()
+                .await
+                .is(403);
             let lift = client.put(&format!("/basins/{BASIN}/protection"));
             lift.json(&json!({"protected": false})).send().await.is(200);
-            for path in ["/v1/buckets/chats/feed", "/ds/chats/1", "/ds/chats/wakes", "/ds/chats"] {
+            for path in [
+                "/v1/buckets/chats/feed",
+                "/ds/chats/1",
+                "/ds/chats/wakes",
+                "/ds/chats",
+            ] {
                 client.root("DELETE", path).send().await.is(204);
             }
         }
-        let basins = store.fixture.answers.iter().map(|answer| answer.path.as_str());
-        for path in basins.filter(|path| path.strip_prefix("/v1/basins/").is_some_and(|it| !it.contains('/')))
-        {
+        let basins = store
+            .fixture
+            .answers
+            .iter()
+            .map(|answer| answer.path.as_str());
+        for path in basins.filter(|path| {
+            path.strip_prefix("/v1/basins/")
+                .is_some_and(|it| !it.contains('/'))
+        }) {
             client.root("DELETE", path).send().await.is(202);
         }
         for path in ["/ds/rooms/fork", "/ds/rooms/lobby", "/ds/rooms"] {
             client.root("DELETE", path).send().await.is(204);
         }
         store.sweep(30 * DAY_MS).await;
-        for prefix in ["data/", "index/", "catalog/", key::BASIN_ENTRIES, "express/manifest/"] {
+        for prefix in [
+            "data/",
+            "index/",
+            "catalog/",
+            key::BASIN_ENTRIES,
+            "express/manifest/",
+        ] {
             assert_eq!(store.keys(prefix).await, [""; 0], "{release}");
         }
     }
 }
 
 #[apply(simulated_test!)]
-async fn basins_of_the_first_release_are_shown_and_reported_without_a_write_until_a_sweep_lists_them() {
+async fn basins_of_the_first_release_are_shown_and_reported_without_a_write_until_a_sweep_lists_them()
+ {
     let store = Upgraded::open("8bc9126").await;
-    assert!(store.inspector().inspect(None, None).await.unwrap().to_string().contains(BASIN));
+    assert!(
+        store
+            .inspector()
+            .inspect(None, None)
+            .await
+            .unwrap()
+            .to_string()
+            .contains(BASIN)
+    );
     let problems = store.problems().await;
-    assert!(problems.len() == 2 && problems.iter().all(|text| text.contains("no entry")), "{problems:?}");
+    assert!(
+        problems.len() == 2 && problems.iter().all(|text| text.contains("no entry")),
+        "{problems:?}"
+    );
     store.sweep(0).await;
     assert_eq!(store.keys(key::BASIN_ENTRIES).await.len(), 2);
 }
@@ -227,13 +367,27 @@ async fn an_access_token_reads_from_the_open_journal_and_the_express_store() {
             panic!("a store")
         };
         assert!(
-            report.journals.iter().any(|journal| journal.state == "open" && journal.entries > 5),
+            report
+                .journals
+                .iter()
+                .any(|journal| journal.state == "open" && journal.entries > 5),
             "{report}"
         );
         assert_eq!(store.keys("express/manifest/").await.len(), 1);
-        let reader = store.client().with_token(store.fixture.token.as_ref().unwrap());
-        assert_eq!(reader.read("busy-0", "seq_num=39").await.bodies(), ["busy-0 39"]);
-        assert_eq!(reader.read("express", "seq_num=1").await.bodies(), ["only in the express store"]);
-        reader.append("express", json!({"records": [{"body": "x"}]})).await.is(403);
+        let reader = store
+            .client()
+            .with_token(store.fixture.token.as_ref().unwrap());
+        assert_eq!(
+            reader.read("busy-0", "seq_num=39").await.bodies(),
+            ["busy-0 39"]
+        );
+        assert_eq!(
+            reader.read("express", "seq_num=1").await.bodies(),
+            ["only in the express store"]
+        );
+        reader
+            .append("express", json!({"records": [{"body": "x"}]}))
+            .await
+            .is(403);
     }
 }

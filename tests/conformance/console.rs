@@ -17,7 +17,9 @@ fn script(name: &str) -> (Command, Server) {
     let closed = ServerOptions::on("memory:").variables(&[token]).start();
     let mut script = tools::node_script(FOLDER, name);
     script.env("LEAT_CHROMIUM", tools::chromium());
-    script.env("LEAT_CLOSED_URL", &closed.url).env("LEAT_CLOSED_TOKEN", ROOT_TOKEN);
+    script
+        .env("LEAT_CLOSED_URL", &closed.url)
+        .env("LEAT_CLOSED_TOKEN", ROOT_TOKEN);
     (script, closed)
 }
 
@@ -25,8 +27,14 @@ fn script(name: &str) -> (Command, Server) {
 fn the_console_shows_and_changes_everything() {
     let (mut script, _closed) = script("console.mjs");
     // The console writes programs, which the script runs.
-    script.env("LEAT_PYTHON", tools::python_script("s2_sessions").get_program());
-    script.env("LEAT_PYTHON_DS", tools::python_script("durable_streams_client").get_program());
+    script.env(
+        "LEAT_PYTHON",
+        tools::python_script("s2_sessions").get_program(),
+    );
+    script.env(
+        "LEAT_PYTHON_DS",
+        tools::python_script("durable_streams_client").get_program(),
+    );
     let folder = tempfile::tempdir().expect("a temporary folder");
     script.env("LEAT_FOLDER", folder.path());
     let options = ServerOptions::on_folder(folder.path());
@@ -37,8 +45,11 @@ fn the_console_shows_and_changes_everything() {
 fn the_console_searches_and_downloads_records() {
     let (mut script, _closed) = script("records.mjs");
     let folder = tempfile::tempdir().expect("a temporary folder");
-    script.env("LEAT_FOLDER", folder.path()).env("LEAT_PROGRAM", env!("CARGO_BIN_EXE_leat"));
-    ReplaceableServer::start(&ServerOptions::on_folder(folder.path()), Replacement::Never).run(script, 10);
+    script
+        .env("LEAT_FOLDER", folder.path())
+        .env("LEAT_PROGRAM", env!("CARGO_BIN_EXE_leat"));
+    ReplaceableServer::start(&ServerOptions::on_folder(folder.path()), Replacement::Never)
+        .run(script, 10);
 }
 
 #[test]
@@ -60,6 +71,9 @@ fn the_console_shows_and_moves_subscriptions() {
 #[ignore = "writes the pictures of docs/console.md"]
 fn console_pictures() {
     let (mut script, _closed) = script("pictures.mjs");
-    script.env("LEAT_PICTURES", concat!(env!("CARGO_MANIFEST_DIR"), "/docs/images"));
+    script.env(
+        "LEAT_PICTURES",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/docs/images"),
+    );
     ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 1);
 }

@@ -27,26 +27,52 @@ struct Stack {
 
 impl Stack {
     async fn start() -> Self {
-        assert!(include_str!("../../template.yaml").contains(&format!("Name: prefix, Value: {PREFIX} ")));
-        let s3 = tokio::task::spawn_blocking(|| S3::ministack("s3,sqs")).await.unwrap();
-        let aws = Aws { client: http_1(), url: format!("http://{}", s3.address) };
-        let queue = aws.call("/", Some("AmazonSQS.CreateQueue"), &json!({"QueueName": "delivery"})).await;
+        assert!(
+            include_str!("../../template.yaml")
+                .contains(&format!("Name: prefix, Value: {PREFIX} "))
+        );
+        let s3 = tokio::task::spawn_blocking(|| S3::ministack("s3,sqs"))
+            .await
+            .unwrap();
+        let aws = Aws {
+            client: http_1(),
+            url: format!("http://{}", s3.address),
+        };
+        let queue = aws
+            .call(
+                "/",
+                Some("AmazonSQS.CreateQueue"),
+                &json!({"QueueName": "delivery"}),
+            )
+            .await;
         let notification = format!(
             "<NotificationConfiguration><QueueConfiguration><Event>s3:ObjectCreated:*</Event>\
              <Queue>arn:aws:sqs:us-east-1:000000000000:delivery</Queue>\
              <Filter><S3Key><FilterRule><Name>prefix</Name><Value>{PREFIX}</Value></FilterRule></S3Key></Filter>\
              </QueueConfiguration></NotificationConfiguration>"
         );
-        let set =
-            aws.client.put(format!("{}/leat?notification", aws.url)).body(notification).send().await.unwrap();
+        let set = aws
+            .client
+            .put(format!("{}/leat?notification", aws.url))
+            .body(notification)
+            .send()
+            .await
+            .unwrap();
         assert!(set.status().is_success(), "{:?}", set.text().await);
-        Self { s3, aws, queue: queue["QueueUrl"].as_str().unwrap().to_owned() }
+        Self {
+            s3,
+            aws,
+            queue: queue["QueueUrl"].as_str().unwrap().to_owned(),
+        }
     }
 
     async fn function(&self, role: &str) -> Function {
         let (runtime, aws) = (Runtime::start().await, self.s3.variables());
-        let mut variables =
-            vec![("LEAT_ROLE", role), ("LEAT_DELIVERY_QUEUE", &self.queue), ("LEAT_LOG_FORMAT", "json")];
+        let mut variables = vec![
+            ("LEAT_ROLE", role),
+            ("LEAT_DELIVERY_QUEUE", &self.queue),
+            ("LEAT_LOG_FORMAT", "json"),
+        ];
         variables.extend(aws.iter().map(|(name, value)| (&**name, &**value)));
         let environment = Environment::start(&runtime, &self.s3.store("leat"), &variables);
         (runtime, environment)
@@ -54,23 +80,47 @@ impl Stack {
 
     async fn sqs(&self, action: &str, mut input: Value) -> Value {
         input["QueueUrl"] = self.queue.as_str().into();
-        self.aws.call("/", Some(&format!("AmazonSQS.{action}")), &input).await
+        self.aws
+            .call("/", Some(&format!("AmazonSQS.{action}")), &input)
+            .await
     }
 
     /// Number of messages, including delayed ones.
     async fn queued(&self) -> u64 {
-        let found = self.sqs("GetQueueAttributes", json!({"AttributeNames": ["All"]})).await;
-        let names = ["ApproximateNumberOfMessages", "ApproximateNumberOfMessagesDelayed"];
-        names.iter().map(|name| found["Attributes"][name].as_str().unwrap().parse::<u64>().unwrap()).sum()
+        let found = self
+            .sqs("GetQueueAttributes", json!({"AttributeNames": ["All"]}))
+            .await;
+        let names = [
+            "ApproximateNumberOfMessages",
+            "ApproximateNumberOfMessagesDelayed",
+        ];
+        names
+            .iter()
+            .map(|name| {
+                found["Attributes"][name]
+                    .as_str()
+                    .unwrap()
+                    .parse::<u64>()
+                    .unwrap()
+            })
+            .sum()
     }
 
     /// Waits for messages and removes them. Yields the event for a function.
     async fn take(&self) -> Value {
-        let found =
-            self.sqs("ReceiveMessage", json!({"MaxNumberOfMessages": 10, "WaitTimeSeconds": 15})).await;
+        let found = self
+            .sqs(
+                "ReceiveMessage",
+                json!({"MaxNumberOfMessages": 10, "WaitTimeSeconds": 15}),
+            )
+            .await;
         let mut records = Vec::new();
         for message in found["Messages"].as_array().into_iter().flatten() {
-            self.sqs("DeleteMessage", json!({"ReceiptHandle": message["ReceiptHandle"]})).await;
+            self.sqs(
+                "DeleteMessage",
+                json!({"ReceiptHandle": message["ReceiptHandle"]}),
+            )
+            .await;
             records.push(json!({"eventSource": "aws:sqs", "body": message["Body"]}));
         }
         assert!(!records.is_empty(), "no message has arrived");
@@ -85,26 +135,48 @@ impl Stack {
                 return;
             }
         }
-        panic!("the messages do not end: {}\n{}", self.take().await, delivery.1.log());
+        panic!(
+            "the messages do not end: {}\n{}",
+            self.take().await,
+            delivery.1.log()
+        );
     }
 }
 
 async fn invoke((runtime, environment): &Function, event: &Value) {
     let answer = runtime.invoke(event, TIMEOUT).piece().await;
-    assert!(matches!(answer, Piece::Whole(_)), "{answer:?}\n{}", environment.log());
+    assert!(
+        matches!(answer, Piece::Whole(_)),
+        "{answer:?}\n{}",
+        environment.log()
+    );
 }
 
 async fn call(api: &Function, method: &'static str, path: &str, body: Value) -> Reply {
-    send(&api.0, Gateway::Url, &Call::new(method, &format!("/v1/stream/{path}")).json(&body)).await
+    send(
+        &api.0,
+        Gateway::Url,
+        &Call::new(method, &format!("/v1/stream/{path}")).json(&body),
+    )
+    .await
 }
 
 async fn wakes(api: &Function) -> usize {
-    call(api, "GET", "chats/wake", json!({})).await.is(200).json().as_array().unwrap().len()
+    call(api, "GET", "chats/wake", json!({}))
+        .await
+        .is(200)
+        .json()
+        .as_array()
+        .unwrap()
+        .len()
 }
 
 /// Creates a subscription. Its wakes change the same bucket, so that the function's own writes cause notifications.
 async fn subscribe(stack: &Stack, lease_ms: u64) -> [Function; 2] {
-    let (api, delivery) = (stack.function("lambda").await, stack.function("deliver").await);
+    let (api, delivery) = (
+        stack.function("lambda").await,
+        stack.function("deliver").await,
+    );
     for stream in ["chats/wake", "chats/1"] {
         call(&api, "PUT", stream, json!([])).await.is(201);
     }
@@ -116,7 +188,14 @@ async fn subscribe(stack: &Stack, lease_ms: u64) -> [Function; 2] {
 }
 
 async fn claim(api: &Function) {
-    call(api, "POST", &format!("{SUBSCRIPTION}/claim"), json!({"worker": "w"})).await.is(200);
+    call(
+        api,
+        "POST",
+        &format!("{SUBSCRIPTION}/claim"),
+        json!({"worker": "w"}),
+    )
+    .await
+    .is(200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -142,15 +221,25 @@ async fn messages_may_be_late_lost_or_repeated() {
     let of_sweep = stack.take().await;
     assert!(of_sweep.to_string().contains("chats"), "{of_sweep}");
     let is_lag = |line: &str| {
-        serde_json::from_str(line).is_ok_and(|line: Value| line["subscription_lag_seconds"].is_u64())
+        serde_json::from_str(line)
+            .is_ok_and(|line: Value| line["subscription_lag_seconds"].is_u64())
     };
-    eventually("the field of the alarm", async || sweeper.1.log().lines().any(is_lag)).await;
+    eventually("the field of the alarm", async || {
+        sweeper.1.log().lines().any(is_lag)
+    })
+    .await;
 
     // A reader removes the marker, which names the bucket, before a new process gets the notification.
     eventually("no marker", async || {
         call(&api, "GET", "chats/$all", json!({})).await.is(200);
-        let listed =
-            stack.aws.client.get(format!("{}/leat?list-type=2&prefix={PREFIX}", stack.aws.url)).send();
+        let listed = stack
+            .aws
+            .client
+            .get(format!(
+                "{}/leat?list-type=2&prefix={PREFIX}",
+                stack.aws.url
+            ))
+            .send();
         !listed.await.unwrap().text().await.unwrap().contains("/s-")
     })
     .await;
@@ -175,13 +264,35 @@ async fn messages_may_be_late_lost_or_repeated() {
 async fn polls_slow_down_if_a_marker_stays() {
     let stack = Stack::start().await;
     let [api, delivery] = subscribe(&stack, 600_000).await;
-    let feed = send(&api.0, Gateway::Url, &Call::new("GET", "/v1/buckets/chats/feed")).await.json();
-    let marker = format!("{}/leat/{PREFIX}{}/damaged", stack.aws.url, feed["incarnation"].as_str().unwrap());
-    assert!(stack.aws.client.put(marker).body("x").send().await.unwrap().status().is_success());
+    let feed = send(
+        &api.0,
+        Gateway::Url,
+        &Call::new("GET", "/v1/buckets/chats/feed"),
+    )
+    .await
+    .json();
+    let marker = format!(
+        "{}/leat/{PREFIX}{}/damaged",
+        stack.aws.url,
+        feed["incarnation"].as_str().unwrap()
+    );
+    assert!(
+        stack
+            .aws
+            .client
+            .put(marker)
+            .body("x")
+            .send()
+            .await
+            .unwrap()
+            .status()
+            .is_success()
+    );
     let mut answered_ms = u64::MAX;
     for _ in 0..12 {
         let event = stack.take().await;
-        let message: Value = serde_json::from_str(event["Records"][0]["body"].as_str().unwrap()).unwrap();
+        let message: Value =
+            serde_json::from_str(event["Records"][0]["body"].as_str().unwrap()).unwrap();
         if message["due_ms"].as_u64() > Some(answered_ms.saturating_add(2_000)) {
             return;
         }
@@ -194,12 +305,19 @@ async fn polls_slow_down_if_a_marker_stays() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_function_without_a_queue_names_the_parameter() {
     let (runtime, folder) = (Runtime::start().await, tempfile::tempdir().unwrap());
-    let environment = Environment::start(&runtime, &format!("file://{}", folder.path().display()), &[]);
+    let environment = Environment::start(
+        &runtime,
+        &format!("file://{}", folder.path().display()),
+        &[],
+    );
     let api = (runtime, environment);
     call(&api, "PUT", "chats/wake", json!([])).await.is(201);
     let settings = json!({"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wake"});
     call(&api, "PUT", SUBSCRIPTION, settings).await.is(201);
-    eventually("a warning", async || api.1.log().contains("Subscriptions=enabled")).await;
+    eventually("a warning", async || {
+        api.1.log().contains("Subscriptions=enabled")
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -207,9 +325,10 @@ async fn the_delivery_function_logs_the_price_of_its_requests() {
     let stack = Stack::start().await;
     let mut delivery = stack.function("deliver").await;
     // The search for the container of an unknown feed needs a LIST, for $5 a million.
-    let marker =
-        || json!({"Records": [{"s3": {"object": {"key": format!("{PREFIX}{}/f-1", Incarnation::fresh())}}}]});
-    let messages: Vec<_> = (0..200).map(|_| json!({"body": marker().to_string()})).collect();
+    let marker = || json!({"Records": [{"s3": {"object": {"key": format!("{PREFIX}{}/f-1", Incarnation::fresh())}}}]});
+    let messages: Vec<_> = (0..200)
+        .map(|_| json!({"body": marker().to_string()}))
+        .collect();
     invoke(&delivery, &json!({"Records": messages})).await;
     let entry: Value = serde_json::from_str(&delivery.1.line()).unwrap();
     assert!(entry["StoreDollars"].as_f64().unwrap() >= 0.001, "{entry}");

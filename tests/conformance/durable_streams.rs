@@ -33,7 +33,11 @@ const CLIENT_STEPS: usize = 23;
 const PYTHON_STEPS: usize = 13;
 
 fn list<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {
-    value.get(name).and_then(Value::as_array).into_iter().flatten()
+    value
+        .get(name)
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
 }
 
 fn text<'a>(value: &'a Value, name: &str) -> &'a str {
@@ -42,9 +46,20 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
 
 fn run_suite_on_server(bucket: Option<&str>) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = ServerOptions::on_folder(folder.path()).flag("--long-poll-ms", LONG_POLL_MS).start();
+    let server = ServerOptions::on_folder(folder.path())
+        .flag("--long-poll-ms", LONG_POLL_MS)
+        .start();
     // Subscriptions exist below `/v1/stream` only.
-    run_suite(&server.url, bucket, &[], if bucket.is_none() { SUBSCRIPTION_CASES - 1 } else { 0 });
+    run_suite(
+        &server.url,
+        bucket,
+        &[],
+        if bucket.is_none() {
+            SUBSCRIPTION_CASES - 1
+        } else {
+            0
+        },
+    );
 }
 
 async fn run_suite_on_function(responses: &str, known_gaps: &'static [&str]) {
@@ -59,7 +74,9 @@ async fn run_suite_on_function(responses: &str, known_gaps: &'static [&str]) {
     let function = Function::with(&variables).await;
     let url = gateway_server::open(&function.runtime, Gateway::Url, TIMEOUT).await;
     // A function does not call the receivers of the suite, which are on loopback.
-    tokio::task::spawn_blocking(move || run_suite(&url, None, known_gaps, 0)).await.expect(responses);
+    tokio::task::spawn_blocking(move || run_suite(&url, None, known_gaps, 0))
+        .await
+        .expect(responses);
 }
 
 fn run_suite(url: &str, bucket: Option<&str>, known_gaps: &[&str], subscription_cases: usize) {
@@ -68,7 +85,12 @@ fn run_suite(url: &str, bucket: Option<&str>, known_gaps: &[&str], subscription_
     let mut vitest = tools::node_script(FOLDER, "node_modules/vitest/vitest.mjs");
     vitest
         // The default timeout of 5 s is too short on a busy machine.
-        .args(["run", "conformance.test.mjs", "--reporter=json", "--testTimeout=30000"])
+        .args([
+            "run",
+            "conformance.test.mjs",
+            "--reporter=json",
+            "--testTimeout=30000",
+        ])
         .arg(format!("--outputFile.json={}", results.display()))
         .arg(WITHOUT_FOREIGN_HOST)
         .env("LEAT_SUBSCRIPTIONS", (subscription_cases > 0).to_string())
@@ -82,8 +104,9 @@ fn run_suite(url: &str, bucket: Option<&str>, known_gaps: &[&str], subscription_
         panic!("no results:\n{}", String::from_utf8_lossy(&output.stderr));
     });
     let results: Value = serde_json::from_slice(&bytes).expect("the reporter writes JSON");
-    let cases: Vec<_> =
-        list(&results, "testResults").flat_map(|file| list(file, "assertionResults")).collect();
+    let cases: Vec<_> = list(&results, "testResults")
+        .flat_map(|file| list(file, "assertionResults"))
+        .collect();
     let names = |status: &str| -> Vec<&str> {
         cases
             .iter()
@@ -95,11 +118,13 @@ fn run_suite(url: &str, bucket: Option<&str>, known_gaps: &[&str], subscription_
         names("failed"),
         known_gaps,
         "{:?}",
-        cases
-            .iter()
-            .find(|case| text(case, "status") == "failed" && !known_gaps.contains(&text(case, "fullName")))
+        cases.iter().find(|case| text(case, "status") == "failed"
+            && !known_gaps.contains(&text(case, "fullName")))
     );
-    assert_eq!(names("passed").len(), CASES + subscription_cases - known_gaps.len());
+    assert_eq!(
+        names("passed").len(),
+        CASES + subscription_cases - known_gaps.len()
+    );
     assert_eq!(cases.len(), CASES + SUBSCRIPTION_CASES);
 }
 
@@ -126,7 +151,8 @@ async fn durable_streams_pass_the_public_suite_through_a_buffering_function() {
 #[test]
 fn durable_streams_clients_work() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = ReplaceableServer::start(&ServerOptions::on_folder(folder.path()), Replacement::Never);
+    let server =
+        ReplaceableServer::start(&ServerOptions::on_folder(folder.path()), Replacement::Never);
     server.run(tools::node_script(FOLDER, "clients.mjs"), CLIENT_STEPS);
 }
 

@@ -17,7 +17,9 @@ const CHAT_STEPS: usize = 6;
 /// A script that runs this example.
 fn script(name: &str, example: &str) -> Command {
     let mut script = tools::node_script(FOLDER, name);
-    script.env("LEAT_BINARY", env!("CARGO_BIN_EXE_leat")).env("LEAT_EXAMPLE", tools::node_packages(example));
+    script
+        .env("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))
+        .env("LEAT_EXAMPLE", tools::node_packages(example));
     script
 }
 
@@ -25,8 +27,16 @@ fn script(name: &str, example: &str) -> Command {
 pub(crate) fn run(mut script: Command, steps: usize) {
     let output = script.output().expect("node can be run");
     let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(stdout.lines().last().unwrap_or_default(), format!("{steps} steps passed"), "{stdout}");
+    assert!(
+        output.status.success(),
+        "{stdout}\n{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    assert_eq!(
+        stdout.lines().last().unwrap_or_default(),
+        format!("{steps} steps passed"),
+        "{stdout}"
+    );
 }
 
 #[test]
@@ -41,7 +51,12 @@ fn the_python_program_works_on_the_orders_of_the_service() {
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/python/orders.py");
     let mut script = script("python.mjs", "examples/orders");
     // The program needs the packages of this script.
-    script.env("LEAT_PYTHON", tools::python_script("s2_sessions").get_program()).env("LEAT_PROGRAM", program);
+    script
+        .env(
+            "LEAT_PYTHON",
+            tools::python_script("s2_sessions").get_program(),
+        )
+        .env("LEAT_PROGRAM", program);
     run(script, PYTHON_STEPS);
 }
 

@@ -5,9 +5,17 @@ use crate::support::server;
 /// Runs `integrations/test` for one package, with these variables.
 pub(crate) fn test(name: &str, variables: &[(&str, &str)]) {
     let mut script = server::without_settings("integrations/test");
-    let output = script.arg(name).envs(variables.iter().copied()).output().expect("bash can be run");
+    let output = script
+        .arg(name)
+        .envs(variables.iter().copied())
+        .output()
+        .expect("bash can be run");
     let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{stdout}\n{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 #[test]
@@ -17,7 +25,10 @@ fn emmett_works_with_a_server() {
 
 #[test]
 fn eventsourcing_works_with_a_server() {
-    test("eventsourcing", &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))]);
+    test(
+        "eventsourcing",
+        &[("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))],
+    );
 }
 
 #[test]

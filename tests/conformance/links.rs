@@ -13,7 +13,9 @@ use crate::support::tools;
 /// The last program in this language on the page.
 fn program(language: &str) -> String {
     let page = std::fs::read_to_string("docs/access-tokens.md").expect("the page exists");
-    let (_, program) = page.rsplit_once(&format!("```{language}\n")).expect("the page has a program");
+    let (_, program) = page
+        .rsplit_once(&format!("```{language}\n"))
+        .expect("the page has a program");
     program.split("```").next().unwrap_or_default().to_owned()
 }
 
@@ -30,11 +32,26 @@ async fn links_can_be_signed_in_javascript_and_python() {
     let mut python = Command::new(tools::cryptography().join("bin/python"));
     python.args(["-c", &program("python")]);
     for mut command in [node, python] {
-        let output = command.env("LEAT_TOKEN", &token).output().expect("it is installed");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let output = command
+            .env("LEAT_TOKEN", &token)
+            .output()
+            .expect("it is installed");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         let link = String::from_utf8(output.stdout).expect("text");
-        let path = format!("/v1/streams/order-42/records?basin=demo-basin&seq_num=0&link={}", link.trim());
-        let read = Client::on(&server, "demo-basin").root("GET", &path).send().await.is(200).json();
+        let path = format!(
+            "/v1/streams/order-42/records?basin=demo-basin&seq_num=0&link={}",
+            link.trim()
+        );
+        let read = Client::on(&server, "demo-basin")
+            .root("GET", &path)
+            .send()
+            .await
+            .is(200)
+            .json();
         assert_eq!(read["records"][0]["body"], "paid");
     }
 }

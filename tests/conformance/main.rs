@@ -78,15 +78,23 @@ fn the_typescript_sdk_works_on_an_s3_compatible_server() {
 #[test]
 fn the_typescript_sdk_keeps_its_sessions_when_the_server_drains() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = ReplaceableServer::start(&ServerOptions::on_folder(folder.path()), Replacement::ByShutdown);
-    server.run(tools::node_script(TYPESCRIPT, "sessions.mjs"), TYPESCRIPT_SESSION_STEPS);
+    let server = ReplaceableServer::start(
+        &ServerOptions::on_folder(folder.path()),
+        Replacement::ByShutdown,
+    );
+    server.run(
+        tools::node_script(TYPESCRIPT, "sessions.mjs"),
+        TYPESCRIPT_SESSION_STEPS,
+    );
 }
 
 #[test]
 fn the_python_sdk_keeps_its_sessions_when_the_server_is_killed() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server =
-        ReplaceableServer::start(&closed(ServerOptions::on_folder(folder.path())), Replacement::ByKill);
+    let server = ReplaceableServer::start(
+        &closed(ServerOptions::on_folder(folder.path())),
+        Replacement::ByKill,
+    );
     server.run(tools::python_script("s2_sessions"), PYTHON_SESSION_STEPS);
 }
 
@@ -96,14 +104,26 @@ async fn issue_token(root: &Client, id: &str) -> String {
     let both = json!({"read": true, "write": true});
     let groups = json!({"account": both, "basin": both, "stream": both});
     let scope = json!({"basins": all, "streams": all, "access_tokens": all, "op_groups": groups});
-    let answer = root.post("/access-tokens").json(&json!({"id": id, "scope": scope})).send().await.is(201);
-    answer.json()["access_token"].as_str().expect("a token").to_owned()
+    let answer = root
+        .post("/access-tokens")
+        .json(&json!({"id": id, "scope": scope}))
+        .send()
+        .await
+        .is(201);
+    answer.json()["access_token"]
+        .as_str()
+        .expect("a token")
+        .to_owned()
 }
 
 /// Runs a test suite of the `s2-sdk` crate with an access token, and checks that none is skipped.
 fn run_rust_suite(suite: &str, passed: usize) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    run_rust_suite_on(&closed(ServerOptions::on_folder(folder.path())).start(), suite, passed);
+    run_rust_suite_on(
+        &closed(ServerOptions::on_folder(folder.path())).start(),
+        suite,
+        passed,
+    );
 }
 
 fn run_rust_suite_on(server: &Server, suite: &str, passed: usize) {
@@ -113,14 +133,23 @@ fn run_rust_suite_on(server: &Server, suite: &str, passed: usize) {
     let mut command = tools::rust_sdk_suite(suite);
     // With this variable, the metrics must have values.
     command.env("S2_METRICS_LONG", "1");
-    let command = replaceable_server::endpoints(&mut command, &server.url).env("S2_ACCESS_TOKEN", token);
+    let command =
+        replaceable_server::endpoints(&mut command, &server.url).env("S2_ACCESS_TOKEN", token);
     let output = command.output().expect("cargo can be run");
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stdout}\n{stderr}\n--- server log ---\n{}", server.log());
-    let expected =
-        format!("test result: ok. {passed} passed; 0 failed; 0 ignored; 0 measured; 0 filtered out");
-    assert!(stdout.contains(&expected), "not as expected: {expected}\n{stdout}");
+    assert!(
+        output.status.success(),
+        "{stdout}\n{stderr}\n--- server log ---\n{}",
+        server.log()
+    );
+    let expected = format!(
+        "test result: ok. {passed} passed; 0 failed; 0 ignored; 0 measured; 0 filtered out"
+    );
+    assert!(
+        stdout.contains(&expected),
+        "not as expected: {expected}\n{stdout}"
+    );
 }
 
 #[test]

@@ -49,13 +49,19 @@ impl Tour {
         let mut lines = (1..).zip(page.lines());
         while let Some((number, line)) = lines.next() {
             let mut until = |end: &str| {
-                let block = lines.by_ref().map(|(_, line)| line).take_while(|line| *line != end);
+                let block = lines
+                    .by_ref()
+                    .map(|(_, line)| line)
+                    .take_while(|line| *line != end);
                 block.collect::<Vec<_>>().join("\n")
             };
             if line == "<!-- run:" {
                 let commands = until("-->");
                 tour.add(number, "sh", &commands, comment.take());
-            } else if let Some(text) = line.strip_prefix("<!-- ").and_then(|rest| rest.strip_suffix(" -->")) {
+            } else if let Some(text) = line
+                .strip_prefix("<!-- ")
+                .and_then(|rest| rest.strip_suffix(" -->"))
+            {
                 comment = Some(text.split_once(": ").unwrap_or((text, "")));
             } else if let Some(language) = line.strip_prefix("```") {
                 let block = until("```");
@@ -89,9 +95,10 @@ impl Tour {
 /// Replaces all values, so that only the fields remain.
 fn fields(value: &Value) -> Value {
     match value {
-        Value::Object(fields_of) => {
-            fields_of.iter().map(|(name, value)| (name.clone(), fields(value))).collect()
-        }
+        Value::Object(fields_of) => fields_of
+            .iter()
+            .map(|(name, value)| (name.clone(), fields(value)))
+            .collect(),
         Value::Array(values) => values.iter().take(1).map(fields).collect(),
         _ => Value::Null,
     }
@@ -103,7 +110,8 @@ fn follow(page: &str) -> Result<(), String> {
     let text = fs::read_to_string(page).expect("the page can be read");
     let tour = Tour::of(&text.replace(EXAMPLE_S3, &s3.address));
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let [home, notes, programs, work] = ["home", "notes", "bin", "work"].map(|name| folder.path().join(name));
+    let [home, notes, programs, work] =
+        ["home", "notes", "bin", "work"].map(|name| folder.path().join(name));
     for folder in [&home, &notes, &programs, &work] {
         fs::create_dir(folder).expect("a temporary folder");
     }
@@ -114,18 +122,28 @@ fn follow(page: &str) -> Result<(), String> {
     let [leat, python] = [env!("CARGO_BIN_EXE_leat").as_ref(), python.get_program()].map(Path::new);
     let inherited = std::env::var_os("PATH").unwrap_or_default();
     let own = [leat, python].map(|program| program.parent().expect("it is in a folder").to_owned());
-    let path =
-        std::env::join_paths([programs].into_iter().chain(own).chain(std::env::split_paths(&inherited)));
+    let path = std::env::join_paths(
+        [programs]
+            .into_iter()
+            .chain(own)
+            .chain(std::env::split_paths(&inherited)),
+    );
     let prelude = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance/pages.sh");
     let output = server::without_settings("bash")
-        .args(["-c", &format!("cp -r \"$EXAMPLES\" .\n. \"$0\"\n{}", tour.script)])
+        .args([
+            "-c",
+            &format!("cp -r \"$EXAMPLES\" .\n. \"$0\"\n{}", tour.script),
+        ])
         .arg(prelude)
         .current_dir(&work)
         .process_group(0)
         .env("PATH", path.expect("the folders can be joined"))
         .env("HOME", &home)
         .env("NOTES", &notes)
-        .env("EXAMPLES", Path::new(env!("CARGO_MANIFEST_DIR")).join("examples"))
+        .env(
+            "EXAMPLES",
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("examples"),
+        )
         .env("npm_config_before", NPM_DATE)
         .env("npm_config_cache", tools::folder().join("npm-cache"))
         .envs(s3::variables(&s3.address))
@@ -135,12 +153,18 @@ fn follow(page: &str) -> Result<(), String> {
         return Err(String::from_utf8_lossy(&output.stderr).into_owned());
     }
     for (line, block) in tour.answers {
-        let printed = fs::read_to_string(notes.join(line.to_string())).expect("the commands have run");
-        let answer =
-            serde_json::Deserializer::from_str(&printed).into_iter::<Value>().filter_map(Result::ok).last();
-        let expected: Value = serde_json::from_str(&block).map_err(|error| format!("{block}: {error}"))?;
+        let printed =
+            fs::read_to_string(notes.join(line.to_string())).expect("the commands have run");
+        let answer = serde_json::Deserializer::from_str(&printed)
+            .into_iter::<Value>()
+            .filter_map(Result::ok)
+            .last();
+        let expected: Value =
+            serde_json::from_str(&block).map_err(|error| format!("{block}: {error}"))?;
         if answer.as_ref().map(fields) != Some(fields(&expected)) {
-            return Err(format!("the commands in line {line} do not print {block}, but {printed}"));
+            return Err(format!(
+                "the commands in line {line} do not print {block}, but {printed}"
+            ));
         }
     }
     Ok(())
@@ -148,13 +172,19 @@ fn follow(page: &str) -> Result<(), String> {
 
 #[test]
 fn the_commands_in_the_documentation_work() {
-    let files = Command::new("git").args(["ls-files", "*.md"]).output().expect("git can be run");
+    let files = Command::new("git")
+        .args(["ls-files", "*.md"])
+        .output()
+        .expect("git can be run");
     let files = String::from_utf8(files.stdout).expect("the names are text");
     let only = std::env::var(ONLY_VARIABLE).unwrap_or_default();
-    let failed = files.lines().filter(|page| page.contains(&only)).filter_map(|page| {
-        let failure = follow(page).err()?;
-        Some(format!("--- {page} ---\n{failure}"))
-    });
+    let failed = files
+        .lines()
+        .filter(|page| page.contains(&only))
+        .filter_map(|page| {
+            let failure = follow(page).err()?;
+            Some(format!("--- {page} ---\n{failure}"))
+        });
     let failed: Vec<_> = failed.collect();
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }

@@ -40,14 +40,23 @@ impl ReplaceableServer {
     /// Starts the first server.
     pub(crate) fn start(options: &ServerOptions, replacing: Replacement) -> Self {
         let server = options.start();
-        Self { options: options.clone(), replacing, relay: Relay::before(&server.address), server }
+        Self {
+            options: options.clone(),
+            replacing,
+            relay: Relay::before(&server.address),
+            server,
+        }
     }
 
     /// Runs the script, and checks that all its steps passed.
     pub(crate) fn run(mut self, mut script: Command, steps: usize) {
         // The script writes the failed step to stderr, which is shown at once.
-        endpoints(&mut script, &self.relay.url).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = script.spawn().unwrap_or_else(|error| panic!("cannot run {script:?}: {error}"));
+        endpoints(&mut script, &self.relay.url)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut child = script
+            .spawn()
+            .unwrap_or_else(|error| panic!("cannot run {script:?}: {error}"));
         let mut stdin = child.stdin.take().expect("stdin is piped");
         let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
         let mut printed = Vec::new();
@@ -70,10 +79,18 @@ impl ReplaceableServer {
         }
         let status = child.wait().expect("a child can be waited for");
         let printed = printed.join("\n");
-        assert!(status.success(), "{printed}\n--- server log ---\n{}", self.server.log());
+        assert!(
+            status.success(),
+            "{printed}\n--- server log ---\n{}",
+            self.server.log()
+        );
         let last = printed.lines().last().unwrap_or_default();
         assert_eq!(last, format!("{steps} steps passed"), "{printed}");
-        assert_eq!(replaced, usize::from(self.replacing != Replacement::Never), "{printed}");
+        assert_eq!(
+            replaced,
+            usize::from(self.replacing != Replacement::Never),
+            "{printed}"
+        );
     }
 
     /// Starts the next server and returns the last one.
@@ -91,7 +108,11 @@ impl ReplaceableServer {
             Replacement::ByShutdown => {
                 last.sigterm();
                 let status = last.wait(DRAIN_TIMEOUT);
-                assert!(status.success(), "it ended with {status}; its log:\n{}", last.log());
+                assert!(
+                    status.success(),
+                    "it ended with {status}; its log:\n{}",
+                    last.log()
+                );
             }
             Replacement::ByKill => last.kill_9(),
         }
@@ -108,7 +129,10 @@ pub(crate) fn closed(options: ServerOptions) -> ServerOptions {
 
 /// Sets the environment variables with which SDKs find the server.
 pub(crate) fn endpoints<'a>(command: &'a mut Command, url: &str) -> &'a mut Command {
-    let for_sdks =
-        [("S2_ACCESS_TOKEN", ROOT_TOKEN), ("S2_ACCOUNT_ENDPOINT", url), ("S2_BASIN_ENDPOINT", url)];
+    let for_sdks = [
+        ("S2_ACCESS_TOKEN", ROOT_TOKEN),
+        ("S2_ACCOUNT_ENDPOINT", url),
+        ("S2_BASIN_ENDPOINT", url),
+    ];
     command.envs(for_sdks).env("LEAT_URL", url)
 }

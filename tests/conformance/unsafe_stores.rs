@@ -19,10 +19,17 @@ fn refusal(program: &str, arguments: impl FnOnce(&mut Command, &str, &str)) -> S
     let until = Instant::now() + Duration::from_secs(20);
     while TcpStream::connect(&address).is_err() {
         let ended = process.ended();
-        assert!(ended.is_none() && Instant::now() < until, "{program}: {ended:?} {}", process.stderr.text());
+        assert!(
+            ended.is_none() && Instant::now() < until,
+            "{program}: {ended:?} {}",
+            process.stderr.text()
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
-    let output = ServerOptions::on("s3://bucket/leat").variables(&variables(&address)).command().output();
+    let output = ServerOptions::on("s3://bucket/leat")
+        .variables(&variables(&address))
+        .command()
+        .output();
     let output = output.expect("it runs");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -33,8 +40,18 @@ fn refusal(program: &str, arguments: impl FnOnce(&mut Command, &str, &str)) -> S
 #[test]
 fn nanio_is_refused_because_it_ignores_if_none_match() {
     let said = refusal("nanio", |command, data, port| {
-        command.args(["serve", "--host", "127.0.0.1", "--port", port, "--data-dir", data]);
-        command.env("NANIO_ACCESS_KEY", "test").env("NANIO_SECRET_KEY", SECRET_KEY);
+        command.args([
+            "serve",
+            "--host",
+            "127.0.0.1",
+            "--port",
+            port,
+            "--data-dir",
+            data,
+        ]);
+        command
+            .env("NANIO_ACCESS_KEY", "test")
+            .env("NANIO_SECRET_KEY", SECRET_KEY);
     });
     assert!(said.contains("the store ignores If-None-Match"), "{said}");
 }

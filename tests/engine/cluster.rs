@@ -51,21 +51,36 @@ pub(crate) struct Process {
 
 impl Cluster {
     pub(crate) fn new() -> Self {
-        Self { store: memory(), clock: Clock::system(), options: engine::Options::default() }
+        Self {
+            store: memory(),
+            clock: Clock::system(),
+            options: engine::Options::default(),
+        }
     }
 
     /// The same with a clock that the test sets.
     pub(crate) fn timed() -> Self {
         // A time in 2026.
         let clock = Clock::manual(1_790_000_000_000);
-        Self { store: Timed::by(&clock), clock, options: engine::Options::default() }
+        Self {
+            store: Timed::by(&clock),
+            clock,
+            options: engine::Options::default(),
+        }
     }
 
     /// The same with an express store.
     pub(crate) fn with_express(self) -> Self {
         let express = Timed::by(&self.clock);
-        let options = engine::Options { has_express_store: true, ..self.options };
-        Self { store: Arc::new(WithExpress::new(self.store, express, key::EXPRESS)), options, ..self }
+        let options = engine::Options {
+            has_express_store: true,
+            ..self.options
+        };
+        Self {
+            store: Arc::new(WithExpress::new(self.store, express, key::EXPRESS)),
+            options,
+            ..self
+        }
     }
 
     /// A process without caches.
@@ -76,9 +91,18 @@ impl Cluster {
             true => StorageClass::Express,
             false => StorageClass::Standard,
         };
-        let options = Options { default_storage_class, engine: self.options.clone(), ..Options::default() };
+        let options = Options {
+            default_storage_class,
+            engine: self.options.clone(),
+            ..Options::default()
+        };
         let service = Service::new(meter.clone(), self.clock.clone(), options);
-        Process { service, faults, meter, clock: self.clock.clone() }
+        Process {
+            service,
+            faults,
+            meter,
+            clock: self.clock.clone(),
+        }
     }
 
     /// The same after creating the basin, in which appends and reads create streams.
@@ -89,7 +113,11 @@ impl Cluster {
             create_stream_on_read: true,
             ..BasinConfig::default()
         };
-        process.service.ensure_basin(&basin(), config).await.expect("created");
+        process
+            .service
+            .ensure_basin(&basin(), config)
+            .await
+            .expect("created");
         process
     }
 }
@@ -97,27 +125,51 @@ impl Cluster {
 impl Process {
     /// Runs one sweep in this process.
     pub(crate) async fn sweep(&self) -> Result<Report, sweeper::Error> {
-        self.sweep_as(sweeper::Options { collect_every_ms: 0, ..sweeper::Options::default() }).await
+        self.sweep_as(sweeper::Options {
+            collect_every_ms: 0,
+            ..sweeper::Options::default()
+        })
+        .await
     }
 
-    pub(crate) async fn sweep_as(&self, options: sweeper::Options) -> Result<Report, sweeper::Error> {
-        Sweeper::new(self.service.clone(), options).sweep(None).await
+    pub(crate) async fn sweep_as(
+        &self,
+        options: sweeper::Options,
+    ) -> Result<Report, sweeper::Error> {
+        Sweeper::new(self.service.clone(), options)
+            .sweep(None)
+            .await
     }
 
     pub(crate) async fn append(&self, stream: &str, bodies: &[&str]) -> Result<AppendAck, Error> {
-        self.append_input(stream, batch(bodies.iter().map(|b| record(b.as_bytes())).collect())).await
+        self.append_input(
+            stream,
+            batch(bodies.iter().map(|b| record(b.as_bytes())).collect()),
+        )
+        .await
     }
 
-    pub(crate) async fn append_input(&self, stream: &str, input: AppendInput) -> Result<AppendAck, Error> {
+    pub(crate) async fn append_input(
+        &self,
+        stream: &str,
+        input: AppendInput,
+    ) -> Result<AppendAck, Error> {
         self.service.append(&target(stream), input).await
     }
 
     pub(crate) async fn tail(&self, stream: &str) -> Result<u64, Error> {
-        self.service.check_tail(&target(stream)).await.map(|tail| tail.seq_num)
+        self.service
+            .check_tail(&target(stream))
+            .await
+            .map(|tail| tail.seq_num)
     }
 
     /// All records from this sequence number on.
-    pub(crate) async fn read_all(&self, stream: &str, from: u64) -> Result<Vec<SequencedRecord>, Error> {
+    pub(crate) async fn read_all(
+        &self,
+        stream: &str,
+        from: u64,
+    ) -> Result<Vec<SequencedRecord>, Error> {
         let mut all = Vec::new();
         let mut next = from;
         loop {
@@ -139,7 +191,9 @@ impl Process {
         for (expected, r) in (all.first().map_or(0, |r| r.seq_num)..).zip(&all) {
             assert_eq!(r.seq_num, expected, "dense");
         }
-        all.iter().map(|r| String::from_utf8_lossy(&r.body).into_owned()).collect()
+        all.iter()
+            .map(|r| String::from_utf8_lossy(&r.body).into_owned())
+            .collect()
     }
 }
 
@@ -156,7 +210,10 @@ pub(crate) fn target(stream: &str) -> StreamRef {
 }
 
 pub(crate) fn record(body: &[u8]) -> Record {
-    Record { body: Bytes::copy_from_slice(body), ..Record::default() }
+    Record {
+        body: Bytes::copy_from_slice(body),
+        ..Record::default()
+    }
 }
 
 pub(crate) fn batch(records: Vec<Record>) -> AppendInput {
@@ -167,7 +224,11 @@ pub(crate) fn from_seq(seq_num: u64) -> ReadRequest {
     ReadRequest {
         start: ReadStart::SeqNum(seq_num),
         beyond_tail: BeyondTail::Refuse,
-        limits: ReadLimits { count: Some(1_000), bytes: Some(1024 * 1024), until: None },
+        limits: ReadLimits {
+            count: Some(1_000),
+            bytes: Some(1024 * 1024),
+            until: None,
+        },
         wait_secs: None,
     }
 }
@@ -178,19 +239,29 @@ pub(crate) fn submit(
     memory: Option<Held>,
     input: AppendInput,
 ) -> impl Future<Output = Result<AppendAck, Error>> + Send + 'static {
-    let batch = session.prepare(input).now_or_never().expect("the stream is not encrypted");
+    let batch = session
+        .prepare(input)
+        .now_or_never()
+        .expect("the stream is not encrypted");
     session.append(batch, memory)
 }
 
 /// Engine options with short timeouts.
 pub(crate) fn impatient() -> engine::Options {
-    engine::Options { write_timeout: Duration::from_millis(900), ..engine::Options::default() }
+    engine::Options {
+        write_timeout: Duration::from_millis(900),
+        ..engine::Options::default()
+    }
 }
 
 impl Process {
     /// All objects with this prefix.
     pub(crate) async fn service_list(&self, prefix: &str) -> Vec<leat::store::Listed> {
-        let query = leat::store::ListQuery { prefix: prefix.to_owned(), start_after: None, limit: 100_000 };
+        let query = leat::store::ListQuery {
+            prefix: prefix.to_owned(),
+            start_after: None,
+            limit: 100_000,
+        };
         self.faults.list(query).await.expect("listed")
     }
 }

@@ -32,7 +32,13 @@ struct Load {
     secs: u64,
 }
 
-const LOAD: Load = Load { class: STANDARD, writers: 32, busy: 0, are_functions: false, secs: 8 };
+const LOAD: Load = Load {
+    class: STANDARD,
+    writers: 32,
+    busy: 0,
+    are_functions: false,
+    secs: 8,
+};
 
 /// Result of a measurement.
 #[derive(Debug)]
@@ -54,7 +60,11 @@ struct Measured {
 pub(crate) fn simulate<T>(class: Class, test: impl AsyncFnOnce(Cluster) -> T) -> T {
     crate::simulated_time::run(async {
         let cluster = Cluster::timed();
-        let cluster = if class == EXPRESS { cluster.with_express() } else { cluster };
+        let cluster = if class == EXPRESS {
+            cluster.with_express()
+        } else {
+            cluster
+        };
         let clock = cluster.clock.clone();
         tokio::spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_millis(1));
@@ -69,7 +79,12 @@ pub(crate) fn simulate<T>(class: Class, test: impl AsyncFnOnce(Cluster) -> T) ->
 }
 
 /// Appends until `end`. Yields the latencies after `start`, and the failures.
-async fn client(process: Arc<Process>, load: Load, start: Instant, end: Instant) -> (Vec<u128>, Vec<String>) {
+async fn client(
+    process: Arc<Process>,
+    load: Load,
+    start: Instant,
+    end: Instant,
+) -> (Vec<u128>, Vec<String>) {
     let (mut latencies, mut failures) = (Vec::new(), Vec::new());
     // The others go on for a while, so that the last appends are not alone.
     while monotonic() < end + Duration::from_secs(1) {
@@ -81,7 +96,9 @@ async fn client(process: Arc<Process>, load: Load, start: Instant, end: Instant)
             process.service.wait_until_idle().await;
         }
         match outcome {
-            Ok(_) if (start..end).contains(&sent) => latencies.push((monotonic() - sent).as_millis()),
+            Ok(_) if (start..end).contains(&sent) => {
+                latencies.push((monotonic() - sent).as_millis())
+            }
             Ok(_) => {}
             Err(error) => failures.push(format!("{error:?}")),
         }
@@ -90,7 +107,13 @@ async fn client(process: Arc<Process>, load: Load, start: Instant, end: Instant)
 }
 
 fn measure(load: Load) -> Measured {
-    let Load { class, writers, busy, secs, .. } = load;
+    let Load {
+        class,
+        writers,
+        busy,
+        secs,
+        ..
+    } = load;
     simulate(class, async |cluster| {
         let mut processes = vec![Arc::new(cluster.process_with_basin().await)];
         processes[0].append("s", &["first"]).await.expect("created");
@@ -100,13 +123,26 @@ fn measure(load: Load) -> Measured {
         let end = start + Duration::from_secs(secs);
         let run = |process: &Arc<Process>| tokio::spawn(client(process.clone(), load, start, end));
         let clients: Vec<_> = processes.iter().take(writers).map(run).collect();
-        let busy: Vec<_> = processes.iter().skip(writers).flat_map(|p| [p; BUSY_CLIENTS]).map(run).collect();
-        let counts = || processes.iter().map(|process| process.meter.counts()).collect::<Vec<Counts>>();
+        let busy: Vec<_> = processes
+            .iter()
+            .skip(writers)
+            .flat_map(|p| [p; BUSY_CLIENTS])
+            .map(run)
+            .collect();
+        let counts = || {
+            processes
+                .iter()
+                .map(|process| process.meter.counts())
+                .collect::<Vec<Counts>>()
+        };
         tokio::time::sleep(start - monotonic()).await;
         let before = counts();
         tokio::time::sleep(end - monotonic()).await;
-        let counts: Vec<Counts> =
-            counts().into_iter().zip(before).map(|(now, before)| now - before).collect();
+        let counts: Vec<Counts> = counts()
+            .into_iter()
+            .zip(before)
+            .map(|(now, before)| now - before)
+            .collect();
         let (mut latencies, mut failures, mut busy_appends) = (Vec::new(), Vec::new(), 0);
         for client in clients {
             let (mut of_client, mut failed) = client.await.expect("no panic");
@@ -135,7 +171,8 @@ fn measure(load: Load) -> Measured {
             puts: per_append(|c| c.put + c.create + c.replace + c.copy),
             gets: per_append(|c| c.get + c.get_range),
             lists: per_append(|c| c.list),
-            dollars_per_million: counts.iter().map(|c| class.dollars(*c)).sum::<f64>() / total * 1e6,
+            dollars_per_million: counts.iter().map(|c| class.dollars(*c)).sum::<f64>() / total
+                * 1e6,
         }
     })
 }
@@ -143,16 +180,25 @@ fn measure(load: Load) -> Measured {
 #[test]
 fn thirty_two_processes_share_commits() {
     for are_functions in [false, true] {
-        let m = measure(Load { are_functions, ..LOAD });
+        let m = measure(Load {
+            are_functions,
+            ..LOAD
+        });
         assert!(m.failures.is_empty(), "{m:?}");
         assert!(m.appends_per_sec >= 110.0 && m.p99_ms <= 700, "{m:?}");
-        assert!(m.puts <= 1.3 && m.gets <= 7.0 && m.dollars_per_million <= 9.0, "{m:?}");
+        assert!(
+            m.puts <= 1.3 && m.gets <= 7.0 && m.dollars_per_million <= 9.0,
+            "{m:?}"
+        );
     }
 }
 
 #[test]
 fn thirty_two_processes_share_commits_in_an_express_store() {
-    let m = measure(Load { class: EXPRESS, ..LOAD });
+    let m = measure(Load {
+        class: EXPRESS,
+        ..LOAD
+    });
     assert!(m.failures.is_empty(), "{m:?}");
     assert!(m.appends_per_sec >= 420.0 && m.p99_ms <= 250, "{m:?}");
 }
@@ -194,13 +240,20 @@ fn measure_contention_in_bursts() {
     for writers in [2, 5, 32, 200] {
         let mut all: Vec<_> = (0..50).flat_map(|_| burst(writers, 2)).collect();
         all.sort_unstable();
-        println!("{writers:3} writers: median {:?}, 90 % {:?}, slowest {:?}", all[50], all[90], all[99]);
+        println!(
+            "{writers:3} writers: median {:?}, 90 % {:?}, slowest {:?}",
+            all[50], all[90], all[99]
+        );
     }
 }
 
 #[test]
 fn a_busy_process_commits_for_the_others() {
-    let m = measure(Load { writers: 4, busy: 1, ..LOAD });
+    let m = measure(Load {
+        writers: 4,
+        busy: 1,
+        ..LOAD
+    });
     assert!(m.failures.is_empty(), "{m:?}");
     assert!(m.p99_ms <= 800 && m.busy_per_sec >= 60.0, "{m:?}");
 }
@@ -212,7 +265,11 @@ fn a_far_server_gets_its_appends_committed() {
         let near = Arc::new(cluster.process_with_basin().await);
         near.append("s", &["first"]).await.expect("created");
         let far = Simulated::over(cluster.store.clone(), STANDARD, Duration::from_millis(60));
-        let far = Cluster { store: far, clock: cluster.clock.clone(), options: cluster.options.clone() };
+        let far = Cluster {
+            store: far,
+            clock: cluster.clock.clone(),
+            options: cluster.options.clone(),
+        };
         let far = Arc::new(far.process());
         let (start, end) = (monotonic(), monotonic() + Duration::from_secs(20));
         let run = |process: &Arc<Process>| tokio::spawn(client(process.clone(), LOAD, start, end));
@@ -231,32 +288,56 @@ fn a_far_server_gets_its_appends_committed() {
 
 #[test]
 fn several_busy_processes_share_commits() {
-    let m = measure(Load { writers: 4, busy: 3, ..LOAD });
+    let m = measure(Load {
+        writers: 4,
+        busy: 3,
+        ..LOAD
+    });
     assert!(m.failures.is_empty(), "{m:?}");
     assert!(m.p99_ms <= 1_000 && m.busy_per_sec >= 60.0, "{m:?}");
 }
 
 #[test]
 fn two_busy_writers_take_turns() {
-    let m = measure(Load { writers: 2, secs: 20, ..LOAD });
+    let m = measure(Load {
+        writers: 2,
+        secs: 20,
+        ..LOAD
+    });
     assert!(m.failures.is_empty() && m.p99_ms <= 400, "{m:?}");
-    assert!(m.appends_per_sec >= 18.0 && m.dollars_per_million <= 8.0, "{m:?}");
+    assert!(
+        m.appends_per_sec >= 18.0 && m.dollars_per_million <= 8.0,
+        "{m:?}"
+    );
 }
 
 #[test]
 fn two_busy_writers_keep_their_turns_after_short_pauses() {
     simulate(STANDARD, async |cluster| {
-        let processes = [Arc::new(cluster.process_with_basin().await), Arc::new(cluster.process())];
+        let processes = [
+            Arc::new(cluster.process_with_basin().await),
+            Arc::new(cluster.process()),
+        ];
         let mut latencies = Vec::new();
         let start = monotonic() + Duration::from_secs(4);
         for _ in 0..16 {
             let end = monotonic() + Duration::from_secs(1);
-            let clients = processes.iter().map(|process| client(process.clone(), LOAD, start, end));
-            latencies.extend(futures::future::join_all(clients).await.into_iter().flat_map(|(all, _)| all));
+            let clients = processes
+                .iter()
+                .map(|process| client(process.clone(), LOAD, start, end));
+            latencies.extend(
+                futures::future::join_all(clients)
+                    .await
+                    .into_iter()
+                    .flat_map(|(all, _)| all),
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         latencies.sort_unstable();
-        assert!(latencies[latencies.len() * 99 / 100] <= 400, "{latencies:?}");
+        assert!(
+            latencies[latencies.len() * 99 / 100] <= 400,
+            "{latencies:?}"
+        );
     });
 }
 
@@ -265,23 +346,41 @@ fn two_busy_writers_find_each_other_within_a_second() {
     simulate(STANDARD, async |cluster| {
         let mut latencies = Vec::new();
         for _ in 0..60 {
-            let processes = [Arc::new(cluster.process_with_basin().await), Arc::new(cluster.process())];
+            let processes = [
+                Arc::new(cluster.process_with_basin().await),
+                Arc::new(cluster.process()),
+            ];
             let start = monotonic() + Duration::from_secs(1);
-            let clients =
-                processes.map(|process| client(process, LOAD, start, start + Duration::from_secs(1)));
-            latencies.extend(futures::future::join_all(clients).await.into_iter().flat_map(|(all, _)| all));
+            let clients = processes
+                .map(|process| client(process, LOAD, start, start + Duration::from_secs(1)));
+            latencies.extend(
+                futures::future::join_all(clients)
+                    .await
+                    .into_iter()
+                    .flat_map(|(all, _)| all),
+            );
             cluster.clock.advance_ms(60_000);
         }
         latencies.sort_unstable();
-        println!("{} appends, the slowest: {:?}", latencies.len(), latencies.last_chunk::<16>());
-        assert!(latencies.len() >= 1_140 && latencies[latencies.len() * 99 / 100] <= 400, "{latencies:?}");
+        println!(
+            "{} appends, the slowest: {:?}",
+            latencies.len(),
+            latencies.last_chunk::<16>()
+        );
+        assert!(
+            latencies.len() >= 1_140 && latencies[latencies.len() * 99 / 100] <= 400,
+            "{latencies:?}"
+        );
     });
 }
 
 #[test]
 fn a_single_writer_pays_for_one_request() {
     let m = measure(Load { writers: 1, ..LOAD });
-    assert!(m.failures.is_empty() && m.puts < 1.05 && m.gets < 0.3 && m.lists == 0.0, "{m:?}");
+    assert!(
+        m.failures.is_empty() && m.puts < 1.05 && m.gets < 0.3 && m.lists == 0.0,
+        "{m:?}"
+    );
 }
 
 /// Configuration changes and deletions of a stream that is written all the time, from near and far.
@@ -297,27 +396,47 @@ fn changes_of_a_busy_stream_take_less_than_a_second() {
                 .collect();
             tokio::time::sleep(Duration::from_secs(1)).await;
             let far = Simulated::over(cluster.store.clone(), class, Duration::from_millis(60));
-            let far = Cluster { store: far, clock: cluster.clock.clone(), options: cluster.options.clone() };
+            let far = Cluster {
+                store: far,
+                clock: cluster.clock.clone(),
+                options: cluster.options.clone(),
+            };
             let processes = [busy, Arc::new(cluster.process()), Arc::new(far.process())];
             let mut slowest = [Duration::ZERO; 3];
             for round in 0..30 {
                 for (process, slowest) in processes.iter().zip(&mut slowest) {
                     let age = RetentionPolicy::Age(86_400 + round);
-                    let patch = StreamConfigPatch { retention_policy: Patch::Set(age), ..Default::default() };
+                    let patch = StreamConfigPatch {
+                        retention_policy: Patch::Set(age),
+                        ..Default::default()
+                    };
                     let sent = monotonic();
-                    let changed = process.service.reconfigure_stream(&basin(), &name("s"), patch).await;
+                    let changed = process
+                        .service
+                        .reconfigure_stream(&basin(), &name("s"), patch)
+                        .await;
                     assert_eq!(changed.expect("changed").retention_policy, age);
                     *slowest = (monotonic() - sent).max(*slowest);
                 }
             }
             // Each change also needs some requests that do not compete.
-            assert!(slowest[0].max(slowest[1]) < Duration::from_secs(1), "{slowest:?}");
+            assert!(
+                slowest[0].max(slowest[1]) < Duration::from_secs(1),
+                "{slowest:?}"
+            );
             assert!(slowest[2] < Duration::from_secs(2), "{slowest:?}");
             let sent = monotonic();
-            processes[1].service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+            processes[1]
+                .service
+                .delete_stream(&basin(), &name("s"))
+                .await
+                .expect("deleted");
             assert!(monotonic() - sent < Duration::from_secs(1));
             let config = StreamConfigLayer::default();
-            let _ = processes[1].service.create_stream(&basin(), &name("s"), config, None).await;
+            let _ = processes[1]
+                .service
+                .create_stream(&basin(), &name("s"), config, None)
+                .await;
             clients.iter().for_each(tokio::task::JoinHandle::abort);
         });
     }
@@ -335,9 +454,17 @@ fn snapshots_of_a_busy_stream_take_less_than_a_second() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         for n in 1..=30 {
             for process in [&busy, &other] {
-                let snapshot = StreamSnapshot { at: n, content_type: text(), bytes: "x".into() };
+                let snapshot = StreamSnapshot {
+                    at: n,
+                    content_type: text(),
+                    bytes: "x".into(),
+                };
                 let sent = monotonic();
-                process.service.put_snapshot(&at("s"), &snapshot).await.expect("stored");
+                process
+                    .service
+                    .put_snapshot(&at("s"), &snapshot)
+                    .await
+                    .expect("stored");
                 let took = monotonic() - sent;
                 assert!(took < Duration::from_secs(1), "snapshot {n}: {took:?}");
             }
@@ -356,8 +483,16 @@ fn followers_ask_less_often_if_the_store_is_slow() {
         simulate(STANDARD.with_get_ms(get_ms), async |cluster| {
             let (writer, reader) = (cluster.process_with_basin().await, cluster.process());
             writer.append("s", &["first"]).await.expect("created");
-            let request = ReadRequest { limits: ReadLimits::default(), wait_secs: Some(60), ..from_seq(0) };
-            let mut session = reader.service.read_session(&target("s"), request).await.expect("open");
+            let request = ReadRequest {
+                limits: ReadLimits::default(),
+                wait_secs: Some(60),
+                ..from_seq(0)
+            };
+            let mut session = reader
+                .service
+                .read_session(&target("s"), request)
+                .await
+                .expect("open");
             let before = reader.meter.counts().get;
             let end = monotonic() + Duration::from_secs(20);
             while monotonic() < end {
@@ -377,9 +512,21 @@ fn followers_ask_less_often_if_the_store_is_slow() {
 #[allow(clippy::print_stdout, reason = "prints a table")]
 fn measure_contention() {
     let standard = [1, 2, 3, 4, 8, 16, 32, 100, 300].map(|writers| Load { writers, ..LOAD });
-    let busy = [4, 16].map(|writers| Load { writers, busy: 1, ..LOAD });
-    let functions = [4, 32].map(|writers| Load { writers, are_functions: true, ..LOAD });
-    let express = [1, 4, 16, 32].map(|writers| Load { class: EXPRESS, writers, ..LOAD });
+    let busy = [4, 16].map(|writers| Load {
+        writers,
+        busy: 1,
+        ..LOAD
+    });
+    let functions = [4, 32].map(|writers| Load {
+        writers,
+        are_functions: true,
+        ..LOAD
+    });
+    let express = [1, 4, 16, 32].map(|writers| Load {
+        class: EXPRESS,
+        writers,
+        ..LOAD
+    });
     for (title, loads) in [
         ("one client each", &standard[..]),
         ("beside a busy process with 8 clients", &busy),
@@ -387,7 +534,9 @@ fn measure_contention() {
         ("S3 Express", &express),
     ] {
         println!("\n{title}");
-        println!("writers  appends/s  busy/s  failed  p50 / p99 / max ms   PUT   GET  LIST  $/million");
+        println!(
+            "writers  appends/s  busy/s  failed  p50 / p99 / max ms   PUT   GET  LIST  $/million"
+        );
         for load in loads {
             let m = measure(*load);
             println!(

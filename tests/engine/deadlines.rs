@@ -14,13 +14,31 @@ use crate::journals::{cluster, streams, with_journal};
 #[apply(simulated_test!)]
 async fn the_load_of_a_bucket_counts_against_the_deadline_of_an_append() {
     let cluster = Cluster::timed();
-    cluster.process().create("s", &new("a")).await.expect("created");
+    cluster
+        .process()
+        .create("s", &new("a"))
+        .await
+        .expect("created");
     let process = cluster.process();
-    process.faults.inject(Operation::Get, "buckets/", 9, Fault::Delay(Duration::from_secs(3)));
-    process.faults.inject(Operation::Replace, "manifest/", 9, Fault::Delay(Duration::from_secs(60)));
+    process.faults.inject(
+        Operation::Get,
+        "buckets/",
+        9,
+        Fault::Delay(Duration::from_secs(3)),
+    );
+    process.faults.inject(
+        Operation::Replace,
+        "manifest/",
+        9,
+        Fault::Delay(Duration::from_secs(60)),
+    );
     let sent = monotonic();
     process.post("s", post(b"b")).await.expect_err("too slow");
-    assert!(monotonic() - sent < Duration::from_secs(5), "{:?}", monotonic() - sent);
+    assert!(
+        monotonic() - sent < Duration::from_secs(5),
+        "{:?}",
+        monotonic() - sent
+    );
 }
 
 #[apply(simulated_test!)]
@@ -28,8 +46,18 @@ async fn an_append_without_time_for_an_entry_is_refused_and_the_journal_goes_on(
     let cluster = cluster();
     let process = with_journal(&cluster, &streams(2)).await;
     // A GET confirms the first entry, shortly before the deadline.
-    process.faults.inject(Operation::Create, "journal/", 9, Fault::AnswerLate(Duration::from_secs(60)));
-    process.faults.inject(Operation::Get, "journal/", 9, Fault::Delay(Duration::from_millis(4_100)));
+    process.faults.inject(
+        Operation::Create,
+        "journal/",
+        9,
+        Fault::AnswerLate(Duration::from_secs(60)),
+    );
+    process.faults.inject(
+        Operation::Get,
+        "journal/",
+        9,
+        Fault::Delay(Duration::from_millis(4_100)),
+    );
     let queued = async {
         sleep(Duration::from_millis(10)).await;
         process.append("s0", &["late"]).await
@@ -43,6 +71,9 @@ async fn an_append_without_time_for_an_entry_is_refused_and_the_journal_goes_on(
     for stream in streams(2) {
         process.append(&stream, &["4"]).await.expect("appended");
     }
-    assert_eq!(process.faults.count(Operation::Replace, "manifest/"), before);
+    assert_eq!(
+        process.faults.count(Operation::Replace, "manifest/"),
+        before
+    );
     assert_eq!(cluster.process().bodies("s0").await.join(""), "01234");
 }

@@ -18,19 +18,32 @@ use crate::cluster::{Cluster, basin, batch, impatient, name, record, target};
 use crate::faulty::Fault;
 
 fn auto() -> BasinConfig {
-    BasinConfig { create_stream_on_append: true, create_stream_on_read: true, ..BasinConfig::default() }
+    BasinConfig {
+        create_stream_on_append: true,
+        create_stream_on_read: true,
+        ..BasinConfig::default()
+    }
 }
 
 #[tokio::test]
 async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
-    a.service.ensure_basin(&basin(), BasinConfig::default()).await.expect("changed");
+    a.service
+        .ensure_basin(&basin(), BasinConfig::default())
+        .await
+        .expect("changed");
     let config = StreamConfigLayer::default();
-    a.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+    a.service
+        .create_stream(&basin(), &name("s"), config, None)
+        .await
+        .expect("created");
     for n in 0..10 {
         let process = if n % 2 == 0 { &a } else { &b };
-        process.append_input("s", batch(vec![record(&[b'x'; 9_000])])).await.expect("appended");
+        process
+            .append_input("s", batch(vec![record(&[b'x'; 9_000])]))
+            .await
+            .expect("appended");
     }
     let follow = ReadRequest {
         start: ReadStart::TailOffset(0),
@@ -38,41 +51,81 @@ async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
         limits: ReadLimits::default(),
         wait_secs: None,
     };
-    let mut follower = b.service.read_session(&target("s"), follow).await.expect("open");
-    assert!(matches!(follower.next().await, Some(Ok(ReadEvent::Heartbeat(_)))));
-    a.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    let mut follower = b
+        .service
+        .read_session(&target("s"), follow)
+        .await
+        .expect("open");
+    assert!(matches!(
+        follower.next().await,
+        Some(Ok(ReadEvent::Heartbeat(_)))
+    ));
+    a.service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     assert!(matches!(b.tail("s").await, Err(Error::StreamNotFound(_))));
-    assert!(matches!(b.append("s", &["x"]).await, Err(Error::StreamNotFound(_))));
+    assert!(matches!(
+        b.append("s", &["x"]).await,
+        Err(Error::StreamNotFound(_))
+    ));
     let again = a.service.delete_stream(&basin(), &name("s")).await;
     assert!(matches!(again, Err(Error::StreamNotFound(_))), "{again:?}");
-    a.service.create_stream(&basin(), &name("s"), config, None).await.expect("the name is free");
-    assert_eq!(b.append("s", &["x"]).await.expect("appended").start.seq_num, 0);
+    a.service
+        .create_stream(&basin(), &name("s"), config, None)
+        .await
+        .expect("the name is free");
+    assert_eq!(
+        b.append("s", &["x"]).await.expect("appended").start.seq_num,
+        0
+    );
     assert_eq!(a.bodies("s").await, ["x"]);
     assert_eq!(b.bodies("s").await, ["x"]);
     let event = follower.next().await;
-    assert!(matches!(event, Some(Err(Error::StreamNotFound(_)))), "{event:?}");
+    assert!(
+        matches!(event, Some(Err(Error::StreamNotFound(_)))),
+        "{event:?}"
+    );
     assert!(follower.next().await.is_none());
 }
 
 /// ABA: a conditional PUT of the old incarnation must not match the manifest of the new one.
 #[apply(simulated_test!)]
 async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
-    let cluster = Cluster { options: impatient(), ..Cluster::new() };
+    let cluster = Cluster {
+        options: impatient(),
+        ..Cluster::new()
+    };
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
-    b.service.create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None).await.expect("created");
+    b.service
+        .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
+        .await
+        .expect("created");
     a.tail("s").await.expect("there");
-    a.faults.inject(Operation::Replace, "manifest/", 1, Fault::ApplyLate(Duration::from_millis(300)));
-    a.faults.inject(Operation::Replace, "manifest/", 1_000, Fault::Unavailable);
+    a.faults.inject(
+        Operation::Replace,
+        "manifest/",
+        1,
+        Fault::ApplyLate(Duration::from_millis(300)),
+    );
+    a.faults
+        .inject(Operation::Replace, "manifest/", 1_000, Fault::Unavailable);
     let (outcome, ()) = tokio::join!(a.append("s", &["old"]), async {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        b.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+        b.service
+            .delete_stream(&basin(), &name("s"))
+            .await
+            .expect("deleted");
         b.service
             .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
             .await
             .expect("created");
     });
     // The engine may not repeat the append on another incarnation, nor report a definite failure.
-    assert!(matches!(outcome, Err(Error::Indefinite { .. })), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(Error::Indefinite { .. })),
+        "{outcome:?}"
+    );
     tokio::time::sleep(Duration::from_millis(400)).await;
     assert_eq!(b.tail("s").await.expect("there"), 0);
 }
@@ -88,42 +141,81 @@ async fn deleting_a_basin_deletes_its_streams_and_frees_its_name() {
     a.service.delete_basin(&basin()).await.expect("accepted");
     a.service.finish().await;
     for process in [&a, &b] {
-        assert!(matches!(process.tail("s7").await, Err(Error::BasinNotFound(_))));
+        assert!(matches!(
+            process.tail("s7").await,
+            Err(Error::BasinNotFound(_))
+        ));
         let config = process.service.basin_config(&basin()).await;
         assert!(matches!(config, Err(Error::BasinNotFound(_))), "{config:?}");
     }
     let again = b.service.delete_basin(&basin()).await;
     assert!(matches!(again, Err(Error::BasinNotFound(_))), "{again:?}");
-    b.service.create_basin(&basin(), auto(), None).await.expect("the name is free");
-    assert_eq!(a.append("s7", &["new"]).await.expect("appended").start.seq_num, 0);
+    b.service
+        .create_basin(&basin(), auto(), None)
+        .await
+        .expect("the name is free");
+    assert_eq!(
+        a.append("s7", &["new"])
+            .await
+            .expect("appended")
+            .start
+            .seq_num,
+        0
+    );
     assert_eq!(b.bodies("s7").await, ["new"]);
 }
 
 #[apply(simulated_test!)]
 async fn a_basin_in_deletion_refuses_changes_until_a_repeated_delete_finishes_it() {
-    let cluster = Cluster { options: impatient(), ..Cluster::new() };
+    let cluster = Cluster {
+        options: impatient(),
+        ..Cluster::new()
+    };
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     for n in 0..5 {
         a.append(&format!("s{n}"), &["old"]).await.expect("created");
     }
     // The process that accepted the deletion dies before it deletes a stream.
-    a.faults.inject(Operation::List, "catalog/", 1_000, Fault::Hang);
+    a.faults
+        .inject(Operation::List, "catalog/", 1_000, Fault::Hang);
     a.service.delete_basin(&basin()).await.expect("accepted");
     let pending = |outcome: &Error| matches!(outcome, Error::BasinDeletionPending(_));
-    let create = b.service.create_basin(&basin(), auto(), None).await.expect_err("pending");
+    let create = b
+        .service
+        .create_basin(&basin(), auto(), None)
+        .await
+        .expect_err("pending");
     assert!(pending(&create), "{create:?}");
-    let ensure = b.service.ensure_basin(&basin(), auto()).await.expect_err("pending");
+    let ensure = b
+        .service
+        .ensure_basin(&basin(), auto())
+        .await
+        .expect_err("pending");
     assert!(pending(&ensure), "{ensure:?}");
     let patch = leat::types::config::BasinConfigPatch::default();
-    let patch = b.service.reconfigure_basin(&basin(), patch).await.expect_err("pending");
+    let patch = b
+        .service
+        .reconfigure_basin(&basin(), patch)
+        .await
+        .expect_err("pending");
     assert!(pending(&patch), "{patch:?}");
     let config = b.service.basin_config(&basin()).await.expect_err("404");
     assert!(matches!(config, Error::BasinNotFound(_)), "{config:?}");
-    let page = b.service.list_streams(&basin(), crate::listing::request("", "", 10)).await.expect("listed");
+    let page = b
+        .service
+        .list_streams(&basin(), crate::listing::request("", "", 10))
+        .await
+        .expect("listed");
     assert_eq!(page.items.len(), 5);
-    b.service.delete_basin(&basin()).await.expect("the deletion continues");
+    b.service
+        .delete_basin(&basin())
+        .await
+        .expect("the deletion continues");
     b.service.finish().await;
-    b.service.create_basin(&basin(), auto(), None).await.expect("the name is free");
+    b.service
+        .create_basin(&basin(), auto(), None)
+        .await
+        .expect("the name is free");
 }
 
 /// A creation that is in progress must not leave a live stream in a deleted basin.
@@ -135,16 +227,24 @@ async fn a_concurrent_stream_creation_leaves_no_stream_in_a_deleted_basin() {
             let (a, b) = (cluster.process_with_basin().await, cluster.process());
             if was_there_before {
                 b.append("s", &["former"]).await.expect("created");
-                b.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+                b.service
+                    .delete_stream(&basin(), &name("s"))
+                    .await
+                    .expect("deleted");
             }
             let pause = Fault::Delay(Duration::from_millis(250));
             for operation in [Operation::Put, Operation::Create, Operation::Replace] {
                 a.faults.inject(operation, pause_at, 1, pause);
             }
-            let former =
-                load::<BasinRecord>(&*cluster.store, &basin()).await.expect("read").expect("there").doc;
+            let former = load::<BasinRecord>(&*cluster.store, &basin())
+                .await
+                .expect("read")
+                .expect("there")
+                .doc;
             let create = async {
-                a.service.create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None).await
+                a.service
+                    .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
+                    .await
             };
             let (created, ()) = tokio::join!(create, async {
                 tokio::time::sleep(Duration::from_millis(80)).await;
@@ -153,9 +253,14 @@ async fn a_concurrent_stream_creation_leaves_no_stream_in_a_deleted_basin() {
             });
             let case = format!("paused at {pause_at}, before: {was_there_before}: {created:?}");
             assert!(created.is_err(), "{case}");
-            let identity =
-                Identity { kind: StreamKind::S2, container: former.header.incarnation, name: name("s") };
-            let left = load::<Manifest>(&*cluster.store, &identity).await.expect("readable");
+            let identity = Identity {
+                kind: StreamKind::S2,
+                container: former.header.incarnation,
+                name: name("s"),
+            };
+            let left = load::<Manifest>(&*cluster.store, &identity)
+                .await
+                .expect("readable");
             let is_live = matches!(&left, Some(m) if m.doc.header.is_live());
             assert!(!is_live, "{case}");
         }
@@ -165,18 +270,38 @@ async fn a_concurrent_stream_creation_leaves_no_stream_in_a_deleted_basin() {
 #[apply(simulated_test!)]
 async fn appends_during_a_deletion_succeed_or_are_refused() {
     let cluster = Cluster::new();
-    let (a, b) = (Arc::new(cluster.process_with_basin().await), cluster.process());
-    a.service.ensure_basin(&basin(), BasinConfig::default()).await.expect("changed");
-    a.service.create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None).await.expect("created");
-    a.faults.inject(Operation::Replace, "manifest/", 30, Fault::Delay(Duration::from_millis(5)));
+    let (a, b) = (
+        Arc::new(cluster.process_with_basin().await),
+        cluster.process(),
+    );
+    a.service
+        .ensure_basin(&basin(), BasinConfig::default())
+        .await
+        .expect("changed");
+    a.service
+        .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
+        .await
+        .expect("created");
+    a.faults.inject(
+        Operation::Replace,
+        "manifest/",
+        30,
+        Fault::Delay(Duration::from_millis(5)),
+    );
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..50 {
         let a = a.clone();
         tasks.spawn(async move { a.append("s", &["x"]).await });
     }
-    b.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    b.service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     for outcome in tasks.join_all().await {
-        assert!(matches!(outcome, Ok(_) | Err(Error::StreamNotFound(_))), "{outcome:?}");
+        assert!(
+            matches!(outcome, Ok(_) | Err(Error::StreamNotFound(_))),
+            "{outcome:?}"
+        );
     }
     assert!(matches!(a.tail("s").await, Err(Error::StreamNotFound(_))));
 }
@@ -190,12 +315,21 @@ async fn a_process_that_cached_a_deleted_basin_finds_the_streams_of_the_new_one(
     assert_eq!(b.tail("s").await.expect("there"), 1);
     a.service.delete_basin(&basin()).await.expect("accepted");
     a.service.finish().await;
-    a.service.create_basin(&basin(), BasinConfig::default(), None).await.expect("the name is free");
+    a.service
+        .create_basin(&basin(), BasinConfig::default(), None)
+        .await
+        .expect("the name is free");
     let config = StreamConfigLayer::default();
-    a.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+    a.service
+        .create_stream(&basin(), &name("s"), config, None)
+        .await
+        .expect("created");
     a.append("s", &["new", "new"]).await.expect("appended");
     assert_eq!(b.tail("s").await.expect("there"), 2);
-    assert_eq!(b.append("s", &["x"]).await.expect("appended").start.seq_num, 2);
+    assert_eq!(
+        b.append("s", &["x"]).await.expect("appended").start.seq_num,
+        2
+    );
     assert_eq!(b.bodies("s").await, ["new", "new", "x"]);
 }
 
@@ -205,14 +339,23 @@ async fn a_delayed_deletion_does_not_delete_the_recreated_stream() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     let config = StreamConfigLayer::default();
-    a.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+    a.service
+        .create_stream(&basin(), &name("s"), config, None)
+        .await
+        .expect("created");
     let markers = a.faults.count(Operation::Put, "due/");
     a.faults.hold(Operation::Put, "due/");
     let delete = async { a.service.delete_stream(&basin(), &name("s")).await };
     let (late, ()) = tokio::join!(delete, async {
         a.faults.seen(markers + 1, Operation::Put, "due/").await;
-        b.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
-        b.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+        b.service
+            .delete_stream(&basin(), &name("s"))
+            .await
+            .expect("deleted");
+        b.service
+            .create_stream(&basin(), &name("s"), config, None)
+            .await
+            .expect("created");
         b.append("s", &["new"]).await.expect("appended");
         a.faults.release();
     });
@@ -224,16 +367,35 @@ async fn a_delayed_deletion_does_not_delete_the_recreated_stream() {
 #[tokio::test]
 async fn a_deletion_that_fails_to_update_the_catalog_is_indefinite_and_can_be_repeated() {
     let process = Cluster::new().process_with_basin().await;
-    process.service.ensure_basin(&basin(), BasinConfig::default()).await.expect("changed");
+    process
+        .service
+        .ensure_basin(&basin(), BasinConfig::default())
+        .await
+        .expect("changed");
     let config = StreamConfigLayer::default();
-    process.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
-    process.faults.inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
+    process
+        .service
+        .create_stream(&basin(), &name("s"), config, None)
+        .await
+        .expect("created");
+    process
+        .faults
+        .inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
     let outcome = process.service.delete_stream(&basin(), &name("s")).await;
-    assert!(matches!(outcome, Err(Error::Indefinite { .. })), "{outcome:?}");
-    assert!(matches!(process.tail("s").await, Err(Error::StreamNotFound(_))));
+    assert!(
+        matches!(outcome, Err(Error::Indefinite { .. })),
+        "{outcome:?}"
+    );
+    assert!(matches!(
+        process.tail("s").await,
+        Err(Error::StreamNotFound(_))
+    ));
     let again = process.service.delete_stream(&basin(), &name("s")).await;
     assert!(matches!(again, Err(Error::StreamNotFound(_))), "{again:?}");
-    let page = process.service.list_streams(&basin(), crate::listing::request("", "", 10)).await;
+    let page = process
+        .service
+        .list_streams(&basin(), crate::listing::request("", "", 10))
+        .await;
     assert!(page.expect("listed").items.is_empty());
 }
 
@@ -241,11 +403,22 @@ async fn a_deletion_that_fails_to_update_the_catalog_is_indefinite_and_can_be_re
 async fn a_failed_creation_is_not_listed() {
     for fault in [Fault::DropAfterApply, Fault::Unavailable] {
         let process = Cluster::new().process_with_basin().await;
-        process.faults.inject(Operation::Create, "catalog/", usize::MAX, fault);
+        process
+            .faults
+            .inject(Operation::Create, "catalog/", usize::MAX, fault);
         let config = StreamConfigLayer::default();
-        let outcome = process.service.create_stream(&basin(), &name("s"), config, None).await;
-        assert!(matches!(outcome, Err(Error::TransactionConflict(_))), "{outcome:?}");
-        let page = process.service.list_streams(&basin(), crate::listing::request("", "", 10)).await;
+        let outcome = process
+            .service
+            .create_stream(&basin(), &name("s"), config, None)
+            .await;
+        assert!(
+            matches!(outcome, Err(Error::TransactionConflict(_))),
+            "{outcome:?}"
+        );
+        let page = process
+            .service
+            .list_streams(&basin(), crate::listing::request("", "", 10))
+            .await;
         assert!(page.expect("listed").items.is_empty(), "{fault:?}");
     }
 }
@@ -258,25 +431,62 @@ async fn a_reconfigured_stream_has_a_due_marker_of_its_own_incarnation() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     let config = StreamConfigLayer::default();
-    a.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+    a.service
+        .create_stream(&basin(), &name("s"), config, None)
+        .await
+        .expect("created");
     let markers = a.faults.count(Operation::Put, "due/");
     a.faults.hold(Operation::Put, "due/");
     let infinite = Patch::Set(RetentionPolicy::Infinite);
-    let patch = StreamConfigPatch { retention_policy: infinite, ..StreamConfigPatch::default() };
-    let reconfigure = async { a.service.reconfigure_stream(&basin(), &name("s"), patch).await };
+    let patch = StreamConfigPatch {
+        retention_policy: infinite,
+        ..StreamConfigPatch::default()
+    };
+    let reconfigure = async {
+        a.service
+            .reconfigure_stream(&basin(), &name("s"), patch)
+            .await
+    };
     let (changed, ()) = tokio::join!(reconfigure, async {
         a.faults.seen(markers + 1, Operation::Put, "due/").await;
-        b.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
-        b.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+        b.service
+            .delete_stream(&basin(), &name("s"))
+            .await
+            .expect("deleted");
+        b.service
+            .create_stream(&basin(), &name("s"), config, None)
+            .await
+            .expect("created");
         a.faults.release();
     });
-    assert_eq!(changed.expect("changed").retention_policy, RetentionPolicy::Infinite);
-    let header =
-        load::<BasinRecord>(&*cluster.store, &basin()).await.expect("read").expect("there").doc.header;
-    let identity = Identity { kind: StreamKind::S2, container: header.incarnation, name: name("s") };
-    let found = load::<Manifest>(&*cluster.store, &identity).await.expect("readable");
-    let Some(manifest) = found else { panic!("{found:?}") };
-    let marker = cluster.store.get(&manifest.doc.due).await.expect("read").expect("named, so there").bytes;
+    assert_eq!(
+        changed.expect("changed").retention_policy,
+        RetentionPolicy::Infinite
+    );
+    let header = load::<BasinRecord>(&*cluster.store, &basin())
+        .await
+        .expect("read")
+        .expect("there")
+        .doc
+        .header;
+    let identity = Identity {
+        kind: StreamKind::S2,
+        container: header.incarnation,
+        name: name("s"),
+    };
+    let found = load::<Manifest>(&*cluster.store, &identity)
+        .await
+        .expect("readable");
+    let Some(manifest) = found else {
+        panic!("{found:?}")
+    };
+    let marker = cluster
+        .store
+        .get(&manifest.doc.due)
+        .await
+        .expect("read")
+        .expect("named, so there")
+        .bytes;
     let DueMarker::Stream { incarnation, .. } = DueMarker::decode(&marker).expect("whole") else {
         panic!("a marker of a basin")
     };
@@ -298,16 +508,36 @@ async fn a_basin_deletion_ends_although_a_catalog_entry_cannot_be_removed() {
         .doc
         .header
         .incarnation;
-    let entry =
-        CatalogEntry { name: name("t"), created_at_ms: 1, incarnation: Incarnation::fresh(), cipher: None };
+    let entry = CatalogEntry {
+        name: name("t"),
+        created_at_ms: 1,
+        incarnation: Incarnation::fresh(),
+        cipher: None,
+    };
     let key = catalog_entry(incarnation, &entry);
     let of_a_later_version = format!("{}-7", key.strip_suffix("-0").expect("no cipher"));
-    cluster.store.put(&of_a_later_version, bytes::Bytes::new()).await.expect("written");
-    process.service.delete_basin(&basin()).await.expect("accepted");
-    tokio::time::timeout(Duration::from_secs(10), process.service.finish()).await.expect("the deletion ends");
+    cluster
+        .store
+        .put(&of_a_later_version, bytes::Bytes::new())
+        .await
+        .expect("written");
+    process
+        .service
+        .delete_basin(&basin())
+        .await
+        .expect("accepted");
+    tokio::time::timeout(Duration::from_secs(10), process.service.finish())
+        .await
+        .expect("the deletion ends");
     assert!(process.faults.count(Operation::List, "catalog/") < 10);
     let config = process.service.basin_config(&basin()).await;
     assert!(matches!(config, Err(Error::BasinNotFound(_))), "{config:?}");
-    let again = process.service.create_basin(&basin(), BasinConfig::default(), None).await;
-    assert!(matches!(again, Err(Error::BasinDeletionPending(_))), "{again:?}");
+    let again = process
+        .service
+        .create_basin(&basin(), BasinConfig::default(), None)
+        .await;
+    assert!(
+        matches!(again, Err(Error::BasinDeletionPending(_))),
+        "{again:?}"
+    );
 }

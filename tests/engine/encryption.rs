@@ -21,13 +21,23 @@ const CIPHERS: [Cipher; 2] = [Cipher::Aegis256, Cipher::Aes256Gcm];
 const KEY: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
 
 fn with_key(stream: &str) -> StreamRef {
-    StreamRef { key: Some(EncryptionKey::new(KEY).expect("short")), ..target(stream) }
+    StreamRef {
+        key: Some(EncryptionKey::new(KEY).expect("short")),
+        ..target(stream)
+    }
 }
 
 async fn set_cipher(process: &Process, cipher: Option<Cipher>) {
     let stream_cipher = cipher.map_or(Patch::Clear, Patch::Set);
-    let patch = BasinConfigPatch { stream_cipher, ..BasinConfigPatch::default() };
-    process.service.reconfigure_basin(&basin(), patch).await.expect("changed");
+    let patch = BasinConfigPatch {
+        stream_cipher,
+        ..BasinConfigPatch::default()
+    };
+    process
+        .service
+        .reconfigure_basin(&basin(), patch)
+        .await
+        .expect("changed");
 }
 
 async fn append(process: &Process, input: AppendInput) -> Result<AppendAck, Error> {
@@ -37,7 +47,11 @@ async fn append(process: &Process, input: AppendInput) -> Result<AppendAck, Erro
 async fn bodies(process: &Process) -> Vec<Bytes> {
     let mut all = Vec::new();
     loop {
-        match process.service.read(&with_key("s"), from_seq(all.len() as u64)).await {
+        match process
+            .service
+            .read(&with_key("s"), from_seq(all.len() as u64))
+            .await
+        {
             Ok(batch) => all.extend(batch.records.into_iter().map(|record| record.body)),
             Err(Error::BeyondTail { .. }) => return all,
             Err(error) => panic!("{error}"),
@@ -52,28 +66,47 @@ async fn a_stream_that_is_created_again_gets_no_batches_prepared_for_the_former_
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     for cipher in [None, Some(Cipher::Aegis256), Some(Cipher::Aes256Gcm), None] {
         set_cipher(&b, cipher).await;
-        b.service.create_stream(&basin(), &name("s"), Default::default(), None).await.expect("created");
-        let ack = append(&a, batch(vec![record(b"x")])).await.expect("appended");
+        b.service
+            .create_stream(&basin(), &name("s"), Default::default(), None)
+            .await
+            .expect("created");
+        let ack = append(&a, batch(vec![record(b"x")]))
+            .await
+            .expect("appended");
         assert_eq!(ack.start.seq_num, 0);
         assert_eq!(bodies(&b).await, ["x"]);
         let without_key = b.append("s", &["y"]).await;
         match cipher {
             None => assert_eq!(without_key.expect("appended").start.seq_num, 1),
-            Some(_) => assert!(matches!(without_key, Err(Error::InvalidKey { .. })), "{without_key:?}"),
+            Some(_) => assert!(
+                matches!(without_key, Err(Error::InvalidKey { .. })),
+                "{without_key:?}"
+            ),
         }
-        b.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+        b.service
+            .delete_stream(&basin(), &name("s"))
+            .await
+            .expect("deleted");
     }
 }
 
 #[tokio::test]
 async fn other_processes_commit_encrypted_batches_of_the_largest_size() {
-    let options = Options { conflicts_before_inbox: 0, ..Options::default() };
-    let cluster = Cluster { options, ..Cluster::new() };
+    let options = Options {
+        conflicts_before_inbox: 0,
+        ..Options::default()
+    };
+    let cluster = Cluster {
+        options,
+        ..Cluster::new()
+    };
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     for cipher in CIPHERS {
         set_cipher(&a, Some(cipher)).await;
         let largest = || batch(vec![record(&vec![b'x'; 1024 * 1024 - 8])]);
-        append(&a, batch(vec![record(b"first")])).await.expect("created");
+        append(&a, batch(vec![record(b"first")]))
+            .await
+            .expect("created");
         // Otherwise the process may append to the stream that was deleted a few milliseconds ago.
         assert_eq!(b.tail("s").await.expect("there"), 1);
         for _ in 0..4 {
@@ -85,38 +118,76 @@ async fn other_processes_commit_encrypted_batches_of_the_largest_size() {
         let mut sizes: Vec<_> = bodies(&b).await.iter().map(Bytes::len).collect();
         sizes.sort_unstable();
         assert_eq!(sizes, [&[1; 8][..], &[5], &[1024 * 1024 - 8; 4]].concat());
-        a.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+        a.service
+            .delete_stream(&basin(), &name("s"))
+            .await
+            .expect("deleted");
     }
-    assert!(a.faults.log().iter().chain(&b.faults.log()).any(|(_, key)| key.starts_with("inbox/")));
+    assert!(
+        a.faults
+            .log()
+            .iter()
+            .chain(&b.faults.log())
+            .any(|(_, key)| key.starts_with("inbox/"))
+    );
 }
 
 #[tokio::test]
 async fn chunks_are_merged_and_copied_without_the_key() {
     const DAY: u64 = 24 * 60 * 60 * 1_000;
     for cipher in CIPHERS {
-        let manifest_limits = ManifestLimits { refs_max: 8, page_refs_max: 128, ..SMALL };
-        let options = Options { manifest_limits, ..Options::default() };
-        let cluster = Cluster { options, ..Cluster::timed() };
+        let manifest_limits = ManifestLimits {
+            refs_max: 8,
+            page_refs_max: 128,
+            ..SMALL
+        };
+        let options = Options {
+            manifest_limits,
+            ..Options::default()
+        };
+        let cluster = Cluster {
+            options,
+            ..Cluster::timed()
+        };
         let process = cluster.process_with_basin().await;
         set_cipher(&process, Some(cipher)).await;
         let config = StreamConfigLayer {
             retention_policy: Some(RetentionPolicy::Age(10 * DAY / 1_000)),
             ..StreamConfigLayer::default()
         };
-        process.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+        process
+            .service
+            .create_stream(&basin(), &name("s"), config, None)
+            .await
+            .expect("created");
         let text = |n: u32| format!("{n}{}", ".".repeat(400));
         for n in 0..240 {
-            append(&process, batch(vec![record(text(n).as_bytes())])).await.expect("appended");
+            append(&process, batch(vec![record(text(n).as_bytes())]))
+                .await
+                .expect("appended");
             cluster.clock.advance_ms(DAY / 60);
         }
         let merged = cluster.process().sweep().await.expect("swept");
-        assert!(merged.chunks_merged > 60 && merged.failures == 0, "{merged}");
+        assert!(
+            merged.chunks_merged > 60 && merged.failures == 0,
+            "{merged}"
+        );
         let retention_policy = Patch::Set(RetentionPolicy::Infinite);
-        let patch = StreamConfigPatch { retention_policy, ..StreamConfigPatch::default() };
-        process.service.reconfigure_stream(&basin(), &name("s"), patch).await.expect("changed");
+        let patch = StreamConfigPatch {
+            retention_policy,
+            ..StreamConfigPatch::default()
+        };
+        process
+            .service
+            .reconfigure_stream(&basin(), &name("s"), patch)
+            .await
+            .expect("changed");
         let copied = cluster.process().sweep().await.expect("swept");
         assert!(copied.chunks_copied > 0 && copied.failures == 0, "{copied}");
-        assert_eq!(bodies(&cluster.process()).await, (0..240).map(text).collect::<Vec<_>>());
+        assert_eq!(
+            bodies(&cluster.process()).await,
+            (0..240).map(text).collect::<Vec<_>>()
+        );
     }
 }
 
@@ -124,16 +195,36 @@ async fn chunks_are_merged_and_copied_without_the_key() {
 async fn a_stream_with_aes_256_gcm_has_at_most_four_billion_records() {
     let cluster = Cluster::new();
     let process = cluster.process();
-    let config = BasinConfig { stream_cipher: Some(Cipher::Aes256Gcm), ..BasinConfig::default() };
-    process.service.ensure_basin(&basin(), config).await.expect("created");
-    process.service.create_stream(&basin(), &name("s"), Default::default(), None).await.expect("created");
+    let config = BasinConfig {
+        stream_cipher: Some(Cipher::Aes256Gcm),
+        ..BasinConfig::default()
+    };
+    process
+        .service
+        .ensure_basin(&basin(), config)
+        .await
+        .expect("created");
+    process
+        .service
+        .create_stream(&basin(), &name("s"), Default::default(), None)
+        .await
+        .expect("created");
     let found = process.service_list("manifest/").await.remove(0);
-    let stored = cluster.store.get(&found.key).await.expect("read").expect("there");
+    let stored = cluster
+        .store
+        .get(&found.key)
+        .await
+        .expect("read")
+        .expect("there");
     let mut manifest = Manifest::decode_any(&stored.bytes).expect("whole");
     manifest.log.next_seq_num = (1 << 32) - 3;
     manifest.log.trim_point = manifest.log.next_seq_num;
     let identity: Identity = manifest.identity.clone().expect("live");
-    cluster.store.put(&Manifest::key(&identity), manifest.encode()).await.expect("written");
+    cluster
+        .store
+        .put(&Manifest::key(&identity), manifest.encode())
+        .await
+        .expect("written");
     let process = cluster.process();
     let records = |count| batch(vec![record(b"x"); count]);
     let refused = append(&process, records(4)).await;
@@ -141,7 +232,14 @@ async fn a_stream_with_aes_256_gcm_has_at_most_four_billion_records() {
         matches!(&refused, Err(Error::Invalid(why)) if why.contains("at most 4294967296 records")),
         "{refused:?}"
     );
-    assert_eq!(append(&process, records(3)).await.expect("appended").end.seq_num, 1 << 32);
+    assert_eq!(
+        append(&process, records(3))
+            .await
+            .expect("appended")
+            .end
+            .seq_num,
+        1 << 32
+    );
     let refused = append(&process, records(1)).await;
     assert!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
 }

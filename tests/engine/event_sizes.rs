@@ -17,13 +17,18 @@ const HOUR: u64 = 60 * 60 * 1_000;
 
 /// Processes with the memory of the default function.
 fn functions() -> Cluster {
-    Cluster { options: engine::Options::default().with_memory(128 << 20), ..Cluster::timed() }
+    Cluster {
+        options: engine::Options::default().with_memory(128 << 20),
+        ..Cluster::timed()
+    }
 }
 
 /// An event with its number as its id, and with tags that no other event has.
 fn event(number: u64, tags: u64, data_bytes: u64) -> NewEvent {
     let event = NewEvent::new("a", vec![b'x'; data_bytes as usize]).with_id(number.to_string());
-    (0..tags).fold(event, |event, tag| event.with_tag(format!("{:x}", number * 100 + tag)))
+    (0..tags).fold(event, |event, tag| {
+        event.with_tag(format!("{:x}", number * 100 + tag))
+    })
 }
 
 /// The query for the first tag of an event.
@@ -32,7 +37,11 @@ fn tag_of(number: u64) -> Query {
 }
 
 async fn append(process: &Process, events: Vec<NewEvent>) {
-    let appended = process.service.events().append(&target("s"), events, None).await;
+    let appended = process
+        .service
+        .events()
+        .append(&target("s"), events, None)
+        .await;
     assert!(!appended.expect("answered").expect("accepted").is_repeat);
     process.service.wait_until_idle().await;
 }
@@ -44,25 +53,46 @@ async fn append_each(process: &Process, numbers: Range<u64>, data_bytes: u64) {
 }
 
 async fn append_tagged(process: &Process, numbers: Range<u64>, tags: u64) {
-    append(process, numbers.map(|number| event(number, tags, 0)).collect()).await;
+    append(
+        process,
+        numbers.map(|number| event(number, tags, 0)).collect(),
+    )
+    .await;
 }
 
 /// Checks that a condition finds an event by its tag. The append has a new id, so it looks at all positions.
 async fn assert_finds(process: &Process, number: u64) {
     let events = vec![NewEvent::new("a", "").with_id("new")];
     let condition = Some(Condition::no_match(tag_of(number)));
-    let outcome = process.service.events().append(&target("s"), events, condition).await;
-    assert_eq!(outcome.expect("decided"), Err(Declined::ConditionFailed { position: number }));
+    let outcome = process
+        .service
+        .events()
+        .append(&target("s"), events, condition)
+        .await;
+    assert_eq!(
+        outcome.expect("decided"),
+        Err(Declined::ConditionFailed { position: number })
+    );
 }
 
 async fn complete(process: &Process) {
-    assert!(process.service.events().index(&target("s")).await.expect("built").is_complete);
+    assert!(
+        process
+            .service
+            .events()
+            .index(&target("s"))
+            .await
+            .expect("built")
+            .is_complete
+    );
 }
 
 /// The objects of the index whose keys contain a text.
 async fn objects(cluster: &Cluster, part: &str) -> Vec<Listed> {
     let all = cluster.process().service_list("index/").await;
-    all.into_iter().filter(|listed| listed.key.contains("/events/") && listed.key.contains(part)).collect()
+    all.into_iter()
+        .filter(|listed| listed.key.contains("/events/") && listed.key.contains(part))
+        .collect()
 }
 
 async fn delete(cluster: &Cluster, part: &str) {
@@ -76,9 +106,18 @@ async fn delete(cluster: &Cluster, part: &str) {
 /// Bytes that a process has loaded so far. Whole objects count with their current size.
 async fn loaded_bytes(cluster: &Cluster, process: &Process) -> u64 {
     let mut bytes = process.faults.range_bytes();
-    for (_, key) in process.faults.log().iter().filter(|(operation, _)| *operation == Operation::Get) {
-        bytes +=
-            cluster.store.get(key).await.expect("readable").map_or(0, |object| object.bytes.len() as u64);
+    for (_, key) in process
+        .faults
+        .log()
+        .iter()
+        .filter(|(operation, _)| *operation == Operation::Get)
+    {
+        bytes += cluster
+            .store
+            .get(key)
+            .await
+            .expect("readable")
+            .map_or(0, |object| object.bytes.len() as u64);
     }
     bytes
 }
@@ -94,7 +133,13 @@ async fn cold_bytes(cluster: &Cluster, number: u64) -> u64 {
 async fn small_events_cost_one_request_for_each_256() {
     let process = functions().process_with_basin().await;
     for first in (0..2_048).step_by(8) {
-        append(&process, (first..first + 8).map(|number| event(number, 3, 1_000)).collect()).await;
+        append(
+            &process,
+            (first..first + 8)
+                .map(|number| event(number, 3, 1_000))
+                .collect(),
+        )
+        .await;
     }
     let mut requests = process.faults.log();
     requests.retain(|(_, key)| key.contains("/events/"));
@@ -107,14 +152,28 @@ async fn a_command_loads_a_few_mib_however_large_the_newest_events_are() {
     let writer = cluster.process_with_basin().await;
     // The index page of the first large events then has mostly small ones.
     for first in (0..25_600).step_by(800) {
-        append(&writer, (first..first + 800).map(|number| event(number, 1, 40)).collect()).await;
+        append(
+            &writer,
+            (first..first + 800)
+                .map(|number| event(number, 1, 40))
+                .collect(),
+        )
+        .await;
     }
     append_each(&writer, 25_600..25_855, 300 * KIB).await;
-    assert_eq!(objects(&cluster, "-m").await.len(), 63, "one PUT for four events");
+    assert_eq!(
+        objects(&cluster, "-m").await.len(),
+        63,
+        "one PUT for four events"
+    );
     let reader = cluster.process();
     assert_finds(&reader, 25_700).await;
     assert!(loaded_bytes(&cluster, &reader).await < 2 * MIB);
-    assert!(reader.faults.log().len() <= 30, "{:#?}", reader.faults.log());
+    assert!(
+        reader.faults.log().len() <= 30,
+        "{:#?}",
+        reader.faults.log()
+    );
 
     // The process that completes the span builds its segment from the fine ones.
     let other = cluster.process();
@@ -132,7 +191,11 @@ async fn a_command_loads_a_few_mib_however_large_the_newest_events_are() {
         cluster.clock.advance_ms(30 * HOUR);
         assert_eq!(cluster.process().sweep().await.expect("swept").failures, 0);
     }
-    assert_eq!(objects(&cluster, "-m").await.len(), 4, "those of the 31 newest events");
+    assert_eq!(
+        objects(&cluster, "-m").await.len(),
+        4,
+        "those of the 31 newest events"
+    );
     assert!(cold_bytes(&cluster, 25_860).await < 5 * MIB);
 }
 
@@ -163,15 +226,24 @@ async fn a_new_id_among_events_with_100_tags_costs_one_block() {
     for first in (0..4_096).step_by(512) {
         append_tagged(&writer, first..first + 512, 100).await;
     }
-    let [blocks] = &objects(&cluster, ".blocks").await[..] else { panic!("one divided segment") };
-    assert!(blocks.size > 2 * MIB, "the cache would not take the whole segment");
+    let [blocks] = &objects(&cluster, ".blocks").await[..] else {
+        panic!("one divided segment")
+    };
+    assert!(
+        blocks.size > 2 * MIB,
+        "the cache would not take the whole segment"
+    );
     let process = cluster.process();
     for number in 5_000..5_020 {
         let before = process.faults.range_bytes();
         append(&process, vec![event(number, 0, 0)]).await;
         assert!(process.faults.range_bytes() - before < 70 * KIB);
     }
-    assert_eq!(process.faults.count(Operation::Get, "index/"), 1, "the directory");
+    assert_eq!(
+        process.faults.count(Operation::Get, "index/"),
+        1,
+        "the directory"
+    );
     assert!(process.faults.count(Operation::GetRange, "index/") <= 20);
     assert!(cold_bytes(&cluster, 4_000).await < 400 * KIB);
     assert_eq!(repair(&cluster).await, "");
@@ -185,7 +257,11 @@ async fn a_merge_reads_a_quarter_of_each_divided_segment_for_each_shard() {
         append_tagged(&writer, first..first + 8, 100).await;
     }
     delete(&cluster, "-2-").await;
-    let child_bytes: u64 = objects(&cluster, "-1-000.blocks").await.iter().map(|listed| listed.size).sum();
+    let child_bytes: u64 = objects(&cluster, "-1-000.blocks")
+        .await
+        .iter()
+        .map(|listed| listed.size)
+        .sum();
     let process = cluster.process();
     complete(&process).await;
     assert_eq!(process.faults.count(Operation::GetRange, "index/"), 4 * 4);
@@ -194,7 +270,11 @@ async fn a_merge_reads_a_quarter_of_each_divided_segment_for_each_shard() {
 
     cluster.clock.advance_ms(30 * HOUR);
     assert_eq!(cluster.process().sweep().await.expect("swept").failures, 0);
-    assert_eq!(objects(&cluster, "").await.len(), 4 + 4, "the shards and their blocks");
+    assert_eq!(
+        objects(&cluster, "").await.len(),
+        4 + 4,
+        "the shards and their blocks"
+    );
     for number in 0..32 {
         assert_finds(&process, number).await;
     }
@@ -205,13 +285,28 @@ async fn lost_or_damaged_blocks_are_built_again_by_a_search_and_by_a_merge() {
     let cluster = small();
     let writer = cluster.process_with_basin().await;
     append_tagged(&writer, 0..8, 10).await;
-    let [listed] = &objects(&cluster, ".blocks").await[..] else { panic!("one divided segment") };
-    let stored = async || cluster.store.get(&listed.key).await.expect("readable").map(|object| object.bytes);
+    let [listed] = &objects(&cluster, ".blocks").await[..] else {
+        panic!("one divided segment")
+    };
+    let stored = async || {
+        cluster
+            .store
+            .get(&listed.key)
+            .await
+            .expect("readable")
+            .map(|object| object.bytes)
+    };
     let intact = stored().await;
     for damaged in [None, Some(vec![0; listed.size as usize])] {
         match damaged {
             None => cluster.store.delete(&listed.key).await.expect("deleted"),
-            Some(bytes) => drop(cluster.store.put(&listed.key, bytes.into()).await.expect("written")),
+            Some(bytes) => drop(
+                cluster
+                    .store
+                    .put(&listed.key, bytes.into())
+                    .await
+                    .expect("written"),
+            ),
         }
         let process = cluster.process();
         assert_finds(&process, 3).await;
@@ -238,20 +333,36 @@ async fn large_segments_of_an_earlier_release_are_divided_without_reading_record
     assert!(!objects(&cluster, ".blocks").await.is_empty());
     assert_eq!(process.faults.count(Operation::GetRange, "data/"), 0);
     let condition = Some(Condition::no_match(Query::tag("n77")));
-    let outcome =
-        cluster.process().service.events().append(&target("s"), vec![event(0, 0, 0)], condition).await;
-    assert_eq!(outcome.expect("decided"), Err(Declined::ConditionFailed { position: 77 }));
+    let outcome = cluster
+        .process()
+        .service
+        .events()
+        .append(&target("s"), vec![event(0, 0, 0)], condition)
+        .await;
+    assert_eq!(
+        outcome.expect("decided"),
+        Err(Declined::ConditionFailed { position: 77 })
+    );
 }
 
 #[apply(simulated_test!)]
 async fn the_frozen_example_with_blocks_and_a_fine_segment_is_searched_by_them() {
     let cluster = small();
     let writer = cluster.process_with_basin().await;
-    append(&writer, (0..8).map(|number| event(number, 10, 100)).collect()).await;
+    append(
+        &writer,
+        (0..8).map(|number| event(number, 10, 100)).collect(),
+    )
+    .await;
     append_each(&writer, 8..9, 2_000).await;
     let cluster = frozen_store("events-7-divided.json", &cluster).await;
     let process = cluster.process();
-    let mut reader = process.service.events().read(&target("s"), tag_of(9).into()).await.expect("opened");
+    let mut reader = process
+        .service
+        .events()
+        .read(&target("s"), tag_of(9).into())
+        .await
+        .expect("opened");
     let page = reader.next_page(1).await.expect("readable");
     assert!(page.events.is_empty() && !page.has_more);
     assert_eq!(process.faults.count(Operation::GetRange, "data/"), 0);

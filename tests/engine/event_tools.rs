@@ -15,16 +15,32 @@ fn body(tag: &str) -> String {
     format!("<{tag}>{:1100}", "")
 }
 
-async fn append(process: &Process, tag: &str, condition: Option<Condition>) -> Result<u64, Declined> {
+async fn append(
+    process: &Process,
+    tag: &str,
+    condition: Option<Condition>,
+) -> Result<u64, Declined> {
     process.clock.advance_ms(10);
     let events = vec![NewEvent::new("noted", body(tag)).with_tag(tag)];
-    let appended = process.service.events().append(&target("s"), events, condition).await;
+    let appended = process
+        .service
+        .events()
+        .append(&target("s"), events, condition)
+        .await;
     appended.expect("answered").map(|appended| appended.first)
 }
 
 async fn build_index(process: &Process) {
     process.service.wait_until_idle().await;
-    assert!(process.service.events().index(&target("s")).await.expect("built").is_complete);
+    assert!(
+        process
+            .service
+            .events()
+            .index(&target("s"))
+            .await
+            .expect("built")
+            .is_complete
+    );
     process.service.wait_until_idle().await;
 }
 
@@ -40,7 +56,12 @@ async fn with_events(count: u64) -> (Cluster, Process) {
 }
 
 async fn find(process: &Process, tag: &str) -> Vec<u64> {
-    let mut reader = process.service.events().read(&target("s"), Query::tag(tag).into()).await.expect("open");
+    let mut reader = process
+        .service
+        .events()
+        .read(&target("s"), Query::tag(tag).into())
+        .await
+        .expect("open");
     let mut positions = Vec::new();
     loop {
         let page = reader.next_page(100).await.expect("read");
@@ -56,12 +77,20 @@ fn is_free(tag: &str) -> Option<Condition> {
 }
 
 async fn keys(cluster: &Cluster, prefix: &str) -> Vec<String> {
-    list_all(&*cluster.store, prefix.to_owned()).await.expect("listed").into_iter().map(|of| of.key).collect()
+    list_all(&*cluster.store, prefix.to_owned())
+        .await
+        .expect("listed")
+        .into_iter()
+        .map(|of| of.key)
+        .collect()
 }
 
 async fn segments(cluster: &Cluster) -> Vec<String> {
-    let segments: Vec<_> =
-        keys(cluster, "index/").await.into_iter().filter(|key| key.contains("/events/")).collect();
+    let segments: Vec<_> = keys(cluster, "index/")
+        .await
+        .into_iter()
+        .filter(|key| key.contains("/events/"))
+        .collect();
     assert!(!segments.is_empty());
     segments
 }
@@ -95,7 +124,10 @@ async fn a_valid_segment_with_other_terms_is_found_and_repaired_without_loss() {
     let process = cluster.process();
     build_index(&process).await;
     assert_eq!(find(&process, "own").await, [1]);
-    assert_eq!(append(&process, "x", is_free("own")).await, Err(Declined::ConditionFailed { position: 1 }));
+    assert_eq!(
+        append(&process, "x", is_free("own")).await,
+        Err(Declined::ConditionFailed { position: 1 })
+    );
     assert_eq!(repair(&cluster).await, "");
 }
 
@@ -106,18 +138,29 @@ async fn a_repair_finds_the_segments_of_events_that_an_earlier_copy_has_replaced
     copy_keys(&cluster, &earlier, keys(&cluster, "").await).await;
     assert_eq!(append(&process, "lost", None).await, Ok(7));
     build_index(&process).await;
-    let mut reader = process.service.events().read(&target("s"), Query::all().into()).await.expect("open");
+    let mut reader = process
+        .service
+        .events()
+        .read(&target("s"), Query::all().into())
+        .await
+        .expect("open");
     let history = reader.next_page(1).await.expect("read").history;
     copy_keys(&earlier, &cluster, keys(&earlier, "").await).await;
 
     let shown = repair(&cluster).await;
-    assert!(shown.contains("an earlier copy") && shown.contains("LOST:   records from 7 on"), "{shown}");
+    assert!(
+        shown.contains("an earlier copy") && shown.contains("LOST:   records from 7 on"),
+        "{shown}"
+    );
     let process = cluster.process();
     assert_eq!(append(&process, "new", None).await, Ok(7));
     build_index(&process).await;
     assert_eq!(find(&cluster.process(), "new").await, [7]);
     let outdated = is_free("x").map(|condition| condition.after(7).in_history(history));
-    assert_eq!(append(&process, "x", outdated).await, Err(Declined::OtherHistory));
+    assert_eq!(
+        append(&process, "x", outdated).await,
+        Err(Declined::OtherHistory)
+    );
     assert_eq!(repair(&cluster).await, "");
 }
 
@@ -126,7 +169,11 @@ async fn a_short_stream_that_has_lost_its_manifest_fails_until_its_repair() {
     let cluster = small();
     let saver = keeping(&cluster).await;
     let append = async |process: &Process| {
-        process.service.events().append(&target("s"), vec![NewEvent::new("noted", "")], None).await
+        process
+            .service
+            .events()
+            .append(&target("s"), vec![NewEvent::new("noted", "")], None)
+            .await
     };
     append(&saver).await.expect("answered").expect("stored");
     saver.save().await;
@@ -135,13 +182,24 @@ async fn a_short_stream_that_has_lost_its_manifest_fails_until_its_repair() {
         for manifest in process.service_list("manifest/").await {
             process.faults.delete(&manifest.key).await.expect("deleted");
         }
-        let read = process.service.events().read(&target("s"), Query::all().into()).await;
+        let read = process
+            .service
+            .events()
+            .read(&target("s"), Query::all().into())
+            .await;
         for failure in [read.map(drop), append(process).await.map(drop)] {
             assert!(matches!(failure, Err(Error::Storage { .. })), "{failure:?}");
         }
     }
     assert!(repair(&cluster).await.contains("LOST:   its records"));
-    assert_eq!(append(&cluster.process()).await.expect("answered").expect("stored").first, 0);
+    assert_eq!(
+        append(&cluster.process())
+            .await
+            .expect("answered")
+            .expect("stored")
+            .first,
+        0
+    );
 }
 
 #[apply(simulated_test!)]
@@ -151,7 +209,11 @@ async fn a_restored_stream_still_knows_that_nobody_has_chosen_its_retention() {
     process.save().await;
     let (copy, _) = process.copy(None).await;
     assert_eq!(append(&copy, "first", None).await, Ok(1));
-    let config = copy.service.stream_config(&basin(), &name("s")).await.expect("found");
+    let config = copy
+        .service
+        .stream_config(&basin(), &name("s"))
+        .await
+        .expect("found");
     assert_eq!(config.retention_policy, RetentionPolicy::Infinite);
 }
 
@@ -160,9 +222,13 @@ async fn a_search_without_segments_skips_no_part_of_a_long_scan() {
     let cluster = Cluster::new();
     let process = keeping(&cluster).await;
     for first in (0..16_384).step_by(512) {
-        let events =
-            (first..first + 512).map(|n| NewEvent::new("noted", "").with_tag(format!("t{}", n % 2_000)));
-        let appended = process.service.events().append(&target("s"), events.collect(), None).await;
+        let events = (first..first + 512)
+            .map(|n| NewEvent::new("noted", "").with_tag(format!("t{}", n % 2_000)));
+        let appended = process
+            .service
+            .events()
+            .append(&target("s"), events.collect(), None)
+            .await;
         appended.expect("answered").expect("stored");
     }
     build_index(&process).await;
@@ -177,9 +243,17 @@ async fn a_search_without_segments_skips_no_part_of_a_long_scan() {
 async fn damaged_segments_need_no_repair() {
     let (cluster, _) = with_events(10).await;
     for key in segments(&cluster).await {
-        cluster.store.put(&key, "something else".into()).await.expect("written");
+        cluster
+            .store
+            .put(&key, "something else".into())
+            .await
+            .expect("written");
     }
-    let repairer = Repairer::new(cluster.store.clone(), cluster.clock.clone(), cluster.options.clone());
+    let repairer = Repairer::new(
+        cluster.store.clone(),
+        cluster.clock.clone(),
+        cluster.options.clone(),
+    );
     assert!(repairer.plan(None, None).await.expect("planned").is_empty());
     assert_eq!(find(&cluster.process(), "t3").await, [3]);
 }
@@ -189,13 +263,22 @@ async fn the_placeholder_of_a_lost_chunk_matches_every_query_despite_earlier_seg
     let (cluster, earlier) = with_events(10).await;
     assert_eq!(find(&earlier, "t7").await, [7]);
     for key in keys(&cluster, "data/").await {
-        let bytes = cluster.store.get(&key).await.expect("read").expect("there").bytes;
+        let bytes = cluster
+            .store
+            .get(&key)
+            .await
+            .expect("read")
+            .expect("there")
+            .bytes;
         if String::from_utf8_lossy(&bytes).contains(&body("t3")) {
             cluster.store.delete(&key).await.expect("deleted");
         }
     }
     let shown = repair(&cluster).await;
-    assert!(shown.contains("LOST:   record 3:") && !shown.contains("segment"), "{shown}");
+    assert!(
+        shown.contains("LOST:   record 3:") && !shown.contains("segment"),
+        "{shown}"
+    );
     for process in [earlier, cluster.process()] {
         assert_eq!(find(&process, "t7").await, [3, 7]);
         build_index(&process).await;
@@ -210,7 +293,10 @@ async fn the_placeholder_of_a_lost_chunk_matches_every_query_despite_earlier_seg
 async fn a_lost_index_page_is_rebuilt_beside_segments() {
     let (cluster, _) = with_events(10).await;
     let pages = keys(&cluster, "index/").await;
-    let page = pages.iter().find(|key| !key.contains("events")).expect("a page");
+    let page = pages
+        .iter()
+        .find(|key| !key.contains("events"))
+        .expect("a page");
     cluster.store.delete(page).await.expect("deleted");
     let shown = repair(&cluster).await;
     assert!(!shown.is_empty() && !shown.contains("LOST"), "{shown}");
@@ -222,13 +308,36 @@ async fn a_backup_has_no_segments_and_its_restore_has_queries_and_conditions() {
     let (cluster, _) = with_events(10).await;
     let (before, saver) = (segments(&cluster).await, cluster.process());
     saver.save().await;
-    assert!(!saver.faults.log().iter().any(|(_, key)| before.contains(key)), "no segment is read or copied");
+    assert!(
+        !saver
+            .faults
+            .log()
+            .iter()
+            .any(|(_, key)| before.contains(key)),
+        "no segment is read or copied"
+    );
 
     let (copy, _) = saver.copy(None).await;
     assert_eq!(find(&copy, "t3").await, [3]);
-    assert_eq!(append(&copy, "t3", is_free("t3")).await, Err(Declined::ConditionFailed { position: 3 }));
-    assert_eq!(append(&copy, "t3", is_free("t3").map(|condition| condition.after(9))).await, Ok(10));
+    assert_eq!(
+        append(&copy, "t3", is_free("t3")).await,
+        Err(Declined::ConditionFailed { position: 3 })
+    );
+    assert_eq!(
+        append(
+            &copy,
+            "t3",
+            is_free("t3").map(|condition| condition.after(9))
+        )
+        .await,
+        Ok(10)
+    );
     build_index(&copy).await;
     assert_eq!(find(&copy, "t3").await, [3, 10]);
-    assert!(copy.service_list("index/").await.iter().all(|listed| !before.contains(&listed.key)));
+    assert!(
+        copy.service_list("index/")
+            .await
+            .iter()
+            .all(|listed| !before.contains(&listed.key))
+    );
 }

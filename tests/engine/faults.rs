@@ -23,10 +23,16 @@ async fn a_commit_with_a_lost_response_is_acknowledged_once() {
         for times in [1, 2] {
             let process = Cluster::new().process_with_basin().await;
             process.append("s", &["first"]).await.expect("created");
-            process.faults.inject(Operation::Replace, "manifest/", times, fault);
+            process
+                .faults
+                .inject(Operation::Replace, "manifest/", times, fault);
             let ack = process.append("s", &["second"]).await.expect("landed");
             assert_eq!((ack.start.seq_num, ack.end.seq_num), (1, 2), "{fault:?}");
-            assert_eq!(process.bodies("s").await, ["first", "second"], "{fault:?} × {times}");
+            assert_eq!(
+                process.bodies("s").await,
+                ["first", "second"],
+                "{fault:?} × {times}"
+            );
         }
     }
 }
@@ -36,8 +42,14 @@ async fn a_commit_with_a_lost_response_is_found_after_other_commits() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     a.append("s", &["first"]).await.expect("created");
-    a.faults.inject(Operation::Replace, "manifest/", 1, Fault::DropAfterApply);
-    a.faults.inject(Operation::Get, "manifest/", 1, Fault::Delay(Duration::from_millis(150)));
+    a.faults
+        .inject(Operation::Replace, "manifest/", 1, Fault::DropAfterApply);
+    a.faults.inject(
+        Operation::Get,
+        "manifest/",
+        1,
+        Fault::Delay(Duration::from_millis(150)),
+    );
     let (mine, theirs) = tokio::join!(a.append("s", &["mine"]), async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         b.append("s", &["theirs"]).await
@@ -50,16 +62,33 @@ async fn a_commit_with_a_lost_response_is_found_after_other_commits() {
 
 #[apply(simulated_test!)]
 async fn a_late_write_is_indefinite_and_not_failed() {
-    let cluster = Cluster { options: impatient(), ..Cluster::new() };
+    let cluster = Cluster {
+        options: impatient(),
+        ..Cluster::new()
+    };
     let process = cluster.process_with_basin().await;
     process.append("s", &["first"]).await.expect("created");
-    process.faults.inject(Operation::Replace, "manifest/", 1, Fault::ApplyLate(Duration::from_millis(1_300)));
-    process.faults.inject(Operation::Replace, "manifest/", 1_000, Fault::Unavailable);
+    process.faults.inject(
+        Operation::Replace,
+        "manifest/",
+        1,
+        Fault::ApplyLate(Duration::from_millis(1_300)),
+    );
+    process
+        .faults
+        .inject(Operation::Replace, "manifest/", 1_000, Fault::Unavailable);
     let outcome = process.append("s", &["late"]).await;
-    assert!(matches!(outcome, Err(Error::Indefinite { .. })), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(Error::Indefinite { .. })),
+        "{outcome:?}"
+    );
     process.faults.heal();
     tokio::time::sleep(Duration::from_millis(700)).await;
-    assert_eq!(process.bodies("s").await, ["first", "late"], "the write arrived later, once");
+    assert_eq!(
+        process.bodies("s").await,
+        ["first", "late"],
+        "the write arrived later, once"
+    );
     process.append("s", &["next"]).await.expect("appended");
     assert_eq!(process.bodies("s").await, ["first", "late", "next"]);
 }
@@ -68,8 +97,13 @@ async fn a_late_write_is_indefinite_and_not_failed() {
 async fn a_hanging_write_is_repeated_and_committed_once() {
     let process = Cluster::new().process_with_basin().await;
     process.append("s", &["first"]).await.expect("created");
-    process.faults.inject(Operation::Replace, "manifest/", 1, Fault::Hang);
-    let ack = process.append("s", &["second"]).await.expect("the repeated write succeeded");
+    process
+        .faults
+        .inject(Operation::Replace, "manifest/", 1, Fault::Hang);
+    let ack = process
+        .append("s", &["second"])
+        .await
+        .expect("the repeated write succeeded");
     assert_eq!(ack.start.seq_num, 1);
     assert_eq!(process.bodies("s").await, ["first", "second"]);
 }
@@ -86,7 +120,10 @@ async fn only_an_append_that_stored_nothing_fails_with_a_definite_error() {
     for operation in [Operation::Replace, Operation::Put, Operation::Get] {
         for fault in faults {
             for times in [1, 1_000] {
-                let cluster = Cluster { options: impatient(), ..Cluster::new() };
+                let cluster = Cluster {
+                    options: impatient(),
+                    ..Cluster::new()
+                };
                 let process = cluster.process_with_basin().await;
                 process.append("s", &["first"]).await.expect("created");
                 process.faults.inject(operation, "", times, fault);
@@ -103,7 +140,10 @@ async fn only_an_append_that_stored_nothing_fails_with_a_definite_error() {
                     Err(Error::Indefinite { .. }) => {}
                     Err(_) => {
                         tokio::time::sleep(Duration::from_millis(150)).await;
-                        assert!(!landed().await, "a definite error, but the write was executed: {case}");
+                        assert!(
+                            !landed().await,
+                            "a definite error, but the write was executed: {case}"
+                        );
                     }
                 }
             }
@@ -117,11 +157,27 @@ async fn a_repeated_commit_does_not_conflict_with_itself() {
     process.append("s", &["a"]).await.expect("created");
     let at = |seq| AppendInput::new(vec![record(b"x")], Some(seq), None).expect("valid");
     let refused = process.append_input("s", at(5)).await;
-    assert!(matches!(refused, Err(Error::SeqNumMismatch { next: 1 })), "{refused:?}");
-    process.faults.inject(Operation::Replace, "manifest/", 1, Fault::DropAfterApply);
-    assert_eq!(process.append_input("s", at(1)).await.expect("landed").start.seq_num, 1);
+    assert!(
+        matches!(refused, Err(Error::SeqNumMismatch { next: 1 })),
+        "{refused:?}"
+    );
+    process
+        .faults
+        .inject(Operation::Replace, "manifest/", 1, Fault::DropAfterApply);
+    assert_eq!(
+        process
+            .append_input("s", at(1))
+            .await
+            .expect("landed")
+            .start
+            .seq_num,
+        1
+    );
     let refused = process.append_input("s", at(1)).await;
-    assert!(matches!(refused, Err(Error::SeqNumMismatch { next: 2 })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::SeqNumMismatch { next: 2 })),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test]
@@ -131,14 +187,28 @@ async fn a_fenced_writer_gets_the_current_token_and_stores_nothing() {
     let token = |text: &str| Some(FencingToken::new(text.to_owned()).expect("short"));
     let by = |text: &str| AppendInput::new(vec![record(b"x")], None, token(text)).expect("valid");
     a.append("s", &["a"]).await.expect("created");
-    let fence = leat::types::record::Header { name: "".into(), value: "fence".into() };
-    let fence = leat::types::record::Record { timestamp: None, headers: vec![fence], body: "t2".into() };
-    b.append_input("s", batch(vec![fence])).await.expect("fenced");
+    let fence = leat::types::record::Header {
+        name: "".into(),
+        value: "fence".into(),
+    };
+    let fence = leat::types::record::Record {
+        timestamp: None,
+        headers: vec![fence],
+        body: "t2".into(),
+    };
+    b.append_input("s", batch(vec![fence]))
+        .await
+        .expect("fenced");
     // The manifest in the cache of `a` has no fencing token yet.
     let stale = a.append_input("s", by("")).await;
-    assert!(matches!(&stale, Err(Error::FencingTokenMismatch { current }) if current == "t2"), "{stale:?}");
+    assert!(
+        matches!(&stale, Err(Error::FencingTokenMismatch { current }) if current == "t2"),
+        "{stale:?}"
+    );
     assert_eq!(a.tail("s").await.expect("there"), 2);
-    a.append_input("s", by("t2")).await.expect("the current token");
+    a.append_input("s", by("t2"))
+        .await
+        .expect("the current token");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,7 +223,9 @@ async fn concurrent_appends_of_many_processes_get_consecutive_sequence_numbers()
             if flaky {
                 for n in 0..12 {
                     let fault = UNCLEAR[n % 2];
-                    process.faults.inject_after((n * 3, 1), Operation::Replace, "manifest/", fault);
+                    process
+                        .faults
+                        .inject_after((n * 3, 1), Operation::Replace, "manifest/", fault);
                 }
             }
             for n in 0..13 {
@@ -168,7 +240,11 @@ async fn concurrent_appends_of_many_processes_get_consecutive_sequence_numbers()
         let mut expected = vec![(0, "seed".to_owned())];
         for (body, outcome) in tasks.join_all().await {
             let ack = outcome.expect("appended in time");
-            assert!(acked.insert(ack.start.seq_num), "two acks for {}", ack.start.seq_num);
+            assert!(
+                acked.insert(ack.start.seq_num),
+                "two acks for {}",
+                ack.start.seq_num
+            );
             expected.push((ack.start.seq_num, body));
         }
         expected.sort();
@@ -186,11 +262,21 @@ async fn a_crash_loses_no_acknowledged_record_and_leaves_no_gap() {
             let cluster = Cluster::new();
             let (a, b) = (cluster.process_with_basin().await, cluster.process());
             a.append("s", &["first"]).await.expect("created");
-            let fault = if drop_answer { Fault::DropAfterApply } else { Fault::Unavailable };
+            let fault = if drop_answer {
+                Fault::DropAfterApply
+            } else {
+                Fault::Unavailable
+            };
             let mut left = crash_at;
-            for operation in [Operation::Put, Operation::Replace, Operation::Get, Operation::GetRange] {
+            for operation in [
+                Operation::Put,
+                Operation::Replace,
+                Operation::Get,
+                Operation::GetRange,
+            ] {
                 a.faults.inject_after((left, 1), operation, "", fault);
-                a.faults.inject_after((left, 100_000), operation, "", Fault::Hang);
+                a.faults
+                    .inject_after((left, 100_000), operation, "", Fault::Hang);
                 left = left.saturating_sub(1);
             }
             let mut acked = 1;
@@ -205,8 +291,14 @@ async fn a_crash_loses_no_acknowledged_record_and_leaves_no_gap() {
             drop(a);
             let tail = b.tail("s").await.expect("there");
             assert!(tail >= acked, "an acknowledged record is lost");
-            assert_eq!(b.read_all("s", 0).await.expect("readable").len() as u64, tail, "a gap");
-            b.append("s", &["after"]).await.expect("the stream accepts appends");
+            assert_eq!(
+                b.read_all("s", 0).await.expect("readable").len() as u64,
+                tail,
+                "a gap"
+            );
+            b.append("s", &["after"])
+                .await
+                .expect("the stream accepts appends");
             assert_eq!(b.tail("s").await.expect("there"), tail + 1);
         }
     }
@@ -235,7 +327,11 @@ async fn concurrent_first_appends_all_succeed() {
             .expect("listed");
         assert_eq!(page.items.len(), 1);
         let entries = processes[0].service_list("catalog/").await.len();
-        assert_eq!(entries, n + 1, "failed creations remove their catalog entries");
+        assert_eq!(
+            entries,
+            n + 1,
+            "failed creations remove their catalog entries"
+        );
     }
 }
 
@@ -243,15 +339,37 @@ async fn concurrent_first_appends_all_succeed() {
 async fn a_creation_with_a_lost_response_does_not_conflict_with_itself() {
     for fault in UNCLEAR {
         let process = Cluster::new().process();
-        process.faults.inject(Operation::Create, "basins/", 1, fault);
+        process
+            .faults
+            .inject(Operation::Create, "basins/", 1, fault);
         let config = leat::types::config::BasinConfig::default();
-        process.service.create_basin(&basin(), config, None).await.expect("created");
-        process.faults.inject(Operation::Create, "manifest/", 1, fault);
+        process
+            .service
+            .create_basin(&basin(), config, None)
+            .await
+            .expect("created");
+        process
+            .faults
+            .inject(Operation::Create, "manifest/", 1, fault);
         let layer = leat::types::config::StreamConfigLayer::default();
-        process.service.create_stream(&basin(), &name("s"), layer, None).await.expect("created");
-        let again = process.service.create_stream(&basin(), &name("s"), layer, None).await;
-        assert!(matches!(again, Err(Error::AlreadyExists { .. })), "{again:?}");
-        process.service.append(&target("s"), batch(vec![record(b"x")])).await.expect("appended");
+        process
+            .service
+            .create_stream(&basin(), &name("s"), layer, None)
+            .await
+            .expect("created");
+        let again = process
+            .service
+            .create_stream(&basin(), &name("s"), layer, None)
+            .await;
+        assert!(
+            matches!(again, Err(Error::AlreadyExists { .. })),
+            "{again:?}"
+        );
+        process
+            .service
+            .append(&target("s"), batch(vec![record(b"x")]))
+            .await
+            .expect("appended");
     }
 }
 
@@ -270,14 +388,21 @@ async fn a_chunk_is_uploaded_again_when_the_data_class_changes_before_its_commit
             retention_policy: Patch::Set(RetentionPolicy::Infinite),
             ..StreamConfigPatch::default()
         };
-        let changed = b.service.reconfigure_stream(&basin(), &name("s"), patch).await;
+        let changed = b
+            .service
+            .reconfigure_stream(&basin(), &name("s"), patch)
+            .await;
         a.faults.release();
         changed
     });
     appended.expect("appended");
     changed.expect("changed");
     let infinite = a.service_list("data/inf/").await;
-    assert_eq!(infinite.len(), 2, "the chunks of the tail and of the batch have the new data class");
+    assert_eq!(
+        infinite.len(),
+        2,
+        "the chunks of the tail and of the batch have the new data class"
+    );
     assert_eq!(b.read_all("s", 0).await.expect("readable").len(), 2);
 }
 
@@ -301,10 +426,17 @@ async fn a_commit_older_than_the_remembered_commit_ids_is_indefinite() {
             }
             a.faults.release();
         });
-        assert!(matches!(mine, Err(Error::Indefinite { .. })), "{fault:?}: {mine:?}");
+        assert!(
+            matches!(mine, Err(Error::Indefinite { .. })),
+            "{fault:?}: {mine:?}"
+        );
         let bodies = b.bodies("s").await;
         let copies = bodies.iter().filter(|body| *body == "mine").count();
-        assert_eq!(copies, usize::from(fault == Fault::DropAfterApply), "{fault:?}");
+        assert_eq!(
+            copies,
+            usize::from(fault == Fault::DropAfterApply),
+            "{fault:?}"
+        );
     }
 }
 
@@ -315,10 +447,23 @@ async fn a_conflict_on_a_repeated_write_does_not_mean_that_the_first_one_failed(
     process.append("s", &["first"]).await.expect("created");
     // The first write is delayed, so a read does not find it. The repeated write gets a 412, because the first one has
     // arrived by then.
-    process.faults.inject(Operation::Replace, "manifest/", 1, Fault::ApplyLate(Duration::from_millis(40)));
-    process.faults.inject(Operation::Replace, "manifest/", 1, Fault::Delay(Duration::from_millis(120)));
+    process.faults.inject(
+        Operation::Replace,
+        "manifest/",
+        1,
+        Fault::ApplyLate(Duration::from_millis(40)),
+    );
+    process.faults.inject(
+        Operation::Replace,
+        "manifest/",
+        1,
+        Fault::Delay(Duration::from_millis(120)),
+    );
     let at = AppendInput::new(vec![record(b"second")], Some(1), None).expect("valid");
-    let ack = process.append_input("s", at).await.expect("its own commit is no conflict");
+    let ack = process
+        .append_input("s", at)
+        .await
+        .expect("its own commit is no conflict");
     assert_eq!(ack.start.seq_num, 1);
     assert_eq!(process.bodies("s").await, ["first", "second"]);
 }
@@ -330,12 +475,16 @@ async fn an_indefinite_commit_is_not_repeated_on_a_recreated_stream() {
         let cluster = Cluster::new();
         let (a, b) = (cluster.process_with_basin().await, cluster.process());
         a.append("s", &["former"]).await.expect("created");
-        a.faults.inject(Operation::Replace, "manifest/", 1, Fault::Unavailable);
+        a.faults
+            .inject(Operation::Replace, "manifest/", 1, Fault::Unavailable);
         let looks = a.faults.count(Operation::Get, "manifest/");
         a.faults.hold(Operation::Get, "manifest/");
         let (mine, ()) = tokio::join!(a.append("s", &["mine"]), async {
             a.faults.seen(looks + 1, Operation::Get, "manifest/").await;
-            b.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+            b.service
+                .delete_stream(&basin(), &name("s"))
+                .await
+                .expect("deleted");
             if recreated {
                 b.append("s", &["next"]).await.expect("created");
             }
@@ -349,38 +498,98 @@ async fn an_indefinite_commit_is_not_repeated_on_a_recreated_stream() {
 
 #[apply(simulated_test!)]
 async fn a_hanging_upload_fails_only_its_own_append() {
-    let cluster = Cluster { options: impatient(), ..Cluster::new() };
+    let cluster = Cluster {
+        options: impatient(),
+        ..Cluster::new()
+    };
     let process = cluster.process_with_basin().await;
     process.append("s", &["first"]).await.expect("created");
-    process.faults.inject(Operation::Put, "data/", 2, Fault::Hang);
-    let large = process.append_input("s", batch(vec![record(&[b'x'; 40_000])])).await;
-    assert!(matches!(large, Err(Error::RateLimited(_))), "nothing was sent: {large:?}");
-    assert_eq!(process.append("s", &["second"]).await.expect("appended").start.seq_num, 1);
+    process
+        .faults
+        .inject(Operation::Put, "data/", 2, Fault::Hang);
+    let large = process
+        .append_input("s", batch(vec![record(&[b'x'; 40_000])]))
+        .await;
+    assert!(
+        matches!(large, Err(Error::RateLimited(_))),
+        "nothing was sent: {large:?}"
+    );
+    assert_eq!(
+        process
+            .append("s", &["second"])
+            .await
+            .expect("appended")
+            .start
+            .seq_num,
+        1
+    );
     assert_eq!(process.bodies("s").await, ["first", "second"]);
 }
 
 #[apply(simulated_test!)]
 async fn reads_time_out_when_the_store_hangs() {
-    let cluster = Cluster { options: impatient(), ..Cluster::new() };
-    cluster.process_with_basin().await.append("s", &["first"]).await.expect("created");
+    let cluster = Cluster {
+        options: impatient(),
+        ..Cluster::new()
+    };
+    cluster
+        .process_with_basin()
+        .await
+        .append("s", &["first"])
+        .await
+        .expect("created");
     let process = cluster.process();
-    process.faults.inject(Operation::Get, "manifest/", 1, Fault::Hang);
-    assert_eq!(process.tail("s").await.expect("the second request is answered"), 1);
-    process.faults.inject(Operation::Get, "manifest/", 2, Fault::Hang);
+    process
+        .faults
+        .inject(Operation::Get, "manifest/", 1, Fault::Hang);
+    assert_eq!(
+        process
+            .tail("s")
+            .await
+            .expect("the second request is answered"),
+        1
+    );
+    process
+        .faults
+        .inject(Operation::Get, "manifest/", 2, Fault::Hang);
     let refused = process.tail("s").await;
-    assert!(matches!(refused, Err(Error::Unavailable { .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Unavailable { .. })),
+        "{refused:?}"
+    );
     assert_eq!(process.tail("s").await.expect("there"), 1);
 }
 
 #[apply(simulated_test!)]
 async fn appends_time_out_when_the_store_hangs() {
-    let cluster = Cluster { options: impatient(), ..Cluster::new() };
-    cluster.process_with_basin().await.append("s", &["first"]).await.expect("created");
+    let cluster = Cluster {
+        options: impatient(),
+        ..Cluster::new()
+    };
+    cluster
+        .process_with_basin()
+        .await
+        .append("s", &["first"])
+        .await
+        .expect("created");
     let process = cluster.process();
-    process.faults.inject(Operation::Get, "manifest/", 2, Fault::Hang);
+    process
+        .faults
+        .inject(Operation::Get, "manifest/", 2, Fault::Hang);
     let refused = process.append("s", &["second"]).await;
-    assert!(matches!(refused, Err(Error::Unavailable { .. })), "nothing was sent: {refused:?}");
-    assert_eq!(process.append("s", &["third"]).await.expect("appended").start.seq_num, 1);
+    assert!(
+        matches!(refused, Err(Error::Unavailable { .. })),
+        "nothing was sent: {refused:?}"
+    );
+    assert_eq!(
+        process
+            .append("s", &["third"])
+            .await
+            .expect("appended")
+            .start
+            .seq_num,
+        1
+    );
 }
 
 #[tokio::test]
@@ -391,14 +600,26 @@ async fn no_write_is_sent_after_the_deadline() {
     use leat::storage::format::basin::BasinRecord;
     use leat::types::time::Deadline;
     let process = Cluster::new().process_with_basin().await;
-    let base = load::<BasinRecord>(&process.faults, &basin()).await.expect("read").expect("there");
+    let base = load::<BasinRecord>(&process.faults, &basin())
+        .await
+        .expect("read")
+        .expect("there");
     let next = base.doc.next(State::Live);
     let before = process.faults.log().len();
     let latency = PutLatency::new(PutLatency::STANDARD);
     let passed = Deadline::after(Duration::ZERO);
-    let commit = Commit { id: &basin(), base: Some(&base), next: &next, limits: &(), deadline: passed };
+    let commit = Commit {
+        id: &basin(),
+        base: Some(&base),
+        next: &next,
+        limits: &(),
+        deadline: passed,
+    };
     let outcome = commit.send(&process.faults, &latency).await;
-    assert!(matches!(outcome, Err(leat::storage::Error::Expired { .. })), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(leat::storage::Error::Expired { .. })),
+        "{outcome:?}"
+    );
     assert_eq!(process.faults.log().len(), before);
 }
 
@@ -413,8 +634,15 @@ async fn an_emptied_store_can_be_used_again() {
     }
     // The first append finds out.
     assert!(process.append("s", &["x"]).await.is_err());
-    assert!(matches!(process.append("s", &["x"]).await, Err(Error::BasinNotFound(_))));
-    process.service.ensure_basin(&basin(), BasinConfig::default()).await.expect("created");
+    assert!(matches!(
+        process.append("s", &["x"]).await,
+        Err(Error::BasinNotFound(_))
+    ));
+    process
+        .service
+        .ensure_basin(&basin(), BasinConfig::default())
+        .await
+        .expect("created");
     process
         .service
         .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)

@@ -96,7 +96,10 @@ impl Faulty {
 
     /// Number of such requests so far.
     pub(crate) fn count(&self, operation: Operation, prefix: &str) -> usize {
-        self.log().iter().filter(|(op, key)| *op == operation && key.starts_with(prefix)).count()
+        self.log()
+            .iter()
+            .filter(|(op, key)| *op == operation && key.starts_with(prefix))
+            .count()
     }
 
     /// Injects the fault into the next `times` requests of this operation for keys with this prefix.
@@ -105,7 +108,10 @@ impl Faulty {
     }
 
     /// The same, after `skip` such requests have passed.
-    #[allow(clippy::too_many_arguments, reason = "each says what a request must be to meet the fault")]
+    #[allow(
+        clippy::too_many_arguments,
+        reason = "each says what a request must be to meet the fault"
+    )]
     pub(crate) fn inject_after(
         &self,
         (skip, times): (usize, usize),
@@ -133,8 +139,10 @@ impl Faulty {
     }
 
     async fn pause(&self) {
-        let next =
-            |seed: u64| seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let next = |seed: u64| {
+            seed.wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407)
+        };
         let seed = self.pauses.load(Ordering::Relaxed);
         if seed > 0 {
             self.pauses.store(next(seed).max(1), Ordering::Relaxed);
@@ -165,7 +173,10 @@ impl Faulty {
     }
 
     fn meets(&self, operation: Operation, key: &str) -> Option<Fault> {
-        self.log.lock().expect("no panic").push((operation, key.to_owned()));
+        self.log
+            .lock()
+            .expect("no panic")
+            .push((operation, key.to_owned()));
         match &mut *self.dying.lock().expect("no panic") {
             Some((0, fault)) => return Some(std::mem::replace(fault, Fault::Hang)),
             Some((skip, _)) => *skip -= 1,
@@ -189,7 +200,11 @@ impl Faulty {
         key: &str,
         request: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let unclear = || Error::Indefinite { operation, key: key.to_owned(), source: "injected".into() };
+        let unclear = || Error::Indefinite {
+            operation,
+            key: key.to_owned(),
+            source: "injected".into(),
+        };
         match self.meets(operation, key) {
             None => {
                 self.pause().await;
@@ -202,13 +217,21 @@ impl Faulty {
                 Err(unclear())
             }
             Some(Fault::Unavailable) => Err(unclear()),
-            Some(Fault::Refused) => {
-                Err(Error::Refused { operation, key: key.to_owned(), source: "injected".into() })
-            }
-            Some(Fault::Conflict) => Err(Error::Conflict { operation, key: key.to_owned() }),
+            Some(Fault::Refused) => Err(Error::Refused {
+                operation,
+                key: key.to_owned(),
+                source: "injected".into(),
+            }),
+            Some(Fault::Conflict) => Err(Error::Conflict {
+                operation,
+                key: key.to_owned(),
+            }),
             Some(Fault::SentTwice) => {
                 request.await?;
-                Err(Error::Conflict { operation, key: key.to_owned() })
+                Err(Error::Conflict {
+                    operation,
+                    key: key.to_owned(),
+                })
             }
             Some(Fault::ApplyLate(by)) => {
                 tokio::spawn(async move {
@@ -232,7 +255,11 @@ impl Faulty {
                 panic!("injected")
             }
             Some(Fault::Held) => {
-                let _ = self.released.subscribe().wait_for(|released| *released).await;
+                let _ = self
+                    .released
+                    .subscribe()
+                    .wait_for(|released| *released)
+                    .await;
                 request.await
             }
         }
@@ -243,50 +270,83 @@ impl Faulty {
 impl Store for Faulty {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         let (inner, k) = (self.inner.clone(), key.to_owned());
-        self.run(Operation::Get, key, async move { inner.get(&k).await }).await
+        self.run(Operation::Get, key, async move { inner.get(&k).await })
+            .await
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let (inner, k, etag) = (self.inner.clone(), key.to_owned(), etag.clone());
-        self.run(Operation::Get, key, async move { inner.get_if_changed(&k, &etag).await }).await
+        self.run(Operation::Get, key, async move {
+            inner.get_if_changed(&k, &etag).await
+        })
+        .await
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
         let (inner, k) = (self.inner.clone(), key.to_owned());
-        self.range_bytes.fetch_add(range.end.saturating_sub(range.start), Ordering::Relaxed);
-        self.run(Operation::GetRange, key, async move { inner.get_range(&k, range).await }).await
+        self.range_bytes
+            .fetch_add(range.end.saturating_sub(range.start), Ordering::Relaxed);
+        self.run(Operation::GetRange, key, async move {
+            inner.get_range(&k, range).await
+        })
+        .await
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         crate::bucket_policy::assert_allows_put(key);
         let (inner, k) = (self.inner.clone(), key.to_owned());
-        self.run(Operation::Put, key, async move { inner.put(&k, bytes).await }).await
+        self.run(
+            Operation::Put,
+            key,
+            async move { inner.put(&k, bytes).await },
+        )
+        .await
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         let (inner, k) = (self.inner.clone(), key.to_owned());
-        self.run(Operation::Create, key, async move { inner.create(&k, bytes).await }).await
+        self.run(Operation::Create, key, async move {
+            inner.create(&k, bytes).await
+        })
+        .await
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
         let (inner, k, etag) = (self.inner.clone(), key.to_owned(), etag.clone());
-        self.run(Operation::Replace, key, async move { inner.replace(&k, bytes, &etag).await }).await
+        self.run(Operation::Replace, key, async move {
+            inner.replace(&k, bytes, &etag).await
+        })
+        .await
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
         crate::bucket_policy::assert_allows_put(to);
         let (inner, source, target) = (self.inner.clone(), from.to_owned(), to.to_owned());
-        self.run(Operation::Copy, to, async move { inner.copy(&source, &target).await }).await
+        self.run(Operation::Copy, to, async move {
+            inner.copy(&source, &target).await
+        })
+        .await
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
         let (inner, k) = (self.inner.clone(), key.to_owned());
-        self.run(Operation::Delete, key, async move { inner.delete(&k).await }).await
+        self.run(
+            Operation::Delete,
+            key,
+            async move { inner.delete(&k).await },
+        )
+        .await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
         let (inner, prefix) = (self.inner.clone(), query.prefix.clone());
-        let listed = self.run(Operation::List, &prefix, async move { inner.list(query).await }).await?;
+        let listed = self
+            .run(
+                Operation::List,
+                &prefix,
+                async move { inner.list(query).await },
+            )
+            .await?;
         self.listed_keys.fetch_add(listed.len(), Ordering::Relaxed);
         Ok(listed)
     }

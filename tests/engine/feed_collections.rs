@@ -11,7 +11,8 @@ use crate::cluster::{SMALL, batch, record};
 use crate::durable::{at, new};
 use crate::faulty::Fault;
 use crate::feed_rules::{
-    MARKERS, MOMENT, QUIET, SECOND, append, collect, delete, during, manifest_key, servers, ticking, writer,
+    MARKERS, MOMENT, QUIET, SECOND, append, collect, delete, during, manifest_key, servers,
+    ticking, writer,
 };
 use crate::feeds::{events, sweep_after, with_feed};
 use crate::journals::{streams, with_journal};
@@ -75,25 +76,49 @@ async fn a_journal_with_more_streams_than_a_step_takes_is_collected_in_the_order
         let seq_num = server.append(name, &["x"]).await.unwrap().start.seq_num;
         expected.push(format!("record {name} {seq_num}"));
     }
-    assert_eq!(server.service_list(MARKERS).await.len(), 1, "only the journal has a marker");
+    assert_eq!(
+        server.service_list(MARKERS).await.len(),
+        1,
+        "only the journal has a marker"
+    );
     // With these limits, a step takes two streams.
     cluster.options.manifest_limits = SMALL;
-    assert_eq!(events(&cluster.process()).await[4 * names.len()..], expected);
+    assert_eq!(
+        events(&cluster.process()).await[4 * names.len()..],
+        expected
+    );
 }
 
 #[apply(simulated_test!)]
 async fn the_timestamps_of_clients_do_not_order_events() {
     let process = writer(&ticking()).await;
     append(&process, "b").await;
-    process.append_input("a", batch(vec![Record { timestamp: Some(1), ..record(b"x") }])).await.unwrap();
-    assert_eq!(events(&process).await[2..], ["created b 0", "record b 0", "record a 1"]);
+    process
+        .append_input(
+            "a",
+            batch(vec![Record {
+                timestamp: Some(1),
+                ..record(b"x")
+            }]),
+        )
+        .await
+        .unwrap();
+    assert_eq!(
+        events(&process).await[2..],
+        ["created b 0", "record b 0", "record a 1"]
+    );
 }
 
 #[apply(simulated_test!)]
 async fn changes_that_another_process_collects_during_a_step_are_not_appended_again() {
     let cluster = ticking();
     let (process, slow) = (writer(&cluster).await, cluster.process());
-    slow.faults.inject(Operation::Get, &manifest_key(&process, "a").await, 1, Fault::AnswerLate(SECOND));
+    slow.faults.inject(
+        Operation::Get,
+        &manifest_key(&process, "a").await,
+        1,
+        Fault::AnswerLate(SECOND),
+    );
     assert_eq!(during(&slow, collect(&slow), collect(&process)).await, 2);
 }
 
@@ -103,7 +128,9 @@ async fn a_step_that_loses_to_an_earlier_cutoff_appends_the_remaining_changes() 
     let (process, early, late) = (writer(&cluster).await, cluster.process(), cluster.process());
     let key = manifest_key(&process, "$all").await;
     for collector in [&early, &late] {
-        collector.faults.inject(Operation::Replace, &key, 1, Fault::Delay(10 * MOMENT));
+        collector
+            .faults
+            .inject(Operation::Replace, &key, 1, Fault::Delay(10 * MOMENT));
     }
     let meanwhile = async {
         append(&process, "b").await;
@@ -117,7 +144,8 @@ async fn saving_a_position_does_not_forget_a_later_one() {
     let cluster = ticking();
     let (process, slow) = (writer(&cluster).await, cluster.process());
     sleep(QUIET).await;
-    slow.faults.hold(Operation::Replace, &manifest_key(&process, "a").await);
+    slow.faults
+        .hold(Operation::Replace, &manifest_key(&process, "a").await);
     let meanwhile = async {
         append(&process, "a").await;
         assert_eq!(collect(&slow).await, 3);
@@ -132,18 +160,22 @@ async fn a_slow_cleanup_does_not_forget_the_position_of_a_later_incarnation() {
     let cluster = ticking();
     let (process, slow) = (writer(&cluster).await, cluster.process());
     // The first marker stays. Its deletion will delay the cleanup of the second.
-    process.faults.inject(Operation::Delete, MARKERS, usize::MAX, Fault::Unavailable);
+    process
+        .faults
+        .inject(Operation::Delete, MARKERS, usize::MAX, Fault::Unavailable);
     sleep(QUIET).await;
     collect(&process).await;
     sleep(MOMENT).await;
     append(&process, "a").await;
-    slow.faults.inject(Operation::Delete, MARKERS, 1, Fault::Delay(QUIET));
+    slow.faults
+        .inject(Operation::Delete, MARKERS, 1, Fault::Delay(QUIET));
     assert_eq!(collect(&slow).await, 3);
     sleep(SECOND).await;
     delete(&process, "a").await;
     append(&process, "a").await;
     assert_eq!(collect(&process).await, 6);
-    slow.faults.inject(Operation::List, MARKERS, 1, Fault::Delay(QUIET));
+    slow.faults
+        .inject(Operation::List, MARKERS, 1, Fault::Delay(QUIET));
     assert_eq!(collect(&slow).await, 6);
 }
 
@@ -152,12 +184,28 @@ async fn a_stream_with_large_first_content_arrives_when_its_creation_completes()
     let (cluster, bucket) = (ticking(), at("a").bucket);
     let (process, slow) = (cluster.process(), cluster.process());
     process.service.create_bucket(&bucket).await.unwrap();
-    process.service.enable_feed(&ContainerName::Bucket(bucket), &FeedConfig::default()).await.unwrap();
+    process
+        .service
+        .enable_feed(&ContainerName::Bucket(bucket), &FeedConfig::default())
+        .await
+        .unwrap();
     slow.faults.hold(Operation::Create, "manifest/");
     let meanwhile = async { process.create("b", &new("x")).await.unwrap() };
-    during(&slow, slow.create("a", &new(&"x".repeat(100_000))), meanwhile).await.unwrap();
-    let mut reader = process.service.read_durable(&at("$all"), ReadFrom::Start).await.unwrap();
+    during(
+        &slow,
+        slow.create("a", &new(&"x".repeat(100_000))),
+        meanwhile,
+    )
+    .await
+    .unwrap();
+    let mut reader = process
+        .service
+        .read_durable(&at("$all"), ReadFrom::Start)
+        .await
+        .unwrap();
     let messages = reader.messages(1 << 20).await.unwrap();
-    let streams = messages.iter().map(|message| FeedEvent::parse(message).unwrap().stream.to_string());
+    let streams = messages
+        .iter()
+        .map(|message| FeedEvent::parse(message).unwrap().stream.to_string());
     assert_eq!(streams.collect::<Vec<_>>(), ["b", "b", "a", "a"]);
 }

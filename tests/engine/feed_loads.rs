@@ -20,17 +20,24 @@ use crate::simulated::STANDARD;
 
 /// Follows the feed for some events. Yields the time from the arrival of each change, which is before its acknowledgement.
 async fn follow(process: Arc<Process>, from: u64, count: usize) -> Vec<u64> {
-    let request = ReadRequest { limits: ReadLimits::default(), ..from_seq(from) };
-    let (mut session, mut delays) =
-        (process.service.read_session(&target("$all"), request).await.expect("readable"), Vec::new());
+    let request = ReadRequest {
+        limits: ReadLimits::default(),
+        ..from_seq(from)
+    };
+    let (mut session, mut delays) = (
+        process
+            .service
+            .read_session(&target("$all"), request)
+            .await
+            .expect("readable"),
+        Vec::new(),
+    );
     while delays.len() < count {
-        if let ReadEvent::Batch(batch) = session.next().await.expect("readable").expect("readable") {
-            delays.extend(
-                batch
-                    .records
-                    .iter()
-                    .map(|of| process.clock.now_ms() - FeedEvent::parse(of).expect("readable").timestamp),
-            );
+        if let ReadEvent::Batch(batch) = session.next().await.expect("readable").expect("readable")
+        {
+            delays.extend(batch.records.iter().map(|of| {
+                process.clock.now_ms() - FeedEvent::parse(of).expect("readable").timestamp
+            }));
         }
     }
     delays
@@ -59,9 +66,16 @@ fn a_follower_of_a_busy_server_is_fast_and_cheap() {
         append_to_all(&server, &streams, &"x".repeat(40_000)).await;
         append_to_all(&server, &streams, "attached").await;
         save_positions(&server).await;
-        let follower = tokio::spawn(follow(server.clone(), server.tail("$all").await.unwrap(), APPENDS));
-        let (before, mut ticks, mut appends) =
-            (server.meter.counts(), tokio::time::interval(Duration::from_millis(5)), Vec::new());
+        let follower = tokio::spawn(follow(
+            server.clone(),
+            server.tail("$all").await.unwrap(),
+            APPENDS,
+        ));
+        let (before, mut ticks, mut appends) = (
+            server.meter.counts(),
+            tokio::time::interval(Duration::from_millis(5)),
+            Vec::new(),
+        );
         for stream in streams.into_iter().cycle().take(APPENDS) {
             ticks.tick().await;
             let server = server.clone();
@@ -69,12 +83,16 @@ fn a_follower_of_a_busy_server_is_fast_and_cheap() {
                 duration_ms(server.append(&stream, &[&"x".repeat(300)])).await
             }));
         }
-        let (append_ms, delay_ms) =
-            (median(try_join_all(appends).await.unwrap()), median(follower.await.unwrap()));
+        let (append_ms, delay_ms) = (
+            median(try_join_all(appends).await.unwrap()),
+            median(follower.await.unwrap()),
+        );
         save_positions(&server).await;
         let counts = server.meter.counts() - before;
         let dollars = STANDARD.dollars(counts) * 1e6 / APPENDS as f64;
-        println!("append {append_ms} ms, event {delay_ms} ms, ${dollars:.2} per million, {counts:?}");
+        println!(
+            "append {append_ms} ms, event {delay_ms} ms, ${dollars:.2} per million, {counts:?}"
+        );
         assert!(append_ms <= 90 && delay_ms <= 400 && dollars <= 1.2);
     });
 }
@@ -83,15 +101,38 @@ fn a_follower_of_a_busy_server_is_fast_and_cheap() {
 fn the_first_read_of_a_long_backlog_collects_only_a_part() {
     simulate(STANDARD, async |cluster| {
         let writer = &cluster.process_with_basin().await;
-        writer.service.enable_feed(&container(), &FeedConfig::default()).await.unwrap();
-        let create =
-            |number| async move { assert!(writer.append(&format!("s{number}"), &["x"]).await.is_ok()) };
-        futures::stream::iter(0..1_500).for_each_concurrent(64, create).await;
+        writer
+            .service
+            .enable_feed(&container(), &FeedConfig::default())
+            .await
+            .unwrap();
+        let create = |number| async move {
+            assert!(writer.append(&format!("s{number}"), &["x"]).await.is_ok())
+        };
+        futures::stream::iter(0..1_500)
+            .for_each_concurrent(64, create)
+            .await;
         let reader = cluster.process();
-        let batch = reader.service.read(&target("$all"), from_seq(0)).await.unwrap();
+        let batch = reader
+            .service
+            .read(&target("$all"), from_seq(0))
+            .await
+            .unwrap();
         assert_eq!((batch.records.len(), batch.tail), (1_000, None));
-        assert!(reader.meter.counts().get < 1_500, "{:?}", reader.meter.counts());
-        assert_eq!(cluster.process().read_all("$all", 1_000).await.unwrap().len(), 2_000);
+        assert!(
+            reader.meter.counts().get < 1_500,
+            "{:?}",
+            reader.meter.counts()
+        );
+        assert_eq!(
+            cluster
+                .process()
+                .read_all("$all", 1_000)
+                .await
+                .unwrap()
+                .len(),
+            2_000
+        );
     });
 }
 
@@ -112,8 +153,15 @@ fn journal_backlog(count: usize) -> (Duration, u64) {
         let streams = streams(count);
         with_feed(&cluster, &FeedConfig::default()).await;
         // A stream that leaves the memory of its server gets a marker with its next change.
-        let options = engine::Options { streams_bytes_max: 1 << 30, ..cluster.options.clone() };
-        let large = Cluster { options, store: cluster.store.clone(), clock: cluster.clock.clone() };
+        let options = engine::Options {
+            streams_bytes_max: 1 << 30,
+            ..cluster.options.clone()
+        };
+        let large = Cluster {
+            options,
+            store: cluster.store.clone(),
+            clock: cluster.clock.clone(),
+        };
         let server = busy_server(&large, &streams[..100]).await;
         let change_all = async || {
             for part in streams.chunks(500) {
@@ -149,7 +197,10 @@ fn journal_backlog(count: usize) -> (Duration, u64) {
             assert!(error.is_outage(), "{error}");
         }
         let (first, gets) = (monotonic() - start, reader.meter.counts().get);
-        println!("first events of {count} streams after {first:?}, {:?}", reader.meter.counts());
+        println!(
+            "first events of {count} streams after {first:?}, {:?}",
+            reader.meter.counts()
+        );
         assert!(collect_all(&reader).await - from >= count as u64);
         println!("all after {:?}", monotonic() - start);
         (first, gets)
@@ -173,11 +224,23 @@ fn a_feed_keeps_up_with_25_megabytes_a_second_of_one_stream() {
     const BATCHES: u64 = 200;
     for bodies in [false, true] {
         simulate(STANDARD, async |cluster| {
-            let writer = Arc::new(with_feed(&cluster, &FeedConfig { bodies, ..FeedConfig::default() }).await);
+            let writer = Arc::new(
+                with_feed(
+                    &cluster,
+                    &FeedConfig {
+                        bodies,
+                        ..FeedConfig::default()
+                    },
+                )
+                .await,
+            );
             writer.append("bulk", &["first"]).await.unwrap();
             let reader = Arc::new(cluster.process());
-            let (body, mut ticks, mut appends) =
-                (record(&[b'x'; 5_000]), tokio::time::interval(Duration::from_millis(40)), Vec::new());
+            let (body, mut ticks, mut appends) = (
+                record(&[b'x'; 5_000]),
+                tokio::time::interval(Duration::from_millis(40)),
+                Vec::new(),
+            );
             let follower = tokio::spawn(follow(
                 reader.clone(),
                 reader.tail("$all").await.unwrap(),
@@ -186,7 +249,9 @@ fn a_feed_keeps_up_with_25_megabytes_a_second_of_one_stream() {
             for _ in 0..BATCHES {
                 ticks.tick().await;
                 let (writer, input) = (writer.clone(), batch(vec![body.clone(); 200]));
-                appends.push(tokio::spawn(async move { writer.append_input("bulk", input).await.unwrap() }));
+                appends.push(tokio::spawn(async move {
+                    writer.append_input("bulk", input).await.unwrap()
+                }));
             }
             try_join_all(appends).await.unwrap();
             // A feed that took 20 MB a second would be 2 s behind by now.
@@ -220,14 +285,29 @@ fn the_history_of_interleaved_streams_is_not_read_again_in_each_step() {
                 let (writer, stream) = (&writer, stream.clone());
                 async move { writer.append_input(&stream, batch(records.into())).await }
             };
-            try_join_all(streams.iter().map(append)).await.expect("appended");
+            try_join_all(streams.iter().map(append))
+                .await
+                .expect("appended");
         }
-        let config = FeedConfig { history: true, ..FeedConfig::default() };
-        writer.service.enable_feed(&container(), &config).await.expect("enabled");
+        let config = FeedConfig {
+            history: true,
+            ..FeedConfig::default()
+        };
+        writer
+            .service
+            .enable_feed(&container(), &config)
+            .await
+            .expect("enabled");
         let (reader, start) = (cluster.process(), monotonic());
-        assert_eq!(collect_all(&reader).await, (streams.len() * (1 + 4 * rounds)) as u64);
+        assert_eq!(
+            collect_all(&reader).await,
+            (streams.len() * (1 + 4 * rounds)) as u64
+        );
         let (read, counts) = (reader.faults.range_bytes(), reader.meter.counts());
-        println!("{read} bytes read for {bytes} in {:?}, {counts:?}", monotonic() - start);
+        println!(
+            "{read} bytes read for {bytes} in {:?}, {counts:?}",
+            monotonic() - start
+        );
         assert!(read < 6 * bytes);
     });
 }

@@ -25,12 +25,20 @@ const LONG: Duration = Duration::from_secs(90);
 
 /// The number of events in a batch, and whether it reaches the end.
 async fn read(process: &Process, request: ReadRequest) -> (usize, bool) {
-    let batch = process.service.read(&target("$all"), request).await.expect("stored events are readable");
+    let batch = process
+        .service
+        .read(&target("$all"), request)
+        .await
+        .expect("stored events are readable");
     (batch.records.len(), batch.tail.is_some())
 }
 
 async fn why_no_tail(process: &Process) -> String {
-    process.tail("$all").await.expect_err("the feed is blocked").to_string()
+    process
+        .tail("$all")
+        .await
+        .expect_err("the feed is blocked")
+        .to_string()
 }
 
 /// Requests that a call sends, with the work that it leaves.
@@ -47,34 +55,77 @@ async fn stored_events_are_read_while_the_express_store_is_down() {
         let recorder = PrometheusBuilder::new().build_recorder();
         let _recording = metrics::set_default_local_recorder(&recorder);
         let process = with_feed(&ticking().with_express(), &FeedConfig::default()).await;
-        let standard =
-            StreamConfigLayer { storage_class: Some(StorageClass::Standard), ..StreamConfigLayer::default() };
-        process.service.create_stream(&basin(), &name("order"), standard, None).await.unwrap();
+        let standard = StreamConfigLayer {
+            storage_class: Some(StorageClass::Standard),
+            ..StreamConfigLayer::default()
+        };
+        process
+            .service
+            .create_stream(&basin(), &name("order"), standard, None)
+            .await
+            .unwrap();
         append(&process, "clicks").await;
         assert_eq!(collect(&process).await, 3);
         append(&process, "clicks").await;
-        process.faults.inject(Operation::Get, "express/", ALWAYS, fault);
+        process
+            .faults
+            .inject(Operation::Get, "express/", ALWAYS, fault);
         append(&process, "order").await;
 
-        let by_time = ReadRequest { start: ReadStart::Timestamp(0), ..from_seq(0) };
-        assert_eq!([read(&process, from_seq(0)).await, read(&process, by_time).await], [(3, false); 2]);
+        let by_time = ReadRequest {
+            start: ReadStart::Timestamp(0),
+            ..from_seq(0)
+        };
+        assert_eq!(
+            [
+                read(&process, from_seq(0)).await,
+                read(&process, by_time).await
+            ],
+            [(3, false); 2]
+        );
         let why = why_no_tail(&process).await;
         assert!(
-            why.contains("stream `clicks`") && why.contains("express store") && why.contains("leat recover"),
+            why.contains("stream `clicks`")
+                && why.contains("express store")
+                && why.contains("leat recover"),
             "{why}"
         );
-        assert_eq!(process.service.stream_details(&basin(), &name("$all")).await.unwrap().tail.seq_num, 3);
-        let series =
-            r#"leat_feed_obstacles{container="test-basin",stream="clicks",remedy="wait_or_recover"}"#;
-        assert!(recorder.handle().render().contains(&format!("{series} 1\n")));
+        assert_eq!(
+            process
+                .service
+                .stream_details(&basin(), &name("$all"))
+                .await
+                .unwrap()
+                .tail
+                .seq_num,
+            3
+        );
+        let series = r#"leat_feed_obstacles{container="test-basin",stream="clicks",remedy="wait_or_recover"}"#;
+        assert!(
+            recorder
+                .handle()
+                .render()
+                .contains(&format!("{series} 1\n"))
+        );
         // The failure is known now.
         let start = monotonic();
-        assert_eq!((read(&process, from_seq(1)).await, monotonic()), ((2, false), start));
+        assert_eq!(
+            (read(&process, from_seq(1)).await, monotonic()),
+            ((2, false), start)
+        );
 
         process.faults.heal();
         sleep(5 * SECOND).await;
-        assert_eq!(events(&process).await[3..], ["record clicks 1", "record order 0"]);
-        assert!(recorder.handle().render().contains(&format!("{series} 0\n")));
+        assert_eq!(
+            events(&process).await[3..],
+            ["record clicks 1", "record order 0"]
+        );
+        assert!(
+            recorder
+                .handle()
+                .render()
+                .contains(&format!("{series} 0\n"))
+        );
     }
 }
 
@@ -88,17 +139,25 @@ async fn a_refused_object_blocks_new_events_only_and_is_the_only_one_that_is_tri
         let cluster = ticking();
         let (process, reader) = (writer(&cluster).await, cluster.process());
         assert_eq!(collect(&process).await, 2);
-        process.append("large", &[&"x".repeat(100_000)]).await.unwrap();
+        process
+            .append("large", &[&"x".repeat(100_000)])
+            .await
+            .unwrap();
         append_to_all(&process, &streams(50), "x").await;
         let key = manifest_key(&process, "large").await;
-        reader.faults.inject(operation, prefix.unwrap_or(&key), ALWAYS, Fault::Refused);
+        reader
+            .faults
+            .inject(operation, prefix.unwrap_or(&key), ALWAYS, Fault::Refused);
 
         assert_eq!(read(&reader, from_seq(0)).await, (2, false));
         let why = why_no_tail(&reader).await;
         assert!(why.contains(subject) && why.contains("refuses"), "{why}");
         assert!(requests(&reader, why_no_tail(&reader)).await <= 8);
         reader.faults.heal();
-        assert_eq!(events(&reader).await[2..4], ["created large 0", "record large 0"]);
+        assert_eq!(
+            events(&reader).await[2..4],
+            ["created large 0", "record large 0"]
+        );
     }
 }
 
@@ -112,11 +171,34 @@ async fn a_read_that_stored_events_fill_does_not_collect() {
     assert_eq!(collect(&process).await, 5);
     append(&process, "b").await;
     let (reader, all) = (cluster.process(), ReadLimits::default());
-    let limited =
-        [(ReadLimits { count: Some(1), ..all }, 1), (ReadLimits { bytes: Some(1_000), ..all }, 2), (all, 3)];
+    let limited = [
+        (
+            ReadLimits {
+                count: Some(1),
+                ..all
+            },
+            1,
+        ),
+        (
+            ReadLimits {
+                bytes: Some(1_000),
+                ..all
+            },
+            2,
+        ),
+        (all, 3),
+    ];
     for (limits, expected) in limited {
         assert_eq!(
-            read(&reader, ReadRequest { limits, wait_secs: Some(0), ..from_seq(0) }).await,
+            read(
+                &reader,
+                ReadRequest {
+                    limits,
+                    wait_secs: Some(0),
+                    ..from_seq(0)
+                }
+            )
+            .await,
             (expected, false)
         );
     }
@@ -163,7 +245,11 @@ async fn only_the_damaged_stream_of_a_journal_is_tried_again_and_ever_less_often
 async fn a_stream_that_is_created_in_the_place_of_a_damaged_one_does_not_wait_for_a_pause() {
     let cluster = ticking();
     let (process, reader) = (writer(&cluster).await, cluster.process());
-    cluster.store.put(&manifest_key(&process, "a").await, "damaged".into()).await.unwrap();
+    cluster
+        .store
+        .put(&manifest_key(&process, "a").await, "damaged".into())
+        .await
+        .unwrap();
     for _ in 0..5 {
         sleep(LONG).await;
         assert_eq!(collect(&reader).await, 0);
@@ -188,7 +274,11 @@ async fn the_feed_waits_for_a_lost_manifest_and_writes_nothing_in_its_place() {
         let cluster = ticking();
         let mut process = with_feed(&cluster, &FeedConfig::default()).await;
         // Only its chunk tells a new stream from an interrupted creation.
-        let bytes = if lead == Lead::MarkerOfCreation { 100_000 } else { 1 };
+        let bytes = if lead == Lead::MarkerOfCreation {
+            100_000
+        } else {
+            1
+        };
         process.append("a", &[&"x".repeat(bytes)]).await.unwrap();
         if lead == Lead::Journal {
             process = with_journal(&servers(&cluster), &["a".to_owned()]).await;
@@ -199,7 +289,10 @@ async fn the_feed_waits_for_a_lost_manifest_and_writes_nothing_in_its_place() {
             sleep(SECOND).await;
         }
         append(&process, "a").await;
-        let (tail, key) = (process.tail("a").await.unwrap(), manifest_key(&process, "a").await);
+        let (tail, key) = (
+            process.tail("a").await.unwrap(),
+            manifest_key(&process, "a").await,
+        );
         process.service.close_journal().await;
         let lost = cluster.store.get(&key).await.unwrap().unwrap().bytes;
         cluster.store.delete(&key).await.unwrap();
@@ -212,7 +305,10 @@ async fn the_feed_waits_for_a_lost_manifest_and_writes_nothing_in_its_place() {
         // Later, its records have expired, so the sweeper visits the stream.
         for days in [0, 20] {
             sleep(Duration::from_secs(days * 86_400)).await;
-            assert!(cluster.process().sweep().await.unwrap().failures >= 1, "{lead:?}");
+            assert!(
+                cluster.process().sweep().await.unwrap().failures >= 1,
+                "{lead:?}"
+            );
         }
         assert!(cluster.store.get(&key).await.unwrap().is_none(), "{lead:?}");
         cluster.store.put(&key, lost).await.unwrap();
@@ -265,7 +361,11 @@ async fn damaged_events_stop_collecting_only_if_they_follow_the_checkpoint() {
             process.sweep().await.unwrap();
         }
         for chunk in chunks {
-            cluster.store.put(&chunk.key, "damaged".into()).await.unwrap();
+            cluster
+                .store
+                .put(&chunk.key, "damaged".into())
+                .await
+                .unwrap();
         }
         append(&process, "a").await;
         if has_checkpoint {

@@ -19,7 +19,11 @@ use crate::restores::{delete_basin, restore, sweep_all, whole_basin};
 use crate::{feeds::container, journals, library::send, sweeps::assert_tidy};
 
 pub(crate) async fn enable(process: &Process) -> FeedInfo {
-    process.service.enable_feed(&container(), &FeedConfig::default()).await.expect("enabled")
+    process
+        .service
+        .enable_feed(&container(), &FeedConfig::default())
+        .await
+        .expect("enabled")
 }
 
 pub(crate) fn former(feed: &FeedInfo) -> String {
@@ -29,8 +33,12 @@ pub(crate) fn former(feed: &FeedInfo) -> String {
 /// The events from a position on, such as `a:record:0`.
 pub(crate) async fn events(process: &Process, from: u64) -> Vec<String> {
     let records = process.read_all("$all", from).await.expect("readable");
-    let events = records.iter().map(|record| FeedEvent::parse(record).expect("an event"));
-    events.map(|event| format!("{}:{}:{}", event.stream, event.kind.as_str(), event.seq_num)).collect()
+    let events = records
+        .iter()
+        .map(|record| FeedEvent::parse(record).expect("an event"));
+    events
+        .map(|event| format!("{}:{}:{}", event.stream, event.kind.as_str(), event.seq_num))
+        .collect()
 }
 
 /// Appends to these streams. Then checks that a projection of the feed has exactly them, with their records.
@@ -46,7 +54,10 @@ pub(crate) async fn assert_agrees(process: &Process, streams: &[&str]) {
         match event.kind {
             EventKind::Created => drop(projected.insert(event.stream, Vec::new())),
             EventKind::Deleted => drop(projected.remove(&event.stream)),
-            _ => projected.get_mut(&event.stream).expect("it was created").push(body),
+            _ => projected
+                .get_mut(&event.stream)
+                .expect("it was created")
+                .push(body),
         }
     }
     assert_eq!(projected, stored);
@@ -61,21 +72,40 @@ async fn saved(cluster: &Cluster) -> (Process, FeedInfo) {
         process.tail("$all").await.expect("collected");
         process.append(stream, &[stream]).await.expect("appended");
     }
-    process.service.delete_stream(&basin(), &name("gone")).await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name("gone"))
+        .await
+        .expect("deleted");
     process.save().await;
     (process, feed)
 }
 
-const REBUILT: [&str; 5] = ["b:created:0", "b:record:0", "a:created:0", "a:record:0", "b:record:1"];
+const REBUILT: [&str; 5] = [
+    "b:created:0",
+    "b:record:0",
+    "a:created:0",
+    "a:record:0",
+    "b:record:1",
+];
 
 #[apply(simulated_test!)]
 async fn a_restored_feed_has_the_records_in_their_order_and_no_position_of_the_former_one() {
     let (source, feed) = saved(&small()).await;
-    let config =
-        FeedConfig { retention_policy: Some(RetentionPolicy::Age(1_000_000)), ..feed.config.clone() };
-    source.service.enable_feed(&container(), &config).await.expect("changed");
+    let config = FeedConfig {
+        retention_policy: Some(RetentionPolicy::Age(1_000_000)),
+        ..feed.config.clone()
+    };
+    source
+        .service
+        .enable_feed(&container(), &config)
+        .await
+        .expect("changed");
     source.save().await;
-    source.append("a", &["not saved"; 20]).await.expect("appended");
+    source
+        .append("a", &["not saved"; 20])
+        .await
+        .expect("appended");
     let end = source.tail("$all").await.expect("collected");
 
     let (copy, report) = source.copy(None).await;
@@ -84,8 +114,14 @@ async fn a_restored_feed_has_the_records_in_their_order_and_no_position_of_the_f
     }
     let first = copy.read_all("$all", 0).await.expect("readable")[0].seq_num;
     assert!((end + 1..1 << 53).contains(&first));
-    assert!(report.to_string().contains(&format!("begins at {first}; the stream {:?}", former(&feed))));
-    assert_eq!(copy.bodies(&former(&feed)).await, ["", "b", "", "a", "", "gone"]);
+    assert!(report.to_string().contains(&format!(
+        "begins at {first}; the stream {:?}",
+        former(&feed)
+    )));
+    assert_eq!(
+        copy.bodies(&former(&feed)).await,
+        ["", "b", "", "a", "", "gone"]
+    );
     // A program that enables the feed whenever it starts finds its settings.
     assert_eq!(enable(&copy).await.config, config);
     assert_agrees(&copy, &["a", "b", "new"]).await;
@@ -100,10 +136,14 @@ async fn the_restore_of_a_feed_can_crash_at_any_store_call() {
         let ((process, feed), dying) = (saved(&cluster).await, cluster.process());
         delete_basin(&process).await;
         dying.faults.die_after(calls, Fault::DropAfterApply);
-        let work =
-            tokio::time::timeout(Duration::from_secs(60), restore(&dying, whole_basin(), Expired::Remove));
+        let work = tokio::time::timeout(
+            Duration::from_secs(60),
+            restore(&dying, whole_basin(), Expired::Remove),
+        );
         let is_done = matches!(work.await, Ok(Ok(_)));
-        let again = restore(&process, whole_basin(), Expired::Remove).await.expect("restored");
+        let again = restore(&process, whole_basin(), Expired::Remove)
+            .await
+            .expect("restored");
         assert_eq!(events(&process, 0).await, REBUILT, "{calls}: {again}");
         assert_eq!(process.bodies(&former(&feed)).await.len(), 6);
         if is_done {
@@ -123,10 +163,22 @@ async fn a_feed_that_exists_shows_a_restored_stream_after_its_uncollected_deleti
     let (process, _) = saved(&small()).await;
     let position = process.tail("$all").await.expect("collected");
     process.append("a", &["not saved"]).await.expect("appended");
-    process.service.delete_stream(&basin(), &name("a")).await.expect("deleted");
-    let report = restore(&process, whole_basin(), Expired::Remove).await.expect("restored");
-    assert_eq!((report.streams, report.feeds, report.changed_feeds.count), (1, 0, 0));
-    assert_eq!(events(&process, position).await, ["a:record:1", "a:deleted:2", "a:created:0", "a:record:0"]);
+    process
+        .service
+        .delete_stream(&basin(), &name("a"))
+        .await
+        .expect("deleted");
+    let report = restore(&process, whole_basin(), Expired::Remove)
+        .await
+        .expect("restored");
+    assert_eq!(
+        (report.streams, report.feeds, report.changed_feeds.count),
+        (1, 0, 0)
+    );
+    assert_eq!(
+        events(&process, position).await,
+        ["a:record:1", "a:deleted:2", "a:created:0", "a:record:0"]
+    );
     assert_agrees(&process, &["a", "b"]).await;
 }
 
@@ -134,18 +186,39 @@ async fn a_feed_that_exists_shows_a_restored_stream_after_its_uncollected_deleti
 async fn a_removed_feed_returns_if_it_is_asked_for_and_its_place_is_free() {
     let (process, _) = saved(&small()).await;
     let restore = async |stream| {
-        restore(&process, Selection::Stream(container(), name(stream)), Expired::Remove).await.expect("done")
+        restore(
+            &process,
+            Selection::Stream(container(), name(stream)),
+            Expired::Remove,
+        )
+        .await
+        .expect("done")
     };
-    process.service.remove_feed(&container()).await.expect("removed");
+    process
+        .service
+        .remove_feed(&container())
+        .await
+        .expect("removed");
     let other = restore("a").await;
     assert!(other.is_empty() && other.changed_feeds.first[0].contains("it has no feed"));
     enable(&process).await;
     assert!(restore("$all").await.changed_feeds.first[0].contains("it has got another feed"));
     assert_eq!(events(&process, 0).await, [""; 0]);
-    process.service.remove_feed(&container()).await.expect("removed");
-    process.append("$all", &["ordinary"]).await.expect("appended");
+    process
+        .service
+        .remove_feed(&container())
+        .await
+        .expect("removed");
+    process
+        .append("$all", &["ordinary"])
+        .await
+        .expect("appended");
     assert!(restore("$all").await.problems.first[0].contains("stream `$all` already exists"));
-    process.service.delete_stream(&basin(), &name("$all")).await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name("$all"))
+        .await
+        .expect("deleted");
     assert_eq!(restore("$all").await.feeds, 1);
     assert_eq!(events(&process, 0).await, REBUILT);
 }
@@ -155,9 +228,20 @@ async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_omits_deleted_
     let source = small().process();
     source.create("source", &new("a")).await.expect("created");
     let bucket = ContainerName::Bucket(at("source").bucket);
-    source.service.enable_feed(&bucket, &FeedConfig::default()).await.expect("enabled");
-    source.create("fork", &fork_of("source", None)).await.expect("forked");
-    source.service.delete_durable(&at("source")).await.expect("deleted");
+    source
+        .service
+        .enable_feed(&bucket, &FeedConfig::default())
+        .await
+        .expect("enabled");
+    source
+        .create("fork", &fork_of("source", None))
+        .await
+        .expect("forked");
+    source
+        .service
+        .delete_durable(&at("source"))
+        .await
+        .expect("deleted");
     source.text("$all").await.expect("collected");
     source.save().await;
 
@@ -165,19 +249,35 @@ async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_omits_deleted_
     let Err(Error::Trimmed { start }) = copy.text_from("$all", ReadFrom::At(1)).await else {
         panic!("accepted")
     };
-    let text = copy.text_from("$all", ReadFrom::At(start)).await.expect("readable");
-    assert_eq!((text.matches(r#""stream":"#).count(), text.matches(r#""stream":"fork""#).count()), (2, 2));
+    let text = copy
+        .text_from("$all", ReadFrom::At(start))
+        .await
+        .expect("readable");
+    assert_eq!(
+        (
+            text.matches(r#""stream":"#).count(),
+            text.matches(r#""stream":"fork""#).count()
+        ),
+        (2, 2)
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_recovered_stream_appears_again_with_the_records_that_are_left() {
-    for (mut cluster, is_collected) in [(small(), true), (small(), false), (journals::cluster(), true)] {
+    for (mut cluster, is_collected) in [
+        (small(), true),
+        (small(), false),
+        (journals::cluster(), true),
+    ] {
         cluster.options.manifest_limits = crate::cluster::SMALL;
         let cluster = cluster.with_express();
         let server = keeping(&cluster).await;
         enable(&server).await;
         for number in 0..30 {
-            server.append("s", &[&format!("{number:0100}")]).await.expect("appended");
+            server
+                .append("s", &[&format!("{number:0100}")])
+                .await
+                .expect("appended");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         if is_collected {
@@ -186,12 +286,20 @@ async fn a_recovered_stream_appears_again_with_the_records_that_are_left() {
         for listed in server.service_list("express/").await {
             cluster.store.delete(&listed.key).await.expect("deleted");
         }
-        let config = leat::config::RecoverConfig { dry_run: false, yes: true };
-        leat::recover::run(cluster.store.clone(), config, &mut Vec::new()).await.expect("recovered");
+        let config = leat::config::RecoverConfig {
+            dry_run: false,
+            yes: true,
+        };
+        leat::recover::run(cluster.store.clone(), config, &mut Vec::new())
+            .await
+            .expect("recovered");
         let process = crate::journal_gaps::function(&cluster);
         let left = process.tail("s").await.expect("recovered");
         assert!(left < 30);
-        assert_eq!(events(&process, 0).await.last(), Some(&format!("s:record:{}", left - 1)));
+        assert_eq!(
+            events(&process, 0).await.last(),
+            Some(&format!("s:record:{}", left - 1))
+        );
         assert_agrees(&process, &["s"]).await;
         sweep_all(&cluster).await;
         assert_eq!(process.service_list("feed-markers/").await, []);
@@ -221,7 +329,10 @@ impl Webhooks for NoCalls {
 pub(crate) async fn call(process: &Process, method: &str, path: &str, json: &str) -> Value {
     process.service.set_webhooks(Arc::new(NoCalls));
     let router = api::router(process.service.clone(), ApiOptions::default());
-    let request = http::Request::builder().method(method).uri(path).header("host", "localhost");
+    let request = http::Request::builder()
+        .method(method)
+        .uri(path)
+        .header("host", "localhost");
     let (status, body) = send(&router, request, json).await;
     assert!(status < 300, "{method} {path}: {body}");
     serde_json::from_str(&body).unwrap_or_default()
@@ -230,23 +341,52 @@ pub(crate) async fn call(process: &Process, method: &str, path: &str, json: &str
 #[apply(simulated_test!)]
 async fn subscriptions_return_paused_at_a_position_that_skips_nothing() {
     let (source, _) = saved(&small()).await;
-    let (mailer, agents) =
-        ("/v1/basins/test-basin/subscriptions/mailer", "/v1/stream/__ds/subscriptions/agents");
+    let (mailer, agents) = (
+        "/v1/basins/test-basin/subscriptions/mailer",
+        "/v1/stream/__ds/subscriptions/agents",
+    );
     let url = "receiver";
-    call(&source, "PUT", mailer, &format!(r#"{{"url":"{url}","position":2}}"#)).await;
+    call(
+        &source,
+        "PUT",
+        mailer,
+        &format!(r#"{{"url":"{url}","position":2}}"#),
+    )
+    .await;
     call(&source, "PUT", "/v1/stream/wake/pool", "").await;
-    call(&source, "PUT", agents, r#"{"type":"pull-wake","pattern":"chats/*","wake_stream":"wake/pool"}"#)
-        .await;
+    call(
+        &source,
+        "PUT",
+        agents,
+        r#"{"type":"pull-wake","pattern":"chats/*","wake_stream":"wake/pool"}"#,
+    )
+    .await;
     source.save().await;
-    assert!(restore(&source, whole_basin(), Expired::Remove).await.expect("done").is_empty());
+    assert!(
+        restore(&source, whole_basin(), Expired::Remove)
+            .await
+            .expect("done")
+            .is_empty()
+    );
     assert_eq!(call(&source, "GET", mailer, "").await["status"], "active");
 
     let (copy, report) = source.copy(None).await;
-    assert!(report.to_string().contains("2 feeds, 2 paused subscriptions"), "{report}");
+    assert!(
+        report
+            .to_string()
+            .contains("2 feeds, 2 paused subscriptions"),
+        "{report}"
+    );
     assert_eq!(call(&copy, "GET", agents, "").await["status"], "paused");
     let first = copy.read_all("$all", 0).await.expect("readable")[0].seq_num;
     call(&source, "DELETE", mailer, "").await;
-    assert_eq!(restore(&source, whole_basin(), Expired::Remove).await.expect("restored").subscriptions, 1);
+    assert_eq!(
+        restore(&source, whole_basin(), Expired::Remove)
+            .await
+            .expect("restored")
+            .subscriptions,
+        1
+    );
     for (process, position) in [(&copy, first), (&source, 2)] {
         let shown = call(process, "GET", mailer, "").await;
         assert!(
@@ -256,7 +396,11 @@ async fn subscriptions_return_paused_at_a_position_that_skips_nothing() {
     }
 
     let (frozen, report) = restore_frozen("backup-with-feeds-1.json", &source).await;
-    assert_eq!((report.streams, report.feeds, report.subscriptions), (4, 2, 2), "{report}");
+    assert_eq!(
+        (report.streams, report.feeds, report.subscriptions),
+        (4, 2, 2),
+        "{report}"
+    );
     assert_eq!(events(&frozen, 0).await, REBUILT);
 
     // Damaged ones keep their state of the generation before.
@@ -265,7 +409,11 @@ async fn subscriptions_return_paused_at_a_position_that_skips_nothing() {
     }
     source.save().await;
     let report = source.copy(None).await.1;
-    assert_eq!((report.subscriptions, report.problems.count), (2, 2), "{report}");
+    assert_eq!(
+        (report.subscriptions, report.problems.count),
+        (2, 2),
+        "{report}"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -273,34 +421,64 @@ async fn a_subscription_of_one_stream_returns_at_its_position_with_its_parked_ev
     let (source, _) = saved(&small()).await;
     let mailer = "/v1/basins/test-basin/subscriptions/mailer";
     call(&source, "DELETE", "/v1/basins/test-basin/feed", "").await;
-    call(&source, "PUT", mailer, r#"{"url":"receiver","stream":"a","position":0,"headers":{"x-key":"k"}}"#)
-        .await;
+    call(
+        &source,
+        "PUT",
+        mailer,
+        r#"{"url":"receiver","stream":"a","position":0,"headers":{"x-key":"k"}}"#,
+    )
+    .await;
     let position = call(&source, "PATCH", mailer, r#"{"park":0}"#).await["position"].clone();
     let parked = call(&source, "GET", &format!("{mailer}/parked"), "").await;
     assert_eq!(parked["parked"][0]["event"]["type"], "record");
     source.save().await;
-    assert!(restore(&source, whole_basin(), Expired::Remove).await.expect("done").is_empty());
+    assert!(
+        restore(&source, whole_basin(), Expired::Remove)
+            .await
+            .expect("done")
+            .is_empty()
+    );
 
     let (copy, _) = source.copy(None).await;
     let shown = call(&copy, "GET", mailer, "").await;
-    assert!(shown["status"] == "paused" && shown["position"] == position, "{shown}");
-    assert_eq!(call(&copy, "GET", &format!("{mailer}/parked"), "").await, parked);
+    assert!(
+        shown["status"] == "paused" && shown["position"] == position,
+        "{shown}"
+    );
+    assert_eq!(
+        call(&copy, "GET", &format!("{mailer}/parked"), "").await,
+        parked
+    );
     // The stream has another incarnation now, so its first event must not replace the parked one.
     call(&copy, "PATCH", mailer, r#"{"position":0}"#).await;
     let request = http::Request::patch(mailer).header("host", "localhost");
-    let (_, refusal) =
-        send(&api::router(copy.service.clone(), ApiOptions::default()), request, r#"{"park":0}"#).await;
+    let (_, refusal) = send(
+        &api::router(copy.service.clone(), ApiOptions::default()),
+        request,
+        r#"{"park":0}"#,
+    )
+    .await;
     assert!(refusal.contains("another event is parked"), "{refusal}");
     // The backup lacks the key of the header.
     call(&copy, "PATCH", mailer, r#"{"paused":false,"resend":"all"}"#).await;
     let deadline = leat::types::time::Deadline::after(std::time::Duration::from_secs(10));
-    copy.service.deliver(&"test-basin".try_into().expect("valid"), deadline).await.expect("tried");
-    assert!(call(&copy, "GET", mailer, "").await["last_error"].to_string().contains("set `headers` again"));
+    copy.service
+        .deliver(&"test-basin".try_into().expect("valid"), deadline)
+        .await
+        .expect("tried");
+    assert!(
+        call(&copy, "GET", mailer, "").await["last_error"]
+            .to_string()
+            .contains("set `headers` again")
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_subscription_of_a_recovered_stream_fails_until_it_gets_a_position() {
-    let (cluster, mailer) = (small().with_express(), "/v1/basins/test-basin/subscriptions/mailer");
+    let (cluster, mailer) = (
+        small().with_express(),
+        "/v1/basins/test-basin/subscriptions/mailer",
+    );
     let server = keeping(&cluster).await;
     server.append("s", &["kept"]).await.expect("appended");
     call(&server, "PUT", mailer, r#"{"url":"receiver","stream":"s"}"#).await;
@@ -310,13 +488,21 @@ async fn a_subscription_of_a_recovered_stream_fails_until_it_gets_a_position() {
     for listed in server.service_list("express/").await {
         cluster.store.delete(&listed.key).await.expect("deleted");
     }
-    let config = leat::config::RecoverConfig { dry_run: false, yes: true };
-    leat::recover::run(cluster.store.clone(), config, &mut Vec::new()).await.expect("recovered");
+    let config = leat::config::RecoverConfig {
+        dry_run: false,
+        yes: true,
+    };
+    leat::recover::run(cluster.store.clone(), config, &mut Vec::new())
+        .await
+        .expect("recovered");
     let process = crate::journal_gaps::function(&cluster);
     let shown = call(&process, "GET", mailer, "").await;
     assert!(
         shown["status"] == "failed" && shown["last_error"].to_string().contains("set `position`"),
         "{shown}"
     );
-    assert_eq!(call(&process, "PATCH", mailer, r#"{"position":1}"#).await["status"], "active");
+    assert_eq!(
+        call(&process, "PATCH", mailer, r#"{"position":1}"#).await["status"],
+        "active"
+    );
 }

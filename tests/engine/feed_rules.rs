@@ -27,7 +27,10 @@ pub(crate) const QUIET: Duration = Duration::from_millis(2_100);
 
 /// A cluster whose clock and store follow the simulated time.
 pub(crate) fn ticking() -> Cluster {
-    Cluster { store: Timed::by(&Clock::system()), ..Cluster::new() }
+    Cluster {
+        store: Timed::by(&Clock::system()),
+        ..Cluster::new()
+    }
 }
 
 /// A process that has made two changes: it has created the stream `a` with one record.
@@ -47,13 +50,19 @@ async fn owner(cluster: &Cluster) -> Process {
 }
 
 pub(crate) fn servers(cluster: &Cluster) -> Cluster {
-    let mut servers = Cluster { store: cluster.store.clone(), ..ticking() };
+    let mut servers = Cluster {
+        store: cluster.store.clone(),
+        ..ticking()
+    };
     servers.options.journal = Some(eager());
     servers
 }
 
 fn for_a_day() -> FeedConfig {
-    FeedConfig { retention_policy: Some(RetentionPolicy::Age(86_400)), ..FeedConfig::default() }
+    FeedConfig {
+        retention_policy: Some(RetentionPolicy::Age(86_400)),
+        ..FeedConfig::default()
+    }
 }
 
 pub(crate) async fn append(process: &Process, stream: &str) {
@@ -61,7 +70,11 @@ pub(crate) async fn append(process: &Process, stream: &str) {
 }
 
 pub(crate) async fn delete(process: &Process, stream: &str) {
-    process.service.delete_stream(&basin(), &name(stream)).await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name(stream))
+        .await
+        .expect("deleted");
 }
 
 /// Collects, and returns the number of events.
@@ -71,8 +84,18 @@ pub(crate) async fn collect(process: &Process) -> u64 {
 
 pub(crate) async fn manifest_key(process: &Process, stream: &str) -> String {
     for listed in process.service_list("manifest/").await {
-        let bytes = process.faults.get(&listed.key).await.expect("read").expect("listed").bytes;
-        if Manifest::decode_any(&bytes).expect("whole").identity.is_some_and(|of| of.name == name(stream)) {
+        let bytes = process
+            .faults
+            .get(&listed.key)
+            .await
+            .expect("read")
+            .expect("listed")
+            .bytes;
+        if Manifest::decode_any(&bytes)
+            .expect("whole")
+            .identity
+            .is_some_and(|of| of.name == name(stream))
+        {
             return listed.key;
         }
     }
@@ -80,7 +103,11 @@ pub(crate) async fn manifest_key(process: &Process, stream: &str) -> String {
 }
 
 /// Runs `meanwhile` while a `call` of the process `slow` waits for a delayed or held request. Then ends its faults.
-pub(crate) async fn during<T>(slow: &Process, call: impl Future<Output = T>, meanwhile: impl Future) -> T {
+pub(crate) async fn during<T>(
+    slow: &Process,
+    call: impl Future<Output = T>,
+    meanwhile: impl Future,
+) -> T {
     let meanwhile = async {
         sleep(MOMENT).await;
         meanwhile.await;
@@ -93,15 +120,28 @@ pub(crate) async fn during<T>(slow: &Process, call: impl Future<Output = T>, mea
 #[apply(simulated_test!)]
 async fn nothing_is_committed_without_its_marker() {
     for is_server in [false, true] {
-        let cluster = if is_server { servers(&ticking()) } else { ticking() };
+        let cluster = if is_server {
+            servers(&ticking())
+        } else {
+            ticking()
+        };
         let process = with_journal(&cluster, &["a".to_owned()]).await;
-        process.service.enable_feed(&container(), &FeedConfig::default()).await.unwrap();
+        process
+            .service
+            .enable_feed(&container(), &FeedConfig::default())
+            .await
+            .unwrap();
         append(&process, "a").await;
         sleep(QUIET).await;
         sweep_after(&cluster, 0).await;
-        process.faults.inject(Operation::Put, MARKERS, ALWAYS, Fault::Unavailable);
+        process
+            .faults
+            .inject(Operation::Put, MARKERS, ALWAYS, Fault::Unavailable);
         let outcome = process.append("a", &["x"]).await;
-        assert!(matches!(outcome, Err(Error::Unavailable { .. })), "{outcome:?}");
+        assert!(
+            matches!(outcome, Err(Error::Unavailable { .. })),
+            "{outcome:?}"
+        );
         assert_eq!(process.tail("a").await.unwrap(), 4);
     }
 }
@@ -113,8 +153,11 @@ async fn a_submitted_batch_does_not_get_the_time_of_an_earlier_one() {
     cluster.options.conflicts_before_inbox = 0;
     let (early, late) = (cluster.process(), cluster.process());
     tokio::try_join!(early.tail("a"), late.tail("a")).unwrap();
-    early.faults.inject(Operation::List, "inbox/", ALWAYS, Fault::Delay(SECOND));
-    late.faults.inject(Operation::List, "inbox/", ALWAYS, Fault::Delay(2 * SECOND));
+    early
+        .faults
+        .inject(Operation::List, "inbox/", ALWAYS, Fault::Delay(SECOND));
+    late.faults
+        .inject(Operation::List, "inbox/", ALWAYS, Fault::Delay(2 * SECOND));
     during(&early, append(&early, "a"), async {
         sleep(SECOND / 2).await;
         process.append("b", &["first"]).await.unwrap();
@@ -130,7 +173,10 @@ async fn a_submitted_batch_does_not_get_the_time_of_an_earlier_one() {
 async fn a_clock_that_is_ahead_neither_hides_nor_reorders_the_changes_of_a_stream() {
     let cluster = ticking();
     let process = writer(&cluster).await;
-    let ahead = Cluster { clock: Clock::manual(cluster.clock.now_ms() + 60_000), ..cluster };
+    let ahead = Cluster {
+        clock: Clock::manual(cluster.clock.now_ms() + 60_000),
+        ..cluster
+    };
     append(&ahead.process(), "a").await;
     delete(&process, "a").await;
     assert_eq!(collect(&process).await, 4);
@@ -141,13 +187,17 @@ async fn a_clock_that_is_ahead_neither_hides_nor_reorders_the_changes_of_a_strea
 async fn a_change_does_not_overtake_one_whose_marker_was_not_listed() {
     let cluster = ticking();
     let (process, slow) = (writer(&cluster).await, cluster.process());
-    slow.faults.inject(Operation::List, MARKERS, 1, Fault::AnswerLate(SECOND));
+    slow.faults
+        .inject(Operation::List, MARKERS, 1, Fault::AnswerLate(SECOND));
     during(&slow, collect(&slow), async {
         append(&process, "b").await;
         append(&process, "a").await;
     })
     .await;
-    assert_eq!(events(&process).await[2..], ["created b 0", "record b 0", "record a 1"]);
+    assert_eq!(
+        events(&process).await[2..],
+        ["created b 0", "record b 0", "record a 1"]
+    );
 }
 
 #[apply(simulated_test!)]
@@ -166,7 +216,10 @@ async fn an_owner_saves_a_position_without_loading_its_own_records() {
     let before = process.faults.log().len();
     collect(&process).await;
     sleep(MOMENT).await;
-    let (key, mut log) = (manifest_key(&cluster.process(), "a").await, process.faults.log());
+    let (key, mut log) = (
+        manifest_key(&cluster.process(), "a").await,
+        process.faults.log(),
+    );
     let last = log.drain(before..).rfind(|(_, of)| *of == key);
     assert_eq!(last, Some((Operation::Replace, key)));
     append(&process, "a").await;
@@ -189,16 +242,37 @@ async fn each_collection_reads_an_open_journal_to_its_end() {
 #[apply(simulated_test!)]
 async fn two_feeds_share_a_journal_and_no_event() {
     let cluster = ticking();
-    let (process, other) = (owner(&cluster).await, BasinName::try_from("other-basin").unwrap());
+    let (process, other) = (
+        owner(&cluster).await,
+        BasinName::try_from("other-basin").unwrap(),
+    );
     let config = process.service.basin_config(&basin()).await.unwrap();
     process.service.ensure_basin(&other, config).await.unwrap();
-    process.service.enable_feed(&ContainerName::Basin(other.clone()), &FeedConfig::default()).await.unwrap();
-    let (reader, in_other) = (cluster.process(), |stream| StreamRef::new(other.clone(), name(stream)));
+    process
+        .service
+        .enable_feed(&ContainerName::Basin(other.clone()), &FeedConfig::default())
+        .await
+        .unwrap();
+    let (reader, in_other) = (cluster.process(), |stream| {
+        StreamRef::new(other.clone(), name(stream))
+    });
     for events in 2..6 {
-        process.service.append(&in_other("b"), batch(vec![record(b"x")])).await.unwrap();
+        process
+            .service
+            .append(&in_other("b"), batch(vec![record(b"x")]))
+            .await
+            .unwrap();
         assert_eq!(collect(&reader).await, 4);
         sleep(QUIET).await;
-        assert_eq!(reader.service.check_tail(&in_other("$all")).await.unwrap().seq_num, events);
+        assert_eq!(
+            reader
+                .service
+                .check_tail(&in_other("$all"))
+                .await
+                .unwrap()
+                .seq_num,
+            events
+        );
         sleep(MOMENT).await;
     }
 }
@@ -207,8 +281,12 @@ async fn two_feeds_share_a_journal_and_no_event() {
 async fn events_whose_append_was_not_confirmed_are_collected_again() {
     let process = writer(&ticking()).await;
     let key = manifest_key(&process, "$all").await;
-    process.faults.inject(Operation::Replace, &key, ALWAYS, Fault::Unavailable);
-    during(&process, process.tail("$all"), sleep(10 * SECOND)).await.unwrap_err();
+    process
+        .faults
+        .inject(Operation::Replace, &key, ALWAYS, Fault::Unavailable);
+    during(&process, process.tail("$all"), sleep(10 * SECOND))
+        .await
+        .unwrap_err();
     assert_eq!(events(&process).await, ["created a 0", "record a 0"]);
 }
 
@@ -217,7 +295,8 @@ async fn cleaning_up_keeps_a_change_after_the_cutoff() {
     for last in ["record a 1", "deleted a 1"] {
         let cluster = ticking();
         let (process, slow) = (writer(&cluster).await, cluster.process());
-        slow.faults.inject(Operation::List, MARKERS, ALWAYS, Fault::Delay(QUIET));
+        slow.faults
+            .inject(Operation::List, MARKERS, ALWAYS, Fault::Delay(QUIET));
         during(&slow, collect(&slow), async {
             if last == "record a 1" {
                 append(&process, "a").await;
@@ -235,7 +314,8 @@ async fn cleaning_up_keeps_a_change_after_the_cutoff() {
 async fn a_journal_that_has_ended_keeps_a_change_after_the_cutoff() {
     let cluster = ticking();
     let (process, slow) = (owner(&cluster).await, cluster.process());
-    slow.faults.inject(Operation::List, MARKERS, ALWAYS, Fault::Delay(SECOND));
+    slow.faults
+        .inject(Operation::List, MARKERS, ALWAYS, Fault::Delay(SECOND));
     during(&slow, collect(&slow), async {
         append(&process, "a").await;
         process.service.close_journal().await;
@@ -260,8 +340,13 @@ async fn changes_are_collected_after_the_sweeper_has_removed_their_journal() {
             append(&dead, "a").await;
         }
         drop(dead);
-        let (sweeper, key) = (cluster.process(), manifest_key(&cluster.process(), "$all").await);
-        sweeper.faults.inject(Operation::Get, &key, ALWAYS, Fault::Unavailable);
+        let (sweeper, key) = (
+            cluster.process(),
+            manifest_key(&cluster.process(), "$all").await,
+        );
+        sweeper
+            .faults
+            .inject(Operation::Get, &key, ALWAYS, Fault::Unavailable);
         for _ in 0..2 {
             cluster.clock.advance_ms(2 * DAY_MS);
             assert!(sweeper.sweep().await.unwrap().failures > 0);
@@ -274,12 +359,25 @@ async fn changes_are_collected_after_the_sweeper_has_removed_their_journal() {
 
 #[apply(simulated_test!)]
 async fn a_position_that_is_not_saved_in_time_stays_with_its_incarnation() {
-    for later in [&[][..], &["deleted a 1"], &["deleted a 1", "created a 0", "record a 0"]] {
+    for later in [
+        &[][..],
+        &["deleted a 1"],
+        &["deleted a 1", "created a 0", "record a 0"],
+    ] {
         let cluster = ticking();
         let (process, slow) = (writer(&cluster).await, cluster.process());
         sleep(QUIET).await;
-        let fault = if later.is_empty() { Fault::Unavailable } else { Fault::Held };
-        slow.faults.inject(Operation::Replace, &manifest_key(&process, "a").await, ALWAYS, fault);
+        let fault = if later.is_empty() {
+            Fault::Unavailable
+        } else {
+            Fault::Held
+        };
+        slow.faults.inject(
+            Operation::Replace,
+            &manifest_key(&process, "a").await,
+            ALWAYS,
+            fault,
+        );
         during(&slow, collect(&slow), async {
             if later.is_empty() {
                 sleep(10 * SECOND).await;
@@ -298,13 +396,20 @@ async fn a_position_that_is_not_saved_in_time_stays_with_its_incarnation() {
 
 #[apply(simulated_test!)]
 async fn a_late_commit_is_collected_or_prevented() {
-    for (stream, late_secs, expected) in [("a", 30, 3), ("a", 100, 2), ("new", 30, 4), ("new", 100, 2)] {
+    for (stream, late_secs, expected) in
+        [("a", 30, 3), ("a", 100, 2), ("new", 30, 4), ("new", 100, 2)]
+    {
         let cluster = Cluster::timed();
         let (process, reader) = (writer(&cluster).await, cluster.process());
         sweep_after(&cluster, 1).await;
         process.tail("a").await.unwrap();
         for operation in [Operation::Create, Operation::Replace] {
-            process.faults.inject(operation, "manifest/", ALWAYS, Fault::ApplyLate(late_secs * SECOND));
+            process.faults.inject(
+                operation,
+                "manifest/",
+                ALWAYS,
+                Fault::ApplyLate(late_secs * SECOND),
+            );
         }
         process.append(stream, &["late"]).await.unwrap_err();
         for _ in 0..6 {
@@ -312,9 +417,16 @@ async fn a_late_commit_is_collected_or_prevented() {
             sleep(20 * SECOND).await;
             cluster.clock.advance_ms(20_000);
         }
-        assert_eq!(collect(&reader).await, expected, "{stream} after {late_secs} s");
+        assert_eq!(
+            collect(&reader).await,
+            expected,
+            "{stream} after {late_secs} s"
+        );
         assert!(reader.service_list(MARKERS).await.is_empty());
-        assert_eq!(reader.bodies(stream).await.contains(&"late".to_owned()), expected > 2);
+        assert_eq!(
+            reader.bodies(stream).await.contains(&"late".to_owned()),
+            expected > 2
+        );
     }
 }
 
@@ -341,7 +453,12 @@ async fn the_checkpoint_has_the_unsaved_positions_of_expired_events() {
     collect(&process).await;
     sleep(MOMENT).await;
     cluster.clock.advance_ms(40 * DAY_MS);
-    sweeper.faults.inject(Operation::Replace, &manifest_key(&process, "a").await, ALWAYS, Fault::Unavailable);
+    sweeper.faults.inject(
+        Operation::Replace,
+        &manifest_key(&process, "a").await,
+        ALWAYS,
+        Fault::Unavailable,
+    );
     assert_eq!(sweeper.sweep().await.unwrap().streams_visited, 1);
     assert_eq!(collect(&cluster.process()).await, 2);
 }
@@ -349,23 +466,40 @@ async fn the_checkpoint_has_the_unsaved_positions_of_expired_events() {
 #[apply(simulated_test!)]
 async fn records_that_were_trimmed_before_any_collection_are_events() {
     let process = writer(&ticking()).await;
-    process.append_input("a", batch(vec![command("trim", &2u64.to_be_bytes())])).await.unwrap();
+    process
+        .append_input("a", batch(vec![command("trim", &2u64.to_be_bytes())]))
+        .await
+        .unwrap();
     sleep(60 * SECOND).await;
     assert!(process.bodies("a").await.is_empty());
-    assert_eq!(events(&process).await, ["created a 0", "record a 0", "trim a 1"]);
+    assert_eq!(
+        events(&process).await,
+        ["created a 0", "record a 0", "trim a 1"]
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_history_of_more_streams_than_one_step_takes_is_in_the_order_of_arrival() {
     let mut cluster = ticking();
     cluster.options.manifest_limits = SMALL;
-    let (process, streams) = (cluster.process_with_basin().await, ["e", "a", "d", "g", "b", "f", "c"]);
+    let (process, streams) = (
+        cluster.process_with_basin().await,
+        ["e", "a", "d", "g", "b", "f", "c"],
+    );
     for stream in streams {
         append(&process, stream).await;
         sleep(MOMENT).await;
     }
-    with_feed(&cluster, &FeedConfig { history: true, ..FeedConfig::default() }).await;
-    let expected = streams.map(|stream| [format!("created {stream} 0"), format!("record {stream} 0")]);
+    with_feed(
+        &cluster,
+        &FeedConfig {
+            history: true,
+            ..FeedConfig::default()
+        },
+    )
+    .await;
+    let expected =
+        streams.map(|stream| [format!("created {stream} 0"), format!("record {stream} 0")]);
     assert_eq!(events(&process).await, expected.concat());
 }
 
@@ -376,11 +510,25 @@ async fn a_sweep_that_cannot_collect_keeps_expired_and_deleted_records() {
     process.append("b", &[&"x".repeat(100_000)]).await.unwrap();
     delete(&process, "b").await;
     cluster.clock.advance_ms(12 * DAY_MS);
-    sweeper.faults.inject(Operation::Get, &manifest_key(&process, "$all").await, ALWAYS, Fault::Unavailable);
+    sweeper.faults.inject(
+        Operation::Get,
+        &manifest_key(&process, "$all").await,
+        ALWAYS,
+        Fault::Unavailable,
+    );
     assert_eq!(sweeper.sweep().await.unwrap().streams_visited, 1);
     let mut events = events(&cluster.process()).await;
     events.sort();
-    assert_eq!(events, ["created a 0", "created b 0", "deleted b 1", "record a 0", "record b 0"]);
+    assert_eq!(
+        events,
+        [
+            "created a 0",
+            "created b 0",
+            "deleted b 1",
+            "record a 0",
+            "record b 0"
+        ]
+    );
 }
 
 #[apply(simulated_test!)]
@@ -390,7 +538,9 @@ async fn expired_events_stay_until_a_checkpoint_has_their_positions() {
     process.append("a", &[&"x".repeat(100_000)]).await.unwrap();
     collect(&process).await;
     cluster.clock.advance_ms(400 * DAY_MS);
-    sweeper.faults.inject(Operation::Create, "feeds/", ALWAYS, Fault::Unavailable);
+    sweeper
+        .faults
+        .inject(Operation::Create, "feeds/", ALWAYS, Fault::Unavailable);
     assert_eq!(sweeper.sweep().await.unwrap().streams_visited, 2);
     assert_eq!(collect(&cluster.process()).await, 2);
 }
@@ -398,7 +548,9 @@ async fn expired_events_stay_until_a_checkpoint_has_their_positions() {
 #[apply(simulated_test!)]
 async fn a_reader_does_not_rely_on_a_collection_that_began_before_it() {
     let process = writer(&ticking()).await;
-    process.faults.inject(Operation::List, MARKERS, 1, Fault::AnswerLate(SECOND));
+    process
+        .faults
+        .inject(Operation::List, MARKERS, 1, Fault::AnswerLate(SECOND));
     during(&process, collect(&process), async {
         append(&process, "b").await;
         assert_eq!(collect(&process).await, 4);
@@ -418,11 +570,22 @@ async fn a_reader_gets_the_events_whose_marker_another_process_has_just_removed(
 #[apply(simulated_test!)]
 async fn enabling_reaches_a_stream_in_a_journal_and_a_creation_that_is_under_way() {
     let cluster = ticking();
-    let (server, slow) = (with_journal(&servers(&cluster), &["a".to_owned()]).await, cluster.process());
+    let (server, slow) = (
+        with_journal(&servers(&cluster), &["a".to_owned()]).await,
+        cluster.process(),
+    );
     slow.faults.hold(Operation::Create, "manifest/");
-    during(&slow, append(&slow, "b"), with_feed(&cluster, &FeedConfig::default())).await;
+    during(
+        &slow,
+        append(&slow, "b"),
+        with_feed(&cluster, &FeedConfig::default()),
+    )
+    .await;
     append(&server, "a").await;
-    assert_eq!(events(&slow).await, ["created b 0", "record b 0", "record a 3"]);
+    assert_eq!(
+        events(&slow).await,
+        ["created b 0", "record b 0", "record a 3"]
+    );
 }
 
 #[apply(simulated_test!)]
@@ -435,9 +598,21 @@ async fn while_a_feed_is_being_enabled_new_streams_join_and_nothing_is_collected
         append(&process, "b").await;
         process.tail("$all").await.unwrap_err();
     };
-    let config = FeedConfig { history: true, ..FeedConfig::default() };
-    during(&slow, slow.service.enable_feed(&container(), &config), meanwhile).await.unwrap();
-    assert_eq!(events(&process).await, ["created a 0", "record a 0", "created b 0", "record b 0"]);
+    let config = FeedConfig {
+        history: true,
+        ..FeedConfig::default()
+    };
+    during(
+        &slow,
+        slow.service.enable_feed(&container(), &config),
+        meanwhile,
+    )
+    .await
+    .unwrap();
+    assert_eq!(
+        events(&process).await,
+        ["created a 0", "record a 0", "created b 0", "record b 0"]
+    );
 }
 
 #[apply(simulated_test!)]
@@ -450,7 +625,13 @@ async fn a_slow_enabling_does_not_take_a_stream_from_a_later_feed() {
         assert!(process.service.remove_feed(&container()).await.unwrap());
         with_feed(&cluster, &config).await;
     };
-    during(&slow, slow.service.enable_feed(&container(), &config), meanwhile).await.unwrap();
+    during(
+        &slow,
+        slow.service.enable_feed(&container(), &config),
+        meanwhile,
+    )
+    .await
+    .unwrap();
     append(&process, "a").await;
     assert_eq!(events(&process).await, ["record a 1"]);
 }
@@ -463,10 +644,15 @@ async fn a_feed_that_is_being_removed_ends_before_it_misses_a_change() {
     slow.faults.hold(Operation::Replace, "manifest/");
     let meanwhile = async {
         append(&cluster.process(), "b").await;
-        let found = process.service.stream_details(&basin(), &name("$all")).await;
+        let found = process
+            .service
+            .stream_details(&basin(), &name("$all"))
+            .await;
         assert!(matches!(found, Err(Error::StreamNotFound(_))), "{found:?}");
     };
-    during(&slow, slow.service.remove_feed(&container()), meanwhile).await.unwrap();
+    during(&slow, slow.service.remove_feed(&container()), meanwhile)
+        .await
+        .unwrap();
 }
 
 #[apply(simulated_test!)]
@@ -476,11 +662,24 @@ async fn the_documents_of_a_feed_have_a_format_that_releases_without_feeds_refus
     process.service.create_bucket(&bucket).await.unwrap();
     process
         .service
-        .enable_feed(&ContainerName::Bucket(bucket.clone()), &FeedConfig::default())
+        .enable_feed(
+            &ContainerName::Bucket(bucket.clone()),
+            &FeedConfig::default(),
+        )
         .await
         .unwrap();
-    let streams = [manifest_key(&process, "a").await, manifest_key(&process, "$all").await];
-    for key in streams.into_iter().chain([format!("basins/{}", basin()), format!("buckets/{bucket}")]) {
-        assert_eq!(process.faults.get(&key).await.unwrap().unwrap().bytes[5], 6, "{key}");
+    let streams = [
+        manifest_key(&process, "a").await,
+        manifest_key(&process, "$all").await,
+    ];
+    for key in streams
+        .into_iter()
+        .chain([format!("basins/{}", basin()), format!("buckets/{bucket}")])
+    {
+        assert_eq!(
+            process.faults.get(&key).await.unwrap().unwrap().bytes[5],
+            6,
+            "{key}"
+        );
     }
 }

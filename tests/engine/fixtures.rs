@@ -24,7 +24,9 @@ use leat::storage::format::producers::{ProducerPage, ProducerState, Producers};
 use leat::storage::format::record::RunWriter;
 use leat::storage::format::store_record::{ProbeRecord, StoreRecord};
 use leat::storage::format::tail::{InlineCommit, Tail};
-use leat::storage::format::usage::{ContainerUsage, Contents, Intervals, Usage, UsageRecord, UsageStream};
+use leat::storage::format::usage::{
+    ContainerUsage, Contents, Intervals, Usage, UsageRecord, UsageStream,
+};
 use leat::storage::frame::{self, Kind, Place};
 use leat::storage::key::{DataClass, StreamKind};
 use leat::storage::placement::Pointer;
@@ -51,47 +53,79 @@ const HEADER: usize = 12;
 const FORMAT_AT: usize = 5;
 const BASIN_INCARNATION: [u8; 16] = *b"life-of-a-basin!";
 /// Hashes in the keys of the manifests of the usage streams.
-const USAGE_STREAMS: [&str; 2] =
-    ["ee3002b1ee97466e3313892f6b645ca9ae705b10", "c31f3ab6f75ae13627e35565b65d0b14934d35be"];
+const USAGE_STREAMS: [&str; 2] = [
+    "ee3002b1ee97466e3313892f6b645ca9ae705b10",
+    "c31f3ab6f75ae13627e35565b65d0b14934d35be",
+];
 
 fn incarnation(bytes: [u8; 16]) -> Incarnation {
     Incarnation::from_slice(&bytes).expect("16 bytes")
 }
 
 /// The content of a fixture.
-#[allow(clippy::disallowed_methods, reason = "writes fixtures only when told to")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "writes fixtures only when told to"
+)]
 pub(crate) fn frozen(file: &str, current: &Bytes) -> Bytes {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(file);
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/fixtures")
+        .join(file);
     if std::env::var("LEAT_WRITE_FIXTURES").is_ok() && !path.exists() {
         std::fs::write(&path, current).expect("written");
     }
-    std::fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display())).into()
+    std::fs::read(&path)
+        .unwrap_or_else(|e| panic!("{}: {e}", path.display()))
+        .into()
 }
 
 /// A store with small manifests and the objects in a file, which was written from one like `cluster`.
 pub(crate) async fn frozen_store(file: &str, cluster: &Cluster) -> Cluster {
     let mut objects = BTreeMap::new();
     for listed in cluster.process().service_list("").await {
-        let bytes = cluster.store.get(&listed.key).await.expect("readable").expect("listed").bytes;
+        let bytes = cluster
+            .store
+            .get(&listed.key)
+            .await
+            .expect("readable")
+            .expect("listed")
+            .bytes;
         objects.insert(listed.key, BASE64_STANDARD.encode(bytes));
     }
-    let stored = frozen(file, &serde_json::to_vec_pretty(&objects).expect("JSON").into());
+    let stored = frozen(
+        file,
+        &serde_json::to_vec_pretty(&objects).expect("JSON").into(),
+    );
 
     let cluster = small();
     for (key, text) in serde_json::from_slice::<BTreeMap<String, String>>(&stored).expect("JSON") {
-        cluster.store.put(&key, BASE64_STANDARD.decode(text).expect("base64").into()).await.expect("written");
+        cluster
+            .store
+            .put(&key, BASE64_STANDARD.decode(text).expect("base64").into())
+            .await
+            .expect("written");
     }
     cluster
 }
 
 fn identity() -> Identity {
-    Identity { kind: StreamKind::S2, container: incarnation(BASIN_INCARNATION), name: name("orders/é/42") }
+    Identity {
+        kind: StreamKind::S2,
+        container: incarnation(BASIN_INCARNATION),
+        name: name("orders/é/42"),
+    }
 }
 
 fn headers() -> Vec<Header> {
     vec![
-        Header { name: "type".into(), value: "created".into() },
-        Header { name: "".into(), value: "".into() },
+        Header {
+            name: "type".into(),
+            value: "created".into(),
+        },
+        Header {
+            name: "".into(),
+            value: "".into(),
+        },
     ]
 }
 
@@ -115,7 +149,10 @@ fn refs() -> Vec<Ref> {
         bytes: 70_100,
         writer: None,
     };
-    vec![one(0, chunk(DataClass::Days4)), one(1, chunk(DataClass::Infinite))]
+    vec![
+        one(0, chunk(DataClass::Days4)),
+        one(1, chunk(DataClass::Infinite)),
+    ]
 }
 
 fn manifest() -> Manifest {
@@ -138,7 +175,10 @@ fn manifest() -> Manifest {
         config: StreamConfig {
             storage_class: StorageClass::Express,
             retention_policy: RetentionPolicy::Age(86_400),
-            timestamping: Timestamping { mode: TimestampingMode::ClientRequire, uncapped: true },
+            timestamping: Timestamping {
+                mode: TimestampingMode::ClientRequire,
+                uncapped: true,
+            },
             delete_on_empty_min_age_secs: 60,
         },
         cipher: None,
@@ -153,7 +193,10 @@ fn manifest() -> Manifest {
         },
         tail: Tail(vec![commit]),
         levels: vec![refs()],
-        inbox: Inbox { epoch: 3, closed: vec![] },
+        inbox: Inbox {
+            epoch: 3,
+            closed: vec![],
+        },
         collection_epoch: 4,
         classes_used: 9,
         due: "due/0000500000/aa/x".to_owned(),
@@ -165,9 +208,18 @@ fn manifest() -> Manifest {
 
 /// Adds the fields that version 2 introduced in format 1.
 fn tended_manifest() -> Manifest {
-    let copy = Some(PendingCopy { from: 101, to: 120, since_ms: 9_000 });
+    let copy = Some(PendingCopy {
+        from: 101,
+        to: 120,
+        since_ms: 9_000,
+    });
     Manifest {
-        maintenance: Maintenance { compacted_to: 110, collected_ms: 8_500, copy, ..Maintenance::default() },
+        maintenance: Maintenance {
+            compacted_to: 110,
+            collected_ms: 8_500,
+            copy,
+            ..Maintenance::default()
+        },
         ..manifest()
     }
 }
@@ -181,8 +233,18 @@ fn an_express_stream_and_its_pointer_are_read() {
     let read = Manifest::decode(&bytes, &identity()).expect("readable");
     assert_eq!(read, with_head_of(express, &read));
     let id = ObjectId::from_slice(&[7; 16]).expect("16 bytes");
-    let pointer = frozen("pointer-1.bin", &Pointer { id, copy: bytes.clone() }.encode());
-    assert_eq!(Pointer::decode(&pointer), Ok(Some(Pointer { id, copy: bytes })));
+    let pointer = frozen(
+        "pointer-1.bin",
+        &Pointer {
+            id,
+            copy: bytes.clone(),
+        }
+        .encode(),
+    );
+    assert_eq!(
+        Pointer::decode(&pointer),
+        Ok(Some(Pointer { id, copy: bytes }))
+    );
     let error = Manifest::decode(&pointer, &identity()).expect_err("it is no manifest");
     assert!(error.to_string().contains("--express-store"), "{error}");
 }
@@ -191,28 +253,61 @@ fn an_express_stream_and_its_pointer_are_read() {
 #[test]
 fn a_journal_and_its_streams_are_read() {
     let journal = incarnation(INCARNATION);
-    let attached = Manifest { journal: Some(Attachment { journal, from: 6, included: 6 }), ..manifest() };
+    let attached = Manifest {
+        journal: Some(Attachment {
+            journal,
+            from: 6,
+            included: 6,
+        }),
+        ..manifest()
+    };
     let bytes = frozen("manifest-5-journal.bin", &attached.encode());
     let read = Manifest::decode(&bytes, &identity()).expect("readable");
     assert_eq!(read, with_head_of(attached, &read));
-    let portion =
-        Portion { hash: manifest().hash, log: manifest().log, commits: manifest().tail, earlier: vec![2, 5] };
+    let portion = Portion {
+        hash: manifest().hash,
+        log: manifest().log,
+        commits: manifest().tail,
+        earlier: vec![2, 5],
+    };
     let contents = [
         Content::Append(vec![portion]),
         Content::Release(vec![manifest().hash, manifest().hash]),
         Content::End,
     ];
-    for (number, (kind, content)) in (7..).zip(["append", "release", "end"].into_iter().zip(contents)) {
+    for (number, (kind, content)) in
+        (7..).zip(["append", "release", "end"].into_iter().zip(contents))
+    {
         let id = EntryId { journal, number };
         let entry = Entry::new(id, 9_000, content);
-        let read = Entry::decode(&frozen(&format!("journal-{kind}-1.bin"), &entry.encode()), &id);
+        let read = Entry::decode(
+            &frozen(&format!("journal-{kind}-1.bin"), &entry.encode()),
+            &id,
+        );
         let read = read.expect("readable");
-        assert_eq!(read, Entry { header: read.header.clone(), ..entry });
+        assert_eq!(
+            read,
+            Entry {
+                header: read.header.clone(),
+                ..entry
+            }
+        );
     }
     let newest = HashMap::from([(manifest().hash, 7)]);
-    let index = Index { newest, next: 8, ..Index::first(journal, 9_000, Some("http://a:1".to_owned())) };
-    let read = Index::decode(&frozen("journal-index-1.bin", &index.encode()), &journal).expect("readable");
-    assert_eq!(read, Index { header: read.header.clone(), ..index });
+    let index = Index {
+        newest,
+        next: 8,
+        ..Index::first(journal, 9_000, Some("http://a:1".to_owned()))
+    };
+    let read =
+        Index::decode(&frozen("journal-index-1.bin", &index.encode()), &journal).expect("readable");
+    assert_eq!(
+        read,
+        Index {
+            header: read.header.clone(),
+            ..index
+        }
+    );
 }
 
 /// The fixture with the random ids of this document.
@@ -226,7 +321,14 @@ fn a_manifest_of_format_1_is_read() {
     let bytes = frozen("manifest-1.bin", &manifest().encode());
     let read = Manifest::decode(&bytes, &identity()).expect("readable");
     assert_eq!(read, with_head_of(manifest(), &read));
-    assert_eq!((read.header.version, read.header.state, read.header.min_writer), (1, State::Live, 1));
+    assert_eq!(
+        (
+            read.header.version,
+            read.header.state,
+            read.header.min_writer
+        ),
+        (1, State::Live, 1)
+    );
 }
 
 #[test]
@@ -234,13 +336,27 @@ fn a_manifest_of_writer_2_is_read() {
     let bytes = frozen("manifest-2.bin", &tended_manifest().encode());
     let read = Manifest::decode(&bytes, &identity()).expect("readable");
     assert_eq!(read, with_head_of(tended_manifest(), &read));
-    assert_eq!((read.header.version, read.header.state, read.header.min_writer), (1, State::Live, 2));
-    assert_eq!(read.encode()[HEADER..], bytes[HEADER..], "encoding gives the same bytes");
+    assert_eq!(
+        (
+            read.header.version,
+            read.header.state,
+            read.header.min_writer
+        ),
+        (1, State::Live, 2)
+    );
+    assert_eq!(
+        read.encode()[HEADER..],
+        bytes[HEADER..],
+        "encoding gives the same bytes"
+    );
 }
 
 /// A stream with a durable state, as Durable Streams have them.
 fn durable_identity() -> Identity {
-    Identity { kind: StreamKind::Durable, ..identity() }
+    Identity {
+        kind: StreamKind::Durable,
+        ..identity()
+    }
 }
 
 fn manifest_with_durable_state() -> Manifest {
@@ -255,8 +371,18 @@ fn manifest_with_durable_state() -> Manifest {
         is_closed: true,
         closed_by: Some(producer(7)),
         writer_seq: Some(WriterSeq::new(b"2026-11").expect("valid")),
-        producers: Producers { newest: vec![ProducerState { last: producer(7), at_ms: 8_000 }], page: None },
-        fork_source: Some(ForkSource { stream: stream_id("source"), at: 100, beyond: 1 }),
+        producers: Producers {
+            newest: vec![ProducerState {
+                last: producer(7),
+                at_ms: 8_000,
+            }],
+            page: None,
+        },
+        fork_source: Some(ForkSource {
+            stream: stream_id("source"),
+            at: 100,
+            beyond: 1,
+        }),
         forks: vec![stream_id("fork/1"), stream_id("fork/2")],
         snapshot_ref: Some(SnapshotRef {
             at: 101,
@@ -265,34 +391,79 @@ fn manifest_with_durable_state() -> Manifest {
         }),
         ..DurableState::new(content_type, Lifetime::IdleSecs(3_600), 7_500)
     };
-    let log = LogState { durable: Some(Box::new(durable)), ..manifest().log };
+    let log = LogState {
+        durable: Some(Box::new(durable)),
+        ..manifest().log
+    };
     let (hash, identity) = (durable_identity().hash(), Some(durable_identity()));
-    Manifest { hash, identity, log, ..tended_manifest() }
+    Manifest {
+        hash,
+        identity,
+        log,
+        ..tended_manifest()
+    }
 }
 
 #[test]
 fn a_manifest_with_a_durable_state_is_read() {
-    let bytes = frozen("manifest-2-ledger.bin", &manifest_with_durable_state().encode());
+    let bytes = frozen(
+        "manifest-2-ledger.bin",
+        &manifest_with_durable_state().encode(),
+    );
     let read = Manifest::decode(&bytes, &durable_identity()).expect("readable");
     assert_eq!(read, with_head_of(manifest_with_durable_state(), &read));
-    assert_eq!(read.encode()[HEADER..], bytes[HEADER..], "encoding gives the same bytes");
+    assert_eq!(
+        read.encode()[HEADER..],
+        bytes[HEADER..],
+        "encoding gives the same bytes"
+    );
 }
 
 /// A fork with many producers, which version 3 introduced.
 fn manifest_of_a_fork() -> Manifest {
-    let source = Manifest { levels: vec![], ..manifest_with_durable_state() };
+    let source = Manifest {
+        levels: vec![],
+        ..manifest_with_durable_state()
+    };
     let copied = |r: Ref| match r.target {
-        Target::Chunk { class, first, footer_at, footer_crc, bytes, .. } => {
+        Target::Chunk {
+            class,
+            first,
+            footer_at,
+            footer_crc,
+            bytes,
+            ..
+        } => {
             let writer = Some(incarnation(*b"life-of-a-source"));
-            Ref { target: Target::Chunk { class, first, footer_at, footer_crc, bytes, writer }, ..r }
+            Ref {
+                target: Target::Chunk {
+                    class,
+                    first,
+                    footer_at,
+                    footer_crc,
+                    bytes,
+                    writer,
+                },
+                ..r
+            }
         }
         Target::Page { .. } => r,
     };
     let own = *refs().last().expect("two");
     let levels = vec![vec![copied(refs()[0]), own]];
     let mut durable = source.log.durable.clone().expect("it has one");
-    durable.producers.page = Some(ProducerPage { object: refs()[1], oldest_ms: 7_900 });
-    Manifest { levels, log: LogState { durable: Some(durable), ..source.log.clone() }, ..source }
+    durable.producers.page = Some(ProducerPage {
+        object: refs()[1],
+        oldest_ms: 7_900,
+    });
+    Manifest {
+        levels,
+        log: LogState {
+            durable: Some(durable),
+            ..source.log.clone()
+        },
+        ..source
+    }
 }
 
 #[test]
@@ -301,60 +472,137 @@ fn a_manifest_of_writer_3_is_read() {
     let read = Manifest::decode(&bytes, &durable_identity()).expect("readable");
     assert_eq!(read, with_head_of(manifest_of_a_fork(), &read));
     assert_eq!(read.header.min_writer, 3);
-    assert_eq!(read.encode()[HEADER..], bytes[HEADER..], "encoding gives the same bytes");
+    assert_eq!(
+        read.encode()[HEADER..],
+        bytes[HEADER..],
+        "encoding gives the same bytes"
+    );
 }
 
 /// A basin whose streams are encrypted: format 2.
 fn basin_with_cipher(cipher: Cipher) -> BasinRecord {
-    let default_stream_config =
-        StreamConfigLayer { retention_policy: Some(RetentionPolicy::Infinite), ..Default::default() };
+    let default_stream_config = StreamConfigLayer {
+        retention_policy: Some(RetentionPolicy::Infinite),
+        ..Default::default()
+    };
     BasinRecord {
         header: DocumentHeader::first(incarnation(BASIN_INCARNATION), State::Live),
         name: basin(),
         created_at_ms: 1_800_000_000_000,
         deleted_at_ms: None,
         creation_digest: None,
-        config: BasinConfig { default_stream_config, stream_cipher: Some(cipher), ..Default::default() },
+        config: BasinConfig {
+            default_stream_config,
+            stream_cipher: Some(cipher),
+            ..Default::default()
+        },
     }
 }
 
 /// The manifest of a stream with encrypted records.
-async fn encrypted_stream(basin_record: &Bytes, target: &StreamRef, batches: &[AppendInput]) -> Bytes {
+async fn encrypted_stream(
+    basin_record: &Bytes,
+    target: &StreamRef,
+    batches: &[AppendInput],
+) -> Bytes {
     let cluster = Cluster::new();
-    cluster.store.put(&BasinRecord::key(&basin()), basin_record.clone()).await.expect("written");
+    cluster
+        .store
+        .put(&BasinRecord::key(&basin()), basin_record.clone())
+        .await
+        .expect("written");
     let service = cluster.process().service;
-    service.create_stream(&basin(), &target.name, Default::default(), None).await.expect("created");
+    service
+        .create_stream(&basin(), &target.name, Default::default(), None)
+        .await
+        .expect("created");
     for batch in batches {
-        service.append(target, batch.clone()).await.expect("appended");
+        service
+            .append(target, batch.clone())
+            .await
+            .expect("appended");
     }
-    cluster.store.get(&Manifest::key(&identity())).await.expect("read").expect("there").bytes
+    cluster
+        .store
+        .get(&Manifest::key(&identity()))
+        .await
+        .expect("read")
+        .expect("there")
+        .bytes
 }
 
 #[tokio::test]
 async fn streams_with_encrypted_records_are_read() {
     let key = EncryptionKey::new("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=").expect("short");
-    let target = StreamRef { key: Some(key), ..StreamRef::new(basin(), identity().name) };
-    let fence = Header { name: "".into(), value: "fence".into() };
-    let kind = Header { name: "kind".into(), value: "created".into() };
-    let records = |headers, body: &'static str| Record { timestamp: Some(7), headers, body: body.into() };
-    let first = vec![records(vec![kind], "one"), records(vec![fence], "writer-1"), records(vec![], "")];
+    let target = StreamRef {
+        key: Some(key),
+        ..StreamRef::new(basin(), identity().name)
+    };
+    let fence = Header {
+        name: "".into(),
+        value: "fence".into(),
+    };
+    let kind = Header {
+        name: "kind".into(),
+        value: "created".into(),
+    };
+    let records = |headers, body: &'static str| Record {
+        timestamp: Some(7),
+        headers,
+        body: body.into(),
+    };
+    let first = vec![
+        records(vec![kind], "one"),
+        records(vec![fence], "writer-1"),
+        records(vec![], ""),
+    ];
     let second = vec![records(vec![], "two")];
     let batches = [(first.clone(), None), (second.clone(), Some(3))]
         .map(|(records, seq_num)| AppendInput::new(records, seq_num, None).expect("valid"));
     for (cipher, name) in [(Cipher::Aegis256, "aegis"), (Cipher::Aes256Gcm, "gcm")] {
-        let basin_record = frozen(&format!("basin-5-{name}.bin"), &basin_with_cipher(cipher).encode());
+        let basin_record = frozen(
+            &format!("basin-5-{name}.bin"),
+            &basin_with_cipher(cipher).encode(),
+        );
         let read = BasinRecord::decode(&basin_record, &basin()).expect("readable");
-        assert_eq!(read, BasinRecord { header: read.header.clone(), ..basin_with_cipher(cipher) });
+        assert_eq!(
+            read,
+            BasinRecord {
+                header: read.header.clone(),
+                ..basin_with_cipher(cipher)
+            }
+        );
         let current = encrypted_stream(&basin_record, &target, &batches).await;
         let manifest = frozen(&format!("manifest-5-{name}.bin"), &current);
-        assert_eq!((basin_record[FORMAT_AT], manifest[FORMAT_AT]), (2, 2), "older versions refuse both");
+        assert_eq!(
+            (basin_record[FORMAT_AT], manifest[FORMAT_AT]),
+            (2, 2),
+            "older versions refuse both"
+        );
         let cluster = Cluster::new();
-        cluster.store.put(&BasinRecord::key(&basin()), basin_record).await.expect("written");
-        cluster.store.put(&Manifest::key(&identity()), manifest).await.expect("written");
-        let read = cluster.process().service.read(&target, from_seq(0)).await.expect("readable");
+        cluster
+            .store
+            .put(&BasinRecord::key(&basin()), basin_record)
+            .await
+            .expect("written");
+        cluster
+            .store
+            .put(&Manifest::key(&identity()), manifest)
+            .await
+            .expect("written");
+        let read = cluster
+            .process()
+            .service
+            .read(&target, from_seq(0))
+            .await
+            .expect("readable");
         assert_eq!(read.records.len(), 4, "{name}");
         for (read, appended) in read.records.into_iter().zip([&first[..], &second].concat()) {
-            assert_eq!((read.headers, read.body), (appended.headers, appended.body), "{name}");
+            assert_eq!(
+                (read.headers, read.body),
+                (appended.headers, appended.body),
+                "{name}"
+            );
         }
     }
 }
@@ -363,32 +611,65 @@ async fn streams_with_encrypted_records_are_read() {
 fn a_bucket_record_is_read() {
     let name = BucketName::try_from("some_bucket-1").expect("valid");
     let header = DocumentHeader::first(incarnation(BASIN_INCARNATION), State::Live);
-    let wanted = BucketRecord { header, name: name.clone(), created_at_ms: 1_800_000_000_000 };
-    let read = BucketRecord::decode(&frozen("bucket-1.bin", &wanted.encode()), &name).expect("readable");
-    assert_eq!(read, BucketRecord { header: read.header.clone(), ..wanted });
+    let wanted = BucketRecord {
+        header,
+        name: name.clone(),
+        created_at_ms: 1_800_000_000_000,
+    };
+    let read =
+        BucketRecord::decode(&frozen("bucket-1.bin", &wanted.encode()), &name).expect("readable");
+    assert_eq!(
+        read,
+        BucketRecord {
+            header: read.header.clone(),
+            ..wanted
+        }
+    );
 }
 
 #[test]
 fn protected_records_are_read_and_need_a_writer_that_knows_the_protection() {
     let bytes = Bytes::from_static(include_bytes!("../fixtures/basin-6-protected.bin"));
-    let basin = BasinRecord::decode(&bytes, &"demo-basin".try_into().expect("valid")).expect("readable");
-    assert_eq!((basin.header.is_protected(), basin.header.min_writer, basin.encode()), (true, 6, bytes));
+    let basin =
+        BasinRecord::decode(&bytes, &"demo-basin".try_into().expect("valid")).expect("readable");
+    assert_eq!(
+        (
+            basin.header.is_protected(),
+            basin.header.min_writer,
+            basin.encode()
+        ),
+        (true, 6, bytes)
+    );
     assert!(basin.check_next(&basin.next(State::Deleting), &()).is_err());
     let bytes = Bytes::from_static(include_bytes!("../fixtures/bucket-6-protected.bin"));
-    let bucket = BucketRecord::decode(&bytes, &"chats".try_into().expect("valid")).expect("readable");
-    assert_eq!((bucket.header.is_protected(), bucket.header.min_writer, bucket.encode()), (true, 6, bytes));
+    let bucket =
+        BucketRecord::decode(&bytes, &"chats".try_into().expect("valid")).expect("readable");
+    assert_eq!(
+        (
+            bucket.header.is_protected(),
+            bucket.header.min_writer,
+            bucket.encode()
+        ),
+        (true, 6, bytes)
+    );
 }
 
 #[test]
 fn a_tombstone_of_format_1_is_read() {
     let wanted = manifest().tombstone("due/0000500001/aa/y".to_owned());
     // Version 1 did not store the data class.
-    let wanted = Manifest { classes_used: manifest().classes_used, ..wanted };
+    let wanted = Manifest {
+        classes_used: manifest().classes_used,
+        ..wanted
+    };
     let bytes = frozen("tombstone-1.bin", &wanted.encode());
     assert!(bytes.len() < 512, "{} bytes", bytes.len());
     let read = Manifest::decode(&bytes, &identity()).expect("readable");
     assert_eq!(read, with_head_of(wanted, &read));
-    assert_eq!((read.header.version, read.header.state), (2, State::Tombstone));
+    assert_eq!(
+        (read.header.version, read.header.state),
+        (2, State::Tombstone)
+    );
 }
 
 #[test]
@@ -414,7 +695,13 @@ fn a_basin_record_of_format_1_is_read() {
     };
     let bytes = frozen("basin-1.bin", &wanted.encode());
     let read = BasinRecord::decode(&bytes, &basin()).expect("readable");
-    assert_eq!(read, BasinRecord { header: read.header.clone(), ..wanted });
+    assert_eq!(
+        read,
+        BasinRecord {
+            header: read.header.clone(),
+            ..wanted
+        }
+    );
 }
 
 #[test]
@@ -429,19 +716,30 @@ fn chunks_with_and_without_a_checksum_of_their_blocks_are_read() {
     let bytes = frozen("chunk-2.bin", &encoded.bytes);
     assert_eq!(bytes, encoded.bytes, "encoding gives the same bytes");
     check_chunk(&bytes, encoded.footer_at as usize, Some(encoded.footer_crc));
-    check_chunk(&frozen("chunk-1.bin", &Bytes::new()), encoded.footer_at as usize, None);
+    check_chunk(
+        &frozen("chunk-1.bin", &Bytes::new()),
+        encoded.footer_at as usize,
+        None,
+    );
 }
 
 fn check_chunk(bytes: &Bytes, footer_at: usize, footer_crc: Option<u32>) {
-    let footer = Footer::decode(&bytes.slice(footer_at..), incarnation(INCARNATION), footer_crc);
+    let footer = Footer::decode(
+        &bytes.slice(footer_at..),
+        incarnation(INCARNATION),
+        footer_crc,
+    );
     let footer = footer.expect("readable");
     assert_eq!(footer.commits, [(0, 5_000), (2, 6_000)]);
     let mut bodies = Vec::new();
     for (_, block) in footer.blocks_of(0..3) {
-        let run =
-            open_block(&bytes.slice(block.at as usize..(block.at + block.len) as usize)).expect("whole");
+        let run = open_block(&bytes.slice(block.at as usize..(block.at + block.len) as usize))
+            .expect("whole");
         bodies.extend(
-            decode_block(&run, block).expect("whole").into_iter().map(|r| (r.timestamp, r.body.len())),
+            decode_block(&run, block)
+                .expect("whole")
+                .into_iter()
+                .map(|r| (r.timestamp, r.body.len())),
         );
     }
     assert_eq!(bodies, [(10, 70_000), (11, 3), (11, 5)]);
@@ -449,7 +747,11 @@ fn check_chunk(bytes: &Bytes, footer_at: usize, footer_crc: Option<u32>) {
 
 #[test]
 fn an_index_page_of_format_1_is_read() {
-    let wanted = Page { incarnation: incarnation(INCARNATION), level: 0, refs: refs() };
+    let wanted = Page {
+        incarnation: incarnation(INCARNATION),
+        level: 0,
+        refs: refs(),
+    };
     let bytes = frozen("page-1.bin", &wanted.encode());
     assert_eq!(Page::decode(&bytes, incarnation(INCARNATION)), Ok(wanted));
     let checked = |mut r: Ref| {
@@ -459,11 +761,24 @@ fn an_index_page_of_format_1_is_read() {
         r
     };
     let refs_with_checksums = refs().into_iter().map(checked).collect();
-    let wanted = Page { incarnation: incarnation(INCARNATION), level: 0, refs: refs_with_checksums };
+    let wanted = Page {
+        incarnation: incarnation(INCARNATION),
+        level: 0,
+        refs: refs_with_checksums,
+    };
     let bytes = frozen("page-2.bin", &wanted.encode());
     assert_eq!(Page::decode(&bytes, incarnation(INCARNATION)), Ok(wanted));
-    let over = Ref::over(ObjectId::from_slice(&[9; 16]).expect("16 bytes"), 0, &refs()).expect("not empty");
-    let upper = Page { incarnation: incarnation(INCARNATION), level: 1, refs: vec![over] };
+    let over = Ref::over(
+        ObjectId::from_slice(&[9; 16]).expect("16 bytes"),
+        0,
+        &refs(),
+    )
+    .expect("not empty");
+    let upper = Page {
+        incarnation: incarnation(INCARNATION),
+        level: 1,
+        refs: vec![over],
+    };
     let bytes = frozen("page-of-pages-1.bin", &upper.encode());
     assert_eq!(Page::decode(&bytes, incarnation(INCARNATION)), Ok(upper));
 }
@@ -477,9 +792,15 @@ fn small_documents_of_format_1_are_read() {
         name: name("orders/é/42"),
         incarnation: incarnation(INCARNATION),
     };
-    let gone = DueMarker::Basin { name: basin(), incarnation: incarnation(BASIN_INCARNATION) };
+    let gone = DueMarker::Basin {
+        name: basin(),
+        incarnation: incarnation(BASIN_INCARNATION),
+    };
     for (file, wanted) in [("due-stream-1.bin", stream), ("due-basin-1.bin", gone)] {
-        assert_eq!(DueMarker::decode(&frozen(file, &wanted.encode())), Ok(wanted));
+        assert_eq!(
+            DueMarker::decode(&frozen(file, &wanted.encode())),
+            Ok(wanted)
+        );
     }
     let last = DueMarker::Stream {
         is_final: true,
@@ -488,26 +809,51 @@ fn small_documents_of_format_1_are_read() {
         name: name("orders/é/42"),
         incarnation: incarnation(INCARNATION),
     };
-    assert_eq!(DueMarker::decode(&frozen("due-stream-2.bin", &last.encode())), Ok(last));
+    assert_eq!(
+        DueMarker::decode(&frozen("due-stream-2.bin", &last.encode())),
+        Ok(last)
+    );
     let store = StoreRecord::new(incarnation(INCARNATION), 1_800_000_000_000, None);
     let place = "http://127.0.0.1:9000".to_owned();
-    let probe = ProbeRecord { version: 1, endpoint: place, passed_at_ms: 1_800_000_000_001 };
-    let probed = StoreRecord { probe: Some(probe), ..store.clone() };
+    let probe = ProbeRecord {
+        version: 1,
+        endpoint: place,
+        passed_at_ms: 1_800_000_000_001,
+    };
+    let probed = StoreRecord {
+        probe: Some(probe),
+        ..store.clone()
+    };
     for (file, wanted) in [("store-1.bin", store), ("store-1-probed.bin", probed)] {
         let read = StoreRecord::decode(&frozen(file, &wanted.encode())).expect("readable");
         assert_eq!(read.min_writer, 1);
-        assert_eq!(StoreRecord { min_writer: wanted.min_writer, ..read }, wanted);
+        assert_eq!(
+            StoreRecord {
+                min_writer: wanted.min_writer,
+                ..read
+            },
+            wanted
+        );
     }
 }
 
 #[test]
 fn the_record_of_a_folder_with_a_journal_is_read() {
     let wanted = StoreRecord::new(incarnation(INCARNATION), 1_800_000_000_000, None);
-    let payload = frame::open(Kind::Store, "store", &wanted.encode()).expect("intact").payload;
-    let current =
-        frame::build((Kind::Store, 5, Place::Main), payload.len(), |out| out.extend_from_slice(&payload));
+    let payload = frame::open(Kind::Store, "store", &wanted.encode())
+        .expect("intact")
+        .payload;
+    let current = frame::build((Kind::Store, 5, Place::Main), payload.len(), |out| {
+        out.extend_from_slice(&payload)
+    });
     let read = StoreRecord::decode(&frozen("store-5.bin", &current)).expect("readable");
-    assert_eq!(StoreRecord { min_writer: wanted.min_writer, ..read }, wanted);
+    assert_eq!(
+        StoreRecord {
+            min_writer: wanted.min_writer,
+            ..read
+        },
+        wanted
+    );
 }
 
 #[test]
@@ -517,13 +863,25 @@ fn an_access_token_of_format_1_is_read() {
         streams: Names::Prefix("é/".to_owned()),
         access_tokens: Names::None,
         groups: Groups::default().with(Group::Stream, Mode::Read, true),
-        operations: [Operation::Append, Operation::SetDefaultLocation].into_iter().collect(),
+        operations: [Operation::Append, Operation::SetDefaultLocation]
+            .into_iter()
+            .collect(),
     };
     let id = TokenId::try_from("web/é").expect("valid");
-    let token =
-        AccessToken { id, expires_at_ns: Some(1_800_000_000_000_000_001), auto_prefix_streams: true, scope };
-    let wanted = IssuedToken { token, public_key: PublicKey([7; 32]) };
-    assert_eq!(IssuedToken::decode(&frozen("token-1.bin", &wanted.encode())), Ok(wanted));
+    let token = AccessToken {
+        id,
+        expires_at_ns: Some(1_800_000_000_000_000_001),
+        auto_prefix_streams: true,
+        scope,
+    };
+    let wanted = IssuedToken {
+        token,
+        public_key: PublicKey([7; 32]),
+    };
+    assert_eq!(
+        IssuedToken::decode(&frozen("token-1.bin", &wanted.encode())),
+        Ok(wanted)
+    );
 }
 
 #[test]
@@ -533,16 +891,28 @@ fn a_usage_record_of_format_1_is_read() {
     };
     let in_basin = ContainerUsage {
         name: Some(ContainerName::Basin(basin())),
-        counted: counted(30_000_000, &[(Counter::StandardAppends, 3), (Counter::StoredBytes, -400)]),
-        contents: Some(Contents { bytes: 5_000_000_000, streams: 7, counted_secs: 29_999_000 * 60 }),
+        counted: counted(
+            30_000_000,
+            &[(Counter::StandardAppends, 3), (Counter::StoredBytes, -400)],
+        ),
+        contents: Some(Contents {
+            bytes: 5_000_000_000,
+            streams: 7,
+            counted_secs: 29_999_000 * 60,
+        }),
     };
     let in_bucket = ContainerUsage {
-        name: Some(ContainerName::Bucket(BucketName::try_from("chats").expect("valid"))),
+        name: Some(ContainerName::Bucket(
+            BucketName::try_from("chats").expect("valid"),
+        )),
         counted: counted(30_000_001, &[(Counter::CheckTail, 1)]),
         contents: None,
     };
     let of_none = ContainerUsage {
-        counted: counted(30_000_001, &[(Counter::ListBasins, 2), (Counter::StoreReads, 9)]),
+        counted: counted(
+            30_000_001,
+            &[(Counter::ListBasins, 2), (Counter::StoreReads, 9)],
+        ),
         ..ContainerUsage::default()
     };
     let usage = Usage(BTreeMap::from([
@@ -550,9 +920,20 @@ fn a_usage_record_of_format_1_is_read() {
         (incarnation(INCARNATION), in_bucket),
         (INTERNAL, of_none),
     ]));
-    let wanted = UsageRecord { usage, summed_up_to: 1_234, complete_at: 48 };
-    assert_eq!(UsageRecord::decode(&frozen("usage-1.bin", &wanted.encode())), Ok(wanted));
+    let wanted = UsageRecord {
+        usage,
+        summed_up_to: 1_234,
+        complete_at: 48,
+    };
+    assert_eq!(
+        UsageRecord::decode(&frozen("usage-1.bin", &wanted.encode())),
+        Ok(wanted)
+    );
     let minutes = UsageStream::Minutes.identity().hash().to_string();
     let hours = UsageStream::Hours.identity().hash().to_string();
-    assert_eq!([minutes, hours], USAGE_STREAMS, "their manifests keep their keys");
+    assert_eq!(
+        [minutes, hours],
+        USAGE_STREAMS,
+        "their manifests keep their keys"
+    );
 }

@@ -18,18 +18,29 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 #[derive(Clone, Debug)]
 enum Op {
     Append(Index, Vec<usize>),
-    Fork { source: Index, at: Index, beyond: u64, own: Vec<usize> },
+    Fork {
+        source: Index,
+        at: Index,
+        beyond: u64,
+        own: Vec<usize>,
+    },
     Snapshot(Index, Index),
     Sweep,
     Restart,
 }
 
 fn op() -> impl Strategy<Value = Op> {
-    let few = |least| prop::collection::vec(prop_oneof![3 => 0usize..300, 1 => 0usize..4_000], least..6);
+    let few =
+        |least| prop::collection::vec(prop_oneof![3 => 0usize..300, 1 => 0usize..4_000], least..6);
     // After several of these, a stream is larger than one read.
     let many = || prop::collection::vec(0usize..40, 200..500);
     let sizes = |least| prop_oneof![3 => few(least), 1 => many()];
-    let fork = (any::<Index>(), any::<Index>(), prop_oneof![2 => Just(0), 1 => 1u64..4], sizes(0));
+    let fork = (
+        any::<Index>(),
+        any::<Index>(),
+        prop_oneof![2 => Just(0), 1 => 1u64..4],
+        sizes(0),
+    );
     prop_oneof![
         10 => (any::<Index>(), sizes(1)).prop_map(|(stream, sizes)| Op::Append(stream, sizes)),
         4 => fork.prop_map(|(source, at, beyond, own)| Op::Fork { source, at, beyond, own }),
@@ -59,7 +70,11 @@ impl Model {
         for (index, text) in texts.iter().enumerate() {
             self.messages.push((text.clone(), index + 1 < texts.len()));
         }
-        if texts.is_empty() { String::new() } else { format!("[{}]", texts.join(",")) }
+        if texts.is_empty() {
+            String::new()
+        } else {
+            format!("[{}]", texts.join(","))
+        }
     }
 
     /// The content of a fork at this offset, if a fork can start there.
@@ -72,7 +87,10 @@ impl Model {
         if let Some(last) = messages.last_mut() {
             last.1 = false;
         }
-        Some(Self { start: self.start, messages })
+        Some(Self {
+            start: self.start,
+            messages,
+        })
     }
 }
 
@@ -93,8 +111,16 @@ async fn check(process: &Process, name: &str, model: &Model) {
             read.push(String::from_utf8(message.body.to_vec()).expect("text"));
         }
     }
-    let expected: Vec<_> = model.messages[model.start..].iter().map(|(text, _)| text.clone()).collect();
-    assert!(read == expected, "{name}: {} messages, not {}", read.len(), expected.len());
+    let expected: Vec<_> = model.messages[model.start..]
+        .iter()
+        .map(|(text, _)| text.clone())
+        .collect();
+    assert!(
+        read == expected,
+        "{name}: {} messages, not {}",
+        read.len(),
+        expected.len()
+    );
 }
 
 async fn grow(copied_bytes_min: u64, ops: Vec<Op>) {
@@ -105,29 +131,59 @@ async fn grow(copied_bytes_min: u64, ops: Vec<Op>) {
         copied_bytes_min,
         ..ManifestLimits::default()
     };
-    let options = engine::Options { manifest_limits, ..engine::Options::default() };
-    let cluster = Cluster { options, ..Cluster::timed() };
+    let options = engine::Options {
+        manifest_limits,
+        ..engine::Options::default()
+    };
+    let cluster = Cluster {
+        options,
+        ..Cluster::timed()
+    };
     let mut process = cluster.process();
     let mut streams = vec![Model::default()];
     let mut count = 0;
-    let first = Creation { content_type: json(), ..Creation::default() };
+    let first = Creation {
+        content_type: json(),
+        ..Creation::default()
+    };
     process.create("s-0", &first).await.expect("created");
     for op in ops {
         match op {
             Op::Append(stream, sizes) => {
                 let stream = stream.index(streams.len());
                 let body = streams[stream].append(&sizes, &mut count).into();
-                let post = Append { content_type: json(), body, ..Append::default() };
-                process.service.append_durable(&at(&format!("s-{stream}")), post).await.expect("appended");
+                let post = Append {
+                    content_type: json(),
+                    body,
+                    ..Append::default()
+                };
+                process
+                    .service
+                    .append_durable(&at(&format!("s-{stream}")), post)
+                    .await
+                    .expect("appended");
             }
-            Op::Fork { source, at: place, beyond, own } => {
+            Op::Fork {
+                source,
+                at: place,
+                beyond,
+                own,
+            } => {
                 let source = source.index(streams.len());
                 let place = place.index(streams[source].messages.len() + 1);
                 let expected = streams[source].fork(place, beyond as usize);
                 let mut model = expected.clone().unwrap_or_default();
                 let body = model.append(&own, &mut count).into();
-                let of = ForkOf { source: at(&format!("s-{source}")), at: Some(place as u64), beyond };
-                let creation = Creation { body, fork: Some(of), ..Creation::default() };
+                let of = ForkOf {
+                    source: at(&format!("s-{source}")),
+                    at: Some(place as u64),
+                    beyond,
+                };
+                let creation = Creation {
+                    body,
+                    fork: Some(of),
+                    ..Creation::default()
+                };
                 let name = format!("s-{}", streams.len());
                 match process.create(&name, &creation).await {
                     Ok(_) => {
@@ -146,9 +202,15 @@ async fn grow(copied_bytes_min: u64, ops: Vec<Op>) {
                 let model = &mut streams[stream];
                 model.start += place.index(model.messages.len() + 1 - model.start);
                 let content_type = ContentType::octet_stream();
-                let snapshot =
-                    StreamSnapshot { at: model.start as u64, content_type, bytes: "snapshot".into() };
-                let stored = process.service.put_snapshot(&at(&format!("s-{stream}")), &snapshot).await;
+                let snapshot = StreamSnapshot {
+                    at: model.start as u64,
+                    content_type,
+                    bytes: "snapshot".into(),
+                };
+                let stored = process
+                    .service
+                    .put_snapshot(&at(&format!("s-{stream}")), &snapshot)
+                    .await;
                 stored.expect("stored");
             }
             Op::Sweep => {

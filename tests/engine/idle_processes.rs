@@ -29,7 +29,12 @@ async fn frozen_after_marker<T>(
     days: u64,
     call: impl Future<Output = T>,
 ) -> T {
-    process.faults.inject(Operation::Put, "due/", 1, Fault::AnswerLate(Duration::from_secs(2)));
+    process.faults.inject(
+        Operation::Put,
+        "due/",
+        1,
+        Fault::AnswerLate(Duration::from_secs(2)),
+    );
     let sweeps = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         sweep_for_days(cluster, days).await;
@@ -45,12 +50,23 @@ async fn no_commit_names_a_due_marker_that_was_removed_during_a_freeze() {
     process.append("s", &[&large]).await.expect("appended");
 
     let retention_policy = Patch::Set(RetentionPolicy::Infinite);
-    let patch = StreamConfigPatch { retention_policy, ..StreamConfigPatch::default() };
-    let changed =
-        frozen_after_marker(&cluster, &process, 3, service.reconfigure_stream(&basin, &name, patch));
+    let patch = StreamConfigPatch {
+        retention_policy,
+        ..StreamConfigPatch::default()
+    };
+    let changed = frozen_after_marker(
+        &cluster,
+        &process,
+        3,
+        service.reconfigure_stream(&basin, &name, patch),
+    );
     changed.await.expect("changed");
     sweep_for_days(&cluster, 40).await;
-    assert_eq!(process.bodies("s").await, [large], "copied before a lifecycle rule deleted it");
+    assert_eq!(
+        process.bodies("s").await,
+        [large],
+        "copied before a lifecycle rule deleted it"
+    );
 
     let deleted = frozen_after_marker(&cluster, &process, 3, service.delete_stream(&basin, &name));
     deleted.await.expect("deleted");
@@ -67,13 +83,27 @@ async fn no_commit_names_a_due_marker_that_was_removed_during_a_freeze() {
 async fn an_idle_writer_uploads_nothing_for_a_stream_that_was_deleted_and_swept() {
     let cluster = Cluster::timed();
     let idle = cluster.process_with_basin().await;
-    let old = idle.append("s", &["small"]).await.expect("appended").incarnation.to_string();
-    cluster.process().service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    let old = idle
+        .append("s", &["small"])
+        .await
+        .expect("appended")
+        .incarnation
+        .to_string();
+    cluster
+        .process()
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     sweep_for_days(&cluster, 4).await;
     let before = idle.faults.log().len();
-    idle.append("s", &[&"x".repeat(100_000)]).await.expect("appended to a new stream");
+    idle.append("s", &[&"x".repeat(100_000)])
+        .await
+        .expect("appended to a new stream");
     assert_eq!(
-        idle.faults.log()[before..].iter().find(|(sent, key)| *sent == Operation::Put && key.contains(&old)),
+        idle.faults.log()[before..]
+            .iter()
+            .find(|(sent, key)| *sent == Operation::Put && key.contains(&old)),
         None
     );
 }
@@ -89,7 +119,9 @@ async fn an_idle_writer_moves_no_stream_that_was_deleted_and_swept_to_the_expres
     other.service.delete_basin(&basin()).await.expect("deleted");
     other.service.finish().await;
     sweep_for_days(&cluster, 4).await;
-    idle.append("s", &["small"]).await.expect_err("there is no basin");
+    idle.append("s", &["small"])
+        .await
+        .expect_err("there is no basin");
     assert_eq!(idle.service_list("express/manifest/").await, []);
 }
 
@@ -107,9 +139,19 @@ async fn a_failed_put_is_not_repeated_after_a_freeze() {
 #[apply(simulated_test!)]
 async fn an_append_starts_no_upload_after_a_freeze() {
     let cluster = Cluster::timed();
-    cluster.process_with_basin().await.append("s", &["small"]).await.expect("appended");
+    cluster
+        .process_with_basin()
+        .await
+        .append("s", &["small"])
+        .await
+        .expect("appended");
     let (frozen, large) = (cluster.process(), "x".repeat(100_000));
-    frozen.faults.inject(Operation::Get, "manifest/", 1, Fault::AnswerLate(Duration::from_millis(100)));
+    frozen.faults.inject(
+        Operation::Get,
+        "manifest/",
+        1,
+        Fault::AnswerLate(Duration::from_millis(100)),
+    );
     let freeze = async {
         frozen.faults.seen(1, Operation::Get, "manifest/").await;
         tokio::time::advance(Duration::from_millis(3 * DAY_MS)).await;
@@ -121,16 +163,28 @@ async fn an_append_starts_no_upload_after_a_freeze() {
 }
 
 #[apply(simulated_test!)]
-async fn no_catalog_entry_or_deletion_of_a_basin_follows_a_marker_that_was_removed_during_a_freeze() {
+async fn no_catalog_entry_or_deletion_of_a_basin_follows_a_marker_that_was_removed_during_a_freeze()
+{
     let cluster = Cluster::timed();
     let (process, basin, name) = (cluster.process_with_basin().await, basin(), name("s"));
-    let create = process.service.create_stream(&basin, &name, Default::default(), None);
-    frozen_after_marker(&cluster, &process, 14, create).await.expect("created");
-    assert_eq!(process.faults.count(Operation::Create, "catalog/"), 1, "only that of the second attempt");
+    let create = process
+        .service
+        .create_stream(&basin, &name, Default::default(), None);
+    frozen_after_marker(&cluster, &process, 14, create)
+        .await
+        .expect("created");
+    assert_eq!(
+        process.faults.count(Operation::Create, "catalog/"),
+        1,
+        "only that of the second attempt"
+    );
     frozen_after_marker(&cluster, &process, 3, process.service.delete_basin(&basin))
         .await
         .expect_err("too late");
-    process.append("s", &["a"]).await.expect("the basin is in use");
+    process
+        .append("s", &["a"])
+        .await
+        .expect("the basin is in use");
 }
 
 #[apply(simulated_test!)]
@@ -144,10 +198,18 @@ async fn no_snapshot_is_uploaded_for_a_stream_that_was_deleted_and_swept_during_
         "manifest/",
         Fault::AnswerLate(Duration::from_millis(200)),
     );
-    let snapshot = StreamSnapshot { at: 1, content_type: ContentType::octet_stream(), bytes: "state".into() };
+    let snapshot = StreamSnapshot {
+        at: 1,
+        content_type: ContentType::octet_stream(),
+        bytes: "state".into(),
+    };
     let (stored, ()) = tokio::join!(frozen.service.put_snapshot(&target, &snapshot), async {
         frozen.faults.seen(2, Operation::Get, "manifest/").await;
-        other.service.delete_durable(&target).await.expect("deleted");
+        other
+            .service
+            .delete_durable(&target)
+            .await
+            .expect("deleted");
         sweep_for_days(&cluster, 4).await;
     });
     stored.expect_err("there is no stream");

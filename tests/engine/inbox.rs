@@ -12,8 +12,14 @@ use crate::faulty::Fault;
 
 /// Processes that use the inbox without any contention.
 fn cluster() -> Cluster {
-    let options = engine::Options { conflicts_before_inbox: 0, ..engine::Options::default() };
-    Cluster { options, ..Cluster::new() }
+    let options = engine::Options {
+        conflicts_before_inbox: 0,
+        ..engine::Options::default()
+    };
+    Cluster {
+        options,
+        ..Cluster::new()
+    }
 }
 
 /// Two such processes, and a stream with one record.
@@ -25,7 +31,12 @@ async fn two_processes() -> (Process, Process) {
 }
 
 async fn occurrences(process: &Process, body: &str) -> usize {
-    process.bodies("s").await.iter().filter(|found| *found == body).count()
+    process
+        .bodies("s")
+        .await
+        .iter()
+        .filter(|found| *found == body)
+        .count()
 }
 
 #[tokio::test]
@@ -44,41 +55,65 @@ async fn concurrent_appends_through_the_inbox_are_stored_once_and_in_one_order()
             // Some batches are too large for the manifest.
             let size = if n % 5 == 4 { 20_000 } else { 10 };
             let body = format!("{i}/{n}{}", ".".repeat(size));
-            let ack = process.append("s", &[&body, "end"]).await.expect("appended");
+            let ack = process
+                .append("s", &[&body, "end"])
+                .await
+                .expect("appended");
             assert_eq!(ack.end.seq_num, ack.start.seq_num + 2);
             assert!(ack.tail.seq_num >= ack.end.seq_num);
             acked.push((ack.start.seq_num as usize, body));
         }
         acked
     };
-    let acked = futures::future::join_all(processes.iter().enumerate().map(|(i, p)| client(i, p))).await;
+    let acked =
+        futures::future::join_all(processes.iter().enumerate().map(|(i, p)| client(i, p))).await;
     let bodies = cluster.process().bodies("s").await;
     assert_eq!(bodies.len(), 1 + 2 * 80);
     for (at, body) in acked.into_iter().flatten() {
-        assert_eq!((bodies[at].as_str(), bodies[at + 1].as_str()), (body.as_str(), "end"));
+        assert_eq!(
+            (bodies[at].as_str(), bodies[at + 1].as_str()),
+            (body.as_str(), "end")
+        );
     }
     for process in &processes {
         process.service.wait_until_idle().await;
     }
-    assert_eq!(processes[0].service_list("inbox/").await.len(), 0, "every writer removes its submissions");
+    assert_eq!(
+        processes[0].service_list("inbox/").await.len(),
+        0,
+        "every writer removes its submissions"
+    );
 }
 
 #[tokio::test]
 async fn conditions_hold_for_submitted_batches() {
     let (a, b) = two_processes().await;
-    let at =
-        |seq, body: &str| AppendInput::new(vec![record(body.as_bytes())], Some(seq), None).expect("valid");
+    let at = |seq, body: &str| {
+        AppendInput::new(vec![record(body.as_bytes())], Some(seq), None).expect("valid")
+    };
     for round in 1..20 {
-        let (mine, theirs) =
-            tokio::join!(a.append_input("s", at(round, "a")), b.append_input("s", at(round, "b")));
-        let (won, lost) = if mine.is_ok() { (mine, theirs) } else { (theirs, mine) };
+        let (mine, theirs) = tokio::join!(
+            a.append_input("s", at(round, "a")),
+            b.append_input("s", at(round, "b"))
+        );
+        let (won, lost) = if mine.is_ok() {
+            (mine, theirs)
+        } else {
+            (theirs, mine)
+        };
         assert_eq!(won.expect("one of them").start.seq_num, round);
-        assert!(matches!(lost, Err(Error::SeqNumMismatch { next }) if next == round + 1), "{lost:?}");
+        assert!(
+            matches!(lost, Err(Error::SeqNumMismatch { next }) if next == round + 1),
+            "{lost:?}"
+        );
     }
     let token = FencingToken::new("old".to_owned()).expect("short");
     let fenced = AppendInput::new(vec![record(b"x")], None, Some(token)).expect("valid");
     let refused = b.append_input("s", fenced).await;
-    assert!(matches!(refused, Err(Error::FencingTokenMismatch { .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::FencingTokenMismatch { .. })),
+        "{refused:?}"
+    );
     assert_eq!(a.tail("s").await.expect("there"), 20);
 }
 
@@ -100,7 +135,12 @@ async fn the_inputs_of_a_session_keep_their_order_in_the_inbox() {
     for (n, outcome) in outcomes.iter().enumerate() {
         assert_eq!(outcome.is_ok(), n < 30, "{n}: {outcome:?}");
     }
-    let own: Vec<_> = b.bodies("s").await.into_iter().filter(|body| body.parse::<usize>().is_ok()).collect();
+    let own: Vec<_> = b
+        .bodies("s")
+        .await
+        .into_iter()
+        .filter(|body| body.parse::<usize>().is_ok())
+        .collect();
     assert_eq!(own, (0..30).map(|n| n.to_string()).collect::<Vec<_>>());
 }
 
@@ -109,15 +149,29 @@ async fn the_inputs_of_a_session_keep_their_order_in_the_inbox() {
 async fn a_long_session_keeps_its_order_in_the_inbox() {
     let (a, b) = two_processes().await;
     let session = a.service.append_session(&target("s")).await.expect("open");
-    let body = |n: usize| if n < 900 { n.to_string() } else { format!("{n}{}", ".".repeat(5_000)) };
-    let inputs = (1..1_000).map(|n| submit(&session, None, batch(vec![record(body(n).as_bytes())])));
+    let body = |n: usize| {
+        if n < 900 {
+            n.to_string()
+        } else {
+            format!("{n}{}", ".".repeat(5_000))
+        }
+    };
+    let inputs =
+        (1..1_000).map(|n| submit(&session, None, batch(vec![record(body(n).as_bytes())])));
     let inputs: Vec<_> = inputs.collect();
-    for (n, outcome) in futures::future::join_all(inputs).await.into_iter().enumerate() {
+    for (n, outcome) in futures::future::join_all(inputs)
+        .await
+        .into_iter()
+        .enumerate()
+    {
         assert_eq!(outcome.expect("appended").start.seq_num, n as u64 + 1);
     }
     assert_eq!(
         b.bodies("s").await,
-        ["first".to_owned()].into_iter().chain((1..1_000).map(body)).collect::<Vec<_>>()
+        ["first".to_owned()]
+            .into_iter()
+            .chain((1..1_000).map(body))
+            .collect::<Vec<_>>()
     );
 }
 
@@ -126,9 +180,17 @@ async fn a_long_session_keeps_its_order_in_the_inbox() {
 async fn a_crash_while_submissions_are_committed_loses_nothing() {
     let mut crashes = 0;
     for skip in 0..14 {
-        for fault in [Fault::Hang, Fault::DropAfterApply, Fault::ApplyLate(Duration::from_millis(80))] {
+        for fault in [
+            Fault::Hang,
+            Fault::DropAfterApply,
+            Fault::ApplyLate(Duration::from_millis(80)),
+        ] {
             let cluster = cluster();
-            let (dying, b, c) = (cluster.process_with_basin().await, cluster.process(), cluster.process());
+            let (dying, b, c) = (
+                cluster.process_with_basin().await,
+                cluster.process(),
+                cluster.process(),
+            );
             for process in [&dying, &b, &c] {
                 process.append("s", &["warm"]).await.expect("appended");
             }
@@ -147,8 +209,15 @@ async fn a_crash_while_submissions_are_committed_loses_nothing() {
             tokio::time::sleep(Duration::from_millis(100)).await;
             b.append("s", &["after"]).await.expect(&case);
             let found = occurrences(&c, "mine").await;
-            assert!(found <= 1 && (found == 1 || !matches!(mine, Ok(Ok(_)))), "{case}: {found}");
-            assert_eq!((occurrences(&b, "b").await, occurrences(&b, "c").await), (1, 1), "{case}");
+            assert!(
+                found <= 1 && (found == 1 || !matches!(mine, Ok(Ok(_)))),
+                "{case}: {found}"
+            );
+            assert_eq!(
+                (occurrences(&b, "b").await, occurrences(&b, "c").await),
+                (1, 1),
+                "{case}"
+            );
         }
     }
     assert!(crashes > 10, "{crashes}");
@@ -162,13 +231,20 @@ async fn a_suspended_process_does_not_commit_submissions_again() {
     let commits = frozen.faults.count(Operation::Replace, "manifest/");
     frozen.faults.hold(Operation::Replace, "manifest/");
     let (mine, theirs) = tokio::join!(frozen.append("s", &["mine"]), async {
-        frozen.faults.seen(commits + 1, Operation::Replace, "manifest/").await;
+        frozen
+            .faults
+            .seen(commits + 1, Operation::Replace, "manifest/")
+            .await;
         let theirs = b.append("s", &["theirs"]).await;
         frozen.faults.release();
         theirs
     });
     let (mine, theirs) = (mine.expect("appended"), theirs.expect("appended"));
-    assert_eq!((mine.start.seq_num, theirs.start.seq_num), (2, 3), "committed by the other process");
+    assert_eq!(
+        (mine.start.seq_num, theirs.start.seq_num),
+        (2, 3),
+        "committed by the other process"
+    );
     assert_eq!(b.bodies("s").await, ["first", "second", "mine", "theirs"]);
 }
 
@@ -177,14 +253,21 @@ async fn a_suspended_process_does_not_commit_submissions_again() {
 async fn an_append_whose_own_commit_fails_is_committed_by_another_process() {
     let (a, b) = two_processes().await;
     b.append("s", &["second"]).await.expect("appended");
-    a.faults.inject(Operation::Put, "data/", 1_000, Fault::Unavailable);
-    let (mine, theirs) = tokio::join!(a.append_input("s", batch(vec![record(&[b'm'; 40_000])])), async {
-        a.faults.seen(1, Operation::Put, "data/").await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        b.append("s", &["theirs"]).await
-    });
+    a.faults
+        .inject(Operation::Put, "data/", 1_000, Fault::Unavailable);
+    let (mine, theirs) = tokio::join!(
+        a.append_input("s", batch(vec![record(&[b'm'; 40_000])])),
+        async {
+            a.faults.seen(1, Operation::Put, "data/").await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            b.append("s", &["theirs"]).await
+        }
+    );
     theirs.expect("appended");
-    assert_eq!(mine.expect("committed by the other process").start.seq_num, 2);
+    assert_eq!(
+        mine.expect("committed by the other process").start.seq_num,
+        2
+    );
     assert_eq!(b.tail("s").await.expect("there"), 4);
 }
 
@@ -196,7 +279,9 @@ async fn a_submission_whose_outcome_is_no_longer_known_is_indefinite() {
     let submissions = a.faults.count(Operation::Put, "inbox/");
     a.faults.hold(Operation::Get, "manifest/");
     let (mine, ()) = tokio::join!(a.append("s", &["mine"]), async {
-        a.faults.seen(submissions + 1, Operation::Put, "inbox/").await;
+        a.faults
+            .seen(submissions + 1, Operation::Put, "inbox/")
+            .await;
         for _ in 0..200 {
             b.append("s", &["x"]).await.expect("appended");
         }
@@ -208,15 +293,23 @@ async fn a_submission_whose_outcome_is_no_longer_known_is_indefinite() {
 
 #[apply(simulated_test!)]
 async fn a_stream_that_is_deleted_while_an_append_waits_does_not_get_it_later() {
-    let cluster =
-        Cluster { options: engine::Options { conflicts_before_inbox: 0, ..impatient() }, ..Cluster::new() };
+    let cluster = Cluster {
+        options: engine::Options {
+            conflicts_before_inbox: 0,
+            ..impatient()
+        },
+        ..Cluster::new()
+    };
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     a.append("s", &["first"]).await.expect("created");
     let lists = a.faults.count(Operation::List, "inbox/");
     a.faults.hold(Operation::List, "inbox/");
     let (mine, ()) = tokio::join!(a.append("s", &["mine"]), async {
         a.faults.seen(lists + 1, Operation::List, "inbox/").await;
-        b.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+        b.service
+            .delete_stream(&basin(), &name("s"))
+            .await
+            .expect("deleted");
         b.append("s", &["next"]).await.expect("created");
         a.faults.release();
     });
@@ -228,20 +321,37 @@ async fn a_stream_that_is_deleted_while_an_append_waits_does_not_get_it_later() 
 /// A proxy in front of the store sends a write again whose response it has lost, and returns the second response.
 #[tokio::test]
 async fn a_write_that_a_proxy_sends_twice_is_one_commit() {
-    let twice =
-        |process: &Process, operation, prefix| process.faults.inject(operation, prefix, 1, Fault::SentTwice);
+    let twice = |process: &Process, operation, prefix| {
+        process
+            .faults
+            .inject(operation, prefix, 1, Fault::SentTwice)
+    };
     let process = Cluster::new().process_with_basin().await;
     twice(&process, Operation::Create, "manifest/");
     process.append("s", &["first"]).await.expect("created");
     twice(&process, Operation::Replace, "manifest/");
-    let ack = process.append_input("s", batch(vec![record(b"second")])).await.expect("appended");
+    let ack = process
+        .append_input("s", batch(vec![record(b"second")]))
+        .await
+        .expect("appended");
     assert_eq!(ack.start.seq_num, 1);
     assert_eq!(process.bodies("s").await, ["first", "second"]);
     twice(&process, Operation::Replace, "manifest/");
-    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted, by this call");
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted, by this call");
     twice(&process, Operation::Create, "manifest/");
-    let created = process.service.create_stream(&basin(), &name("t"), Default::default(), None).await;
+    let created = process
+        .service
+        .create_stream(&basin(), &name("t"), Default::default(), None)
+        .await;
     created.expect("created, by this call");
     twice(&process, Operation::Replace, "basins/");
-    process.service.delete_basin(&basin()).await.expect("deleted, by this call");
+    process
+        .service
+        .delete_basin(&basin())
+        .await
+        .expect("deleted, by this call");
 }

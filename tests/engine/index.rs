@@ -18,28 +18,49 @@ use proptest::prelude::*;
 
 use crate::cluster::{Cluster, Process, basin, batch, name, record, target};
 
-const SMALL: ManifestLimits =
-    ManifestLimits { inline_bytes_max: 512, refs_max: 4, page_refs_max: 4, ..ManifestLimits::DEFAULT };
+const SMALL: ManifestLimits = ManifestLimits {
+    inline_bytes_max: 512,
+    refs_max: 4,
+    page_refs_max: 4,
+    ..ManifestLimits::DEFAULT
+};
 
 fn small_world() -> Cluster {
     Cluster {
-        options: engine::Options { manifest_limits: SMALL, ..engine::Options::default() },
+        options: engine::Options {
+            manifest_limits: SMALL,
+            ..engine::Options::default()
+        },
         ..Cluster::timed()
     }
 }
 
 pub(crate) async fn manifest(cluster: &Cluster) -> Manifest {
-    let record = load::<BasinRecord>(&*cluster.store, &basin()).await.expect("read").expect("there");
-    let identity =
-        Identity { kind: StreamKind::S2, container: record.doc.header.incarnation, name: name("s") };
-    load::<Manifest>(&*cluster.store, &identity).await.expect("readable").expect("there").doc
+    let record = load::<BasinRecord>(&*cluster.store, &basin())
+        .await
+        .expect("read")
+        .expect("there");
+    let identity = Identity {
+        kind: StreamKind::S2,
+        container: record.doc.header.incarnation,
+        name: name("s"),
+    };
+    load::<Manifest>(&*cluster.store, &identity)
+        .await
+        .expect("readable")
+        .expect("there")
+        .doc
 }
 
 /// Checks the level, the order and the size of every index page. Returns the number of chunks.
 async fn check_tree(store: &Arc<dyn Store>, manifest: &Manifest) -> usize {
     let mut chunks = 0;
     for (level, refs) in manifest.levels.iter().enumerate() {
-        assert!(refs.len() <= SMALL.refs_max, "level {level} holds {}", refs.len());
+        assert!(
+            refs.len() <= SMALL.refs_max,
+            "level {level} holds {}",
+            refs.len()
+        );
         let mut open: Vec<(usize, Ref)> = refs.iter().map(|r| (level, *r)).collect();
         while let Some((level, r)) = open.pop() {
             match r.target {
@@ -49,7 +70,12 @@ async fn check_tree(store: &Arc<dyn Store>, manifest: &Manifest) -> usize {
                 }
                 Target::Page { refs, .. } => {
                     let key = key::page(&manifest.hash, manifest.header.incarnation, r.id);
-                    let bytes = store.get(&key).await.expect("read").expect("the page exists").bytes;
+                    let bytes = store
+                        .get(&key)
+                        .await
+                        .expect("read")
+                        .expect("the page exists")
+                        .bytes;
                     let page = Page::decode(&bytes, manifest.header.incarnation).expect("whole");
                     assert_eq!(page.refs.len(), refs as usize);
                     assert!(page.refs.len() <= SMALL.page_refs_max);
@@ -71,10 +97,18 @@ async fn append(process: &Process, sizes: &[usize], next: u64, timestamp: Option
         .map(|(size, seq)| {
             let mut body = seq.to_be_bytes().to_vec();
             body.resize(8 + size, b'.');
-            Record { timestamp, ..record(&body) }
+            Record {
+                timestamp,
+                ..record(&body)
+            }
         })
         .collect();
-    process.append_input("s", batch(records)).await.expect("appended").end.seq_num
+    process
+        .append_input("s", batch(records))
+        .await
+        .expect("appended")
+        .end
+        .seq_num
 }
 
 #[tokio::test]
@@ -83,7 +117,13 @@ async fn every_record_is_found_in_an_index_of_three_levels() {
     let process = cluster.process_with_basin().await;
     let mut next = 0;
     for n in 0..420 {
-        next = append(&process, if n % 9 == 0 { &[600] } else { &[250] }, next, None).await;
+        next = append(
+            &process,
+            if n % 9 == 0 { &[600] } else { &[250] },
+            next,
+            None,
+        )
+        .await;
     }
     let state = manifest(&cluster).await;
     assert!(state.levels.len() > 3, "depth {}", state.levels.len());
@@ -93,16 +133,26 @@ async fn every_record_is_found_in_an_index_of_three_levels() {
     let all = cold.read_all("s", 0).await.expect("readable");
     assert_eq!(all.len() as u64, next);
     for (expected, r) in (0u64..).zip(&all) {
-        assert_eq!((r.seq_num, &r.body[..8]), (expected, &expected.to_be_bytes()[..]));
+        assert_eq!(
+            (r.seq_num, &r.body[..8]),
+            (expected, &expected.to_be_bytes()[..])
+        );
     }
     for from in (0..next).step_by(17) {
         let request = ReadRequest {
             start: ReadStart::SeqNum(from),
             beyond_tail: BeyondTail::Refuse,
-            limits: ReadLimits { count: Some(2), ..ReadLimits::default() },
+            limits: ReadLimits {
+                count: Some(2),
+                ..ReadLimits::default()
+            },
             wait_secs: None,
         };
-        let batch = cold.service.read(&target("s"), request).await.expect("readable");
+        let batch = cold
+            .service
+            .read(&target("s"), request)
+            .await
+            .expect("readable");
         let seqs: Vec<u64> = batch.records.iter().map(|r| r.seq_num).collect();
         assert_eq!(seqs, (from..next.min(from + 2)).collect::<Vec<_>>());
     }
@@ -110,13 +160,28 @@ async fn every_record_is_found_in_an_index_of_three_levels() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Append { by: usize, sizes: Vec<usize>, timestamp: Option<u64> },
-    Trim { by: usize, to: u64 },
+    Append {
+        by: usize,
+        sizes: Vec<usize>,
+        timestamp: Option<u64>,
+    },
+    Trim {
+        by: usize,
+        to: u64,
+    },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let append = (0usize..2, prop::collection::vec(0usize..700, 1..4), prop::option::of(0u64..5_000))
-        .prop_map(|(by, sizes, timestamp)| Step::Append { by, sizes, timestamp });
+    let append = (
+        0usize..2,
+        prop::collection::vec(0usize..700, 1..4),
+        prop::option::of(0u64..5_000),
+    )
+        .prop_map(|(by, sizes, timestamp)| Step::Append {
+            by,
+            sizes,
+            timestamp,
+        });
     let trim = (0usize..2, 0u64..200).prop_map(|(by, to)| Step::Trim { by, to });
     prop::collection::vec(prop_oneof![12 => append, 1 => trim], 1..80)
 }
@@ -129,7 +194,11 @@ async fn run(steps: Vec<Step>) {
     let mut trimmed = 0;
     for step in steps {
         match step {
-            Step::Append { by, sizes, timestamp } => {
+            Step::Append {
+                by,
+                sizes,
+                timestamp,
+            } => {
                 let before = stamps.len() as u64;
                 let end = append(&processes[by], &sizes, before, timestamp).await;
                 assert_eq!(end, before + sizes.len() as u64);
@@ -145,11 +214,21 @@ async fn run(steps: Vec<Step>) {
                 }
             }
             Step::Trim { by, to } => {
-                let header = leat::types::record::Header { name: "".into(), value: "trim".into() };
+                let header = leat::types::record::Header {
+                    name: "".into(),
+                    value: "trim".into(),
+                };
                 let body = to.to_be_bytes().to_vec().into();
-                let trim = Record { timestamp: None, headers: vec![header], body };
+                let trim = Record {
+                    timestamp: None,
+                    headers: vec![header],
+                    body,
+                };
                 let input = AppendInput::new(vec![trim], None, None).expect("valid");
-                let ack = processes[by].append_input("s", input).await.expect("trimmed");
+                let ack = processes[by]
+                    .append_input("s", input)
+                    .await
+                    .expect("trimmed");
                 stamps.push(ack.start.timestamp);
                 trimmed = trimmed.max(to.min(ack.end.seq_num));
             }
@@ -162,19 +241,29 @@ async fn run(steps: Vec<Step>) {
     for process in [&processes[0], &processes[1], &cluster.process()] {
         let all = process.read_all("s", 0).await.expect("readable");
         let found: Vec<(u64, u64)> = all.iter().map(|r| (r.seq_num, r.timestamp)).collect();
-        let expected: Vec<(u64, u64)> =
-            (0..tail).zip(stamps.iter().copied()).filter(|(seq, _)| *seq >= trimmed).collect();
+        let expected: Vec<(u64, u64)> = (0..tail)
+            .zip(stamps.iter().copied())
+            .filter(|(seq, _)| *seq >= trimmed)
+            .collect();
         assert_eq!(found, expected);
         for timestamp in [0, 1, 777, 2_500, 4_999] {
             let request = ReadRequest {
                 start: ReadStart::Timestamp(timestamp),
                 beyond_tail: BeyondTail::Clamp,
-                limits: ReadLimits { count: Some(1), ..ReadLimits::default() },
+                limits: ReadLimits {
+                    count: Some(1),
+                    ..ReadLimits::default()
+                },
                 wait_secs: None,
             };
             let first = process.service.read(&target("s"), request).await;
-            let first = first.map(|b| b.records.first().map(|r| r.seq_num)).unwrap_or(None);
-            let expected = expected.iter().find(|(_, t)| *t >= timestamp).map(|(seq, _)| *seq);
+            let first = first
+                .map(|b| b.records.first().map(|r| r.seq_num))
+                .unwrap_or(None);
+            let expected = expected
+                .iter()
+                .find(|(_, t)| *t >= timestamp)
+                .map(|(seq, _)| *seq);
             assert_eq!(first, expected, "from timestamp {timestamp}");
         }
     }

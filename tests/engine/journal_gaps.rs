@@ -14,8 +14,16 @@ use crate::journals::{append_to_all, cluster, streams, with_journal};
 
 /// A process that writes no journal.
 pub(crate) fn function(cluster: &Cluster) -> Process {
-    let options = Options { journal: None, ..cluster.options.clone() };
-    Cluster { store: cluster.store.clone(), clock: cluster.clock.clone(), options }.process()
+    let options = Options {
+        journal: None,
+        ..cluster.options.clone()
+    };
+    Cluster {
+        store: cluster.store.clone(),
+        clock: cluster.clock.clone(),
+        options,
+    }
+    .process()
 }
 
 /// Lets another process end all journals and remove their records.
@@ -34,15 +42,24 @@ async fn a_server_that_was_idle_while_its_journal_was_removed_loses_nothing() {
         let owner = with_journal(&cluster, &streams).await;
         append_to_all(&owner, &streams, "a").await;
         for stream in ["s0", "s1"] {
-            function(&cluster).append(stream, &["taken"]).await.expect("appended");
+            function(&cluster)
+                .append(stream, &["taken"])
+                .await
+                .expect("appended");
         }
         sweep_for_a_weekend(&cluster).await;
-        function(&cluster).append("s2", &["sunday"]).await.expect("appended");
+        function(&cluster)
+            .append("s2", &["sunday"])
+            .await
+            .expect("appended");
         if reads_first {
             assert_eq!(owner.tail("s2").await.expect("known"), 5);
         }
         owner.append("s3", &["monday"]).await.expect("appended");
-        assert_eq!(function(&cluster).bodies("s3").await, ["0", "1", "2", "a", "monday"]);
+        assert_eq!(
+            function(&cluster).bodies("s3").await,
+            ["0", "1", "2", "a", "monday"]
+        );
     }
 }
 
@@ -50,17 +67,25 @@ async fn a_server_that_was_idle_while_its_journal_was_removed_loses_nothing() {
 async fn a_server_recognizes_its_last_entry_after_the_journal_was_removed() {
     let cluster = cluster();
     let owner = with_journal(&cluster, &streams(1)).await;
-    owner.faults.inject(Operation::Create, "journal/", 1, Fault::DropAfterApply);
+    owner
+        .faults
+        .inject(Operation::Create, "journal/", 1, Fault::DropAfterApply);
     owner.faults.hold(Operation::Get, "journal/");
     let reads = owner.faults.count(Operation::Get, "journal/");
     let (ack, ()) = tokio::join!(owner.append("s0", &["a"]), async {
-        owner.faults.seen(reads + 1, Operation::Get, "journal/").await;
+        owner
+            .faults
+            .seen(reads + 1, Operation::Get, "journal/")
+            .await;
         sweep_for_a_weekend(&cluster).await;
         owner.faults.release();
     });
     assert_eq!(ack.expect("appended").start.seq_num, 3);
     owner.append("s0", &["b"]).await.expect("appended");
-    assert_eq!(function(&cluster).bodies("s0").await, ["0", "1", "2", "a", "b"]);
+    assert_eq!(
+        function(&cluster).bodies("s0").await,
+        ["0", "1", "2", "a", "b"]
+    );
 }
 
 #[apply(simulated_test!)]
@@ -77,15 +102,34 @@ async fn entries_that_the_sweeper_has_removed_are_no_damage() {
     sweep_for_a_weekend(&cluster).await;
     let left = reader.service_list("journal/").await;
     assert_eq!(reader.tail("s0").await.expect("known"), 8);
-    assert_eq!(writer.append("s0", &["b"]).await.expect("appended").start.seq_num, 8);
-    assert_eq!(writer.append("s1", &["b"]).await.expect("appended").start.seq_num, 3);
+    assert_eq!(
+        writer
+            .append("s0", &["b"])
+            .await
+            .expect("appended")
+            .start
+            .seq_num,
+        8
+    );
+    assert_eq!(
+        writer
+            .append("s1", &["b"])
+            .await
+            .expect("appended")
+            .start
+            .seq_num,
+        3
+    );
     assert_eq!(reader.service_list("journal/").await, left);
     assert_eq!(problems(&cluster).await, [""; 0]);
 }
 
 #[apply(simulated_test!)]
 async fn a_missing_entry_is_reported_and_no_sequence_number_is_used_again() {
-    for (cluster, prefix) in [(cluster(), "journal/"), (cluster().with_express(), "express/journal/")] {
+    for (cluster, prefix) in [
+        (cluster(), "journal/"),
+        (cluster().with_express(), "express/journal/"),
+    ] {
         let owner = with_journal(&cluster, &streams(1)).await;
         let warm = function(&cluster);
         for _ in 0..20 {
@@ -98,7 +142,10 @@ async fn a_missing_entry_is_reported_and_no_sequence_number_is_used_again() {
         }
         let mut lost = Vec::new();
         for listed in &owner.service_list(prefix).await[4..19] {
-            lost.push((listed.key.clone(), cluster.store.get(&listed.key).await.unwrap().unwrap().bytes));
+            lost.push((
+                listed.key.clone(),
+                cluster.store.get(&listed.key).await.unwrap().unwrap().bytes,
+            ));
             cluster.store.delete(&listed.key).await.unwrap();
         }
         let left = owner.service_list(prefix).await;
@@ -124,7 +171,15 @@ async fn a_missing_entry_is_reported_and_no_sequence_number_is_used_again() {
         for (key, bytes) in lost {
             cluster.store.put(&key, bytes).await.unwrap();
         }
-        assert_eq!(other.append("s0", &["b"]).await.expect("appended").start.seq_num, 23);
+        assert_eq!(
+            other
+                .append("s0", &["b"])
+                .await
+                .expect("appended")
+                .start
+                .seq_num,
+            23
+        );
     }
 }
 
@@ -150,7 +205,12 @@ async fn a_process_that_is_far_behind_reads_little_more_than_a_new_one() {
 async fn a_journal_that_is_being_opened_during_a_shutdown_is_ended() {
     let cluster = cluster();
     let server = cluster.process_with_basin().await;
-    server.faults.inject(Operation::Create, "journal/", 1, Fault::Delay(Duration::from_millis(100)));
+    server.faults.inject(
+        Operation::Create,
+        "journal/",
+        1,
+        Fault::Delay(Duration::from_millis(100)),
+    );
     server.append("s", &["0"]).await.expect("appended");
     server.service.close_journal().await;
     server.service.wait_until_idle().await;

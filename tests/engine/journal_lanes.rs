@@ -22,10 +22,24 @@ struct Server {
 
 impl Server {
     async fn new(interval: Duration) -> Self {
-        let journal = Some(JournalOptions { interval, appends_min: 1, streams_min: 1, ..eager() });
-        let cluster =
-            Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
-        Self { process: cluster.process_with_basin().await, cluster, bodies: Vec::new() }
+        let journal = Some(JournalOptions {
+            interval,
+            appends_min: 1,
+            streams_min: 1,
+            ..eager()
+        });
+        let cluster = Cluster {
+            options: engine::Options {
+                journal,
+                ..Default::default()
+            },
+            ..Cluster::timed()
+        };
+        Self {
+            process: cluster.process_with_basin().await,
+            cluster,
+            bodies: Vec::new(),
+        }
     }
 
     /// Appends at this rate for a second. Yields the number of journals that have got entries, and of replaced manifests.
@@ -40,12 +54,16 @@ impl Server {
         }
         let log = self.process.faults.log().split_off(before);
         let keys = |wanted, prefix| {
-            log.iter().filter(move |(operation, key)| *operation == wanted && key.starts_with(prefix))
+            log.iter()
+                .filter(move |(operation, key)| *operation == wanted && key.starts_with(prefix))
         };
         let journals: HashSet<_> = keys(Operation::Create, "journal/")
             .filter_map(|(_, key)| Some(key.rsplit_once('/')?.0))
             .collect();
-        (journals.len(), keys(Operation::Replace, "manifest/").count())
+        (
+            journals.len(),
+            keys(Operation::Replace, "manifest/").count(),
+        )
     }
 
     /// Some seconds at this rate, after which the server has adapted to it. Yields the number of replaced manifests.
@@ -70,7 +88,11 @@ async fn a_crowded_server_moves_some_streams_to_a_second_journal_and_back_after_
     let mut server = Server::new(Duration::from_millis(10)).await;
     server.adapt(200).await;
     for appends in [200, 400, 400, 200, 400, 400, 200] {
-        assert_eq!(server.second(appends).await, (1, 0), "short peaks change nothing");
+        assert_eq!(
+            server.second(appends).await,
+            (1, 0),
+            "short peaks change nothing"
+        );
     }
 
     let moved = server.adapt(400).await;
@@ -109,14 +131,32 @@ async fn streams_of_both_journals_can_be_taken_and_are_settled_however_the_serve
         if is_orderly {
             server.process.service.close_journal().await;
             let (store, clock) = (server.cluster.store.clone(), server.cluster.clock.clone());
-            let function = Cluster { options: Default::default(), store, clock }.process();
+            let function = Cluster {
+                options: Default::default(),
+                store,
+                clock,
+            }
+            .process();
             append_to_all(&function, &streams(STREAMS), "next").await;
             server.bodies.push("next".to_owned());
-            assert_eq!(function.faults.count(Operation::Create, "journal/"), 0, "no release is needed");
+            assert_eq!(
+                function.faults.count(Operation::Create, "journal/"),
+                0,
+                "no release is needed"
+            );
         }
         for hours in [3, 25, 25] {
             server.cluster.clock.advance_ms(hours * 60 * MINUTE_MS);
-            assert_eq!(server.cluster.process().sweep().await.expect("swept").failures, 0);
+            assert_eq!(
+                server
+                    .cluster
+                    .process()
+                    .sweep()
+                    .await
+                    .expect("swept")
+                    .failures,
+                0
+            );
         }
         server.assert_whole().await;
         assert_tidy(&server.cluster).await;
@@ -125,8 +165,17 @@ async fn streams_of_both_journals_can_be_taken_and_are_settled_however_the_serve
 
 #[apply(simulated_test!)]
 async fn a_burst_after_a_pause_goes_into_the_journal_within_its_first_second() {
-    let journal = Some(JournalOptions { pause: Duration::ZERO, ..JournalOptions::default() });
-    let cluster = Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
+    let journal = Some(JournalOptions {
+        pause: Duration::ZERO,
+        ..JournalOptions::default()
+    });
+    let cluster = Cluster {
+        options: engine::Options {
+            journal,
+            ..Default::default()
+        },
+        ..Cluster::timed()
+    };
     let (process, streams) = (cluster.process_with_basin().await, streams(20));
     for _ in 0..3 {
         let before = process.meter.counts();

@@ -28,10 +28,20 @@ const RETENTION: StreamConfigLayer = StreamConfigLayer {
 #[apply(simulated_test!)]
 async fn an_append_during_a_load_keeps_its_sequence_number() {
     for ends_during_the_append in [false, true] {
-        let options = engine::Options { journal: Some(eager()), ..engine::Options::default() };
-        let cluster = Cluster { options, ..Cluster::timed() };
+        let options = engine::Options {
+            journal: Some(eager()),
+            ..engine::Options::default()
+        };
+        let cluster = Cluster {
+            options,
+            ..Cluster::timed()
+        };
         let owner = cluster.process_with_basin().await;
-        owner.service.create_stream(&basin(), &name("s"), RETENTION, None).await.expect("created");
+        owner
+            .service
+            .create_stream(&basin(), &name("s"), RETENTION, None)
+            .await
+            .expect("created");
         for body in ["0", "1", "2", "3"] {
             owner.append("s", &[body]).await.expect("appended");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -42,7 +52,10 @@ async fn an_append_during_a_load_keeps_its_sequence_number() {
         let gets = owner.faults.count(Operation::Get, "manifest/");
         owner.faults.hold(Operation::Get, "manifest/");
         let (swept, ()) = tokio::join!(owner.sweep(), async {
-            owner.faults.seen(gets + 1, Operation::Get, "manifest/").await;
+            owner
+                .faults
+                .seen(gets + 1, Operation::Get, "manifest/")
+                .await;
             other.sweep().await.expect("swept");
             if ends_during_the_append {
                 owner.faults.inject(
@@ -62,10 +75,16 @@ async fn an_append_during_a_load_keeps_its_sequence_number() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             let next = owner.append("s", &["6"]).await.expect("appended");
-            assert_eq!(next.start.seq_num, 6, "ends during the append: {ends_during_the_append}");
+            assert_eq!(
+                next.start.seq_num, 6,
+                "ends during the append: {ends_during_the_append}"
+            );
         });
         assert_eq!(swept.expect("swept").failures, 0);
-        assert_eq!(cluster.process().bodies("s").await, ["0", "1", "2", "3", "4", "5", "6"]);
+        assert_eq!(
+            cluster.process().bodies("s").await,
+            ["0", "1", "2", "3", "4", "5", "6"]
+        );
     }
 }
 
@@ -74,12 +93,19 @@ async fn a_manifest_is_not_joined_with_later_records_of_a_journal_that_has_ended
     let large = "x".repeat(5_000);
     for recreates in [false, true] {
         let cluster = cluster();
-        let (owner, reader) = (with_journal(&cluster, &streams(1)).await, function(&cluster));
+        let (owner, reader) = (
+            with_journal(&cluster, &streams(1)).await,
+            function(&cluster),
+        );
         reader.faults.hold(Operation::Get, "journal/");
         let (read, ()) = tokio::join!(reader.bodies("s0"), async {
             reader.faults.seen(1, Operation::Get, "journal/").await;
             if recreates {
-                owner.service.delete_stream(&basin(), &name("s0")).await.expect("deleted");
+                owner
+                    .service
+                    .delete_stream(&basin(), &name("s0"))
+                    .await
+                    .expect("deleted");
             } else {
                 owner.append("s0", &[&large]).await.expect("appended");
             }
@@ -97,11 +123,23 @@ async fn a_manifest_is_not_joined_with_later_records_of_a_journal_that_has_ended
 async fn a_commit_is_reported_even_if_the_stream_cannot_be_loaded_after_it() {
     let cluster = cluster();
     let owner = with_journal(&cluster, &streams(1)).await;
-    let stored = cluster.store.get(&owner.service_list("manifest/").await[0].key).await.unwrap().unwrap();
-    let identity = Manifest::decode_any(&stored.bytes).unwrap().identity.unwrap();
+    let stored = cluster
+        .store
+        .get(&owner.service_list("manifest/").await[0].key)
+        .await
+        .unwrap()
+        .unwrap();
+    let identity = Manifest::decode_any(&stored.bytes)
+        .unwrap()
+        .identity
+        .unwrap();
     let faults = Faulty::over(cluster.store);
-    let stream =
-        Engine::new(Arc::new(faults.clone()), cluster.clock, engine::Options::default()).stream(&identity);
+    let stream = Engine::new(
+        Arc::new(faults.clone()),
+        cluster.clock,
+        engine::Options::default(),
+    )
+    .stream(&identity);
     stream.refresh().await.expect("loaded");
     faults.inject(Operation::Get, "journal/", usize::MAX, Fault::Unavailable);
     let updated = stream.update_stored(|stored| Some(stored.next())).await;
@@ -109,7 +147,10 @@ async fn a_commit_is_reported_even_if_the_stream_cannot_be_loaded_after_it() {
     // Without an answer, it ends at its deadline.
     faults.inject(Operation::Get, "manifest/", usize::MAX, Fault::Hang);
     let updated = stream.update_stored(|stored| Some(stored.next())).await;
-    assert!(matches!(updated, Err(engine::Error::Storage(_))), "{updated:?}");
+    assert!(
+        matches!(updated, Err(engine::Error::Storage(_))),
+        "{updated:?}"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -120,7 +161,11 @@ async fn damage_that_is_found_after_a_conflict_is_not_reported_as_a_timeout() {
     other.append("s0", &["first"]).await.expect("appended");
     let owner = with_journal(&cluster, &streams(1)).await;
     let entry = owner.service_list("journal/").await.remove(0);
-    cluster.store.put(&entry.key, "damaged".into()).await.unwrap();
+    cluster
+        .store
+        .put(&entry.key, "damaged".into())
+        .await
+        .unwrap();
     let outcome = other.append("s0", &["a"]).await;
     assert!(matches!(outcome, Err(Error::Storage { .. })), "{outcome:?}");
 }
@@ -129,35 +174,85 @@ async fn damage_that_is_found_after_a_conflict_is_not_reported_as_a_timeout() {
 async fn a_server_loads_the_change_of_a_sweeper_while_it_appends_faster_than_it_reads() {
     let cluster = cluster();
     let creator = with_journal(&cluster, &streams(1)).await;
-    let stored = cluster.store.get(&creator.service_list("manifest/").await[0].key).await.unwrap().unwrap();
-    let identity = Manifest::decode_any(&stored.bytes).unwrap().identity.unwrap();
+    let stored = cluster
+        .store
+        .get(&creator.service_list("manifest/").await[0].key)
+        .await
+        .unwrap()
+        .unwrap();
+    let identity = Manifest::decode_any(&stored.bytes)
+        .unwrap()
+        .identity
+        .unwrap();
     let faults = Faulty::over(cluster.store.clone());
-    let owned =
-        Engine::new(Arc::new(faults.clone()), cluster.clock.clone(), cluster.options).stream(&identity);
-    let swept = Engine::new(cluster.store, cluster.clock, engine::Options::default()).stream(&identity);
+    let owned = Engine::new(
+        Arc::new(faults.clone()),
+        cluster.clock.clone(),
+        cluster.options,
+    )
+    .stream(&identity);
+    let swept =
+        Engine::new(cluster.store, cluster.clock, engine::Options::default()).stream(&identity);
     let appends = async {
         for seq_num in 3..100 {
-            let ack = owned.append(Arc::new(batch(vec![record(b"a")])), None).await.expect("appended");
+            let ack = owned
+                .append(Arc::new(batch(vec![record(b"a")])), None)
+                .await
+                .expect("appended");
             assert_eq!(ack.start.seq_num, seq_num);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::join!(appends, async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let before = swept.refresh_live().await.expect("loaded").doc.header.version;
-        swept.update_stored(|stored| Some(stored.next())).await.expect("changed");
-        faults.inject(Operation::Get, "manifest/", usize::MAX, Fault::Delay(Duration::from_millis(30)));
-        assert_eq!(owned.reload().await.expect("loaded").unwrap().doc.header.version, before + 1);
+        let before = swept
+            .refresh_live()
+            .await
+            .expect("loaded")
+            .doc
+            .header
+            .version;
+        swept
+            .update_stored(|stored| Some(stored.next()))
+            .await
+            .expect("changed");
+        faults.inject(
+            Operation::Get,
+            "manifest/",
+            usize::MAX,
+            Fault::Delay(Duration::from_millis(30)),
+        );
+        assert_eq!(
+            owned
+                .reload()
+                .await
+                .expect("loaded")
+                .unwrap()
+                .doc
+                .header
+                .version,
+            before + 1
+        );
     });
-    assert_eq!(swept.refresh_live().await.expect("loaded").doc.tail, owned.known().unwrap().doc.tail);
+    assert_eq!(
+        swept.refresh_live().await.expect("loaded").doc.tail,
+        owned.known().unwrap().doc.tail
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_read_that_meets_an_entry_of_its_server_takes_one_round_trip() {
     const GET: Duration = Duration::from_millis(20);
     let owner = with_journal(&cluster(), &streams(2)).await;
-    owner.faults.inject(Operation::Create, "journal/", 1, Fault::AnswerLate(GET * 10));
-    owner.faults.inject(Operation::Get, "journal/", usize::MAX, Fault::Delay(GET));
+    owner.faults.inject(
+        Operation::Create,
+        "journal/",
+        1,
+        Fault::AnswerLate(GET * 10),
+    );
+    owner
+        .faults
+        .inject(Operation::Get, "journal/", usize::MAX, Fault::Delay(GET));
     let (appended, read_ms) = tokio::join!(owner.append("s0", &["3"]), async {
         tokio::time::sleep(GET).await;
         duration_ms(owner.tail("s1")).await
@@ -170,10 +265,19 @@ async fn a_read_that_meets_an_entry_of_its_server_takes_one_round_trip() {
 async fn such_a_read_finds_a_release_directly_after_that_entry() {
     let cluster = cluster();
     let owner = with_journal(&cluster, &streams(2)).await;
-    owner.faults.inject(Operation::Create, "journal/", 1, Fault::AnswerLate(Duration::from_millis(200)));
+    owner.faults.inject(
+        Operation::Create,
+        "journal/",
+        1,
+        Fault::AnswerLate(Duration::from_millis(200)),
+    );
     let (appended, bodies) = tokio::join!(owner.append("s0", &["3"]), async {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        cluster.process().append("s1", &["taken"]).await.expect("appended");
+        cluster
+            .process()
+            .append("s1", &["taken"])
+            .await
+            .expect("appended");
         owner.bodies("s1").await
     });
     appended.expect("appended");

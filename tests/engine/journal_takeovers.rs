@@ -31,20 +31,44 @@ struct Sessions {
 /// streams. A session waits this long between two appends.
 fn two_sessions(journal: Option<JournalOptions>, pause: Duration) -> Sessions {
     simulate(STANDARD, async |cluster| {
-        let cluster = Cluster { options: engine::Options { journal, ..cluster.options.clone() }, ..cluster };
-        let servers = [Arc::new(cluster.process_with_basin().await), Arc::new(cluster.process())];
+        let cluster = Cluster {
+            options: engine::Options {
+                journal,
+                ..cluster.options.clone()
+            },
+            ..cluster
+        };
+        let servers = [
+            Arc::new(cluster.process_with_basin().await),
+            Arc::new(cluster.process()),
+        ];
         servers[0].append("s", &["first"]).await.expect("created");
         let end = monotonic() + Duration::from_secs(150);
         let others = servers.iter().enumerate().flat_map(|(server, process)| {
-            (0..20).map(move |n| (process.clone(), format!("other-{server}-{n}"), Duration::from_millis(500)))
+            (0..20).map(move |n| {
+                (
+                    process.clone(),
+                    format!("other-{server}-{n}"),
+                    Duration::from_millis(500),
+                )
+            })
         });
-        let others: Vec<_> = others.map(|(p, s, pause)| tokio::spawn(session(p, s, pause, end))).collect();
+        let others: Vec<_> = others
+            .map(|(p, s, pause)| tokio::spawn(session(p, s, pause, end)))
+            .collect();
         tokio::time::sleep(Duration::from_secs(3)).await;
-        let sessions = servers.iter().map(|p| tokio::spawn(session(p.clone(), "s".to_owned(), pause, end)));
+        let sessions = servers
+            .iter()
+            .map(|p| tokio::spawn(session(p.clone(), "s".to_owned(), pause, end)));
         let sessions = join_all(sessions.collect::<Vec<_>>()).await;
-        let mut latencies: Vec<_> =
-            sessions.into_iter().flat_map(|latencies| latencies.expect("no panic")).collect();
-        let others = join_all(others).await.into_iter().map(|latencies| latencies.expect("no panic").len());
+        let mut latencies: Vec<_> = sessions
+            .into_iter()
+            .flat_map(|latencies| latencies.expect("no panic"))
+            .collect();
+        let others = join_all(others)
+            .await
+            .into_iter()
+            .map(|latencies| latencies.expect("no panic").len());
         latencies.sort_unstable();
         let counts = servers.iter().map(|server| server.meter.counts());
         let dollars: f64 = counts.map(|counts| STANDARD.dollars(counts)).sum();
@@ -59,11 +83,19 @@ fn two_sessions(journal: Option<JournalOptions>, pause: Duration) -> Sessions {
 }
 
 /// Appends until `end`. Yields the latencies.
-async fn session(process: Arc<Process>, stream: String, pause: Duration, end: Instant) -> Vec<u128> {
+async fn session(
+    process: Arc<Process>,
+    stream: String,
+    pause: Duration,
+    end: Instant,
+) -> Vec<u128> {
     let mut latencies = Vec::new();
     while monotonic() < end {
         let sent = monotonic();
-        process.append(&stream, &[&"x".repeat(200)]).await.expect("appended");
+        process
+            .append(&stream, &[&"x".repeat(200)])
+            .await
+            .expect("appended");
         latencies.push((monotonic() - sent).as_millis());
         tokio::time::sleep(pause).await;
     }
@@ -74,9 +106,18 @@ async fn session(process: Arc<Process>, stream: String, pause: Duration, end: In
 async fn releases(process: &Process) -> usize {
     let mut releases = 0;
     for Listed { key, .. } in process.service_list("journal/").await {
-        let (Some(journal), Some(number)) = (key::journal_id(&key), key.rsplit('/').next()) else { continue };
-        let Ok(number) = u64::from_str_radix(number, 16) else { continue };
-        let found = process.faults.get(&key).await.expect("readable").expect("listed");
+        let (Some(journal), Some(number)) = (key::journal_id(&key), key.rsplit('/').next()) else {
+            continue;
+        };
+        let Ok(number) = u64::from_str_radix(number, 16) else {
+            continue;
+        };
+        let found = process
+            .faults
+            .get(&key)
+            .await
+            .expect("readable")
+            .expect("listed");
         let entry = Entry::decode(&found.bytes, &EntryId { journal, number }).expect("intact");
         releases += usize::from(matches!(entry.content, Content::Release(_)));
     }
@@ -88,11 +129,26 @@ async fn releases(process: &Process) -> usize {
 fn two_sessions_on_one_stream_are_as_fast_as_without_journals() {
     let pause = Duration::from_secs(1);
     let address = Some("http://server".to_owned());
-    let with = two_sessions(Some(JournalOptions { address, ..JournalOptions::default() }), pause);
+    let with = two_sessions(
+        Some(JournalOptions {
+            address,
+            ..JournalOptions::default()
+        }),
+        pause,
+    );
     let without = two_sessions(None, pause);
-    assert!(with.appends * 20 >= without.appends * 19, "{with:?} {without:?}");
-    assert!(with.median_ms <= without.median_ms + 10 && with.slowest_ms <= 2_000, "{with:?} {without:?}");
-    assert!(with.releases <= 10 && with.dollars_per_million < without.dollars_per_million, "{with:?}");
+    assert!(
+        with.appends * 20 >= without.appends * 19,
+        "{with:?} {without:?}"
+    );
+    assert!(
+        with.median_ms <= without.median_ms + 10 && with.slowest_ms <= 2_000,
+        "{with:?} {without:?}"
+    );
+    assert!(
+        with.releases <= 10 && with.dollars_per_million < without.dollars_per_million,
+        "{with:?}"
+    );
 }
 
 /// A server is replaced by another one, while each stream gets appends.
@@ -100,9 +156,15 @@ fn two_sessions_on_one_stream_are_as_fast_as_without_journals() {
 fn no_append_fails_when_a_server_with_a_thousand_streams_is_replaced() {
     const STREAMS: usize = 1_000;
     simulate(STANDARD, async |cluster| {
-        let options = engine::Options { journal: Some(JournalOptions::default()), ..cluster.options.clone() };
+        let options = engine::Options {
+            journal: Some(JournalOptions::default()),
+            ..cluster.options.clone()
+        };
         let cluster = Cluster { options, ..cluster };
-        let [last, next] = [Arc::new(cluster.process_with_basin().await), Arc::new(cluster.process())];
+        let [last, next] = [
+            Arc::new(cluster.process_with_basin().await),
+            Arc::new(cluster.process()),
+        ];
         let streams: Vec<_> = (0..STREAMS).map(|n| format!("s{n}")).collect();
         for body in ["0", "1", "2", "3"] {
             for some in streams.chunks(100) {
@@ -116,10 +178,17 @@ fn no_append_fails_when_a_server_with_a_thousand_streams_is_replaced() {
             }
         });
         let counts = next.meter.counts();
-        assert!(counts.get <= 2 * STREAMS as u64 && counts.writes() <= STREAMS as u64 + 20, "{counts:?}");
+        assert!(
+            counts.get <= 2 * STREAMS as u64 && counts.writes() <= STREAMS as u64 + 20,
+            "{counts:?}"
+        );
         append_to_all(&next, &streams, "5").await;
         for stream in streams.iter().step_by(100) {
-            assert_eq!(next.bodies(stream).await, ["0", "1", "2", "3", "4", "5"], "{stream}");
+            assert_eq!(
+                next.bodies(stream).await,
+                ["0", "1", "2", "3", "4", "5"],
+                "{stream}"
+            );
         }
     });
 }
@@ -128,16 +197,36 @@ fn no_append_fails_when_a_server_with_a_thousand_streams_is_replaced() {
 async fn a_server_finds_the_others_that_write_a_journal() {
     let shared = Cluster::timed();
     let at = |address: &str| {
-        let journal = Some(JournalOptions { address: Some(address.to_owned()), ..eager() });
-        let options = engine::Options { journal, ..engine::Options::default() };
-        Cluster { options, store: shared.store.clone(), clock: shared.clock.clone() }
+        let journal = Some(JournalOptions {
+            address: Some(address.to_owned()),
+            ..eager()
+        });
+        let options = engine::Options {
+            journal,
+            ..engine::Options::default()
+        };
+        Cluster {
+            options,
+            store: shared.store.clone(),
+            clock: shared.clock.clone(),
+        }
     };
     let streams = ["s".to_owned()];
     let first = with_journal(&at("http://a"), &streams).await;
-    assert!(first.service.other_servers().await.expect("listed").is_empty());
+    assert!(
+        first
+            .service
+            .other_servers()
+            .await
+            .expect("listed")
+            .is_empty()
+    );
     let second = at("http://b").process();
     append_to_all(&second, &streams, "b").await;
-    assert_eq!(second.service.other_servers().await.expect("listed"), ["http://a"]);
+    assert_eq!(
+        second.service.other_servers().await.expect("listed"),
+        ["http://a"]
+    );
     let counts = second.meter.counts();
     assert!(counts.list <= 15, "{counts:?}");
     // Journals that have ended, or that nobody writes, do not count.
@@ -145,5 +234,12 @@ async fn a_server_finds_the_others_that_write_a_journal() {
     shared.clock.advance_ms(120_000);
     let third = at("http://c").process();
     append_to_all(&third, &streams, "c").await;
-    assert!(third.service.other_servers().await.expect("listed").is_empty());
+    assert!(
+        third
+            .service
+            .other_servers()
+            .await
+            .expect("listed")
+            .is_empty()
+    );
 }

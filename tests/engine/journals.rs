@@ -40,8 +40,17 @@ pub(crate) fn cluster() -> Cluster {
 
 /// With an interval, a journal works as on S3, and without one as on a folder.
 pub(crate) fn cluster_with_interval(millis: u64) -> Cluster {
-    let journal = Some(JournalOptions { interval: Duration::from_millis(millis), ..eager() });
-    Cluster { options: engine::Options { journal, ..engine::Options::default() }, ..Cluster::timed() }
+    let journal = Some(JournalOptions {
+        interval: Duration::from_millis(millis),
+        ..eager()
+    });
+    Cluster {
+        options: engine::Options {
+            journal,
+            ..engine::Options::default()
+        },
+        ..Cluster::timed()
+    }
 }
 
 /// Names of some streams.
@@ -89,11 +98,21 @@ async fn one_put_commits_appends_to_many_streams() {
 #[apply(simulated_test!)]
 async fn an_entry_that_is_due_is_sent_before_the_responses_for_the_last_one() {
     let process = with_journal(&cluster(), &streams(2)).await;
-    process.faults.inject(Operation::Create, "journal/", 1, Fault::Delay(Duration::from_millis(40)));
+    process.faults.inject(
+        Operation::Create,
+        "journal/",
+        1,
+        Fault::Delay(Duration::from_millis(40)),
+    );
     let before = process.faults.log().len();
     let first = async {
         process.append("s0", &["3"]).await.expect("appended");
-        process.faults.log().drain(before..).filter(|(operation, _)| *operation == Operation::Create).count()
+        process
+            .faults
+            .log()
+            .drain(before..)
+            .filter(|(operation, _)| *operation == Operation::Create)
+            .count()
     };
     let second = async {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -104,11 +123,22 @@ async fn an_entry_that_is_due_is_sent_before_the_responses_for_the_last_one() {
 
 /// A process with these streams in its journal, whose next entry meets a fault.
 async fn before_entry(interval_ms: u64, streams: &[String], fault: Fault) -> (Cluster, Process) {
-    let journal = Some(JournalOptions { interval: Duration::from_millis(interval_ms), ..eager() });
-    let cluster = Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
+    let journal = Some(JournalOptions {
+        interval: Duration::from_millis(interval_ms),
+        ..eager()
+    });
+    let cluster = Cluster {
+        options: engine::Options {
+            journal,
+            ..Default::default()
+        },
+        ..Cluster::timed()
+    };
     let process = with_journal(&cluster, streams).await;
     tokio::time::sleep(Duration::from_millis(10)).await;
-    process.faults.inject(Operation::Create, "journal/", 1, fault);
+    process
+        .faults
+        .inject(Operation::Create, "journal/", 1, fault);
     (cluster, process)
 }
 
@@ -131,7 +161,11 @@ async fn only_many_writers_without_an_interval_take_their_queues_before_the_entr
             append_after(10, &process, others, "3"),
             append_after(20, &process, others, "4")
         );
-        assert_eq!((process.meter.counts() - before).create, entries, "{interval_ms} ms, {count}");
+        assert_eq!(
+            (process.meter.counts() - before).create,
+            entries,
+            "{interval_ms} ms, {count}"
+        );
         for stream in others {
             assert_eq!(cluster.process().bodies(stream).await.join(""), "01234");
         }
@@ -145,9 +179,19 @@ async fn all_streams_that_wait_share_the_next_entry() {
         let (cluster, process) = before_entry(interval_ms, &streams, SLOW).await;
         let before = process.meter.counts();
         let (first, others) = streams.split_at(1);
-        tokio::join!(append_to_all(&process, first, "3"), append_after(10, &process, others, "3"));
-        assert_eq!((process.meter.counts() - before).create, 2, "{interval_ms} ms");
-        assert_eq!(cluster.process().bodies(&streams[300]).await.join(""), "0123");
+        tokio::join!(
+            append_to_all(&process, first, "3"),
+            append_after(10, &process, others, "3")
+        );
+        assert_eq!(
+            (process.meter.counts() - before).create,
+            2,
+            "{interval_ms} ms"
+        );
+        assert_eq!(
+            cluster.process().bodies(&streams[300]).await.join(""),
+            "0123"
+        );
     }
 }
 
@@ -155,16 +199,28 @@ async fn all_streams_that_wait_share_the_next_entry() {
 async fn a_writer_that_needs_the_store_goes_on_without_delaying_the_entry() {
     let streams = streams(3);
     let (cluster, process) = before_entry(0, &streams, SLOW).await;
-    process.faults.inject(Operation::Replace, "manifest/", 1, Fault::Delay(Duration::from_millis(100)));
+    process.faults.inject(
+        Operation::Replace,
+        "manifest/",
+        1,
+        Fault::Delay(Duration::from_millis(100)),
+    );
     let (began, large) = (monotonic(), "x".repeat(8_000));
     let ends_ms = async |millis, stream: usize, body| {
         append_after(millis, &process, &streams[stream..=stream], body).await;
         (monotonic() - began).as_millis()
     };
-    let ends =
-        tokio::join!(ends_ms(0, 0, "3"), ends_ms(10, 1, "3"), ends_ms(20, 1, &large), ends_ms(30, 2, "3"));
+    let ends = tokio::join!(
+        ends_ms(0, 0, "3"),
+        ends_ms(10, 1, "3"),
+        ends_ms(20, 1, &large),
+        ends_ms(30, 2, "3")
+    );
     assert_eq!(ends, (40, 140, 140, 40));
-    assert_eq!(cluster.process().bodies("s1").await, ["0", "1", "2", "3", &large]);
+    assert_eq!(
+        cluster.process().bodies("s1").await,
+        ["0", "1", "2", "3", &large]
+    );
 }
 
 #[apply(simulated_test!)]
@@ -178,7 +234,11 @@ async fn a_large_append_behind_a_small_one_does_not_wait_for_an_entry_that_hangs
             append_after(10, &process, &streams[1..], "3"),
             append_after(20, &process, &streams[1..], &large)
         );
-        assert!(monotonic() - began < Duration::from_secs(1), "{:?}", monotonic() - began);
+        assert!(
+            monotonic() - began < Duration::from_secs(1),
+            "{:?}",
+            monotonic() - began
+        );
         process.faults.release();
     };
     tokio::join!(append_to_all(&process, &streams[..1], "3"), others);
@@ -189,13 +249,16 @@ async fn streams_stay_writable_if_the_task_of_their_journal_panics() {
     // Few writers have not begun by then, and many have.
     for count in [2, 20] {
         let streams = streams(count);
-        let (cluster, process) = before_entry(0, &streams, Fault::Panic(Duration::from_millis(40))).await;
+        let (cluster, process) =
+            before_entry(0, &streams, Fault::Panic(Duration::from_millis(40))).await;
         let append = async |millis, stream: &str| {
             tokio::time::sleep(Duration::from_millis(millis)).await;
             process.append(stream, &["3"]).await
         };
-        let (first, others) =
-            tokio::join!(append(0, "s0"), join_all(streams[1..].iter().map(|s| append(10, s))));
+        let (first, others) = tokio::join!(
+            append(0, "s0"),
+            join_all(streams[1..].iter().map(|s| append(10, s)))
+        );
         assert!(first.expect_err("its entry was under way").is_indefinite());
         append_to_all(&process, &streams, "4").await;
         for (stream, outcome) in streams[1..].iter().zip(others) {
@@ -209,8 +272,17 @@ async fn streams_stay_writable_if_the_task_of_their_journal_panics() {
 #[apply(simulated_test!)]
 async fn only_an_entry_with_few_streams_is_followed_by_the_interval() {
     const INTERVAL: Duration = Duration::from_millis(15);
-    let journal = Some(JournalOptions { interval: INTERVAL, ..eager() });
-    let cluster = Cluster { options: engine::Options { journal, ..Default::default() }, ..Cluster::timed() };
+    let journal = Some(JournalOptions {
+        interval: INTERVAL,
+        ..eager()
+    });
+    let cluster = Cluster {
+        options: engine::Options {
+            journal,
+            ..Default::default()
+        },
+        ..Cluster::timed()
+    };
     let streams = streams(200);
     let process = with_journal(&cluster, &streams).await;
     for (count, pause) in [(100, INTERVAL), (200, Duration::ZERO)] {
@@ -227,10 +299,19 @@ async fn a_stream_in_a_journal_rolls_when_its_inline_tail_is_nearly_full() {
         let cluster = cluster_with_interval(interval_ms);
         let process = with_journal(&cluster, &streams(1)).await;
         for _ in 0..700 {
-            process.append("s0", &[&"x".repeat(200)]).await.expect("appended");
+            process
+                .append("s0", &[&"x".repeat(200)])
+                .await
+                .expect("appended");
         }
         let chunks = process.service_list("data/").await;
-        assert_eq!(chunks.iter().map(|chunk| chunk.size / 1_024).collect::<Vec<_>>(), chunk_kib);
+        assert_eq!(
+            chunks
+                .iter()
+                .map(|chunk| chunk.size / 1_024)
+                .collect::<Vec<_>>(),
+            chunk_kib
+        );
         assert_eq!(cluster.process().bodies("s0").await.len(), 703);
     }
 }
@@ -248,15 +329,25 @@ async fn without_an_interval_entries_repeat_fewer_commits_and_readers_need_more_
         let mut commits = 0;
         for number in 0.. {
             let journal = key::journal_id(&owner.service_list("journal/").await[0].key).unwrap();
-            let Some(entry) = load::<Entry>(&owner.faults, &EntryId { journal, number }).await.unwrap()
+            let Some(entry) = load::<Entry>(&owner.faults, &EntryId { journal, number })
+                .await
+                .unwrap()
             else {
                 break;
             };
-            let Content::Append(portions) = entry.doc.content else { panic!("entry {number}") };
-            assert!(portions[0].earlier.len() < pieces_max, "{interval_ms} ms: entry {number}");
+            let Content::Append(portions) = entry.doc.content else {
+                panic!("entry {number}")
+            };
+            assert!(
+                portions[0].earlier.len() < pieces_max,
+                "{interval_ms} ms: entry {number}"
+            );
             commits += portions[0].commits.0.len();
         }
-        assert!(copies.contains(&(commits / bodies.len())), "{interval_ms} ms: {commits}");
+        assert!(
+            copies.contains(&(commits / bodies.len())),
+            "{interval_ms} ms: {commits}"
+        );
     }
 }
 
@@ -277,15 +368,24 @@ async fn other_processes_read_and_take_streams_at_any_time() {
     append_to_all(&other, &streams, "c").await;
     append_to_all(&owner, &streams, "d").await;
     for process in [&owner, &other, &cluster.process()] {
-        assert_eq!(process.bodies("s0").await, ["0", "1", "2", "a", "taken", "b", "c", "d"]);
-        assert_eq!(process.bodies("s1").await, ["0", "1", "2", "a", "b", "c", "d"]);
+        assert_eq!(
+            process.bodies("s0").await,
+            ["0", "1", "2", "a", "taken", "b", "c", "d"]
+        );
+        assert_eq!(
+            process.bodies("s1").await,
+            ["0", "1", "2", "a", "b", "c", "d"]
+        );
     }
 }
 
 #[test]
 fn a_new_server_goes_on_where_the_last_one_has_ended() {
     simulate(STANDARD, async |cluster| {
-        let options = engine::Options { journal: Some(eager()), ..cluster.options.clone() };
+        let options = engine::Options {
+            journal: Some(eager()),
+            ..cluster.options.clone()
+        };
         let cluster = Cluster { options, ..cluster };
         let streams = streams(1_000);
         let last = with_journal(&cluster, &streams).await;
@@ -301,7 +401,10 @@ fn a_new_server_goes_on_where_the_last_one_has_ended() {
         append_to_all(&next, &streams, "c").await;
         let counts = next.meter.counts() - before;
         // A manifest GET and a PUT for each stream, and a few requests for the journals.
-        assert!(counts.get <= 1_000 + 12 && counts.replace == 1_000 && counts.create <= 1, "{counts:?}");
+        assert!(
+            counts.get <= 1_000 + 12 && counts.replace == 1_000 && counts.create <= 1,
+            "{counts:?}"
+        );
         assert_eq!(next.bodies("s7").await, ["0", "1", "2", "a", "b", "c"]);
         let before = next.meter.counts();
         append_to_all(&next, &streams, "d").await;
@@ -315,7 +418,10 @@ fn a_new_server_goes_on_where_the_last_one_has_ended() {
 fn streams_of_a_killed_server_are_released_together() {
     simulate(STANDARD, async |cluster| {
         let cluster = Cluster {
-            options: engine::Options { journal: Some(eager()), ..cluster.options.clone() },
+            options: engine::Options {
+                journal: Some(eager()),
+                ..cluster.options.clone()
+            },
             ..cluster
         };
         let streams = streams(100);
@@ -333,7 +439,10 @@ fn streams_of_a_killed_server_are_released_together() {
 /// Dollars per million appends, and the median latency in milliseconds, on S3 Standard.
 fn bill(streams: usize, appends_per_second: u64, seconds: u64) -> (f64, u128) {
     simulate(STANDARD, async |cluster| {
-        let options = engine::Options { journal: Some(JournalOptions::default()), ..cluster.options.clone() };
+        let options = engine::Options {
+            journal: Some(JournalOptions::default()),
+            ..cluster.options.clone()
+        };
         let cluster = Cluster { options, ..cluster };
         let process = Arc::new(cluster.process_with_basin().await);
         let streams = self::streams(streams);
@@ -345,21 +454,32 @@ fn bill(streams: usize, appends_per_second: u64, seconds: u64) -> (f64, u128) {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let before = process.meter.counts();
         let appends = (0..appends_per_second * seconds).map(|n| {
-            let (process, stream) =
-                (process.clone(), streams[random_below(streams.len() as u64) as usize].clone());
+            let (process, stream) = (
+                process.clone(),
+                streams[random_below(streams.len() as u64) as usize].clone(),
+            );
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_micros(n * 1_000_000 / appends_per_second)).await;
                 let sent = monotonic();
-                process.append(&stream, &[&"x".repeat(200)]).await.expect("appended");
+                process
+                    .append(&stream, &[&"x".repeat(200)])
+                    .await
+                    .expect("appended");
                 (monotonic() - sent).as_millis()
             })
         });
         let appends: Vec<_> = appends.collect();
-        let mut latencies: Vec<_> =
-            join_all(appends).await.into_iter().map(|append| append.expect("no panic")).collect();
+        let mut latencies: Vec<_> = join_all(appends)
+            .await
+            .into_iter()
+            .map(|append| append.expect("no panic"))
+            .collect();
         latencies.sort_unstable();
         let dollars = STANDARD.dollars(process.meter.counts() - before);
-        (dollars * 1e6 / latencies.len() as f64, latencies[latencies.len() / 2])
+        (
+            dollars * 1e6 / latencies.len() as f64,
+            latencies[latencies.len() / 2],
+        )
     })
 }
 
@@ -367,7 +487,9 @@ fn bill(streams: usize, appends_per_second: u64, seconds: u64) -> (f64, u128) {
 #[ignore = "prints a table"]
 #[allow(clippy::print_stdout, reason = "prints a table")]
 fn measure_journals() {
-    for (streams, appends_per_second, seconds) in [(500, 200, 60), (500, 2_000, 80), (10_000, 170, 60)] {
+    for (streams, appends_per_second, seconds) in
+        [(500, 200, 60), (500, 2_000, 80), (10_000, 170, 60)]
+    {
         let (dollars, median_ms) = bill(streams, appends_per_second, seconds);
         println!(
             "{streams} streams, {appends_per_second} appends/s: ${dollars:.2} per million, median {median_ms} ms"
@@ -380,9 +502,15 @@ fn measure_journals() {
 #[test]
 fn appends_to_many_streams_cost_a_tenth() {
     let (dollars, median_ms) = bill(500, 200, 30);
-    assert!(dollars <= 0.6 && median_ms <= 86, "${dollars:.2}, {median_ms} ms");
+    assert!(
+        dollars <= 0.6 && median_ms <= 86,
+        "${dollars:.2}, {median_ms} ms"
+    );
     let (dollars, median_ms) = bill(500, 2_000, 5);
-    assert!(dollars <= 0.2 && median_ms <= 120, "${dollars:.2}, {median_ms} ms");
+    assert!(
+        dollars <= 0.2 && median_ms <= 120,
+        "${dollars:.2}, {median_ms} ms"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -412,8 +540,14 @@ const PATIENCE_MS: u64 = 900;
 
 /// A process with short timeouts, whose streams are in its journal.
 async fn impatient_cluster() -> (Cluster, Process) {
-    let options = engine::Options { journal: Some(eager()), ..impatient() };
-    let cluster = Cluster { options, ..Cluster::new() };
+    let options = engine::Options {
+        journal: Some(eager()),
+        ..impatient()
+    };
+    let cluster = Cluster {
+        options,
+        ..Cluster::new()
+    };
     let owner = with_journal(&cluster, &streams(2)).await;
     (cluster, owner)
 }
@@ -437,7 +571,11 @@ async fn an_entry_with_a_lost_response_is_acknowledged_once() {
         let ack = owner.append("s0", &["a"]).await.expect("it landed");
         assert_eq!(ack.start.seq_num, 3, "{fault:?}");
         owner.append("s0", &["b"]).await.expect("appended");
-        assert_eq!(owner.bodies("s0").await, ["0", "1", "2", "a", "b"], "{fault:?}");
+        assert_eq!(
+            owner.bodies("s0").await,
+            ["0", "1", "2", "a", "b"],
+            "{fault:?}"
+        );
     }
 }
 
@@ -447,16 +585,27 @@ async fn a_late_entry_is_counted_once_or_never() {
     for late_ms in [PATIENCE_MS + 50, PATIENCE_MS + 300] {
         let (cluster, owner) = impatient_cluster().await;
         let late = Fault::ApplyLate(Duration::from_millis(late_ms));
-        owner.faults.inject(Operation::Create, "journal/", usize::MAX, late);
+        owner
+            .faults
+            .inject(Operation::Create, "journal/", usize::MAX, late);
         let outcome = owner.append("s0", &["late 1", "late 2"]).await;
-        assert!(matches!(outcome, Err(Error::Indefinite { .. })), "{outcome:?}");
+        assert!(
+            matches!(outcome, Err(Error::Indefinite { .. })),
+            "{outcome:?}"
+        );
         owner.faults.heal();
         owner.append("s0", &["a"]).await.expect("appended");
         tokio::time::sleep(Duration::from_millis(late_ms)).await;
         assert_records(&cluster, "s0", &["0", "1", "2", "a"], &["late 1", "late 2"]).await;
         owner.append("s1", &["b"]).await.expect("appended");
         owner.append("s0", &["c"]).await.expect("appended");
-        assert_records(&cluster, "s0", &["0", "1", "2", "a", "c"], &["late 1", "late 2"]).await;
+        assert_records(
+            &cluster,
+            "s0",
+            &["0", "1", "2", "a", "c"],
+            &["late 1", "late 2"],
+        )
+        .await;
         assert_records(&cluster, "s1", &["0", "1", "2", "b"], &[]).await;
     }
 }
@@ -467,9 +616,14 @@ async fn a_late_manifest_does_not_replace_records_in_the_journal() {
     let (cluster, owner) = impatient_cluster().await;
     let large = "x".repeat(5_000);
     let late = Fault::ApplyLate(Duration::from_millis(PATIENCE_MS + 100));
-    owner.faults.inject(Operation::Replace, "manifest/", usize::MAX, late);
+    owner
+        .faults
+        .inject(Operation::Replace, "manifest/", usize::MAX, late);
     let outcome = owner.append("s0", &[&large]).await;
-    assert!(matches!(outcome, Err(Error::Indefinite { .. })), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(Error::Indefinite { .. })),
+        "{outcome:?}"
+    );
     owner.faults.heal();
     owner.append("s0", &["a"]).await.expect("appended");
     owner.append("s0", &["b"]).await.expect("appended");
@@ -484,7 +638,10 @@ async fn a_tail_contains_what_has_moved_from_the_journal_to_the_manifest() {
     let owner = with_journal(&cluster, &streams(1)).await;
     let reader = cluster.process();
     assert_eq!(reader.tail("s0").await.expect("known"), 3);
-    owner.append("s0", &[&"x".repeat(5_000)]).await.expect("appended");
+    owner
+        .append("s0", &[&"x".repeat(5_000)])
+        .await
+        .expect("appended");
     assert_eq!(reader.tail("s0").await.expect("known"), 4);
     // The reader waits for the journal, while its records move into the manifest.
     owner.append("s0", &["a"]).await.expect("appended");
@@ -492,8 +649,14 @@ async fn a_tail_contains_what_has_moved_from_the_journal_to_the_manifest() {
     reader.faults.hold(Operation::Get, "journal/");
     let reads = reader.faults.count(Operation::Get, "journal/");
     let (tail, ()) = tokio::join!(reader.tail("s0"), async {
-        reader.faults.seen(reads + 1, Operation::Get, "journal/").await;
-        owner.append("s0", &[&"y".repeat(5_000)]).await.expect("appended");
+        reader
+            .faults
+            .seen(reads + 1, Operation::Get, "journal/")
+            .await;
+        owner
+            .append("s0", &[&"y".repeat(5_000)])
+            .await
+            .expect("appended");
         owner.append("s0", &["c"]).await.expect("appended");
         reader.faults.release();
     });
@@ -507,10 +670,23 @@ async fn followers_in_other_processes_see_every_change_at_once() {
     let cluster = cluster();
     let owner = with_journal(&cluster, &streams(1)).await;
     let follower = cluster.process();
-    let request = ReadRequest { limits: ReadLimits::default(), wait_secs: Some(60), ..from_seq(0) };
-    let mut session = follower.service.read_session(&target("s0"), request).await.expect("open");
+    let request = ReadRequest {
+        limits: ReadLimits::default(),
+        wait_secs: Some(60),
+        ..from_seq(0)
+    };
+    let mut session = follower
+        .service
+        .read_session(&target("s0"), request)
+        .await
+        .expect("open");
     session.next().await.expect("open").expect("readable");
-    for body in ["small".to_owned(), "x".repeat(5_000), "small again".to_owned(), "y".repeat(100_000)] {
+    for body in [
+        "small".to_owned(),
+        "x".repeat(5_000),
+        "small again".to_owned(),
+        "y".repeat(100_000),
+    ] {
         owner.append("s0", &[&body]).await.expect("appended");
         let seen = tokio::time::timeout(Duration::from_secs(3), async {
             loop {
@@ -520,7 +696,10 @@ async fn followers_in_other_processes_see_every_change_at_once() {
                 }
             }
         });
-        assert_eq!(seen.await.expect("within three seconds").as_deref(), Some(body.as_bytes()));
+        assert_eq!(
+            seen.await.expect("within three seconds").as_deref(),
+            Some(body.as_bytes())
+        );
     }
 }
 
@@ -530,17 +709,31 @@ async fn a_stream_can_be_taken_from_a_busy_server() {
     let cluster = cluster();
     let owner = with_journal(&cluster, &streams(2)).await;
     let taker = cluster.process();
-    taker.faults.inject(Operation::Create, "journal/", usize::MAX, Fault::Delay(Duration::from_millis(5)));
+    taker.faults.inject(
+        Operation::Create,
+        "journal/",
+        usize::MAX,
+        Fault::Delay(Duration::from_millis(5)),
+    );
     let busy = async {
         for n in 0..300 {
-            owner.append("s1", &[&n.to_string()]).await.expect("appended");
+            owner
+                .append("s1", &[&n.to_string()])
+                .await
+                .expect("appended");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     let others = async {
         for n in 0..5 {
-            taker.append("s0", &[&format!("taken {n}")]).await.expect("appended");
-            owner.append("s0", &[&format!("back {n}")]).await.expect("appended");
+            taker
+                .append("s0", &[&format!("taken {n}")])
+                .await
+                .expect("appended");
+            owner
+                .append("s0", &[&format!("back {n}")])
+                .await
+                .expect("appended");
         }
     };
     tokio::join!(busy, others);
@@ -553,18 +746,31 @@ async fn a_stream_can_be_taken_from_a_busy_server() {
 /// The sweeper merges chunks that the manifest names which the server knows.
 #[apply(simulated_test!)]
 async fn a_server_reads_its_streams_after_another_one_has_swept_them() {
-    let options =
-        engine::Options { journal: Some(eager()), manifest_limits: LONG, ..engine::Options::default() };
-    let cluster = Cluster { options, ..Cluster::timed() };
+    let options = engine::Options {
+        journal: Some(eager()),
+        manifest_limits: LONG,
+        ..engine::Options::default()
+    };
+    let cluster = Cluster {
+        options,
+        ..Cluster::timed()
+    };
     let owner = cluster.process_with_basin().await;
     let config = StreamConfigLayer {
         retention_policy: Some(RetentionPolicy::Age(10 * 24 * 3_600)),
         ..StreamConfigLayer::default()
     };
-    owner.service.create_stream(&basin(), &name("s0"), config, None).await.expect("created");
+    owner
+        .service
+        .create_stream(&basin(), &name("s0"), config, None)
+        .await
+        .expect("created");
     for _ in 0..4 {
         for _ in 0..60 {
-            owner.append("s0", &[&"x".repeat(400)]).await.expect("appended");
+            owner
+                .append("s0", &[&"x".repeat(400)])
+                .await
+                .expect("appended");
         }
         cluster.clock.advance_ms(24 * 3_600_000);
     }
@@ -576,7 +782,15 @@ async fn a_server_reads_its_streams_after_another_one_has_swept_them() {
     assert!(report.failures == 0 && report.chunks_merged > 0, "{report}");
     assert_eq!(owner.read_all("s0", 0).await.expect("readable").len(), 243);
     owner.append("s0", &["after"]).await.expect("appended");
-    assert_eq!(cluster.process().read_all("s0", 0).await.expect("readable").len(), 244);
+    assert_eq!(
+        cluster
+            .process()
+            .read_all("s0", 0)
+            .await
+            .expect("readable")
+            .len(),
+        244
+    );
 }
 
 /// Appends to random servers that do not forward them. Each takes streams from the other all the time.
@@ -584,8 +798,17 @@ async fn a_server_reads_its_streams_after_another_one_has_swept_them() {
 fn servers_that_take_streams_from_each_other_answer_in_time() {
     let latencies = simulate(STANDARD, async |cluster| {
         let journal = Some(JournalOptions::default());
-        let cluster = Cluster { options: engine::Options { journal, ..cluster.options.clone() }, ..cluster };
-        let servers = [Arc::new(cluster.process_with_basin().await), Arc::new(cluster.process())];
+        let cluster = Cluster {
+            options: engine::Options {
+                journal,
+                ..cluster.options.clone()
+            },
+            ..cluster
+        };
+        let servers = [
+            Arc::new(cluster.process_with_basin().await),
+            Arc::new(cluster.process()),
+        ];
         let streams = streams(200);
         append_to_all(&servers[0], &streams, "0").await;
         let appends = (0..2_000u64).map(|n| {
@@ -594,16 +817,28 @@ fn servers_that_take_streams_from_each_other_answer_in_time() {
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(n * 5)).await;
                 let sent = monotonic();
-                server.append(&stream, &[&"x".repeat(200)]).await.expect("appended");
+                server
+                    .append(&stream, &[&"x".repeat(200)])
+                    .await
+                    .expect("appended");
                 (monotonic() - sent).as_millis()
             })
         });
         let appends: Vec<_> = appends.collect();
-        let mut latencies: Vec<_> =
-            join_all(appends).await.into_iter().map(|append| append.expect("no panic")).collect();
+        let mut latencies: Vec<_> = join_all(appends)
+            .await
+            .into_iter()
+            .map(|append| append.expect("no panic"))
+            .collect();
         latencies.sort_unstable();
         latencies
     });
-    let (median, slowest) = (latencies[latencies.len() / 2], latencies[latencies.len() - 1]);
-    assert!(median <= 150 && slowest <= 2_000, "median {median} ms, slowest {slowest} ms");
+    let (median, slowest) = (
+        latencies[latencies.len() / 2],
+        latencies[latencies.len() - 1],
+    );
+    assert!(
+        median <= 150 && slowest <= 2_000,
+        "median {median} ms, slowest {slowest} ms"
+    );
 }

@@ -11,7 +11,11 @@ use crate::cluster::{Cluster, Process, basin, name};
 use crate::damage::problems;
 use crate::faulty::Fault;
 
-pub(crate) fn request(prefix: &str, start_after: &str, limit: usize) -> ListRequest<StreamNamePart> {
+pub(crate) fn request(
+    prefix: &str,
+    start_after: &str,
+    limit: usize,
+) -> ListRequest<StreamNamePart> {
     ListRequest {
         prefix: StreamNamePart::parse(prefix, "prefix").expect("valid"),
         start_after: StreamNamePart::parse(start_after, "start_after").expect("valid"),
@@ -20,8 +24,15 @@ pub(crate) fn request(prefix: &str, start_after: &str, limit: usize) -> ListRequ
 }
 
 async fn page(process: &Process, prefix: &str, after: &str, limit: usize) -> (Vec<String>, bool) {
-    let page = process.service.list_streams(&basin(), request(prefix, after, limit)).await.expect("listed");
-    (page.items.into_iter().map(|s| s.name.to_string()).collect(), page.has_more)
+    let page = process
+        .service
+        .list_streams(&basin(), request(prefix, after, limit))
+        .await
+        .expect("listed");
+    (
+        page.items.into_iter().map(|s| s.name.to_string()).collect(),
+        page.has_more,
+    )
 }
 
 #[tokio::test]
@@ -46,10 +57,17 @@ async fn pages_are_in_byte_order_and_report_their_end() {
     ];
     for n in &names {
         let config = StreamConfigLayer::default();
-        process.service.create_stream(&basin(), &name(n), config, None).await.expect("created");
+        process
+            .service
+            .create_stream(&basin(), &name(n), config, None)
+            .await
+            .expect("created");
     }
     names.sort_unstable();
-    assert_eq!(page(&process, "", "", 1_000).await, (names.iter().map(ToString::to_string).collect(), false));
+    assert_eq!(
+        page(&process, "", "", 1_000).await,
+        (names.iter().map(ToString::to_string).collect(), false)
+    );
     for limit in 1..=names.len() + 1 {
         let (mut seen, mut after) = (Vec::new(), String::new());
         loop {
@@ -59,13 +77,24 @@ async fn pages_are_in_byte_order_and_report_their_end() {
             if !has_more {
                 break;
             }
-            after = seen.last().expect("a page that has more is not empty").clone();
+            after = seen
+                .last()
+                .expect("a page that has more is not empty")
+                .clone();
         }
         assert_eq!(seen, names, "limit {limit}");
     }
-    let staging = ["staging-1", "staging-2", "staging-3"].map(str::to_owned).to_vec();
-    assert_eq!(page(&process, "staging-", "prod-api", 1_000).await, (staging.clone(), false));
-    assert_eq!(page(&process, "staging-", "staging-1", 1).await, (vec!["staging-2".to_owned()], true));
+    let staging = ["staging-1", "staging-2", "staging-3"]
+        .map(str::to_owned)
+        .to_vec();
+    assert_eq!(
+        page(&process, "staging-", "prod-api", 1_000).await,
+        (staging.clone(), false)
+    );
+    assert_eq!(
+        page(&process, "staging-", "staging-1", 1).await,
+        (vec!["staging-2".to_owned()], true)
+    );
     assert_eq!(page(&process, "staging-", "zzz", 1).await, (vec![], false));
     assert_eq!(page(&process, "staging-", "", 3).await, (staging, false));
 }
@@ -77,7 +106,10 @@ async fn a_page_lists_one_key_more_than_it_returns() {
         process.append(n, &["x"]).await.expect("created");
     }
     let before = process.faults.listed_keys();
-    assert_eq!(page(&process, "", "a", 2).await, (vec!["b".to_owned(), "c".to_owned()], true));
+    assert_eq!(
+        page(&process, "", "a", 2).await,
+        (vec!["b".to_owned(), "c".to_owned()], true)
+    );
     assert_eq!(process.faults.listed_keys() - before, 3);
 }
 
@@ -87,9 +119,20 @@ async fn deleted_streams_and_basins_are_not_listed() {
     for n in ["a", "b", "c"] {
         process.append(n, &["x"]).await.expect("created");
     }
-    process.service.delete_stream(&basin(), &name("b")).await.expect("deleted");
-    assert_eq!(page(&process, "", "", 2).await, (vec!["a".to_owned(), "c".to_owned()], false));
-    process.service.delete_basin(&basin()).await.expect("accepted");
+    process
+        .service
+        .delete_stream(&basin(), &name("b"))
+        .await
+        .expect("deleted");
+    assert_eq!(
+        page(&process, "", "", 2).await,
+        (vec!["a".to_owned(), "c".to_owned()], false)
+    );
+    process
+        .service
+        .delete_basin(&basin())
+        .await
+        .expect("accepted");
     process.service.finish().await;
     let request = ListRequest {
         prefix: BasinNamePart::parse("", "prefix").expect("valid"),
@@ -107,8 +150,16 @@ async fn listing_basins_does_not_read_deleted_ones() {
     let process = cluster.process_with_basin().await;
     for n in 0..30 {
         let short_lived = BasinName::try_from(format!("short-lived-{n}").as_str()).expect("valid");
-        process.service.ensure_basin(&short_lived, BasinConfig::default()).await.expect("created");
-        process.service.delete_basin(&short_lived).await.expect("accepted");
+        process
+            .service
+            .ensure_basin(&short_lived, BasinConfig::default())
+            .await
+            .expect("created");
+        process
+            .service
+            .delete_basin(&short_lived)
+            .await
+            .expect("accepted");
     }
     process.service.finish().await;
     let list = async |start_after: &str| {
@@ -117,35 +168,81 @@ async fn listing_basins_does_not_read_deleted_ones() {
             start_after: BasinNamePart::parse(start_after, "start_after").expect("valid"),
             limit: 1_000,
         };
-        process.service.list_basins(all).await.expect("listed").items
+        process
+            .service
+            .list_basins(all)
+            .await
+            .expect("listed")
+            .items
     };
     // The first listing of a store looks for basins without an entry.
     list("").await;
     let before = process.meter.counts();
-    assert_eq!(list("").await.into_iter().map(|info| info.name).collect::<Vec<_>>(), [basin()]);
-    assert_eq!(process.meter.counts() - before, Counts { get: 1, list: 1, ..Counts::default() });
+    assert_eq!(
+        list("")
+            .await
+            .into_iter()
+            .map(|info| info.name)
+            .collect::<Vec<_>>(),
+        [basin()]
+    );
+    assert_eq!(
+        process.meter.counts() - before,
+        Counts {
+            get: 1,
+            list: 1,
+            ..Counts::default()
+        }
+    );
     assert!(list(&basin().to_string()).await.is_empty());
     // A basin is listed after another one of whose name it is the beginning.
     for name in ["abcdefgh-1", "abcdefgh", "abcdefgh1"] {
         let name = BasinName::try_from(name).expect("valid");
-        process.service.ensure_basin(&name, BasinConfig::default()).await.expect("created");
+        process
+            .service
+            .ensure_basin(&name, BasinConfig::default())
+            .await
+            .expect("created");
     }
-    let names = list("a").await.into_iter().map(|info| info.name.to_string());
-    assert_eq!(names.take(3).collect::<Vec<_>>(), ["abcdefgh", "abcdefgh-1", "abcdefgh1"]);
+    let names = list("a")
+        .await
+        .into_iter()
+        .map(|info| info.name.to_string());
+    assert_eq!(
+        names.take(3).collect::<Vec<_>>(),
+        ["abcdefgh", "abcdefgh-1", "abcdefgh1"]
+    );
 }
 
 async fn basins(process: &Process) -> Result<Vec<String>, leat::service::Error> {
     let all = || BasinNamePart::parse("", "prefix").expect("valid");
-    let page =
-        process.service.list_basins(ListRequest { prefix: all(), start_after: all(), limit: 10 }).await?;
-    Ok(page.items.iter().map(|basin| basin.name.to_string()).collect())
+    let page = process
+        .service
+        .list_basins(ListRequest {
+            prefix: all(),
+            start_after: all(),
+            limit: 10,
+        })
+        .await?;
+    Ok(page
+        .items
+        .iter()
+        .map(|basin| basin.name.to_string())
+        .collect())
 }
 
 /// Creates a basin as the first release does.
 async fn create_without_entry(cluster: &Cluster, name: &str) {
     let (process, name) = (cluster.process(), BasinName::try_from(name).expect("valid"));
-    process.service.ensure_basin(&name, BasinConfig::default()).await.expect("created");
-    let entry = process.service_list(&format!("{}{name}!", key::BASIN_ENTRIES)).await.remove(0);
+    process
+        .service
+        .ensure_basin(&name, BasinConfig::default())
+        .await
+        .expect("created");
+    let entry = process
+        .service_list(&format!("{}{name}!", key::BASIN_ENTRIES))
+        .await
+        .remove(0);
     cluster.store.delete(&entry.key).await.expect("deleted");
 }
 
@@ -156,7 +253,11 @@ async fn basins_without_an_entry_are_listed_wherever_the_first_listing_is_interr
         cluster.process_with_basin().await;
         create_without_entry(&cluster, "old-basin").await;
         create_without_entry(&cluster, "old-damaged").await;
-        cluster.store.put("basins/old-damaged", "damaged".into()).await.expect("written");
+        cluster
+            .store
+            .put("basins/old-damaged", "damaged".into())
+            .await
+            .expect("written");
         let first = cluster.process();
         first.faults.die_after(requests, Fault::Unavailable);
         let listed = tokio::time::timeout(std::time::Duration::from_secs(1), basins(&first)).await;
@@ -165,7 +266,14 @@ async fn basins_without_an_entry_are_listed_wherever_the_first_listing_is_interr
         assert_eq!(basins(&second).await.expect("listed"), expected);
         if let Ok(Ok(listed)) = listed {
             assert_eq!(listed, expected);
-            assert_eq!(second.meter.counts(), Counts { get: 4, list: 1, ..Counts::default() });
+            assert_eq!(
+                second.meter.counts(),
+                Counts {
+                    get: 4,
+                    list: 1,
+                    ..Counts::default()
+                }
+            );
             break;
         }
     }
@@ -178,7 +286,10 @@ async fn a_later_basin_without_an_entry_is_reported_until_a_sweep_lists_it() {
     assert!(basins(&process).await.expect("listed").is_empty());
     create_without_entry(&cluster, "old-basin").await;
     let found = problems(&cluster).await;
-    assert!(matches!(&found[..], [one] if one.starts_with("basin old-basin: it has no entry")), "{found:?}");
+    assert!(
+        matches!(&found[..], [one] if one.starts_with("basin old-basin: it has no entry")),
+        "{found:?}"
+    );
     cluster.clock.advance_ms(25 * 60 * 60 * 1_000);
     process.sweep().await.expect("swept");
     assert_eq!(basins(&process).await.expect("listed"), ["old-basin"]);
@@ -192,11 +303,23 @@ async fn a_basin_that_is_deleted_while_it_gets_its_entry_leaves_none() {
     let (lister, other) = (cluster.process(), cluster.process());
     lister.faults.hold(Operation::Put, key::BASIN_ENTRIES);
     let delete = async {
-        lister.faults.seen(1, Operation::Put, key::BASIN_ENTRIES).await;
-        other.service.delete_basin(&basin()).await.expect("accepted");
+        lister
+            .faults
+            .seen(1, Operation::Put, key::BASIN_ENTRIES)
+            .await;
+        other
+            .service
+            .delete_basin(&basin())
+            .await
+            .expect("accepted");
         other.service.finish().await;
         lister.faults.release();
     };
-    assert!(tokio::join!(basins(&lister), delete).0.expect("listed").is_empty());
+    assert!(
+        tokio::join!(basins(&lister), delete)
+            .0
+            .expect("listed")
+            .is_empty()
+    );
     assert!(other.service_list(key::BASIN_ENTRIES).await.is_empty());
 }

@@ -21,8 +21,15 @@ use crate::simulated::STANDARD;
 const HOUR_MS: u64 = 3_600_000;
 
 async fn server(cluster: &Cluster) -> Arc<Process> {
-    let options = engine::Options { journal: Some(JournalOptions::default()), ..cluster.options.clone() };
-    let cluster = Cluster { options, store: cluster.store.clone(), clock: cluster.clock.clone() };
+    let options = engine::Options {
+        journal: Some(JournalOptions::default()),
+        ..cluster.options.clone()
+    };
+    let cluster = Cluster {
+        options,
+        store: cluster.store.clone(),
+        clock: cluster.clock.clone(),
+    };
     Arc::new(cluster.process_with_basin().await)
 }
 
@@ -40,10 +47,22 @@ pub(crate) fn median(values: impl IntoIterator<Item = u64>) -> u64 {
 
 /// Five events, half a second apart, with a read before each but the first. Yields the durations of the creation and the reads.
 async fn order(process: Arc<Process>, number: u64, retention: RetentionPolicy) -> (u64, Vec<u64>) {
-    let config = StreamConfigLayer { retention_policy: Some(retention), ..StreamConfigLayer::default() };
-    let (service, stream) = (&process.service, StreamRef { config, ..target(&format!("order-{number}")) });
+    let config = StreamConfigLayer {
+        retention_policy: Some(retention),
+        ..StreamConfigLayer::default()
+    };
+    let (service, stream) = (
+        &process.service,
+        StreamRef {
+            config,
+            ..target(&format!("order-{number}"))
+        },
+    );
     let event = |at| AppendInput::new(vec![record(&[b'x'; 300])], Some(at), None).expect("valid");
-    let (creation, mut reads) = (duration_ms(service.append(&stream, event(0))).await, Vec::new());
+    let (creation, mut reads) = (
+        duration_ms(service.append(&stream, event(0))).await,
+        Vec::new(),
+    );
     for at in 1..5 {
         sleep(Duration::from_millis(500)).await;
         reads.push(duration_ms(service.read(&stream, from_seq(0))).await);
@@ -76,7 +95,14 @@ async fn sweep_for_a_year(cluster: &Cluster) -> f64 {
     for hours in [3, 21, 24, 24, 7 * 24, 30 * 24, 325 * 24] {
         cluster.clock.advance_ms(hours * HOUR_MS);
         let sweeper = cluster.process();
-        assert_eq!(sweeper.sweep_as(Default::default()).await.expect("swept").failures, 0);
+        assert_eq!(
+            sweeper
+                .sweep_as(Default::default())
+                .await
+                .expect("swept")
+                .failures,
+            0
+        );
         dollars += STANDARD.dollars(sweeper.meter.counts());
     }
     dollars
@@ -98,8 +124,11 @@ fn orders(host: Host, count: u64, retention: RetentionPolicy) -> Orders {
             ticks.tick().await;
             running.push(tokio::spawn(order(process.clone(), number, retention)));
         }
-        let (creations, reads): (Vec<_>, Vec<_>) =
-            try_join_all(running).await.expect("no panic").into_iter().unzip();
+        let (creations, reads): (Vec<_>, Vec<_>) = try_join_all(running)
+            .await
+            .expect("no panic")
+            .into_iter()
+            .unzip();
         process.service.close_journal().await;
         let dollars = STANDARD.dollars(process.meter.counts() - before);
         let sweeps = sweep_for_a_year(&cluster).await - idle;
@@ -135,7 +164,10 @@ fn full_load(clients: usize, first_secs: u64) -> u64 {
                 let (mut random, mut appends) = (fastrand::Rng::with_seed(seed), 0);
                 while monotonic() < end {
                     let stream = &streams[random.usize(..streams.len())];
-                    process.append(stream, &[&"x".repeat(200)]).await.expect("appended");
+                    process
+                        .append(stream, &[&"x".repeat(200)])
+                        .await
+                        .expect("appended");
                     appends += u64::from(monotonic() >= start);
                     // The way to the client and back.
                     sleep(Duration::from_millis(1)).await;
@@ -143,7 +175,12 @@ fn full_load(clients: usize, first_secs: u64) -> u64 {
                 appends
             })
         };
-        try_join_all((0..clients as u64).map(client)).await.expect("no panic").iter().sum::<u64>() / 3
+        try_join_all((0..clients as u64).map(client))
+            .await
+            .expect("no panic")
+            .iter()
+            .sum::<u64>()
+            / 3
     })
 }
 
@@ -157,7 +194,10 @@ fn cold_reads(readers: u64) -> (Vec<u64>, Vec<u64>) {
             let mut ticks = tokio::time::interval(Duration::from_millis(5));
             loop {
                 ticks.tick().await;
-                let (process, stream) = (process.clone(), streams[random.usize(..streams.len())].clone());
+                let (process, stream) = (
+                    process.clone(),
+                    streams[random.usize(..streams.len())].clone(),
+                );
                 tokio::spawn(async move { process.append(&stream, &["x"]).await });
             }
         });
@@ -165,10 +205,18 @@ fn cold_reads(readers: u64) -> (Vec<u64>, Vec<u64>) {
         let reader = |number| async move {
             sleep(Duration::from_millis(3_000 + number * 170)).await;
             let (process, stream) = (cluster.process(), target(&format!("s{number}")));
-            process.service.read(&stream, from_seq(0)).await.expect("readable");
+            process
+                .service
+                .read(&stream, from_seq(0))
+                .await
+                .expect("readable");
             let first = process.meter.counts().get;
             sleep(Duration::from_secs(1)).await;
-            process.service.read(&stream, from_seq(0)).await.expect("readable");
+            process
+                .service
+                .read(&stream, from_seq(0))
+                .await
+                .expect("readable");
             (first, process.meter.counts().get - first)
         };
         join_all((0..readers).map(reader)).await.into_iter().unzip()
@@ -178,8 +226,14 @@ fn cold_reads(readers: u64) -> (Vec<u64>, Vec<u64>) {
 #[test]
 fn an_order_on_a_server_costs_less_than_23_dollars_per_million_in_its_first_year() {
     let orders = orders(Host::Server, 1_500, RetentionPolicy::Infinite);
-    assert!(orders.creation_ms <= 142 && orders.read_ms <= 25, "{orders:?}");
-    assert!(orders.dollars <= 14.0 && orders.first_year_dollars <= 22.8, "{orders:?}");
+    assert!(
+        orders.creation_ms <= 142 && orders.read_ms <= 25,
+        "{orders:?}"
+    );
+    assert!(
+        orders.dollars <= 14.0 && orders.first_year_dollars <= 22.8,
+        "{orders:?}"
+    );
 }
 
 #[test]
@@ -198,7 +252,10 @@ fn at_full_load_an_append_is_in_the_next_entry() {
 #[test]
 fn a_new_process_reads_a_stream_of_a_busy_journal_with_few_requests() {
     let (first, later) = cold_reads(11);
-    assert!(median(first.clone()) <= 20 && median(later.clone()) <= 20, "{first:?}, {later:?}");
+    assert!(
+        median(first.clone()) <= 20 && median(later.clone()) <= 20,
+        "{first:?}, {later:?}"
+    );
 }
 
 #[test]
@@ -207,7 +264,10 @@ fn a_new_process_reads_a_stream_of_a_busy_journal_with_few_requests() {
 fn measure_loads() {
     for retention in [RetentionPolicy::Infinite, RetentionPolicy::default()] {
         for (host, count) in [(Host::Server, 2_000), (Host::Function, 100)] {
-            println!("{host:?}, {retention:?}: {:.2?}", orders(host, count, retention));
+            println!(
+                "{host:?}, {retention:?}: {:.2?}",
+                orders(host, count, retention)
+            );
         }
     }
     println!("1,000 clients: {} appends a second", full_load(1_000, 5));

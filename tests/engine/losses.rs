@@ -30,10 +30,18 @@ pub(crate) async fn lose(cluster: &Cluster, prefix: &str) {
 async fn save_and_prune(cluster: &Cluster) -> Saved {
     let process = cluster.process();
     process.save().await;
-    process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned");
+    process
+        .backup()
+        .prune(u64::MAX, Mode::Apply)
+        .await
+        .expect("pruned");
     cluster.clock.advance_ms(31 * DAY);
     let saved = process.save().await;
-    process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned");
+    process
+        .backup()
+        .prune(u64::MAX, Mode::Apply)
+        .await
+        .expect("pruned");
     saved
 }
 
@@ -41,12 +49,24 @@ async fn save_and_prune(cluster: &Cluster) -> Saved {
 async fn saved_states(cluster: &Cluster) -> Vec<Vec<String>> {
     let (process, mut states) = (cluster.process(), Vec::new());
     for generation in process.backup().list().await.expect("listed").generations {
-        let copy = Cluster { clock: cluster.clock.clone(), ..small() }.process();
+        let copy = Cluster {
+            clock: cluster.clock.clone(),
+            ..small()
+        }
+        .process();
         let restore = process
             .backup()
-            .restore(&copy.service, Selection::Store, rfc3339_ms(&generation.started_at))
+            .restore(
+                &copy.service,
+                Selection::Store,
+                rfc3339_ms(&generation.started_at),
+            )
             .await;
-        restore.expect("found").run(Expired::Remove, Mode::Apply).await.expect("restored");
+        restore
+            .expect("found")
+            .run(Expired::Remove, Mode::Apply)
+            .await
+            .expect("restored");
         if copy.tail("s").await.is_ok() {
             states.push(copy.bodies("s").await);
         }
@@ -75,7 +95,13 @@ async fn lost_records_stay_in_the_backup_until_the_loss_is_accepted() {
         lose(&cluster, "manifest/").await;
         process.append("s", &["first"]).await.expect("appended");
         let key = process.service_list("manifest/").await.remove(0).key;
-        let old = cluster.store.get(&key).await.expect("read").expect("there").bytes;
+        let old = cluster
+            .store
+            .get(&key)
+            .await
+            .expect("read")
+            .expect("there")
+            .bytes;
         process.append_chunks("s", chunks).await;
         process.append("s", &["last"]).await.expect("appended");
         let records = process.bodies("s").await;
@@ -90,18 +116,37 @@ async fn lost_records_stay_in_the_backup_until_the_loss_is_accepted() {
         match loss {
             "swept" => sweep_all(&cluster).await,
             "old manifest" => drop(cluster.store.put(&key, old).await.expect("written")),
-            "removed by a repair" | "rebuilt and longer" | "placeholders" => drop(repair(&cluster).await),
+            "removed by a repair" | "rebuilt and longer" | "placeholders" => {
+                drop(repair(&cluster).await)
+            }
             _ => {}
         }
         let is_used = !matches!(loss, "swept" | "removed by a repair");
         if is_used {
-            keeping(&cluster).await.append("s", &["new"; 9]).await.expect("appended");
+            keeping(&cluster)
+                .await
+                .append("s", &["new"; 9])
+                .await
+                .expect("appended");
         }
         if loss == "created and deleted again" {
-            cluster.process().service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+            cluster
+                .process()
+                .service
+                .delete_stream(&basin(), &name("s"))
+                .await
+                .expect("deleted");
         }
         let saved = save_and_prune(&cluster).await;
-        assert!(saved.generation.damage.first.iter().any(|it| it.contains("\"s\"")), "{loss}: {saved}");
+        assert!(
+            saved
+                .generation
+                .damage
+                .first
+                .iter()
+                .any(|it| it.contains("\"s\"")),
+            "{loss}: {saved}"
+        );
         let states = saved_states(&cluster).await;
         assert!(states.contains(&records), "{loss}");
         if is_used && loss != "created and deleted again" {
@@ -113,10 +158,25 @@ async fn lost_records_stay_in_the_backup_until_the_loss_is_accepted() {
         }
 
         repair(&cluster).await;
-        let accepted =
-            process.backup().accepting_losses().save(&process.service, None, Copies::Changes).await;
-        assert!(accepted.expect("saved").given_up.first.iter().any(|it| it.contains("\"s\"")), "{loss}");
-        assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 0, "{loss}");
+        let accepted = process
+            .backup()
+            .accepting_losses()
+            .save(&process.service, None, Copies::Changes)
+            .await;
+        assert!(
+            accepted
+                .expect("saved")
+                .given_up
+                .first
+                .iter()
+                .any(|it| it.contains("\"s\"")),
+            "{loss}"
+        );
+        assert_eq!(
+            save_and_prune(&cluster).await.generation.damage.count,
+            0,
+            "{loss}"
+        );
         assert!(!saved_states(&cluster).await.contains(&records), "{loss}");
     }
 }
@@ -128,13 +188,31 @@ async fn a_restore_ends_the_alarm() {
     process.append("s", &["old"]).await.expect("appended");
     let whole = process.save().await.generation.started_at;
     lose(&cluster, "manifest/").await;
-    cluster.process().append("s", &["new"]).await.expect("created");
+    cluster
+        .process()
+        .append("s", &["new"])
+        .await
+        .expect("created");
     let saved = save_and_prune(&cluster).await.to_string();
-    assert!(saved.contains(&format!("an earlier state is kept in generation {whole}")), "{saved}");
-    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    assert!(
+        saved.contains(&format!("an earlier state is kept in generation {whole}")),
+        "{saved}"
+    );
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     assert_eq!(process.save().await.generation.damage.count, 1);
-    let found = process.backup().restore(&process.service, whole_basin(), rfc3339_ms(&whole)).await;
-    found.expect("found").run(Expired::Remove, Mode::Apply).await.expect("restored");
+    let found = process
+        .backup()
+        .restore(&process.service, whole_basin(), rfc3339_ms(&whole))
+        .await;
+    found
+        .expect("found")
+        .run(Expired::Remove, Mode::Apply)
+        .await
+        .expect("restored");
     assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 0);
     assert_eq!(saved_states(&cluster).await, [["old"]]);
 }
@@ -149,33 +227,59 @@ async fn a_deletion_that_makes_room_for_a_restore_gives_up_no_reported_loss() {
         let whole = process.save().await.generation.started_at;
         let restore_whole = async || {
             let process = cluster.process();
-            let found = process.backup().restore(&process.service, whole_basin(), rfc3339_ms(&whole)).await;
-            found.expect("found").run(Expired::Remove, Mode::Apply).await.expect("restored")
+            let found = process
+                .backup()
+                .restore(&process.service, whole_basin(), rfc3339_ms(&whole))
+                .await;
+            found
+                .expect("found")
+                .run(Expired::Remove, Mode::Apply)
+                .await
+                .expect("restored")
         };
         lose(&cluster, lost).await;
         if lost == "data/" {
             repair(&cluster).await;
             assert!(
-                restore_whole().await.to_string().contains("it exists, but record 0 is lost or replaced")
+                restore_whole()
+                    .await
+                    .to_string()
+                    .contains("it exists, but record 0 is lost or replaced")
             );
             process.save().await;
         }
         let operator = keeping(&cluster).await;
         match deletes_basin {
             true => delete_basin(&operator).await,
-            false => operator.service.delete_stream(&basin(), &name("s")).await.expect("deleted"),
+            false => operator
+                .service
+                .delete_stream(&basin(), &name("s"))
+                .await
+                .expect("deleted"),
         }
-        assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 1, "{lost}, {deletes_basin}");
+        assert_eq!(
+            save_and_prune(&cluster).await.generation.damage.count,
+            1,
+            "{lost}, {deletes_basin}"
+        );
         repair(&cluster).await;
         assert_eq!(restore_whole().await.streams, 1);
-        assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 0, "{lost}, {deletes_basin}");
+        assert_eq!(
+            save_and_prune(&cluster).await.generation.damage.count,
+            0,
+            "{lost}, {deletes_basin}"
+        );
         assert_eq!(saved_states(&cluster).await, [records]);
     }
 }
 
 #[apply(simulated_test!)]
 async fn a_basin_that_is_replaced_during_a_backup_gives_up_no_loss() {
-    for change in ["created after a loss", "lost and created", "deleted after a loss"] {
+    for change in [
+        "created after a loss",
+        "lost and created",
+        "deleted after a loss",
+    ] {
         let cluster = small();
         let process = keeping(&cluster).await;
         process.append("s", &["saved"]).await.expect("appended");
@@ -198,9 +302,17 @@ async fn a_basin_that_is_replaced_during_a_backup_gives_up_no_loss() {
             operator.faults.release();
         };
         let (saved, ()) = tokio::join!(operator.save(), replace);
-        assert!(saved.to_string().contains("replaced during the backup"), "{change}: {saved}");
+        assert!(
+            saved.to_string().contains("replaced during the backup"),
+            "{change}: {saved}"
+        );
         save_and_prune(&cluster).await;
-        assert!(saved_states(&cluster).await.contains(&vec!["saved".to_owned()]), "{change}");
+        assert!(
+            saved_states(&cluster)
+                .await
+                .contains(&vec!["saved".to_owned()]),
+            "{change}"
+        );
     }
 }
 
@@ -212,7 +324,11 @@ async fn an_earlier_generation_takes_the_place_of_a_kept_one_that_is_gone() {
     process.save().await;
     process.save().await;
     lose(&cluster, "manifest/").await;
-    cluster.process().append("s", &["new"]).await.expect("created");
+    cluster
+        .process()
+        .append("s", &["new"])
+        .await
+        .expect("created");
     process.save().await;
     lose(&cluster, &process.service_list("generations/").await[1].key).await;
     assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 1);
@@ -224,9 +340,19 @@ async fn an_old_tombstone_is_no_deletion_of_a_later_stream() {
     let cluster = small();
     let process = keeping(&cluster).await;
     process.append("s", &["first"]).await.expect("appended");
-    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     let key = process.service_list("manifest/").await.remove(0).key;
-    let tombstone = cluster.store.get(&key).await.expect("read").expect("there").bytes;
+    let tombstone = cluster
+        .store
+        .get(&key)
+        .await
+        .expect("read")
+        .expect("there")
+        .bytes;
     process.append("s", &["second"]).await.expect("appended");
     process.save().await;
     cluster.store.put(&key, tombstone).await.expect("written");
@@ -244,12 +370,22 @@ async fn a_longer_retention_also_keeps_a_loss_for_longer() {
         repair(&cluster).await;
         if is_longer {
             let retention_policy = Some(RetentionPolicy::Infinite);
-            let config = StreamConfigLayer { retention_policy, ..StreamConfigLayer::default() };
-            process.service.ensure_stream(&basin(), &name("s"), config).await.expect("changed");
+            let config = StreamConfigLayer {
+                retention_policy,
+                ..StreamConfigLayer::default()
+            };
+            process
+                .service
+                .ensure_stream(&basin(), &name("s"), config)
+                .await
+                .expect("changed");
             process.sweep().await.expect("swept");
         }
         save_and_prune(&cluster).await;
-        assert_eq!(process.save().await.generation.damage.count, u64::from(is_longer));
+        assert_eq!(
+            process.save().await.generation.damage.count,
+            u64::from(is_longer)
+        );
     }
 }
 
@@ -262,7 +398,12 @@ async fn an_accepted_loss_does_not_return_while_other_damage_keeps_its_generatio
     lose(&cluster, "manifest/").await;
     cluster.process().append_chunks("damaged", 1).await;
     lose(&cluster, "data/").await;
-    process.backup().accepting_losses().save(&process.service, None, Copies::Changes).await.expect("saved");
+    process
+        .backup()
+        .accepting_losses()
+        .save(&process.service, None, Copies::Changes)
+        .await
+        .expect("saved");
     let saved = save_and_prune(&cluster).await;
     assert_eq!(saved.generation.damage.count, 1, "{saved}");
 }
@@ -272,7 +413,10 @@ async fn chunks_that_were_merged_are_not_read_from_the_backup_again() {
     let cluster = Cluster::timed();
     let (writer, process) = (keeping(&cluster).await, cluster.process());
     for _ in 0..33 {
-        writer.append("s", &[&"x".repeat(33_000)]).await.expect("appended");
+        writer
+            .append("s", &[&"x".repeat(33_000)])
+            .await
+            .expect("appended");
     }
     writer.save().await;
     cluster.clock.advance_ms(2 * DAY);
@@ -292,9 +436,15 @@ async fn a_wrong_clock_prunes_no_scope_down_to_its_newest_generation() {
     for days in [1, 1, 400] {
         cluster.clock.advance_ms(days * DAY);
         for scope in [None, Some(&scope)] {
-            process.backup().save(&process.service, scope, Copies::Changes).await.expect("saved");
-            let pruned =
-                process.backup().prune_older_than(7 * DAY, cluster.clock.now_ms(), Mode::Apply).await;
+            process
+                .backup()
+                .save(&process.service, scope, Copies::Changes)
+                .await
+                .expect("saved");
+            let pruned = process
+                .backup()
+                .prune_older_than(7 * DAY, cluster.clock.now_ms(), Mode::Apply)
+                .await;
             assert_eq!(pruned.expect("pruned").generations, 0);
         }
     }
@@ -302,28 +452,51 @@ async fn a_wrong_clock_prunes_no_scope_down_to_its_newest_generation() {
 
 #[apply(simulated_test!)]
 async fn what_users_remove_is_no_loss() {
-    for removal in
-        ["deleted", "created again", "trimmed", "basin", "deleted while damaged", "expired", "merged"]
-    {
+    for removal in [
+        "deleted",
+        "created again",
+        "trimmed",
+        "basin",
+        "deleted while damaged",
+        "expired",
+        "merged",
+    ] {
         let cluster = small();
-        let process =
-            if removal == "expired" { cluster.process_with_basin().await } else { keeping(&cluster).await };
-        process.append_chunks("s", if removal == "merged" { 40 } else { 2 }).await;
+        let process = if removal == "expired" {
+            cluster.process_with_basin().await
+        } else {
+            keeping(&cluster).await
+        };
+        process
+            .append_chunks("s", if removal == "merged" { 40 } else { 2 })
+            .await;
         process.append("s", &["last"]).await.expect("appended");
         process.save().await;
         match removal {
             "trimmed" => {
                 let trim = Record::new(3u64.to_be_bytes().to_vec()).with_header("", "trim");
-                process.append_input("s", batch(vec![trim])).await.expect("trimmed");
+                process
+                    .append_input("s", batch(vec![trim]))
+                    .await
+                    .expect("trimmed");
             }
             "basin" => delete_basin(&process).await,
             "expired" | "merged" => {}
             _ => {
                 if removal == "deleted while damaged" {
                     let key = process.service_list("manifest/").await.remove(0).key;
-                    cluster.store.put(&key, "damaged".into()).await.expect("written");
+                    cluster
+                        .store
+                        .put(&key, "damaged".into())
+                        .await
+                        .expect("written");
                 }
-                cluster.process().service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+                cluster
+                    .process()
+                    .service
+                    .delete_stream(&basin(), &name("s"))
+                    .await
+                    .expect("deleted");
             }
         }
         if removal != "deleted" {
@@ -332,7 +505,15 @@ async fn what_users_remove_is_no_loss() {
         sweep_all(&cluster).await;
         let saved = process.save().await;
         assert_eq!(saved.generation.damage.count, 0, "{removal}: {saved}");
-        assert_eq!(process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned").kept, 1);
+        assert_eq!(
+            process
+                .backup()
+                .prune(u64::MAX, Mode::Apply)
+                .await
+                .expect("pruned")
+                .kept,
+            1
+        );
     }
 }
 
@@ -345,17 +526,40 @@ async fn nothing_is_pruned_while_the_later_generation_lacks_an_object() {
         let (first, objects) = (process.save().await, process.service_list("objects/").await);
         let full = async || {
             cluster.clock.advance_ms(1);
-            process.backup().save(&process.service, None, Copies::Everything).await.expect("saved")
+            process
+                .backup()
+                .save(&process.service, None, Copies::Everything)
+                .await
+                .expect("saved")
         };
         full().await;
         let mut new = process.service_list("objects/").await;
         new.retain(|listed| !objects.contains(listed));
         lose(&cluster, &new[object].key).await;
-        let refused = process.backup().prune(u64::MAX, Mode::Apply).await.expect_err("refused").to_string();
-        assert!(refused.starts_with("nothing was pruned") && refused.contains(&new[object].key), "{refused}");
-        assert_eq!(process.copy(Some(&first)).await.0.bodies("s").await.len(), 1);
+        let refused = process
+            .backup()
+            .prune(u64::MAX, Mode::Apply)
+            .await
+            .expect_err("refused")
+            .to_string();
+        assert!(
+            refused.starts_with("nothing was pruned") && refused.contains(&new[object].key),
+            "{refused}"
+        );
+        assert_eq!(
+            process.copy(Some(&first)).await.0.bodies("s").await.len(),
+            1
+        );
         full().await;
-        assert_eq!(process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned").kept, 1);
+        assert_eq!(
+            process
+                .backup()
+                .prune(u64::MAX, Mode::Apply)
+                .await
+                .expect("pruned")
+                .kept,
+            1
+        );
     }
 }
 
@@ -366,11 +570,24 @@ async fn a_backup_that_keeps_a_lost_stream_is_read_by_every_later_version() {
     process.append("s", &["old"]).await.expect("appended");
     process.save().await;
     lose(&cluster, "manifest/").await;
-    cluster.process().append("s", &["new"]).await.expect("created");
+    cluster
+        .process()
+        .append("s", &["new"])
+        .await
+        .expect("created");
     process.save().await;
     process.save().await;
     let frozen = frozen_backup("backup-2-kept.json", &process).await;
-    assert_eq!(frozen.process().backup().prune(u64::MAX, Mode::Apply).await.expect("pruned").generations, 1);
+    assert_eq!(
+        frozen
+            .process()
+            .backup()
+            .prune(u64::MAX, Mode::Apply)
+            .await
+            .expect("pruned")
+            .generations,
+        1
+    );
     assert_eq!(saved_states(&frozen).await, [["old"], ["new"]]);
 }
 
@@ -387,11 +604,24 @@ async fn a_journal_without_any_object_is_not_taken_for_an_empty_one() {
         }
         let process = cluster.process();
         for stream in &streams {
-            process.tail(stream).await.expect_err("records may be missing");
+            process
+                .tail(stream)
+                .await
+                .expect_err("records may be missing");
         }
-        assert_eq!((problems(&cluster).await.len(), process.save().await.generation.damage.count), (2, 2));
+        assert_eq!(
+            (
+                problems(&cluster).await.len(),
+                process.save().await.generation.damage.count
+            ),
+            (2, 2)
+        );
         assert!(repair(&cluster).await.contains("LOST:   records from "));
-        cluster.process().append("s0", &["again"]).await.expect("repaired");
+        cluster
+            .process()
+            .append("s0", &["again"])
+            .await
+            .expect("repaired");
     }
 }
 
@@ -399,7 +629,12 @@ async fn a_journal_without_any_object_is_not_taken_for_an_empty_one() {
 async fn a_journal_that_was_never_opened_is_no_damage() {
     let cluster = journals::cluster();
     let process = cluster.process_with_basin().await;
-    process.faults.inject(Operation::Create, "journal/", usize::MAX, Fault::Unavailable);
+    process.faults.inject(
+        Operation::Create,
+        "journal/",
+        usize::MAX,
+        Fault::Unavailable,
+    );
     for body in ["0", "1", "2"] {
         process.append("s", &[body]).await.expect("appended");
     }
@@ -416,14 +651,23 @@ async fn interrupt(cluster: &Cluster, copies: Copies) {
     process.faults.hold(Operation::Put, "objects/");
     process.faults.hold(Operation::Get, "manifest/");
     let (backup, time) = (process.backup(), Duration::from_secs(1));
-    tokio::time::timeout(time, backup.save(&process.service, None, copies)).await.expect_err("it waits");
+    tokio::time::timeout(time, backup.save(&process.service, None, copies))
+        .await
+        .expect_err("it waits");
 }
 
 async fn streams_at(process: &Process, at_ms: u64) -> u64 {
     let target = small().process();
-    let restore =
-        process.backup().restore(&target.service, Selection::Store, Some(at_ms)).await.expect("found");
-    restore.run(Expired::Remove, Mode::DryRun).await.expect("planned").streams
+    let restore = process
+        .backup()
+        .restore(&target.service, Selection::Store, Some(at_ms))
+        .await
+        .expect("found");
+    restore
+        .run(Expired::Remove, Mode::DryRun)
+        .await
+        .expect("planned")
+        .streams
 }
 
 #[apply(simulated_test!)]
@@ -435,28 +679,60 @@ async fn a_generation_that_was_completed_later_is_not_the_state_of_its_start() {
     interrupt(&cluster, Copies::Changes).await;
     let before_ms = cluster.clock.now_ms() + DAY / 2;
     cluster.clock.advance_ms(DAY);
-    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     process.save().await;
-    assert_eq!((streams_at(&process, before_ms).await, streams_at(&process, before_ms + DAY).await), (1, 0));
+    assert_eq!(
+        (
+            streams_at(&process, before_ms).await,
+            streams_at(&process, before_ms + DAY).await
+        ),
+        (1, 0)
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_full_run_after_an_interruption_shares_nothing_and_has_no_deleted_stream() {
-    for (interrupted, next) in
-        [(Copies::Everything, Copies::Everything), (Copies::Everything, Copies::Changes)]
-    {
+    for (interrupted, next) in [
+        (Copies::Everything, Copies::Everything),
+        (Copies::Everything, Copies::Changes),
+    ] {
         let cluster = small();
         let process = keeping(&cluster).await;
         process.append_chunks("s", 1).await;
         process.save().await;
         interrupt(&cluster, interrupted).await;
         let before = process.service_list("objects/").await;
-        process.backup().save(&process.service, None, next).await.expect("saved");
+        process
+            .backup()
+            .save(&process.service, None, next)
+            .await
+            .expect("saved");
         let complete = process.backup().list().await.expect("listed").generations;
-        let complete = complete.iter().filter(|generation| generation.finished_at.is_some()).count();
-        assert_eq!(complete, if next == Copies::Everything { 2 } else { 3 }, "a full run builds on no other");
-        process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned");
-        assert!(process.service_list("objects/").await.iter().all(|listed| !before.contains(listed)));
+        let complete = complete
+            .iter()
+            .filter(|generation| generation.finished_at.is_some())
+            .count();
+        assert_eq!(
+            complete,
+            if next == Copies::Everything { 2 } else { 3 },
+            "a full run builds on no other"
+        );
+        process
+            .backup()
+            .prune(u64::MAX, Mode::Apply)
+            .await
+            .expect("pruned");
+        assert!(
+            process
+                .service_list("objects/")
+                .await
+                .iter()
+                .all(|listed| !before.contains(listed))
+        );
     }
 }
 
@@ -464,30 +740,64 @@ async fn a_full_run_after_an_interruption_shares_nothing_and_has_no_deleted_stre
 async fn dates_and_generations_survive_a_run_with_a_wrong_clock() {
     let cluster = small();
     let process = keeping(&cluster).await;
-    let record = StoreRecord::new(leat::types::id::Incarnation::fresh(), cluster.clock.now_ms(), None);
-    cluster.store.put("meta/store", record.encode()).await.expect("written");
-    let at = |ms| Cluster { store: cluster.store.clone(), clock: Clock::manual(ms), ..small() }.process();
+    let record = StoreRecord::new(
+        leat::types::id::Incarnation::fresh(),
+        cluster.clock.now_ms(),
+        None,
+    );
+    cluster
+        .store
+        .put("meta/store", record.encode())
+        .await
+        .expect("written");
+    let at = |ms| {
+        Cluster {
+            store: cluster.store.clone(),
+            clock: Clock::manual(ms),
+            ..small()
+        }
+        .process()
+    };
     let (start_ms, kept) = (cluster.clock.now_ms(), async |process: &Process| {
-        let pruned = process.backup().prune_older_than(7 * DAY, process.clock.now_ms(), Mode::Apply).await;
+        let pruned = process
+            .backup()
+            .prune_older_than(7 * DAY, process.clock.now_ms(), Mode::Apply)
+            .await;
         pruned.expect("pruned").kept
     });
     for day in 0..12 {
-        process.append(&format!("s{day}"), &["a"]).await.expect("appended");
+        process
+            .append(&format!("s{day}"), &["a"])
+            .await
+            .expect("appended");
         if day == 3 {
             let (early, late) = (at(start_ms - 3_000 * DAY), at(start_ms + 3_000 * DAY));
-            let refused =
-                early.backup().save(&early.service, None, Copies::Changes).await.expect_err("refused");
+            let refused = early
+                .backup()
+                .save(&early.service, None, Copies::Changes)
+                .await
+                .expect_err("refused");
             assert!(refused.to_string().contains("set the clock"), "{refused}");
             late.save().await;
             assert_eq!(kept(&late).await, 4);
         } else {
-            assert_eq!(process.save().await.generation.started_at, rfc3339(cluster.clock.now_ms()));
-            assert_eq!(streams_at(&process, cluster.clock.now_ms() + 1).await, day + 1);
+            assert_eq!(
+                process.save().await.generation.started_at,
+                rfc3339(cluster.clock.now_ms())
+            );
+            assert_eq!(
+                streams_at(&process, cluster.clock.now_ms() + 1).await,
+                day + 1
+            );
         }
         cluster.clock.advance_ms(DAY);
     }
     assert_eq!(streams_at(&process, start_ms + 5 * DAY + DAY / 2).await, 6);
-    assert_eq!(kept(&process).await, 6, "the generation with the wrong date is pruned, too");
+    assert_eq!(
+        kept(&process).await,
+        6,
+        "the generation with the wrong date is pruned, too"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -496,14 +806,35 @@ async fn the_intact_records_of_a_damaged_backup_are_restored() {
     let process = keeping(&cluster).await;
     process.append_chunks("s", 1).await;
     process.save().await;
-    let first = process.service_list("objects/").await.into_iter().max_by_key(|listed| listed.size);
+    let first = process
+        .service_list("objects/")
+        .await
+        .into_iter()
+        .max_by_key(|listed| listed.size);
     process.append_chunks("s", 2).await;
     process.save().await;
     lose(&cluster, &first.expect("a chunk").key).await;
     let (copy, restored) = process.copy(None).await;
-    assert!(restored.to_string().contains("restored with a placeholder for record 0, because"), "{restored}");
+    assert!(
+        restored
+            .to_string()
+            .contains("restored with a placeholder for record 0, because"),
+        "{restored}"
+    );
     let records = copy.read_all("s", 0).await.expect("readable");
-    assert_eq!((&records[0].headers[0].name[..], restored.problems.count), (&b"leat-lost"[..], 1));
-    assert_eq!(records[1..], process.read_all("s", 1).await.expect("readable"));
-    assert_eq!(restore(&process, whole_basin(), Expired::Remove).await.expect("done").existing, 1);
+    assert_eq!(
+        (&records[0].headers[0].name[..], restored.problems.count),
+        (&b"leat-lost"[..], 1)
+    );
+    assert_eq!(
+        records[1..],
+        process.read_all("s", 1).await.expect("readable")
+    );
+    assert_eq!(
+        restore(&process, whole_basin(), Expired::Remove)
+            .await
+            .expect("done")
+            .existing,
+        1
+    );
 }

@@ -26,8 +26,15 @@ async fn with_chunk() -> Cluster {
     let cluster = Cluster::timed();
     let process = cluster.process_with_basin().await;
     let retention_policy = Some(RetentionPolicy::Infinite);
-    let config = StreamConfigLayer { retention_policy, ..StreamConfigLayer::default() };
-    process.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+    let config = StreamConfigLayer {
+        retention_policy,
+        ..StreamConfigLayer::default()
+    };
+    process
+        .service
+        .create_stream(&basin(), &name("s"), config, None)
+        .await
+        .expect("created");
     process.append("s", &[&large()]).await.expect("appended");
     cluster
 }
@@ -56,18 +63,34 @@ async fn chunks_are_kept_and_reported_until_the_manifest_is_restored() {
         let cluster = with_chunk().await;
         let (key, manifest) = lose(&cluster, key::MANIFESTS).await;
         if name_is != "unused" {
-            cluster.process().append("s", &["new"]).await.expect("created");
+            cluster
+                .process()
+                .append("s", &["new"])
+                .await
+                .expect("created");
         }
         if name_is == "used and deleted again" {
-            cluster.process().service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+            cluster
+                .process()
+                .service
+                .delete_stream(&basin(), &name("s"))
+                .await
+                .expect("deleted");
         }
         assert_eq!(sweep(&cluster).await, [1; 3], "{name_is}");
         let found = problems(&cluster).await;
-        let expected = format!("stream s: manifest `{key}` was lost, and the records below `data/inf/");
-        assert!(matches!(&found[..], [one] if one.contains(&expected)), "{name_is}: {found:?}");
+        let expected =
+            format!("stream s: manifest `{key}` was lost, and the records below `data/inf/");
+        assert!(
+            matches!(&found[..], [one] if one.contains(&expected)),
+            "{name_is}: {found:?}"
+        );
         cluster.store.put(&key, manifest).await.expect("restored");
         assert_eq!(sweep(&cluster).await, [0; 3], "{name_is}");
-        assert!(cluster.process().bodies("s").await == [large()], "{name_is}");
+        assert!(
+            cluster.process().bodies("s").await == [large()],
+            "{name_is}"
+        );
         assert!(problems(&cluster).await.is_empty(), "{name_is}");
     }
 }
@@ -86,7 +109,11 @@ async fn the_deletion_of_the_basin_removes_the_chunks() {
     let cluster = with_chunk().await;
     lose(&cluster, key::MANIFESTS).await;
     let process = cluster.process();
-    process.service.delete_basin(&basin()).await.expect("accepted");
+    process
+        .service
+        .delete_basin(&basin())
+        .await
+        .expect("accepted");
     process.service.finish().await;
     assert_eq!(sweep(&cluster).await, [0; 3]);
     assert_tidy(&cluster).await;
@@ -95,20 +122,41 @@ async fn the_deletion_of_the_basin_removes_the_chunks() {
 #[tokio::test]
 async fn a_bucket_with_a_lost_stream_is_not_empty() {
     let cluster = Cluster::timed();
-    cluster.process().create("s", &new(&large())).await.expect("created");
+    cluster
+        .process()
+        .create("s", &new(&large()))
+        .await
+        .expect("created");
     lose(&cluster, key::MANIFESTS).await;
     cluster.clock.advance_ms(DAY_MS);
-    let refused = cluster.process().service.delete_bucket(&at("s").bucket).await;
-    assert!(matches!(refused, Err(durable::Error::BucketNotEmpty(_))), "{refused:?}");
+    let refused = cluster
+        .process()
+        .service
+        .delete_bucket(&at("s").bucket)
+        .await;
+    assert!(
+        matches!(refused, Err(durable::Error::BucketNotEmpty(_))),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test]
 async fn an_interrupted_deletion_is_not_taken_for_a_loss() {
     let cluster = with_chunk().await;
     let process = cluster.process();
-    process.faults.inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
-    process.service.delete_stream(&basin(), &name("s")).await.expect_err("it is still listed");
-    cluster.process().append("s", &["new"]).await.expect("created");
+    process
+        .faults
+        .inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect_err("it is still listed");
+    cluster
+        .process()
+        .append("s", &["new"])
+        .await
+        .expect("created");
     assert!(problems(&cluster).await.is_empty());
     assert_eq!(sweep(&cluster).await, [0; 3]);
     assert_tidy(&cluster).await;
@@ -121,7 +169,10 @@ async fn the_streams_of_a_lost_basin_record_are_kept_and_reported() {
     cluster.process_with_basin().await;
     sweep(&cluster).await;
     let found = problems(&cluster).await;
-    assert!(matches!(&found[..], [one] if one.contains("its basin or bucket was lost")), "{found:?}");
+    assert!(
+        matches!(&found[..], [one] if one.contains("its basin or bucket was lost")),
+        "{found:?}"
+    );
     cluster.store.put(&key, record).await.expect("restored");
     assert!(cluster.process().bodies("s").await == [large()]);
 }
@@ -131,10 +182,19 @@ async fn a_catalog_entry_that_arrives_after_the_deletion_is_not_taken_for_a_loss
     let cluster = Cluster::timed();
     let process = cluster.process_with_basin().await;
     for operation in [Operation::Put, Operation::Create] {
-        process.faults.inject(operation, "catalog/", 1, Fault::ApplyLate(Duration::from_secs(60)));
+        process.faults.inject(
+            operation,
+            "catalog/",
+            1,
+            Fault::ApplyLate(Duration::from_secs(60)),
+        );
     }
     process.append("s", &[&large()]).await.expect("created");
-    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     process.append("s", &["new"]).await.expect("created");
     tokio::time::sleep(Duration::from_secs(61)).await;
     assert!(problems(&cluster).await.is_empty());

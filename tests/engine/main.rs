@@ -1,7 +1,14 @@
 //! The engine and the service on a store in memory: concurrency, faults, crashes, and the number of store requests.
 
-#![allow(clippy::indexing_slicing, clippy::cast_possible_truncation, reason = "a test may fail loudly")]
-#![allow(clippy::disallowed_methods, reason = "tests measure the real clock and read their environment")]
+#![allow(
+    clippy::indexing_slicing,
+    clippy::cast_possible_truncation,
+    reason = "a test may fail loudly"
+)]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests measure the real clock and read their environment"
+)]
 
 #[macro_use(apply)]
 extern crate macro_rules_attribute;

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 use leat::storage::{format::store_record::StoreRecord, identified::Identified, key};
-use leat::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, WithExpress};
+use leat::store::{
+    ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, WithExpress,
+};
 use leat::types::id::Incarnation;
 
 const ID: Incarnation = Incarnation::from_bytes([1; Incarnation::BYTES]);
@@ -29,7 +31,10 @@ impl Mount {
 
     /// The folder with the objects of this store, and a record of its own.
     pub(crate) fn of(&self, inner: Arc<dyn Store>) -> Arc<dyn Store> {
-        Arc::new(Folder { mount: self.clone(), inner })
+        Arc::new(Folder {
+            mount: self.clone(),
+            inner,
+        })
     }
 }
 
@@ -47,9 +52,15 @@ struct Folder {
 
 impl Folder {
     fn to_write(&self, key: &str) -> Result<&dyn Store> {
-        let refused =
-            || Error::Refused { operation: Operation::Put, key: key.to_owned(), source: "read-only".into() };
-        self.mount.is_mounted().then_some(&*self.inner).ok_or_else(refused)
+        let refused = || Error::Refused {
+            operation: Operation::Put,
+            key: key.to_owned(),
+            source: "read-only".into(),
+        };
+        self.mount
+            .is_mounted()
+            .then_some(&*self.inner)
+            .ok_or_else(refused)
     }
 }
 
@@ -62,16 +73,32 @@ impl Store for Folder {
         if key != key::STORE {
             return self.inner.get(key).await;
         }
-        let (bytes, etag) = (StoreRecord::new(ID, 0, None).encode(), ETag::new("record".to_owned()));
-        Ok(Some(Object { bytes, etag, last_modified_ms: 0, response_date_ms: None }))
+        let (bytes, etag) = (
+            StoreRecord::new(ID, 0, None).encode(),
+            ETag::new("record".to_owned()),
+        );
+        Ok(Some(Object {
+            bytes,
+            etag,
+            last_modified_ms: 0,
+            response_date_ms: None,
+        }))
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        if self.mount.is_mounted() { self.inner.get_if_changed(key, etag).await } else { Ok(Fetched::Absent) }
+        if self.mount.is_mounted() {
+            self.inner.get_if_changed(key, etag).await
+        } else {
+            Ok(Fetched::Absent)
+        }
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        if self.mount.is_mounted() { self.inner.get_range(key, range).await } else { Ok(None) }
+        if self.mount.is_mounted() {
+            self.inner.get_range(key, range).await
+        } else {
+            Ok(None)
+        }
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
@@ -95,6 +122,10 @@ impl Store for Folder {
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        if self.mount.is_mounted() { self.inner.list(query).await } else { Ok(Vec::new()) }
+        if self.mount.is_mounted() {
+            self.inner.list(query).await
+        } else {
+            Ok(Vec::new())
+        }
     }
 }

@@ -24,12 +24,21 @@ fn the_bucket_policy_protects_every_document() {
     ];
     for key in documents {
         assert!(protects(&key), "{key}");
-        assert!(!protects(&format!("meta/damaged/{key}.00000000")), "the copy of {key}");
+        assert!(
+            !protects(&format!("meta/damaged/{key}.00000000")),
+            "the copy of {key}"
+        );
     }
 }
 
 #[tokio::test]
 #[should_panic(expected = "the bucket policy denies a write to `meta/store`")]
 async fn a_process_cannot_write_a_document_without_a_condition() {
-    drop(Cluster::new().process().faults.put(key::STORE, "x".into()).await);
+    drop(
+        Cluster::new()
+            .process()
+            .faults
+            .put(key::STORE, "x".into())
+            .await,
+    );
 }

@@ -15,7 +15,10 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 fn by(n: u64, seq: u64) -> Append {
     let producer = Some(Producer::new(&format!("producer-{n:027}"), 0, seq).expect("valid"));
-    Append { producer, ..post(b".") }
+    Append {
+        producer,
+        ..post(b".")
+    }
 }
 
 async fn produce(process: &Process, n: u64, seq: u64) -> Result<Appended, Error> {
@@ -30,7 +33,13 @@ pub(crate) async fn begin(process: &Process, producers: std::ops::Range<u64>) {
 }
 
 fn is_duplicate(posted: &Result<Appended, Error>) -> bool {
-    matches!(posted, Ok(Appended { outcome: Outcome::Duplicate { .. }, .. }))
+    matches!(
+        posted,
+        Ok(Appended {
+            outcome: Outcome::Duplicate { .. },
+            ..
+        })
+    )
 }
 
 #[tokio::test]
@@ -40,7 +49,10 @@ async fn every_process_remembers_a_thousand_producers() {
     process.create("s", &new("")).await.expect("created");
     begin(&process, 0..1_000).await;
     let pages = process.faults.count(Operation::Put, "data/");
-    assert!((6..=10).contains(&pages), "{pages} pages for a thousand producers");
+    assert!(
+        (6..=10).contains(&pages),
+        "{pages} pages for a thousand producers"
+    );
     let other = cluster.process();
     for n in [0, 1, 500, 998, 999] {
         assert!(is_duplicate(&produce(&other, n, 0).await), "{n}");
@@ -49,8 +61,14 @@ async fn every_process_remembers_a_thousand_producers() {
         assert!(is_duplicate(&produce(&process, n, 1).await), "{n}");
     }
     let unknown = produce(&other, 1_000, 1).await;
-    let gap = Refusal::ProducerSeqGap { expected: 0, received: 1 };
-    assert!(matches!(&unknown, Err(Error::Refused { why, .. }) if *why == gap), "{unknown:?}");
+    let gap = Refusal::ProducerSeqGap {
+        expected: 0,
+        received: 1,
+    };
+    assert!(
+        matches!(&unknown, Err(Error::Refused { why, .. }) if *why == gap),
+        "{unknown:?}"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -59,14 +77,23 @@ async fn one_commit_can_have_more_producers_than_the_durable_state() {
     process.create("s", &new("")).await.expect("created");
     // The first commit delays the others, which are then committed together.
     process.faults.hold(Operation::Replace, "manifest/");
-    let appends = futures::stream::iter(0..600).map(|n| produce(&process, n, 0)).buffer_unordered(600);
+    let appends = futures::stream::iter(0..600)
+        .map(|n| produce(&process, n, 0))
+        .buffer_unordered(600);
     let released = async {
-        process.faults.seen(1, Operation::Replace, "manifest/").await;
+        process
+            .faults
+            .seen(1, Operation::Replace, "manifest/")
+            .await;
         tokio::time::sleep(Duration::from_millis(50)).await;
         process.faults.release();
     };
     let (posted, ()) = tokio::join!(appends.collect::<Vec<_>>(), released);
-    assert!(posted.iter().all(|posted| matches!(posted, Ok(p) if p.outcome == Outcome::Appended)));
+    assert!(
+        posted
+            .iter()
+            .all(|posted| matches!(posted, Ok(p) if p.outcome == Outcome::Appended))
+    );
     let commits = process.faults.count(Operation::Replace, "manifest/");
     assert!(commits <= 4, "{commits} commits");
     for n in 0..600 {
@@ -79,17 +106,36 @@ async fn an_append_whose_producer_page_cannot_be_written_stores_nothing() {
     let cluster = Cluster::new();
     let process = cluster.process();
     process.create("s", &new("")).await.expect("created");
-    process.faults.inject(Operation::Put, "data/", usize::MAX, Fault::Unavailable);
+    process
+        .faults
+        .inject(Operation::Put, "data/", usize::MAX, Fault::Unavailable);
     let mut n = 0;
     while produce(&process, n, 0).await.is_ok() {
         n += 1;
     }
     assert!((150..400).contains(&n), "{n}");
-    assert_eq!(process.service.durable_properties(&at("s")).await.expect("there").tail, n);
+    assert_eq!(
+        process
+            .service
+            .durable_properties(&at("s"))
+            .await
+            .expect("there")
+            .tail,
+        n
+    );
     // Known producers continue, and the refused one succeeds later.
-    assert_eq!(produce(&process, 3, 1).await.expect("known").outcome, Outcome::Appended);
+    assert_eq!(
+        produce(&process, 3, 1).await.expect("known").outcome,
+        Outcome::Appended
+    );
     process.faults.heal();
-    assert_eq!(produce(&process, n, 0).await.expect("there is room").outcome, Outcome::Appended);
+    assert_eq!(
+        produce(&process, n, 0)
+            .await
+            .expect("there is room")
+            .outcome,
+        Outcome::Appended
+    );
     assert!(is_duplicate(&produce(&cluster.process(), n, 0).await));
 }
 
@@ -110,8 +156,15 @@ async fn replaced_producer_pages_are_removed() {
     // Producers are forgotten after a week without appends.
     cluster.clock.advance_ms(8 * DAY_MS);
     begin(&process, 700..1_000).await;
-    assert_eq!(produce(&process, 0, 0).await.expect("as if new").outcome, Outcome::Appended);
-    process.service.delete_durable(&at("s")).await.expect("deleted");
+    assert_eq!(
+        produce(&process, 0, 0).await.expect("as if new").outcome,
+        Outcome::Appended
+    );
+    process
+        .service
+        .delete_durable(&at("s"))
+        .await
+        .expect("deleted");
     for _ in 0..3 {
         cluster.clock.advance_ms(2 * DAY_MS);
         process.sweep().await.expect("swept");

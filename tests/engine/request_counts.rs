@@ -18,7 +18,13 @@ async fn a_small_append_with_warm_caches_is_one_request() {
     for _ in 0..20 {
         let before = process.meter.counts();
         process.append("s", &["small"]).await.expect("appended");
-        assert_eq!(process.meter.counts() - before, Counts { replace: 1, ..Counts::default() });
+        assert_eq!(
+            process.meter.counts() - before,
+            Counts {
+                replace: 1,
+                ..Counts::default()
+            }
+        );
     }
 }
 
@@ -29,12 +35,19 @@ async fn each_append_writes_the_manifest_once_and_few_chunks() {
     let before = process.meter.counts();
     let (appends, size) = (600u64, 700usize);
     for _ in 0..appends {
-        process.append_input("s", batch(vec![record(&vec![7; size])])).await.expect("appended");
+        process
+            .append_input("s", batch(vec![record(&vec![7; size])]))
+            .await
+            .expect("appended");
     }
     let cost = process.meter.counts() - before;
     let bytes = appends * (size as u64 + 32);
     assert_eq!(cost.replace, appends);
-    assert!(cost.put <= bytes / (INLINE_MAX / 2) + 1, "{} chunks for {bytes} bytes", cost.put);
+    assert!(
+        cost.put <= bytes / (INLINE_MAX / 2) + 1,
+        "{} chunks for {bytes} bytes",
+        cost.put
+    );
     // A busy writer looks five times a second whether others wait for it. No time passes here.
     assert!(cost.get <= 1, "{cost:?}");
     assert_eq!(cost.get_range + cost.list + cost.create, 0, "{cost:?}");
@@ -43,17 +56,44 @@ async fn each_append_writes_the_manifest_once_and_few_chunks() {
 #[tokio::test]
 async fn the_first_append_of_a_process_reads_the_basin_once_more() {
     let cluster = Cluster::new();
-    cluster.process_with_basin().await.append("s", &["a", "b"]).await.expect("created");
+    cluster
+        .process_with_basin()
+        .await
+        .append("s", &["a", "b"])
+        .await
+        .expect("created");
     let process = cluster.process();
     let before = process.meter.counts();
     assert_eq!(process.tail("s").await.expect("there"), 2);
-    assert_eq!(process.meter.counts() - before, Counts { get: 2, ..Counts::default() });
+    assert_eq!(
+        process.meter.counts() - before,
+        Counts {
+            get: 2,
+            ..Counts::default()
+        }
+    );
     let before = process.meter.counts();
     assert_eq!(process.tail("s").await.expect("there"), 2);
-    assert_eq!(process.meter.counts() - before, Counts { get: 1, ..Counts::default() });
+    assert_eq!(
+        process.meter.counts() - before,
+        Counts {
+            get: 1,
+            ..Counts::default()
+        }
+    );
     let before = process.meter.counts();
-    process.service.read(&target("s"), from_seq(0)).await.expect("readable");
-    assert_eq!(process.meter.counts() - before, Counts { get: 1, ..Counts::default() });
+    process
+        .service
+        .read(&target("s"), from_seq(0))
+        .await
+        .expect("readable");
+    assert_eq!(
+        process.meter.counts() - before,
+        Counts {
+            get: 1,
+            ..Counts::default()
+        }
+    );
 }
 
 /// 100,000 records in batches of mixed size. Small batches are stored in the manifest, large ones in chunks.
@@ -68,7 +108,10 @@ async fn the_requests_per_append_do_not_grow_with_the_stream() {
     let measure = async |from: usize| {
         let before = process.meter.counts();
         for i in 0..2_000 {
-            process.append_input("s", mixed(from + i)).await.expect("appended");
+            process
+                .append_input("s", mixed(from + i))
+                .await
+                .expect("appended");
         }
         process.meter.counts() - before
     };
@@ -80,15 +123,26 @@ async fn the_requests_per_append_do_not_grow_with_the_stream() {
     }
     let old = measure(i).await;
     assert_eq!(old.replace, young.replace);
-    assert!(old.put <= young.put + young.put / 20 + 8, "{} PUTs, {} when young", old.put, young.put);
-    assert!(old.get + old.get_range <= young.get + young.get_range + 2, "{old:?} against {young:?}");
+    assert!(
+        old.put <= young.put + young.put / 20 + 8,
+        "{} PUTs, {} when young",
+        old.put,
+        young.put
+    );
+    assert!(
+        old.get + old.get_range <= young.get + young.get_range + 2,
+        "{old:?} against {young:?}"
+    );
     let (mut largest, mut manifests) = (0, 0);
     for listed in process.service_list("manifest/").await {
         largest = largest.max(listed.size);
         manifests += 1;
     }
     assert_eq!(manifests, 1);
-    assert!(largest <= INLINE_MAX + 16 * 1024, "a manifest of {largest} bytes");
+    assert!(
+        largest <= INLINE_MAX + 16 * 1024,
+        "a manifest of {largest} bytes"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -105,11 +159,25 @@ async fn a_hundred_followers_make_as_many_requests_as_one() {
     };
     let mut sessions = Vec::new();
     for _ in 0..100 {
-        let mut session = reader.service.read_session(&target("s"), follow).await.expect("open");
-        assert!(matches!(session.next().await, Some(Ok(ReadEvent::Heartbeat(_)))));
+        let mut session = reader
+            .service
+            .read_session(&target("s"), follow)
+            .await
+            .expect("open");
+        assert!(matches!(
+            session.next().await,
+            Some(Ok(ReadEvent::Heartbeat(_)))
+        ));
         sessions.push(session);
     }
-    let gets = || reader.faults.log().iter().filter(|(op, _)| *op == Operation::Get).count();
+    let gets = || {
+        reader
+            .faults
+            .log()
+            .iter()
+            .filter(|(op, _)| *op == Operation::Get)
+            .count()
+    };
     let before = gets();
     let started = monotonic();
     for n in 0..5 {
@@ -123,7 +191,11 @@ async fn a_hundred_followers_make_as_many_requests_as_one() {
         }
     }
     let looks = (monotonic() - started).as_millis() / 100 + 2;
-    assert!((gets() - before) as u128 <= looks, "{} GETs in {looks} poll intervals", gets() - before);
+    assert!(
+        (gets() - before) as u128 <= looks,
+        "{} GETs in {looks} poll intervals",
+        gets() - before
+    );
 }
 
 #[tokio::test]
@@ -132,14 +204,27 @@ async fn a_complete_read_fetches_every_chunk_once() {
     let writer = cluster.process_with_basin().await;
     for i in 0..40u8 {
         let records = vec![record(&[i; 1_024]); 200];
-        writer.append_input("s", batch(records)).await.expect("appended");
+        writer
+            .append_input("s", batch(records))
+            .await
+            .expect("appended");
     }
     let reader = cluster.process();
-    let request = ReadRequest { limits: ReadLimits::default(), wait_secs: Some(0), ..from_seq(0) };
-    let mut session = reader.service.read_session(&target("s"), request).await.expect("readable");
+    let request = ReadRequest {
+        limits: ReadLimits::default(),
+        wait_secs: Some(0),
+        ..from_seq(0)
+    };
+    let mut session = reader
+        .service
+        .read_session(&target("s"), request)
+        .await
+        .expect("readable");
     let mut next = 0;
     while let Some(event) = session.next().await {
-        let ReadEvent::Batch(batch) = event.expect("readable") else { continue };
+        let ReadEvent::Batch(batch) = event.expect("readable") else {
+            continue;
+        };
         for r in batch.records {
             assert_eq!((r.seq_num, r.body[0]), (next, (next / 200) as u8));
             next += 1;
@@ -147,12 +232,28 @@ async fn a_complete_read_fetches_every_chunk_once() {
     }
     assert_eq!(next, 8_000);
     // The reads are the basin, the manifest and the chunks.
-    assert_eq!(reader.meter.counts(), Counts { get: 2, get_range: 40, ..Counts::default() });
+    assert_eq!(
+        reader.meter.counts(),
+        Counts {
+            get: 2,
+            get_range: 40,
+            ..Counts::default()
+        }
+    );
 }
 
 /// List price of requests to S3 Standard, in dollars per million.
 fn dollars_per_million(counts: Counts) -> f64 {
-    let Counts { get, get_range, put, create, replace, copy, delete: _, list } = counts;
+    let Counts {
+        get,
+        get_range,
+        put,
+        create,
+        replace,
+        copy,
+        delete: _,
+        list,
+    } = counts;
     (put + create + replace + copy + list) as f64 * 5.0 + (get + get_range) as f64 * 0.4
 }
 
@@ -163,11 +264,17 @@ async fn all_visits_to_a_short_stream_cost_17_dollars_per_million_streams() {
     for delete_on_empty_min_age_secs in [None, Some(86_400)] {
         let cluster = Cluster::timed();
         let process = cluster.process_with_basin().await;
-        let config = StreamConfigLayer { delete_on_empty_min_age_secs, ..StreamConfigLayer::default() };
+        let config = StreamConfigLayer {
+            delete_on_empty_min_age_secs,
+            ..StreamConfigLayer::default()
+        };
         let streams: Vec<_> = (0..STREAMS).map(|n| format!("order-{n}")).collect();
         let began = process.meter.counts();
         for stream in &streams {
-            let created = process.service.create_stream(&basin(), &name(stream), config, None).await;
+            let created = process
+                .service
+                .create_stream(&basin(), &name(stream), config, None)
+                .await;
             created.expect("created");
         }
         let created = process.meter.counts();
@@ -185,7 +292,11 @@ async fn all_visits_to_a_short_stream_cost_17_dollars_per_million_streams() {
             if day == 20 && delete_on_empty_min_age_secs.is_none() {
                 let before = process.meter.counts();
                 for stream in &streams {
-                    process.service.delete_stream(&basin(), &name(stream)).await.expect("deleted");
+                    process
+                        .service
+                        .delete_stream(&basin(), &name(stream))
+                        .await
+                        .expect("deleted");
                 }
                 deletions += dollars_per_million(process.meter.counts() - before);
             }
@@ -210,9 +321,18 @@ async fn all_visits_to_a_short_stream_cost_17_dollars_per_million_streams() {
             dollars_per_million(appended - created),
         ]
         .map(|dollars| (dollars / f64::from(STREAMS) * 10.0).round() / 10.0);
-        println!("creation ${creations}, ten appends ${appends}, visits ${visits}, deletion ${deletions}");
+        println!(
+            "creation ${creations}, ten appends ${appends}, visits ${visits}, deletion ${deletions}"
+        );
         let is_near = |dollars: f64, expected: f64| (dollars - expected).abs() < 0.05;
         assert!(visits <= 17.2 && is_near(creations, 16.2) && is_near(appends, 50.0));
-        assert!(is_near(deletions, if delete_on_empty_min_age_secs.is_none() { 10.8 } else { 0.0 }));
+        assert!(is_near(
+            deletions,
+            if delete_on_empty_min_age_secs.is_none() {
+                10.8
+            } else {
+                0.0
+            }
+        ));
     }
 }

@@ -18,7 +18,11 @@ use crate::restores::{restore, whole_basin};
 
 /// A server that appends to the stream `s` without looking at its manifest, and a backup of that stream.
 async fn busy_server(is_express: bool) -> (Cluster, Process) {
-    let cluster = if is_express { Cluster::timed().with_express() } else { journals::cluster() };
+    let cluster = if is_express {
+        Cluster::timed().with_express()
+    } else {
+        journals::cluster()
+    };
     let server = with_journal(&cluster, &["s".to_owned()]).await;
     server.append("s", &["3"]).await.expect("appended");
     cluster.process().save().await;
@@ -34,14 +38,33 @@ async fn appends_after_a_restore_reach_the_restored_stream() {
             let operator = cluster.process();
             if is_name_used {
                 operator.append("s", &["new"]).await.expect("created");
-                operator.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+                operator
+                    .service
+                    .delete_stream(&basin(), &name("s"))
+                    .await
+                    .expect("deleted");
             }
             assert_eq!(
-                restore(&operator, whole_basin(), Expired::Remove).await.expect("restored").streams,
+                restore(&operator, whole_basin(), Expired::Remove)
+                    .await
+                    .expect("restored")
+                    .streams,
                 1
             );
-            assert_eq!(server.append("s", &["4"]).await.expect("appended").start.seq_num, 4);
-            assert_eq!(cluster.process().bodies("s").await.join(""), "01234", "{is_express}, {is_name_used}");
+            assert_eq!(
+                server
+                    .append("s", &["4"])
+                    .await
+                    .expect("appended")
+                    .start
+                    .seq_num,
+                4
+            );
+            assert_eq!(
+                cluster.process().bodies("s").await.join(""),
+                "01234",
+                "{is_express}, {is_name_used}"
+            );
         }
     }
 }
@@ -54,14 +77,21 @@ async fn appends_reach_a_restored_basin_that_had_lost_all_but_its_newest_records
             lose(&cluster, prefix).await;
         }
         assert_eq!(
-            restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("restored").streams,
+            restore(&cluster.process(), whole_basin(), Expired::Remove)
+                .await
+                .expect("restored")
+                .streams,
             1
         );
         // The server may not know whether its first attempt was committed.
         if server.append("s", &["4"]).await.is_err() {
             server.append("s", &["4"]).await.expect("appended");
         }
-        assert_eq!(cluster.process().bodies("s").await.join(""), "01234", "{is_express}");
+        assert_eq!(
+            cluster.process().bodies("s").await.join(""),
+            "01234",
+            "{is_express}"
+        );
     }
 }
 
@@ -72,8 +102,18 @@ async fn appends_reach_a_restored_stream_that_had_taken_the_place_of_a_lost_one(
     let operator = cluster.process();
     operator.append("s", &["new"]).await.expect("created");
     operator.save().await;
-    operator.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
-    assert_eq!(restore(&operator, whole_basin(), Expired::Remove).await.expect("restored").streams, 1);
+    operator
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
+    assert_eq!(
+        restore(&operator, whole_basin(), Expired::Remove)
+            .await
+            .expect("restored")
+            .streams,
+        1
+    );
     server.append("s", &["after"]).await.expect("appended");
     assert_eq!(cluster.process().bodies("s").await, ["new", "after"]);
 }
@@ -83,11 +123,19 @@ async fn a_stream_is_not_restored_while_it_exists_without_its_basin_and_its_name
     let (cluster, _server) = busy_server(false).await;
     lose(&cluster, "catalog/").await;
     lose(&cluster, "basins/").await;
-    let restored = restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("done");
-    assert!(restored.streams == 0 && restored.to_string().contains("run `leat repair` first"), "{restored}");
+    let restored = restore(&cluster.process(), whole_basin(), Expired::Remove)
+        .await
+        .expect("done");
+    assert!(
+        restored.streams == 0 && restored.to_string().contains("run `leat repair` first"),
+        "{restored}"
+    );
     repair(&cluster).await;
     assert_eq!(
-        restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("restored").streams,
+        restore(&cluster.process(), whole_basin(), Expired::Remove)
+            .await
+            .expect("restored")
+            .streams,
         1
     );
 }
@@ -98,7 +146,9 @@ async fn a_restore_does_not_destroy_newer_records_that_a_repair_can_save() {
         let (cluster, server) = busy_server(is_express).await;
         server.append("s", &["4"]).await.expect("appended");
         lose(&cluster, "manifest/").await;
-        let restored = restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("done");
+        let restored = restore(&cluster.process(), whole_basin(), Expired::Remove)
+            .await
+            .expect("done");
         assert!(
             restored.streams == 0 && restored.to_string().contains("`leat repair` saves them"),
             "{restored}"
@@ -115,8 +165,17 @@ async fn a_restore_names_the_chunks_that_a_lost_stream_has_left() {
     process.append_chunks("s", 1).await;
     process.save().await;
     lose(&cluster, "manifest/").await;
-    let restored = restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("restored");
-    assert_eq!((restored.streams, restored.remains.count, restored.problems.count), (1, 1, 0));
+    let restored = restore(&cluster.process(), whole_basin(), Expired::Remove)
+        .await
+        .expect("restored");
+    assert_eq!(
+        (
+            restored.streams,
+            restored.remains.count,
+            restored.problems.count
+        ),
+        (1, 1, 0)
+    );
 }
 
 #[apply(simulated_test!)]
@@ -127,11 +186,21 @@ async fn a_restore_refuses_a_basin_that_has_lost_only_its_record() {
         if is_created_again {
             cluster.process_with_basin().await;
         }
-        let refused = restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect_err("refused");
-        assert!(refused.to_string().contains("run `leat repair` first"), "{refused}");
+        let refused = restore(&cluster.process(), whole_basin(), Expired::Remove)
+            .await
+            .expect_err("refused");
+        assert!(
+            refused.to_string().contains("run `leat repair` first"),
+            "{refused}"
+        );
         server.append("s", &["4"]).await.expect("appended");
-        assert_eq!(repair(&cluster).await.contains("restart the servers"), is_created_again);
-        let restored = restore(&cluster.process(), whole_basin(), Expired::Remove).await.expect("restored");
+        assert_eq!(
+            repair(&cluster).await.contains("restart the servers"),
+            is_created_again
+        );
+        let restored = restore(&cluster.process(), whole_basin(), Expired::Remove)
+            .await
+            .expect("restored");
         assert_eq!(restored.streams, u64::from(is_created_again));
     }
 }
@@ -140,12 +209,25 @@ async fn a_restore_refuses_a_basin_that_has_lost_only_its_record() {
 async fn a_repair_gives_up_nothing_of_an_express_store_that_is_not_mounted() {
     let ((cluster, _server), express) = (busy_server(true).await, Mount::default());
     let store = mount::with_express(cluster.store.clone(), &express);
-    let repairer = Repairer::new(Arc::clone(&store), cluster.clock.clone(), cluster.options.clone());
+    let repairer = Repairer::new(
+        Arc::clone(&store),
+        cluster.clock.clone(),
+        cluster.options.clone(),
+    );
     express.set(false);
-    let plan = repairer.plan(Some(&(&basin()).into()), None).await.expect("planned");
-    assert!(!plan.has_losses() && plan.to_string().contains("mount or connect it"), "{plan}");
+    let plan = repairer
+        .plan(Some(&(&basin()).into()), None)
+        .await
+        .expect("planned");
+    assert!(
+        !plan.has_losses() && plan.to_string().contains("mount or connect it"),
+        "{plan}"
+    );
     repairer.apply(&plan).await;
-    repairer.plan(None, None).await.expect_err("its journals cannot be listed");
+    repairer
+        .plan(None, None)
+        .await
+        .expect_err("its journals cannot be listed");
     express.set(true);
     assert!(repairer.plan(None, None).await.expect("planned").is_empty());
     assert_eq!(cluster.process().bodies("s").await.join(""), "0123");
@@ -154,7 +236,11 @@ async fn a_repair_gives_up_nothing_of_an_express_store_that_is_not_mounted() {
 #[apply(simulated_test!)]
 async fn a_repair_stops_a_server_whose_stream_has_lost_its_manifest_and_more() {
     for (is_express, lost) in [(false, "catalog/"), (true, "basins/")] {
-        let cluster = if is_express { journals::cluster().with_express() } else { journals::cluster() };
+        let cluster = if is_express {
+            journals::cluster().with_express()
+        } else {
+            journals::cluster()
+        };
         let server = with_journal(&cluster, &journals::streams(2)).await;
         journals::append_to_all(&server, &journals::streams(2), "3").await;
         let manifest = server.service_list("manifest/").await.remove(0).key;
@@ -163,7 +249,11 @@ async fn a_repair_stops_a_server_whose_stream_has_lost_its_manifest_and_more() {
         repair(&cluster).await;
         for stream in journals::streams(2) {
             server.append(&stream, &["after"]).await.expect("appended");
-            assert_eq!(cluster.process().bodies(&stream).await.pop().as_deref(), Some("after"), "{lost}");
+            assert_eq!(
+                cluster.process().bodies(&stream).await.pop().as_deref(),
+                Some("after"),
+                "{lost}"
+            );
         }
     }
 }
@@ -174,7 +264,11 @@ async fn a_repair_stops_a_server_whose_lost_stream_was_created_again() {
     let server = keeping(&cluster).await;
     server.append_chunks("s", 2).await;
     lose(&cluster, "manifest/").await;
-    cluster.process().append("s", &["new"]).await.expect("created");
+    cluster
+        .process()
+        .append("s", &["new"])
+        .await
+        .expect("created");
     repair(&cluster).await;
     server.append("s", &["after"]).await.expect("appended");
     assert_eq!(cluster.process().bodies("s").await, ["new", "after"]);
@@ -184,20 +278,37 @@ async fn a_repair_stops_a_server_whose_lost_stream_was_created_again() {
 async fn a_restore_that_continues_brings_back_no_revoked_token() {
     let (cluster, new) = (small(), small());
     let (source, target) = (keeping(&cluster).await, new.process());
-    cluster.store.put("tokens/a", frozen("token-1.bin", &"".into())).await.expect("written");
+    cluster
+        .store
+        .put("tokens/a", frozen("token-1.bin", &"".into()))
+        .await
+        .expect("written");
     source.append("s", &["a"]).await.expect("appended");
     source.save().await;
-    target.faults.inject(Operation::Create, "catalog/", usize::MAX, Fault::Unavailable);
-    restore_store(&source, &target).await.expect_err("interrupted");
+    target.faults.inject(
+        Operation::Create,
+        "catalog/",
+        usize::MAX,
+        Fault::Unavailable,
+    );
+    restore_store(&source, &target)
+        .await
+        .expect_err("interrupted");
     target.faults.heal();
     lose(&new, "tokens/").await;
     let restored = restore_store(&source, &target).await.expect("continued");
-    assert!(restored.streams == 1 && restored.to_string().contains("it may have been revoked"), "{restored}");
+    assert!(
+        restored.streams == 1 && restored.to_string().contains("it may have been revoked"),
+        "{restored}"
+    );
     assert_eq!(target.service_list("tokens/").await, []);
 }
 
 async fn restore_store(source: &Process, target: &Process) -> leat::backup::Result<Restored> {
-    let restore = source.backup().restore(&target.service, Selection::Store, None).await?;
+    let restore = source
+        .backup()
+        .restore(&target.service, Selection::Store, None)
+        .await?;
     restore.run(Expired::Remove, Mode::Apply).await
 }
 
@@ -211,15 +322,36 @@ async fn no_old_marker_lets_a_restore_into_a_store_in_use() {
         lose(&cluster, "data/").await;
         source.save().await;
         if is_interrupted {
-            target.faults.inject(Operation::Delete, "meta/restore", usize::MAX, Fault::Unavailable);
-            restore_store(&source, &target).await.expect_err("interrupted");
+            target.faults.inject(
+                Operation::Delete,
+                "meta/restore",
+                usize::MAX,
+                Fault::Unavailable,
+            );
+            restore_store(&source, &target)
+                .await
+                .expect_err("interrupted");
             target.faults.heal();
             new.clock.advance_ms(2 * DAY);
         } else {
-            assert_eq!(restore_store(&source, &target).await.expect("restored").problems.count, 1);
+            assert_eq!(
+                restore_store(&source, &target)
+                    .await
+                    .expect("restored")
+                    .problems
+                    .count,
+                1
+            );
         }
-        target.service.delete_stream(&basin(), &name("deleted")).await.expect("deleted");
+        target
+            .service
+            .delete_stream(&basin(), &name("deleted"))
+            .await
+            .expect("deleted");
         let refused = restore_store(&source, &target).await.expect_err("in use");
-        assert!(refused.to_string().contains("the store is not empty"), "{refused}");
+        assert!(
+            refused.to_string().contains("the store is not empty"),
+            "{refused}"
+        );
     }
 }

@@ -22,14 +22,27 @@ async fn extend_retention(appends: usize, bytes: usize) -> usize {
     let cluster = Cluster::timed();
     let process = cluster.process_with_basin().await;
     let days = |days| Some(RetentionPolicy::Age(days * DAY_MS / 1_000));
-    let config = StreamConfigLayer { retention_policy: days(2), ..StreamConfigLayer::default() };
-    process.service.create_stream(&basin(), &name("s"), config, None).await.expect("created");
+    let config = StreamConfigLayer {
+        retention_policy: days(2),
+        ..StreamConfigLayer::default()
+    };
+    process
+        .service
+        .create_stream(&basin(), &name("s"), config, None)
+        .await
+        .expect("created");
     let body = vec![7; bytes];
     for sent in 0..appends {
-        process.append_input("s", batch(vec![record(&body)])).await.expect("appended");
+        process
+            .append_input("s", batch(vec![record(&body)]))
+            .await
+            .expect("appended");
         cluster.clock.advance_ms(DAY_MS / appends as u64);
         if sent % (appends / 24) == 0 {
-            process.sweep_as(sweeper::Options::default()).await.expect("swept");
+            process
+                .sweep_as(sweeper::Options::default())
+                .await
+                .expect("swept");
         }
     }
     // The oldest records expire soon.
@@ -38,16 +51,25 @@ async fn extend_retention(appends: usize, bytes: usize) -> usize {
         retention_policy: days(30).map_or(Patch::Keep, Patch::Set),
         ..StreamConfigPatch::default()
     };
-    process.service.reconfigure_stream(&basin(), &name("s"), longer).await.expect("changed");
+    process
+        .service
+        .reconfigure_stream(&basin(), &name("s"), longer)
+        .await
+        .expect("changed");
     for _ in 0..7 * 24 {
         cluster.clock.advance_ms(HOUR_MS);
-        let report = process.sweep_as(sweeper::Options::default()).await.expect("swept");
+        let report = process
+            .sweep_as(sweeper::Options::default())
+            .await
+            .expect("swept");
         assert_eq!((report.failures, report.copies_late), (0, 0), "{report}");
     }
     let reader = cluster.process();
     let (mut records, mut next) = (0, 0);
     while let Ok(batch) = reader.service.read(&target("s"), from_seq(next)).await {
-        let Some(last) = batch.records.last() else { break };
+        let Some(last) = batch.records.last() else {
+            break;
+        };
         next = last.seq_num + 1;
         assert!(batch.records.iter().all(|record| record.body == body));
         records += batch.records.len();
@@ -63,19 +85,42 @@ async fn records_survive_a_longer_retention_although_s3_deletes_their_chunks() {
 /// Sweeps streams that are all due, with the latencies of S3. Yields the duration and the price in dollars.
 fn sweep_all(streams: usize) -> (Duration, f64) {
     simulate(STANDARD, async |_| {
-        let Cluster { store, clock, options } = Cluster::timed();
-        let near = Cluster { store: store.clone(), clock: clock.clone(), options: options.clone() };
+        let Cluster {
+            store,
+            clock,
+            options,
+        } = Cluster::timed();
+        let near = Cluster {
+            store: store.clone(),
+            clock: clock.clone(),
+            options: options.clone(),
+        };
         let process = near.process_with_basin().await;
         for n in 0..streams {
-            process.append(&format!("stream-{n}"), &["event"]).await.expect("appended");
+            process
+                .append(&format!("stream-{n}"), &["event"])
+                .await
+                .expect("appended");
         }
         clock.advance_ms(10 * DAY_MS);
         let store = Simulated::over(store, STANDARD, Duration::ZERO);
-        let sweeper = Cluster { store, clock, options }.process();
+        let sweeper = Cluster {
+            store,
+            clock,
+            options,
+        }
+        .process();
         let began = monotonic();
         let report = sweeper.sweep().await.expect("swept");
-        assert_eq!((report.streams_visited, report.failures), (streams as u64, 0), "{report}");
-        (monotonic() - began, STANDARD.dollars(sweeper.meter.counts()))
+        assert_eq!(
+            (report.streams_visited, report.failures),
+            (streams as u64, 0),
+            "{report}"
+        );
+        (
+            monotonic() - began,
+            STANDARD.dollars(sweeper.meter.counts()),
+        )
     })
 }
 
@@ -89,27 +134,54 @@ fn a_sweep_visits_300_streams_a_second() {
 /// of the answer to the client and of these sweeps.
 fn delete_basin(streams: usize) -> (Duration, Vec<Duration>) {
     simulate(STANDARD, async |_| {
-        let Cluster { store, clock, options } = Cluster::timed();
-        let near = Cluster { store: store.clone(), clock: clock.clone(), options: options.clone() };
+        let Cluster {
+            store,
+            clock,
+            options,
+        } = Cluster::timed();
+        let near = Cluster {
+            store: store.clone(),
+            clock: clock.clone(),
+            options: options.clone(),
+        };
         let process = near.process_with_basin().await;
         for n in 0..streams {
             let input = batch(vec![record(&[7; 40_000])]);
-            process.append_input(&format!("stream-{n}"), input).await.expect("appended");
+            process
+                .append_input(&format!("stream-{n}"), input)
+                .await
+                .expect("appended");
         }
         let chunks = async || {
-            let query = ListQuery { prefix: "data/".to_owned(), start_after: None, limit: 1 };
+            let query = ListQuery {
+                prefix: "data/".to_owned(),
+                start_after: None,
+                limit: 1,
+            };
             store.list(query).await.expect("listed").len()
         };
         assert_eq!(chunks().await, 1);
         let slow = Simulated::over(store.clone(), STANDARD, Duration::ZERO);
-        let process = Cluster { store: slow, clock: clock.clone(), options }.process();
+        let process = Cluster {
+            store: slow,
+            clock: clock.clone(),
+            options,
+        }
+        .process();
         let began = monotonic();
-        process.service.delete_basin(&basin()).await.expect("deleted");
+        process
+            .service
+            .delete_basin(&basin())
+            .await
+            .expect("deleted");
         let answered = monotonic() - began;
         let mut sweeps = Vec::new();
         while chunks().await > 0 {
             let began = monotonic();
-            let report = process.sweep_as(sweeper::Options::default()).await.expect("swept");
+            let report = process
+                .sweep_as(sweeper::Options::default())
+                .await
+                .expect("swept");
             assert_eq!(report.failures, 0, "{report}");
             sweeps.push(monotonic() - began);
             clock.advance_ms(HOUR_MS / 6);

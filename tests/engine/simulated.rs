@@ -21,21 +21,41 @@ pub(crate) struct Class {
     prices: (f64, f64),
 }
 
-pub(crate) const STANDARD: Class =
-    Class { put: (40.0, 120.0), get: (15.0, 60.0), list: (30.0, 100.0), prices: (5.0, 0.4) };
+pub(crate) const STANDARD: Class = Class {
+    put: (40.0, 120.0),
+    get: (15.0, 60.0),
+    list: (30.0, 100.0),
+    prices: (5.0, 0.4),
+};
 /// An express store beside a main store of class `STANDARD`.
-pub(crate) const EXPRESS: Class =
-    Class { put: (7.0, 18.0), get: (4.0, 12.0), list: (8.0, 25.0), prices: (1.13, 0.03) };
+pub(crate) const EXPRESS: Class = Class {
+    put: (7.0, 18.0),
+    get: (4.0, 12.0),
+    list: (8.0, 25.0),
+    prices: (1.13, 0.03),
+};
 
 impl Class {
     /// The same with GETs that take this time.
     pub(crate) fn with_get_ms(self, ms: f64) -> Self {
-        Self { get: (ms, ms), ..self }
+        Self {
+            get: (ms, ms),
+            ..self
+        }
     }
 
     /// Duration of a request in milliseconds, with a log-normal distribution. `random` yields numbers above 0 and at most 1.
-    pub(crate) fn latency_ms(self, operation: Operation, key: &str, random: impl Fn() -> f64) -> f64 {
-        let class = if self == EXPRESS && !key.starts_with(key::EXPRESS) { STANDARD } else { self };
+    pub(crate) fn latency_ms(
+        self,
+        operation: Operation,
+        key: &str,
+        random: impl Fn() -> f64,
+    ) -> f64 {
+        let class = if self == EXPRESS && !key.starts_with(key::EXPRESS) {
+            STANDARD
+        } else {
+            self
+        };
         let (median, slowest) = match operation {
             Operation::Get | Operation::GetRange | Operation::Delete => class.get,
             Operation::Put | Operation::Create | Operation::Replace | Operation::Copy => class.put,
@@ -47,9 +67,19 @@ impl Class {
 
     /// Price of these requests in dollars.
     pub(crate) fn dollars(&self, counts: Counts) -> f64 {
-        let Counts { get, get_range, put, create, replace, copy, delete: _, list } = counts;
+        let Counts {
+            get,
+            get_range,
+            put,
+            create,
+            replace,
+            copy,
+            delete: _,
+            list,
+        } = counts;
         let (write, read) = self.prices;
-        ((put + create + replace + copy + list) as f64 * write + (get + get_range) as f64 * read) / 1e6
+        ((put + create + replace + copy + list) as f64 * write + (get + get_range) as f64 * read)
+            / 1e6
     }
 }
 
@@ -66,13 +96,20 @@ pub(crate) struct Simulated {
 impl Simulated {
     /// Adds the latencies to a store. `distance` comes on top, for a process that is far away.
     pub(crate) fn over(inner: Arc<dyn Store>, class: Class, distance: Duration) -> Arc<dyn Store> {
-        Arc::new(Self { inner, class, random: Mutex::new(7), distance })
+        Arc::new(Self {
+            inner,
+            class,
+            random: Mutex::new(7),
+            distance,
+        })
     }
 
     /// A random number above 0 and at most 1.
     fn random(&self) -> f64 {
         let mut state = self.random.lock().expect("no panic");
-        *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        *state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         ((*state >> 11) + 1) as f64 / (1u64 << 53) as f64
     }
 
@@ -94,34 +131,50 @@ impl Store for Simulated {
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        self.run(Operation::Get, key, self.inner.get_if_changed(key, etag)).await
+        self.run(Operation::Get, key, self.inner.get_if_changed(key, etag))
+            .await
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.run(Operation::GetRange, key, self.inner.get_range(key, range)).await
+        self.run(Operation::GetRange, key, self.inner.get_range(key, range))
+            .await
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.run(Operation::Put, key, self.inner.put(key, bytes)).await
+        self.run(Operation::Put, key, self.inner.put(key, bytes))
+            .await
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.run(Operation::Create, key, self.inner.create(key, bytes)).await
+        self.run(Operation::Create, key, self.inner.create(key, bytes))
+            .await
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.run(Operation::Replace, key, self.inner.replace(key, bytes, etag)).await
+        self.run(
+            Operation::Replace,
+            key,
+            self.inner.replace(key, bytes, etag),
+        )
+        .await
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.run(Operation::Copy, to, self.inner.copy(from, to)).await
+        self.run(Operation::Copy, to, self.inner.copy(from, to))
+            .await
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
-        self.run(Operation::Delete, key, self.inner.delete(key)).await
+        self.run(Operation::Delete, key, self.inner.delete(key))
+            .await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.run(Operation::List, &query.prefix, self.inner.list(query.clone())).await
+        self.run(
+            Operation::List,
+            &query.prefix,
+            self.inner.list(query.clone()),
+        )
+        .await
     }
 }

@@ -32,24 +32,37 @@ const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
 /// Small limits, but long enough lists of chunks for the sweeper to merge.
-pub(crate) const LONG: ManifestLimits = ManifestLimits { refs_max: 8, page_refs_max: 128, ..SMALL };
+pub(crate) const LONG: ManifestLimits = ManifestLimits {
+    refs_max: 8,
+    page_refs_max: 128,
+    ..SMALL
+};
 
 fn long() -> Cluster {
     Cluster {
-        options: engine::Options { manifest_limits: LONG, ..engine::Options::default() },
+        options: engine::Options {
+            manifest_limits: LONG,
+            ..engine::Options::default()
+        },
         ..Cluster::timed()
     }
 }
 
 fn small() -> Cluster {
     Cluster {
-        options: engine::Options { manifest_limits: SMALL, ..engine::Options::default() },
+        options: engine::Options {
+            manifest_limits: SMALL,
+            ..engine::Options::default()
+        },
         ..Cluster::timed()
     }
 }
 
 fn kept_for(secs: u64) -> StreamConfigLayer {
-    StreamConfigLayer { retention_policy: Some(RetentionPolicy::Age(secs)), ..StreamConfigLayer::default() }
+    StreamConfigLayer {
+        retention_policy: Some(RetentionPolicy::Age(secs)),
+        ..StreamConfigLayer::default()
+    }
 }
 
 fn deletes_itself_after(secs: u64) -> StreamConfigLayer {
@@ -62,8 +75,19 @@ fn deletes_itself_after(secs: u64) -> StreamConfigLayer {
 
 /// All keys with this prefix.
 async fn keys(cluster: &Cluster, prefix: &str) -> BTreeSet<String> {
-    let query = ListQuery { prefix: prefix.to_owned(), start_after: None, limit: 100_000 };
-    cluster.store.list(query).await.expect("listed").into_iter().map(|listed| listed.key).collect()
+    let query = ListQuery {
+        prefix: prefix.to_owned(),
+        start_after: None,
+        limit: 100_000,
+    };
+    cluster
+        .store
+        .list(query)
+        .await
+        .expect("listed")
+        .into_iter()
+        .map(|listed| listed.key)
+        .collect()
 }
 
 async fn count(cluster: &Cluster, prefix: &str) -> usize {
@@ -80,12 +104,20 @@ pub(crate) async fn assert_tidy(cluster: &Cluster) {
     // These belong to no stream, and stay until their week is over.
     there.retain(|key| {
         key != "due/any-feed"
-            && (!key.starts_with("due/catalog/") || key::due_at_ms(key) <= Some(cluster.clock.now_ms()))
+            && (!key.starts_with("due/catalog/")
+                || key::due_at_ms(key) <= Some(cluster.clock.now_ms()))
     });
     let left: Vec<_> = there.difference(&named).collect();
     let missing: Vec<_> = named.difference(&there).collect();
-    assert!(left.is_empty() && missing.is_empty(), "left {left:#?}, missing {missing:#?}");
-    assert_eq!(count(cluster, "express/manifest/").await, 0, "unused streams are in the main store");
+    assert!(
+        left.is_empty() && missing.is_empty(),
+        "left {left:#?}, missing {missing:#?}"
+    );
+    assert_eq!(
+        count(cluster, "express/manifest/").await,
+        0,
+        "unused streams are in the main store"
+    );
     assert_eq!(
         count(cluster, "catalog/").await,
         manifests(cluster).await.len(),
@@ -104,7 +136,12 @@ async fn named(cluster: &Cluster) -> BTreeSet<String> {
         for refs in &manifest.levels {
             reach(cluster, &manifest, refs, &mut named).await;
         }
-        let objects: Vec<_> = manifest.log.durable.iter().flat_map(|durable| durable.objects()).collect();
+        let objects: Vec<_> = manifest
+            .log
+            .durable
+            .iter()
+            .flat_map(|durable| durable.objects())
+            .collect();
         reach(cluster, &manifest, &objects, &mut named).await;
     }
     named
@@ -113,12 +150,18 @@ async fn named(cluster: &Cluster) -> BTreeSet<String> {
 /// The incarnations of all basins and buckets.
 async fn containers(cluster: &Cluster) -> Vec<(StreamKind, Incarnation)> {
     let mut containers = Vec::new();
-    if let Some(basin) = load::<BasinRecord>(&*cluster.store, &basin()).await.expect("readable") {
+    if let Some(basin) = load::<BasinRecord>(&*cluster.store, &basin())
+        .await
+        .expect("readable")
+    {
         containers.push((StreamKind::S2, basin.doc.header.incarnation));
     }
     for key in keys(cluster, key::BUCKETS).await {
         let name = BucketName::try_from(&key[key::BUCKETS.len()..]).expect("valid");
-        let bucket = load::<BucketRecord>(&*cluster.store, &name).await.expect("readable").expect("there");
+        let bucket = load::<BucketRecord>(&*cluster.store, &name)
+            .await
+            .expect("readable")
+            .expect("there");
         if bucket.doc.header.state != State::Tombstone {
             containers.push((StreamKind::Durable, bucket.doc.header.incarnation));
         }
@@ -132,11 +175,20 @@ pub(crate) async fn manifests(cluster: &Cluster) -> Vec<Manifest> {
     for (kind, incarnation) in containers(cluster).await {
         for key in keys(cluster, &key::catalog(incarnation)).await {
             let entry = key::parse_catalog_entry(incarnation, &key).expect("an entry");
-            let identity = Identity { kind, container: incarnation, name: entry.name };
+            let identity = Identity {
+                kind,
+                container: incarnation,
+                name: entry.name,
+            };
             let store = Placement::new(cluster.store.clone());
             let found = load::<Manifest>(&store, &identity).await.expect("readable");
-            let Some(found) = found else { panic!("{} is listed and not there", identity.name) };
-            assert_eq!(found.doc.header.incarnation, entry.incarnation, "an entry of another incarnation");
+            let Some(found) = found else {
+                panic!("{} is listed and not there", identity.name)
+            };
+            assert_eq!(
+                found.doc.header.incarnation, entry.incarnation,
+                "an entry of another incarnation"
+            );
             manifests.push(found.doc);
         }
     }
@@ -145,16 +197,35 @@ pub(crate) async fn manifests(cluster: &Cluster) -> Vec<Manifest> {
 
 /// The key of the chunk with the oldest records of the first stream.
 async fn oldest_chunk(cluster: &Cluster) -> String {
-    let manifest = manifests(cluster).await.into_iter().next().expect("a stream");
+    let manifest = manifests(cluster)
+        .await
+        .into_iter()
+        .next()
+        .expect("a stream");
     let incarnation = manifest.header.incarnation;
-    let mut oldest = *manifest.levels.iter().rev().flatten().next().expect("a ref");
+    let mut oldest = *manifest
+        .levels
+        .iter()
+        .rev()
+        .flatten()
+        .next()
+        .expect("a ref");
     loop {
         match oldest.target {
-            Target::Chunk { class, .. } => return key::chunk(class, &manifest.hash, incarnation, oldest.id),
+            Target::Chunk { class, .. } => {
+                return key::chunk(class, &manifest.hash, incarnation, oldest.id);
+            }
             Target::Page { .. } => {
                 let key = key::page(&manifest.hash, incarnation, oldest.id);
-                let object = cluster.store.get(&key).await.expect("readable").expect("there");
-                oldest = Page::decode(&object.bytes, incarnation).expect("whole").refs[0];
+                let object = cluster
+                    .store
+                    .get(&key)
+                    .await
+                    .expect("readable")
+                    .expect("there");
+                oldest = Page::decode(&object.bytes, incarnation)
+                    .expect("whole")
+                    .refs[0];
             }
         }
     }
@@ -190,13 +261,23 @@ async fn fill(process: &Process, stream: &str, records: usize, bytes: usize) {
     for n in 0..records {
         let mut body = format!("{n};").into_bytes();
         body.resize(bytes.max(body.len()), b'.');
-        process.append_input(stream, batch(vec![record(&body)])).await.expect("appended");
+        process
+            .append_input(stream, batch(vec![record(&body)]))
+            .await
+            .expect("appended");
     }
 }
 
 async fn command(process: &Process, stream: &str, command: &'static str, body: Vec<u8>) {
-    let header = Header { name: "".into(), value: command.into() };
-    let record = Record { timestamp: None, headers: vec![header], body: body.into() };
+    let header = Header {
+        name: "".into(),
+        value: command.into(),
+    };
+    let record = Record {
+        timestamp: None,
+        headers: vec![header],
+        body: body.into(),
+    };
     let input = AppendInput::new(vec![record], None, None).expect("valid");
     process.append_input(stream, input).await.expect("appended");
 }
@@ -208,7 +289,11 @@ async fn trim(process: &Process, stream: &str, to: u64) {
 }
 
 async fn create(process: &Process, stream: &str, config: StreamConfigLayer) {
-    process.service.create_stream(&basin(), &name(stream), config, None).await.expect("created");
+    process
+        .service
+        .create_stream(&basin(), &name(stream), config, None)
+        .await
+        .expect("created");
 }
 
 async fn swept(process: &Process) -> sweeper::Report {
@@ -241,16 +326,33 @@ async fn the_sweeper_removes_expired_records_and_sequence_numbers_continue() {
     cluster.clock.advance_ms(5 * HOUR);
     let report = swept(&process).await;
     assert_eq!(report.streams_visited, 1);
-    assert!(report.objects_removed as usize > before / 2 && report.bytes_removed > 60 * 300, "{report}");
+    assert!(
+        report.objects_removed as usize > before / 2 && report.bytes_removed > 60 * 300,
+        "{report}"
+    );
     let kept = all(&cluster.process(), "s").await;
-    assert_eq!((kept.first().map(|r| r.seq_num), kept.len()), (Some(60), 30));
+    assert_eq!(
+        (kept.first().map(|r| r.seq_num), kept.len()),
+        (Some(60), 30)
+    );
     assert_eq!(process.tail("s").await.expect("there"), 90);
     assert_tidy(&cluster).await;
     cluster.clock.advance_ms(3 * DAY);
     swept(&process).await;
-    assert_eq!(count(&cluster, "data/").await + count(&cluster, "index/").await, 0);
+    assert_eq!(
+        count(&cluster, "data/").await + count(&cluster, "index/").await,
+        0
+    );
     assert!(all(&process, "s").await.is_empty());
-    assert_eq!(process.append("s", &["x"]).await.expect("appended").start.seq_num, 90);
+    assert_eq!(
+        process
+            .append("s", &["x"])
+            .await
+            .expect("appended")
+            .start
+            .seq_num,
+        90
+    );
 }
 
 #[tokio::test]
@@ -277,10 +379,19 @@ async fn a_changed_retention_applies_to_stored_records() {
     fill(&process, "s", 40, 400).await;
     fill(&process, "t", 40, 400).await;
     cluster.clock.advance_ms(20 * HOUR);
-    for (stream, retention) in [("s", RetentionPolicy::Infinite), ("t", RetentionPolicy::Age(3_600))] {
-        let patch =
-            StreamConfigPatch { retention_policy: Patch::Set(retention), ..StreamConfigPatch::default() };
-        process.service.reconfigure_stream(&basin(), &name(stream), patch).await.expect("changed");
+    for (stream, retention) in [
+        ("s", RetentionPolicy::Infinite),
+        ("t", RetentionPolicy::Age(3_600)),
+    ] {
+        let patch = StreamConfigPatch {
+            retention_policy: Patch::Set(retention),
+            ..StreamConfigPatch::default()
+        };
+        process
+            .service
+            .reconfigure_stream(&basin(), &name(stream), patch)
+            .await
+            .expect("changed");
     }
     let kept = all(&process, "s").await;
     assert_eq!(kept.len(), 40);
@@ -289,7 +400,10 @@ async fn a_changed_retention_applies_to_stored_records() {
     assert_eq!(report.streams_visited, 2, "{report}");
     assert!(report.chunks_copied + report.chunks_merged > 0, "{report}");
     let data = keys(&cluster, "data/").await;
-    assert!(!data.is_empty() && data.iter().all(|key| key.starts_with("data/inf/")), "{data:?}");
+    assert!(
+        !data.is_empty() && data.iter().all(|key| key.starts_with("data/inf/")),
+        "{data:?}"
+    );
     cluster.clock.advance_ms(400 * DAY);
     swept(&process).await;
     assert_eq!(all(&cluster.process(), "s").await, kept);
@@ -330,7 +444,13 @@ async fn an_empty_stream_is_deleted_after_its_minimum_age() {
     let cluster = small();
     let process = cluster.process_with_basin().await;
     let hour = deletes_itself_after(3_600);
-    for stream in ["never-written", "trimmed", "in-use", "changed-its-mind", "written-again"] {
+    for stream in [
+        "never-written",
+        "trimmed",
+        "in-use",
+        "changed-its-mind",
+        "written-again",
+    ] {
         create(&process, stream, hour).await;
     }
     for stream in ["trimmed", "in-use", "changed-its-mind", "written-again"] {
@@ -345,20 +465,40 @@ async fn an_empty_stream_is_deleted_after_its_minimum_age() {
     // The trim command counts as a write.
     assert_eq!(swept(&process).await.streams_deleted, 1);
     assert!(!exists(&process, "never-written").await && exists(&process, "trimmed").await);
-    let off =
-        StreamConfigPatch { delete_on_empty_min_age_secs: Patch::Set(0), ..StreamConfigPatch::default() };
-    process.service.reconfigure_stream(&basin(), &name("changed-its-mind"), off).await.expect("changed");
-    process.append("written-again", &["x"]).await.expect("appended");
+    let off = StreamConfigPatch {
+        delete_on_empty_min_age_secs: Patch::Set(0),
+        ..StreamConfigPatch::default()
+    };
+    process
+        .service
+        .reconfigure_stream(&basin(), &name("changed-its-mind"), off)
+        .await
+        .expect("changed");
+    process
+        .append("written-again", &["x"])
+        .await
+        .expect("appended");
     cluster.clock.advance_ms(DAY + 20 * MINUTE);
     assert_eq!(swept(&process).await.streams_deleted, 1);
-    for (stream, is_there) in
-        [("trimmed", false), ("in-use", true), ("changed-its-mind", true), ("written-again", true)]
-    {
+    for (stream, is_there) in [
+        ("trimmed", false),
+        ("in-use", true),
+        ("changed-its-mind", true),
+        ("written-again", true),
+    ] {
         assert_eq!(exists(&process, stream).await, is_there, "{stream}");
     }
     // A recreated stream starts at 0, with the same configuration.
     create(&process, "trimmed", hour).await;
-    assert_eq!(process.append("trimmed", &["new"]).await.expect("appended").start.seq_num, 0);
+    assert_eq!(
+        process
+            .append("trimmed", &["new"])
+            .await
+            .expect("appended")
+            .start
+            .seq_num,
+        0
+    );
     for _ in 0..3 {
         cluster.clock.advance_ms(26 * HOUR);
         swept(&process).await;
@@ -394,18 +534,40 @@ async fn the_second_sweep_of_a_deleted_stream_removes_all_its_objects() {
     create(&process, "s", kept_for(10 * DAY / 1_000)).await;
     fill(&process, "s", 90, 400).await;
     // An upload that was in progress at the deletion, and completes between the two sweeps.
-    let straggler = keys(&cluster, "data/").await.into_iter().next().expect("a chunk");
-    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    let straggler = keys(&cluster, "data/")
+        .await
+        .into_iter()
+        .next()
+        .expect("a chunk");
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     create(&process, "s", kept_for(10 * DAY / 1_000)).await;
-    process.append("s", &["new incarnation"]).await.expect("appended");
+    process
+        .append("s", &["new incarnation"])
+        .await
+        .expect("appended");
     assert_eq!(swept(&process).await.streams_purged, 1);
-    assert_eq!(count(&cluster, "data/").await + count(&cluster, "index/").await, 0);
-    cluster.store.put(&straggler, "late".into()).await.expect("written");
+    assert_eq!(
+        count(&cluster, "data/").await + count(&cluster, "index/").await,
+        0
+    );
+    cluster
+        .store
+        .put(&straggler, "late".into())
+        .await
+        .expect("written");
     cluster.clock.advance_ms(20 * HOUR);
     assert_eq!(swept(&process).await.streams_purged, 0, "it is too early");
     cluster.clock.advance_ms(6 * HOUR);
     let report = swept(&process).await;
-    assert_eq!((report.streams_purged, report.objects_removed), (1, 1), "{report}");
+    assert_eq!(
+        (report.streams_purged, report.objects_removed),
+        (1, 1),
+        "{report}"
+    );
     assert_tidy(&cluster).await;
     assert_eq!(process.bodies("s").await, ["new incarnation"]);
 }
@@ -417,22 +579,39 @@ async fn a_writer_frozen_longer_than_the_grace_period_loses_no_record() {
     let other = cluster.process_with_basin().await;
     // The clock of the writer stands still, because the safety must not depend on it.
     let clock = Clock::manual(cluster.clock.local_ms());
-    let frozen = Cluster { store: cluster.store.clone(), clock, options: cluster.options.clone() }.process();
+    let frozen = Cluster {
+        store: cluster.store.clone(),
+        clock,
+        options: cluster.options.clone(),
+    }
+    .process();
     create(&frozen, "s", kept_for(90 * DAY / 1_000)).await;
     fill(&frozen, "s", 3, 100).await;
     let commits = frozen.faults.count(Operation::Replace, "manifest/");
     frozen.faults.hold(Operation::Replace, "manifest/");
-    let (outcome, ()) = tokio::join!(frozen.append_input("s", batch(vec![record(&[b'z'; 5_000])])), async {
-        frozen.faults.seen(commits + 1, Operation::Replace, "manifest/").await;
-        for _ in 0..10 {
-            cluster.clock.advance_ms(DAY / 2);
-            swept(&other).await;
+    let (outcome, ()) = tokio::join!(
+        frozen.append_input("s", batch(vec![record(&[b'z'; 5_000])])),
+        async {
+            frozen
+                .faults
+                .seen(commits + 1, Operation::Replace, "manifest/")
+                .await;
+            for _ in 0..10 {
+                cluster.clock.advance_ms(DAY / 2);
+                swept(&other).await;
+            }
+            frozen.faults.release();
         }
-        frozen.faults.release();
-    });
+    );
     let ack = outcome.expect("the upload is repeated with the new collection epoch");
     assert_eq!(ack.end.seq_num, 4);
-    assert_eq!(all(&cluster.process(), "s").await.last().map(|r| r.body.len()), Some(5_000));
+    assert_eq!(
+        all(&cluster.process(), "s")
+            .await
+            .last()
+            .map(|r| r.body.len()),
+        Some(5_000)
+    );
     // The sweeper visits an idle stream less and less often.
     cluster.clock.advance_ms(10 * DAY);
     swept(&other).await;
@@ -446,10 +625,18 @@ async fn a_writer_frozen_longer_than_the_grace_period_loses_no_record() {
 async fn the_sweeper_removes_an_interrupted_creation_from_the_catalog() {
     let cluster = small();
     let process = cluster.process_with_basin().await;
-    process.faults.inject(Operation::Create, "manifest/", 1, Fault::Hang);
+    process
+        .faults
+        .inject(Operation::Create, "manifest/", 1, Fault::Hang);
     let (basin, ghost) = (basin(), name("ghost"));
-    let creation = process.service.create_stream(&basin, &ghost, kept_for(3_600), None);
-    assert!(tokio::time::timeout(Duration::from_millis(100), creation).await.is_err());
+    let creation = process
+        .service
+        .create_stream(&basin, &ghost, kept_for(3_600), None);
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), creation)
+            .await
+            .is_err()
+    );
     assert_eq!(count(&cluster, "catalog/").await, 1);
     cluster.clock.advance_ms(2 * HOUR);
     assert_eq!(swept(&process).await.streams_purged, 1);
@@ -470,17 +657,28 @@ async fn a_suspended_creation_never_leaves_an_unlisted_stream() {
         let (basin, stream) = (basin(), name("s"));
         if existed_before {
             create(&other, "s", kept_for(3_600)).await;
-            other.service.delete_stream(&basin, &stream).await.expect("deleted");
+            other
+                .service
+                .delete_stream(&basin, &stream)
+                .await
+                .expect("deleted");
         }
         slow.faults.hold(operation, "manifest/");
-        let (created, ()) =
-            tokio::join!(slow.service.create_stream(&basin, &stream, kept_for(3_600), None), async {
+        let (created, ()) = tokio::join!(
+            slow.service
+                .create_stream(&basin, &stream, kept_for(3_600), None),
+            async {
                 slow.faults.seen(1, operation, "manifest/").await;
                 cluster.clock.advance_ms(2 * HOUR);
                 swept(&other).await;
                 slow.faults.release();
-            });
-        assert_eq!(created.is_ok(), exists(&other, "s").await, "existed before: {existed_before}");
+            }
+        );
+        assert_eq!(
+            created.is_ok(),
+            exists(&other, "s").await,
+            "existed before: {existed_before}"
+        );
         for _ in 0..2 {
             cluster.clock.advance_ms(27 * HOUR);
             swept(&other).await;
@@ -494,12 +692,21 @@ async fn the_sweeper_finishes_an_interrupted_basin_deletion() {
     let cluster = small();
     let process = cluster.process_with_basin().await;
     for n in 0..5 {
-        process.append(&format!("s{n}"), &["x"]).await.expect("appended");
+        process
+            .append(&format!("s{n}"), &["x"])
+            .await
+            .expect("appended");
     }
     // The process that accepted the deletion is interrupted.
     let interrupted = cluster.process();
-    interrupted.faults.inject(Operation::List, "catalog/", 1_000, Fault::Hang);
-    interrupted.service.delete_basin(&basin()).await.expect("accepted");
+    interrupted
+        .faults
+        .inject(Operation::List, "catalog/", 1_000, Fault::Hang);
+    interrupted
+        .service
+        .delete_basin(&basin())
+        .await
+        .expect("accepted");
     drop(interrupted);
     let report = swept(&cluster.process()).await;
     assert_eq!(report.basins_deleted, 1, "{report}");
@@ -513,14 +720,22 @@ async fn the_sweeper_finishes_an_interrupted_basin_deletion() {
     let mut left = keys(&cluster, "").await;
     assert!(left.remove("meta/basins-compared"));
     assert!(left.remove(key::CLOCK) && left.remove(&key::basin(&basin())));
-    assert!(left.len() == 5 && left.iter().all(|key| key.starts_with("manifest/")), "{left:?}");
+    assert!(
+        left.len() == 5 && left.iter().all(|key| key.starts_with("manifest/")),
+        "{left:?}"
+    );
 }
 
 /// A sweep is interrupted at each of its requests. The next one completes the work.
 #[apply(simulated_test!)]
 async fn a_sweep_can_be_interrupted_at_any_request() {
-    const OPERATIONS: [Operation; 5] =
-        [Operation::Get, Operation::Put, Operation::Replace, Operation::Delete, Operation::List];
+    const OPERATIONS: [Operation; 5] = [
+        Operation::Get,
+        Operation::Put,
+        Operation::Replace,
+        Operation::Delete,
+        Operation::List,
+    ];
     for operation in OPERATIONS {
         for (skip, fault) in (0..9).flat_map(|n| [(n, Fault::Hang), (n, Fault::DropAfterApply)]) {
             let cluster = small();
@@ -531,17 +746,29 @@ async fn a_sweep_can_be_interrupted_at_any_request() {
             fill(&process, "gone", 20, 400).await;
             cluster.clock.advance_ms(20 * HOUR);
             fill(&process, "s", 40, 400).await;
-            process.service.delete_stream(&basin(), &name("gone")).await.expect("deleted");
+            process
+                .service
+                .delete_stream(&basin(), &name("gone"))
+                .await
+                .expect("deleted");
             let alive = all(&process, "s").await[40..].to_vec();
             cluster.clock.advance_ms(5 * HOUR);
             let sweeper = cluster.process();
             sweeper.faults.inject_after((skip, 1), operation, "", fault);
             let _cut_off = tokio::time::timeout(Duration::from_millis(30), sweeper.sweep()).await;
-            assert_eq!(all(&cluster.process(), "s").await, alive, "{operation} {skip} {fault:?}");
+            assert_eq!(
+                all(&cluster.process(), "s").await,
+                alive,
+                "{operation} {skip} {fault:?}"
+            );
             for _ in 0..2 {
                 cluster.clock.advance_ms(2 * HOUR);
                 swept(&cluster.process()).await;
-                assert_eq!(all(&cluster.process(), "s").await, alive, "{operation} {skip} {fault:?}");
+                assert_eq!(
+                    all(&cluster.process(), "s").await,
+                    alive,
+                    "{operation} {skip} {fault:?}"
+                );
                 cluster.clock.advance_ms(2 * HOUR);
             }
             cluster.clock.advance_ms(DAY);
@@ -558,7 +785,11 @@ async fn a_sweep_can_be_interrupted_at_any_request() {
 #[tokio::test]
 async fn two_sweepers_and_a_writer_can_run_at_the_same_time() {
     let cluster = small();
-    let (writer, one, two) = (cluster.process_with_basin().await, cluster.process(), cluster.process());
+    let (writer, one, two) = (
+        cluster.process_with_basin().await,
+        cluster.process(),
+        cluster.process(),
+    );
     create(&writer, "s", kept_for(30 * DAY / 1_000)).await;
     for round in 0..6 {
         let (_, a, b) = tokio::join!(fill(&writer, "s", 40, 400), one.sweep(), two.sweep());
@@ -604,17 +835,34 @@ async fn a_dry_run_reports_what_a_sweep_would_do_and_writes_nothing() {
     create(&process, "empty", deletes_itself_after(60)).await;
     fill(&process, "s", 60, 400).await;
     process.append("gone", &["x"]).await.expect("appended");
-    process.service.delete_stream(&basin(), &name("gone")).await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name("gone"))
+        .await
+        .expect("deleted");
     cluster.clock.advance_ms(2 * DAY);
     let before = process.meter.counts();
-    let options = sweeper::Options { dry_run: true, ..sweeper::Options::default() };
+    let options = sweeper::Options {
+        dry_run: true,
+        ..sweeper::Options::default()
+    };
     let report = process.sweep_as(options).await.expect("swept");
     assert_eq!((process.meter.counts() - before).writes(), 0);
     assert!(report.dry_run && report.objects_removed > 20, "{report}");
-    assert_eq!((report.streams_visited, report.streams_deleted, report.streams_purged), (1, 1, 1));
+    assert_eq!(
+        (
+            report.streams_visited,
+            report.streams_deleted,
+            report.streams_purged
+        ),
+        (1, 1, 1)
+    );
     let done = swept(&process).await;
     assert_eq!(done.streams_deleted, report.streams_deleted);
-    assert!(done.objects_removed >= report.objects_removed, "{done} after {report}");
+    assert!(
+        done.objects_removed >= report.objects_removed,
+        "{done} after {report}"
+    );
 }
 
 /// Appends come between all requests of the sweeper.
@@ -625,12 +873,30 @@ async fn orphans_of_a_busy_stream_are_removed() {
     create(&writer, "s", kept_for(300 * DAY / 1_000)).await;
     fill(&writer, "s", 30, 4_000).await;
     let manifest = manifests(&cluster).await.remove(0);
-    let orphan =
-        key::chunk(manifest.data_class(), &manifest.hash, manifest.header.incarnation, ObjectId::fresh());
-    cluster.store.put(&orphan, "left by a crash".into()).await.expect("written");
+    let orphan = key::chunk(
+        manifest.data_class(),
+        &manifest.hash,
+        manifest.header.incarnation,
+        ObjectId::fresh(),
+    );
+    cluster
+        .store
+        .put(&orphan, "left by a crash".into())
+        .await
+        .expect("written");
     cluster.clock.advance_ms(31 * DAY);
-    for operation in [Operation::List, Operation::Get, Operation::Replace, Operation::Put] {
-        process.faults.inject(operation, "", usize::MAX, Fault::Delay(Duration::from_millis(5)));
+    for operation in [
+        Operation::List,
+        Operation::Get,
+        Operation::Replace,
+        Operation::Put,
+    ] {
+        process.faults.inject(
+            operation,
+            "",
+            usize::MAX,
+            Fault::Delay(Duration::from_millis(5)),
+        );
     }
     let appends = async {
         loop {
@@ -650,9 +916,19 @@ async fn orphans_of_a_busy_stream_are_removed() {
 /// After a longer retention, chunks lie in a data class whose lifecycle rule deletes them too early.
 #[tokio::test]
 async fn one_sweep_copies_all_chunks_to_a_longer_data_class() {
-    let limits = ManifestLimits { refs_max: 64, page_refs_max: 1_024, ..SMALL };
-    let options = engine::Options { manifest_limits: limits, ..engine::Options::default() };
-    let cluster = Cluster { options, ..Cluster::timed() };
+    let limits = ManifestLimits {
+        refs_max: 64,
+        page_refs_max: 1_024,
+        ..SMALL
+    };
+    let options = engine::Options {
+        manifest_limits: limits,
+        ..engine::Options::default()
+    };
+    let cluster = Cluster {
+        options,
+        ..Cluster::timed()
+    };
     let process = cluster.process_with_basin().await;
     create(&process, "s", kept_for(DAY / 1_000)).await;
     fill(&process, "s", 4_500, 1_100).await;
@@ -660,9 +936,16 @@ async fn one_sweep_copies_all_chunks_to_a_longer_data_class() {
         retention_policy: Patch::Set(RetentionPolicy::Infinite),
         ..StreamConfigPatch::default()
     };
-    process.service.reconfigure_stream(&basin(), &name("s"), infinite).await.expect("changed");
+    process
+        .service
+        .reconfigure_stream(&basin(), &name("s"), infinite)
+        .await
+        .expect("changed");
     let report = swept(&process).await;
-    assert!(report.chunks_copied > 4_000 && !report.more_is_due, "{report}");
+    assert!(
+        report.chunks_copied > 4_000 && !report.more_is_due,
+        "{report}"
+    );
     assert_eq!(count(&cluster, "data/4d/").await, 0);
     assert_eq!(all(&cluster.process(), "s").await.len(), 4_500);
 }
@@ -675,11 +958,16 @@ async fn a_sweep_respects_its_maximum_number_of_visits() {
         create(&process, &format!("s{n}"), kept_for(3_600)).await;
     }
     cluster.clock.advance_ms(DAY);
-    let options = sweeper::Options { visits_max: 4, ..sweeper::Options::default() };
+    let options = sweeper::Options {
+        visits_max: 4,
+        ..sweeper::Options::default()
+    };
     let visited = async || process.sweep_as(options).await.expect("swept");
     let reports = [visited().await, visited().await, visited().await];
     assert_eq!(
-        reports.each_ref().map(|r| (r.streams_visited, r.more_is_due)),
+        reports
+            .each_ref()
+            .map(|r| (r.streams_visited, r.more_is_due)),
         [(4, true), (4, true), (2, false)]
     );
     assert!(reports[0].lag_seconds > 20 * 3_600, "{}", reports[0]);
@@ -690,9 +978,19 @@ async fn a_sweep_stops_when_clocks_disagree() {
     let cluster = Cluster::new();
     let process = cluster.process_with_basin().await;
     // The store in memory uses the real clock.
-    let astray = Cluster { clock: Clock::manual(1_000), ..Cluster::new() };
-    let sweeper = Cluster { store: cluster.store.clone(), ..astray }.process();
-    assert!(matches!(sweeper.sweep().await, Err(sweeper::Error::ClocksDisagree { .. })));
+    let astray = Cluster {
+        clock: Clock::manual(1_000),
+        ..Cluster::new()
+    };
+    let sweeper = Cluster {
+        store: cluster.store.clone(),
+        ..astray
+    }
+    .process();
+    assert!(matches!(
+        sweeper.sweep().await,
+        Err(sweeper::Error::ClocksDisagree { .. })
+    ));
     drop(process);
 }
 
@@ -705,10 +1003,18 @@ async fn a_damaged_stream_does_not_stop_the_sweep_of_others() {
         fill(&process, stream, 90, 400).await;
     }
     let damaged = process.service_list("manifest/").await.remove(0).key;
-    cluster.store.put(&damaged, b"damaged".to_vec().into()).await.expect("written");
+    cluster
+        .store
+        .put(&damaged, b"damaged".to_vec().into())
+        .await
+        .expect("written");
     cluster.clock.advance_ms(2 * DAY);
     let report = cluster.process().sweep().await.expect("swept");
-    assert_eq!((report.failures, report.streams_visited), (1, 1), "{report}");
+    assert_eq!(
+        (report.failures, report.streams_visited),
+        (1, 1),
+        "{report}"
+    );
     // The due marker stays, so the next sweep tries again.
     let report = process.sweep().await.expect("swept");
     assert_eq!(report.failures, 1, "{report}");
@@ -720,10 +1026,18 @@ async fn a_missing_chunk_does_not_stop_the_sweep_of_its_stream() {
     let process = cluster.process_with_basin().await;
     create(&process, "s", kept_for(10 * DAY / 1_000)).await;
     fill(&process, "s", 90, 400).await;
-    cluster.store.delete(&oldest_chunk(&cluster).await).await.expect("removed");
+    cluster
+        .store
+        .delete(&oldest_chunk(&cluster).await)
+        .await
+        .expect("removed");
     cluster.clock.advance_ms(2 * DAY);
     let report = process.sweep().await.expect("swept");
-    assert_eq!((report.failures, report.streams_visited), (0, 1), "{report}");
+    assert_eq!(
+        (report.failures, report.streams_visited),
+        (0, 1),
+        "{report}"
+    );
     cluster.clock.advance_ms(10 * DAY);
     process.sweep().await.expect("swept");
     assert_eq!(count(&cluster, "data/").await, 0, "everything has expired");
@@ -733,7 +1047,10 @@ async fn a_missing_chunk_does_not_stop_the_sweep_of_its_stream() {
 #[apply(simulated_test!)]
 async fn a_retention_extended_during_a_sweep_keeps_the_records() {
     // Without and with a change of the data class.
-    for longer in [RetentionPolicy::Age(2 * DAY / 1_000), RetentionPolicy::Infinite] {
+    for longer in [
+        RetentionPolicy::Age(2 * DAY / 1_000),
+        RetentionPolicy::Infinite,
+    ] {
         for held in 1..4 {
             let cluster = small();
             let (writer, sweeper) = (cluster.process_with_basin().await, cluster.process());
@@ -742,15 +1059,25 @@ async fn a_retention_extended_during_a_sweep_keeps_the_records() {
             cluster.clock.advance_ms(DAY / 2);
             fill(&writer, "s", 40, 400).await;
             cluster.clock.advance_ms(13 * HOUR);
-            sweeper.faults.inject_after((held - 1, usize::MAX), Operation::Replace, "manifest/", Fault::Held);
+            sweeper.faults.inject_after(
+                (held - 1, usize::MAX),
+                Operation::Replace,
+                "manifest/",
+                Fault::Held,
+            );
             let (report, kept) = tokio::join!(sweeper.sweep(), async {
                 let beginning = sweeper.faults.seen(held, Operation::Replace, "manifest/");
-                let _ended_before = tokio::time::timeout(Duration::from_millis(50), beginning).await;
+                let _ended_before =
+                    tokio::time::timeout(Duration::from_millis(50), beginning).await;
                 let patch = StreamConfigPatch {
                     retention_policy: Patch::Set(longer),
                     ..StreamConfigPatch::default()
                 };
-                writer.service.reconfigure_stream(&basin(), &name("s"), patch).await.expect("changed");
+                writer
+                    .service
+                    .reconfigure_stream(&basin(), &name("s"), patch)
+                    .await
+                    .expect("changed");
                 let kept = all(&cluster.process(), "s").await;
                 sweeper.faults.release();
                 kept
@@ -758,7 +1085,11 @@ async fn a_retention_extended_during_a_sweep_keeps_the_records() {
             report.expect("swept");
             assert!(kept.len() >= 40);
             for _ in 0..3 {
-                assert_eq!(all(&cluster.process(), "s").await, kept, "{longer:?}, held at {held}");
+                assert_eq!(
+                    all(&cluster.process(), "s").await,
+                    kept,
+                    "{longer:?}, held at {held}"
+                );
                 swept(&cluster.process()).await;
                 cluster.clock.advance_ms(2 * HOUR);
             }
@@ -780,20 +1111,34 @@ async fn the_sweeper_keeps_uploads_that_are_not_committed_yet() {
         retention_policy: Patch::Set(RetentionPolicy::Age(9 * DAY / 1_000)),
         ..StreamConfigPatch::default()
     };
-    other.service.reconfigure_stream(&basin(), &name("s"), sooner).await.expect("changed");
+    other
+        .service
+        .reconfigure_stream(&basin(), &name("s"), sooner)
+        .await
+        .expect("changed");
     writer.tail("s").await.expect("there");
     writer.faults.hold(Operation::Replace, "manifest/");
-    let (outcome, report) =
-        tokio::join!(writer.append_input("s", batch(vec![record(&[b'z'; 5_000])])), async {
+    let (outcome, report) = tokio::join!(
+        writer.append_input("s", batch(vec![record(&[b'z'; 5_000])])),
+        async {
             writer.faults.seen(1, Operation::Replace, "manifest/").await;
             cluster.clock.advance_ms(HOUR / 2);
             let report = swept(&other).await;
             writer.faults.release();
             report
-        });
+        }
+    );
     outcome.expect("appended");
-    assert_eq!((report.streams_visited, report.orphans_removed), (1, 0), "{report}");
-    assert_eq!(writer.faults.count(Operation::Put, "data/"), 1, "the chunk was uploaded once");
+    assert_eq!(
+        (report.streams_visited, report.orphans_removed),
+        (1, 0),
+        "{report}"
+    );
+    assert_eq!(
+        writer.faults.count(Operation::Put, "data/"),
+        1,
+        "the chunk was uploaded once"
+    );
     assert_eq!(all(&cluster.process(), "s").await.len(), 1);
 }
 
@@ -806,16 +1151,23 @@ async fn merged_records_expire_at_their_own_time() {
     for n in 0..240 {
         arrivals.push(cluster.clock.local_ms());
         fill(&process, "s", 1, 400).await;
-        cluster.clock.advance_ms(if n < 200 { 20 * MINUTE } else { MINUTE });
+        cluster
+            .clock
+            .advance_ms(if n < 200 { 20 * MINUTE } else { MINUTE });
     }
     let report = swept(&process).await;
     assert!(report.chunks_merged > 60, "{report}");
     // No record expires exactly at one of the steps.
-    cluster.clock.advance_ms(10 * DAY - 240 * 20 * MINUTE + 7 * MINUTE);
+    cluster
+        .clock
+        .advance_ms(10 * DAY - 240 * 20 * MINUTE + 7 * MINUTE);
     for _ in 0..120 {
         cluster.clock.advance_ms(20 * MINUTE);
         let oldest = cluster.clock.local_ms() - 10 * DAY;
-        let alive = arrivals.iter().filter(|arrival| **arrival >= oldest).count();
+        let alive = arrivals
+            .iter()
+            .filter(|arrival| **arrival >= oldest)
+            .count();
         let seen = all(&cluster.process(), "s").await.len();
         assert_eq!(seen, alive);
     }
@@ -831,12 +1183,17 @@ async fn a_writer_that_was_fenced_while_frozen_is_refused() {
     let commits = frozen.faults.count(Operation::Replace, "manifest/");
     frozen.faults.hold(Operation::Replace, "manifest/");
     let token = |text: &str| FencingToken::new(text.to_owned()).expect("short");
-    let stale = AppendInput::new(vec![record(&[b'z'; 5_000])], None, Some(token(""))).expect("valid");
+    let stale =
+        AppendInput::new(vec![record(&[b'z'; 5_000])], None, Some(token(""))).expect("valid");
     let (outcome, ()) = tokio::join!(frozen.append_input("s", stale), async {
-        frozen.faults.seen(commits + 1, Operation::Replace, "manifest/").await;
+        frozen
+            .faults
+            .seen(commits + 1, Operation::Replace, "manifest/")
+            .await;
         command(&other, "s", "fence", b"other".to_vec()).await;
         for n in 0..100 {
-            let input = AppendInput::new(vec![record(&[n; 400])], None, Some(token("other"))).expect("valid");
+            let input = AppendInput::new(vec![record(&[n; 400])], None, Some(token("other")))
+                .expect("valid");
             other.append_input("s", input).await.expect("appended");
         }
         trim(&other, "s", 50).await;
@@ -847,10 +1204,22 @@ async fn a_writer_that_was_fenced_while_frozen_is_refused() {
         frozen.faults.release();
     });
     let refused = outcome.expect_err("its token is stale");
-    assert!(matches!(&refused, Error::FencingTokenMismatch { .. }), "{refused}");
+    assert!(
+        matches!(&refused, Error::FencingTokenMismatch { .. }),
+        "{refused}"
+    );
     let kept = all(&cluster.process(), "s").await;
-    assert_eq!((kept.first().map(|r| r.seq_num), kept.last().map(|r| r.seq_num)), (Some(50), Some(106)));
-    assert!(kept.iter().all(|r| r.body.len() <= 400), "no record of the frozen writer");
+    assert_eq!(
+        (
+            kept.first().map(|r| r.seq_num),
+            kept.last().map(|r| r.seq_num)
+        ),
+        (Some(50), Some(106))
+    );
+    assert!(
+        kept.iter().all(|r| r.body.len() <= 400),
+        "no record of the frozen writer"
+    );
 }
 
 /// A commit arrives hours after its due marker was written. The sweeper has removed the marker as unused.
@@ -875,7 +1244,9 @@ async fn a_commit_hours_after_its_due_marker_is_swept() {
         let commits = slow.faults.count(Operation::Replace, "manifest/");
         slow.faults.hold(Operation::Replace, "manifest/");
         let (changed, ()) = tokio::join!(change, async {
-            slow.faults.seen(commits + 1, Operation::Replace, "manifest/").await;
+            slow.faults
+                .seen(commits + 1, Operation::Replace, "manifest/")
+                .await;
             cluster.clock.advance_ms(2 * HOUR);
             swept(&other).await;
             slow.faults.release();
@@ -885,7 +1256,11 @@ async fn a_commit_hours_after_its_due_marker_is_swept() {
             cluster.clock.advance_ms(26 * HOUR);
             swept(&other).await;
         }
-        assert_eq!(count(&cluster, "data/").await + count(&cluster, "index/").await, 0, "deletes: {deletes}");
+        assert_eq!(
+            count(&cluster, "data/").await + count(&cluster, "index/").await,
+            0,
+            "deletes: {deletes}"
+        );
         assert_tidy(&cluster).await;
     }
 }

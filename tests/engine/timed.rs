@@ -35,13 +35,23 @@ struct Written {
 
 impl Timed {
     pub(crate) fn by(clock: &Clock) -> Arc<dyn Store> {
-        Arc::new(Self { inner: memory(), clock: clock.clone(), written: Mutex::default(), observer: None })
+        Arc::new(Self {
+            inner: memory(),
+            clock: clock.clone(),
+            written: Mutex::default(),
+            observer: None,
+        })
     }
 
     /// The same, with responses that set the clock of a process.
     pub(crate) fn observed_by(clock: &Clock, observer: &Clock) -> Arc<dyn Store> {
         let observer = Some(observer.clone());
-        Arc::new(Self { inner: memory(), clock: clock.clone(), written: Mutex::default(), observer })
+        Arc::new(Self {
+            inner: memory(),
+            clock: clock.clone(),
+            written: Mutex::default(),
+            observer,
+        })
     }
 
     fn respond(&self) {
@@ -51,42 +61,75 @@ impl Timed {
     }
 
     fn note(&self, key: &str, bytes: u64) {
-        let written = Written { at_ms: self.clock.local_ms(), bytes };
-        self.written.lock().expect("no panic").insert(key.to_owned(), written);
+        let written = Written {
+            at_ms: self.clock.local_ms(),
+            bytes,
+        };
+        self.written
+            .lock()
+            .expect("no panic")
+            .insert(key.to_owned(), written);
     }
 
     /// Whether a lifecycle rule has deleted this object.
     fn has_expired(&self, key: &str) -> bool {
-        let class = DataClass::ALL.into_iter().find(|class| key.starts_with(&key::class(*class)));
-        let age_ms = self.clock.local_ms().saturating_sub(self.written(key).at_ms);
-        class.and_then(DataClass::days).is_some_and(|days| age_ms > days * 86_400_000)
+        let class = DataClass::ALL
+            .into_iter()
+            .find(|class| key.starts_with(&key::class(*class)));
+        let age_ms = self
+            .clock
+            .local_ms()
+            .saturating_sub(self.written(key).at_ms);
+        class
+            .and_then(DataClass::days)
+            .is_some_and(|days| age_ms > days * 86_400_000)
     }
 
     fn written(&self, key: &str) -> Written {
-        self.written.lock().expect("no panic").get(key).copied().unwrap_or_default()
+        self.written
+            .lock()
+            .expect("no panic")
+            .get(key)
+            .copied()
+            .unwrap_or_default()
     }
 }
 
 #[async_trait]
 impl Store for Timed {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        let found = self.inner.get(key).await?.filter(|_| !self.has_expired(key));
+        let found = self
+            .inner
+            .get(key)
+            .await?
+            .filter(|_| !self.has_expired(key));
         self.respond();
         let last_modified_ms = self.written(key).at_ms;
-        Ok(found.map(|object| Object { last_modified_ms, bytes: unpack(&object.bytes), ..object }))
+        Ok(found.map(|object| Object {
+            last_modified_ms,
+            bytes: unpack(&object.bytes),
+            ..object
+        }))
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let found = self.inner.get_if_changed(key, etag).await;
         self.respond();
         Ok(match found? {
-            Fetched::Changed(object) => Fetched::Changed(Object { bytes: unpack(&object.bytes), ..object }),
+            Fetched::Changed(object) => Fetched::Changed(Object {
+                bytes: unpack(&object.bytes),
+                ..object
+            }),
             other => other,
         })
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let found = self.inner.get(key).await?.filter(|_| !self.has_expired(key));
+        let found = self
+            .inner
+            .get(key)
+            .await?
+            .filter(|_| !self.has_expired(key));
         Ok(found.map(|object| {
             let bytes = unpack(&object.bytes);
             let end = bytes.len().min(range.end as usize);
@@ -101,12 +144,18 @@ impl Store for Timed {
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         let size = bytes.len() as u64;
-        self.inner.create(key, pack(&bytes)).await.inspect(|_| self.note(key, size))
+        self.inner
+            .create(key, pack(&bytes))
+            .await
+            .inspect(|_| self.note(key, size))
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
         let size = bytes.len() as u64;
-        self.inner.replace(key, pack(&bytes), etag).await.inspect(|_| self.note(key, size))
+        self.inner
+            .replace(key, pack(&bytes), etag)
+            .await
+            .inspect(|_| self.note(key, size))
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
@@ -126,7 +175,11 @@ impl Store for Timed {
         listed.retain(|listed| !self.has_expired(&listed.key));
         let noted = |Listed { key, .. }| {
             let Written { at_ms, bytes } = self.written(&key);
-            Listed { key, size: bytes, last_modified_ms: at_ms }
+            Listed {
+                key,
+                size: bytes,
+                last_modified_ms: at_ms,
+            }
         };
         Ok(listed.into_iter().map(noted).collect())
     }

@@ -17,7 +17,10 @@ const LARGE: usize = 40_000;
 
 /// A batch of one large record.
 fn large(fill: u8, match_seq_num: Option<u64>, timestamp: Option<u64>) -> AppendInput {
-    let r = Record { timestamp, ..record(&[fill; LARGE]) };
+    let r = Record {
+        timestamp,
+        ..record(&[fill; LARGE])
+    };
     AppendInput::new(vec![r], match_seq_num, None).expect("valid")
 }
 
@@ -35,16 +38,27 @@ async fn overlapped(
 ) -> (Process, [Result<AppendAck, Error>; 3]) {
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     // Old timestamps do not increase the later ones.
-    let small = || batch(vec![Record { timestamp: Some(1), ..record(b"small") }]);
+    let small = || {
+        batch(vec![Record {
+            timestamp: Some(1),
+            ..record(b"small")
+        }])
+    };
     a.append_input("s", small()).await.expect("created");
     b.tail("s").await.expect("there");
-    let (commits, uploads) =
-        (a.faults.count(Operation::Replace, ""), a.faults.count(Operation::Put, "data/"));
+    let (commits, uploads) = (
+        a.faults.count(Operation::Replace, ""),
+        a.faults.count(Operation::Put, "data/"),
+    );
     a.faults.hold(Operation::Replace, "manifest/");
     let [x, y, z] = batches;
     let pipeline = async {
         a.faults.seen(commits + 1, Operation::Replace, "").await;
-        tokio::join!(a.append_input("s", x), a.append_input("s", y), a.append_input("s", z))
+        tokio::join!(
+            a.append_input("s", x),
+            a.append_input("s", y),
+            a.append_input("s", z)
+        )
     };
     let theirs = async {
         a.faults.seen(uploads + 1, Operation::Put, "data/").await;
@@ -53,7 +67,10 @@ async fn overlapped(
         theirs
     };
     let (mine, (x, y, z), theirs) = tokio::join!(a.append_input("s", small()), pipeline, theirs);
-    assert_eq!((theirs.start.seq_num, mine.expect("appended").start.seq_num), (1, 2));
+    assert_eq!(
+        (theirs.start.seq_num, mine.expect("appended").start.seq_num),
+        (1, 2)
+    );
     (a, [x, y, z])
 }
 
@@ -99,10 +116,18 @@ async fn an_upload_is_reused_after_its_commit_lost_a_race() {
             let batches = [0, 1, 2].map(|i| large(fills[i], expects[i], timestamp));
             let (a, outcomes) = Box::pin(overlapped(&cluster, batches)).await;
             for (outcome, expect) in outcomes.iter().zip(expects) {
-                assert_eq!(outcome.is_ok(), expect.is_none(), "{expects:?}: {outcome:?}");
+                assert_eq!(
+                    outcome.is_ok(),
+                    expect.is_none(),
+                    "{expects:?}: {outcome:?}"
+                );
             }
             check(&cluster, fills, &outcomes).await;
-            assert_eq!(unused_uploads(&a).await, expected, "{expects:?} at {timestamp:?}");
+            assert_eq!(
+                unused_uploads(&a).await,
+                expected,
+                "{expects:?} at {timestamp:?}"
+            );
         }
     }
 }
@@ -111,9 +136,17 @@ async fn an_upload_is_reused_after_its_commit_lost_a_race() {
 async fn an_upload_whose_timestamps_depended_on_a_refused_batch_is_repeated() {
     let cluster = Cluster::new();
     // The first batch gets its arrival time, which increases the timestamps of the others. Then it is refused.
-    let batches = [large(b'x', Some(9), None), large(b'y', None, Some(7)), large(b'z', None, Some(8))];
+    let batches = [
+        large(b'x', Some(9), None),
+        large(b'y', None, Some(7)),
+        large(b'z', None, Some(8)),
+    ];
     let (a, outcomes) = Box::pin(overlapped(&cluster, batches)).await;
-    assert!(matches!(outcomes[0], Err(Error::SeqNumMismatch { .. })), "{:?}", outcomes[0]);
+    assert!(
+        matches!(outcomes[0], Err(Error::SeqNumMismatch { .. })),
+        "{:?}",
+        outcomes[0]
+    );
     let at = |i: usize| outcomes[i].as_ref().expect("appended").start.timestamp;
     assert_eq!((at(1), at(2)), (7, 8));
     check(&cluster, [b'x', b'y', b'z'], &outcomes).await;
@@ -143,9 +176,14 @@ async fn an_upload_of_an_older_collection_epoch_is_repeated() {
     let unused = upload_beside(&cluster, async |b| {
         // The data class changes twice and is the same again, but a sweep may have run in between.
         for age in [RetentionPolicy::Infinite, RetentionPolicy::Age(604_800)] {
-            let patch =
-                StreamConfigPatch { retention_policy: Patch::Set(age), ..StreamConfigPatch::default() };
-            b.service.reconfigure_stream(&basin(), &name("s"), patch).await.expect("changed");
+            let patch = StreamConfigPatch {
+                retention_policy: Patch::Set(age),
+                ..StreamConfigPatch::default()
+            };
+            b.service
+                .reconfigure_stream(&basin(), &name("s"), patch)
+                .await
+                .expect("changed");
         }
     });
     assert_eq!(unused.await, 2, "the batch, and the inline tail before it");
@@ -154,13 +192,19 @@ async fn an_upload_of_an_older_collection_epoch_is_repeated() {
 #[tokio::test]
 async fn an_upload_older_than_an_hour_is_repeated() {
     let clock = Clock::manual(1_800_000_000_000);
-    let cluster = Cluster { clock: clock.clone(), ..Cluster::new() };
+    let cluster = Cluster {
+        clock: clock.clone(),
+        ..Cluster::new()
+    };
     let unused = upload_beside(&cluster, async |b| {
         b.append("s", &["theirs"]).await.expect("appended");
         clock.advance_ms(3_700_000);
     });
     assert_eq!(unused.await, 2, "the batch, and the inline tail before it");
-    let cluster = Cluster { clock: Clock::manual(1_800_000_000_000), ..Cluster::new() };
+    let cluster = Cluster {
+        clock: Clock::manual(1_800_000_000_000),
+        ..Cluster::new()
+    };
     let unused = upload_beside(&cluster, async |b| {
         b.append("s", &["theirs"]).await.expect("appended");
     });
@@ -173,21 +217,30 @@ async fn a_tail_uploaded_beside_a_lost_commit_is_used() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.process_with_basin().await, cluster.process());
     for n in 0..9u8 {
-        a.append_input("s", batch(vec![record(&[n; 2_000])])).await.expect("appended");
+        a.append_input("s", batch(vec![record(&[n; 2_000])]))
+            .await
+            .expect("appended");
     }
     b.tail("s").await.expect("there");
     let uploads = a.faults.count(Operation::Put, "data/");
     a.faults.hold(Operation::Replace, "manifest/");
-    let (mine, theirs) = tokio::join!(a.append_input("s", batch(vec![record(&[b'm'; 3_000])])), async {
-        a.faults.seen(uploads + 1, Operation::Put, "data/").await;
-        let theirs = b.append_input("s", batch(vec![record(&[b't'; 3_000])])).await;
-        a.faults.release();
-        theirs
-    });
+    let (mine, theirs) = tokio::join!(
+        a.append_input("s", batch(vec![record(&[b'm'; 3_000])])),
+        async {
+            a.faults.seen(uploads + 1, Operation::Put, "data/").await;
+            let theirs = b
+                .append_input("s", batch(vec![record(&[b't'; 3_000])]))
+                .await;
+            a.faults.release();
+            theirs
+        }
+    );
     assert_eq!(theirs.expect("appended").start.seq_num, 9);
     assert_eq!(mine.expect("appended").start.seq_num, 10);
     for n in 11..20u8 {
-        a.append_input("s", batch(vec![record(&[n; 2_000])])).await.expect("appended");
+        a.append_input("s", batch(vec![record(&[n; 2_000])]))
+            .await
+            .expect("appended");
     }
     let all = cluster.process().read_all("s", 0).await.expect("readable");
     let fills: Vec<u8> = all.iter().map(|r| r.body[0]).collect();
@@ -199,16 +252,30 @@ async fn a_tail_uploaded_beside_a_lost_commit_is_used() {
 #[apply(simulated_test!)]
 async fn a_hanging_request_does_not_block_later_appends() {
     // A read is sent a second time.
-    for (operation, prefix, times) in [(Operation::Put, "data/", 1), (Operation::Get, "manifest/", 2)] {
-        let cluster = Cluster { options: impatient(), ..Cluster::new() };
-        cluster.process_with_basin().await.append("s", &["seed"]).await.expect("created");
+    for (operation, prefix, times) in [
+        (Operation::Put, "data/", 1),
+        (Operation::Get, "manifest/", 2),
+    ] {
+        let cluster = Cluster {
+            options: impatient(),
+            ..Cluster::new()
+        };
+        cluster
+            .process_with_basin()
+            .await
+            .append("s", &["seed"])
+            .await
+            .expect("created");
         let process = cluster.process();
         process.service.basin_config(&basin()).await.expect("there");
         process.faults.inject(operation, prefix, times, Fault::Hang);
         let stuck = process.append_input("s", large(b'x', None, None)).await;
         assert!(stuck.is_err(), "{operation}: {stuck:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let ack = process.append("s", &["next"]).await.expect("the stream accepts appends");
+        let ack = process
+            .append("s", &["next"])
+            .await
+            .expect("the stream accepts appends");
         assert_eq!(ack.start.seq_num, 1, "{operation}");
         assert_eq!(process.bodies("s").await, ["seed", "next"], "{operation}");
     }
@@ -218,20 +285,32 @@ async fn a_hanging_request_does_not_block_later_appends() {
 #[apply(simulated_test!)]
 async fn a_tail_whose_early_upload_hangs_is_uploaded_again() {
     let cluster = Cluster {
-        options: engine::Options { write_timeout: Duration::from_millis(400), ..impatient() },
+        options: engine::Options {
+            write_timeout: Duration::from_millis(400),
+            ..impatient()
+        },
         ..Cluster::new()
     };
     let process = cluster.process_with_basin().await;
     process.append("s", &["seed"]).await.expect("created");
-    process.faults.inject(Operation::Put, "data/", 1, Fault::Hang);
+    process
+        .faults
+        .inject(Operation::Put, "data/", 1, Fault::Hang);
     let mut acked = 1;
     for n in 0..30u8 {
-        if process.append_input("s", batch(vec![record(&[n; 3_000])])).await.is_ok() {
+        if process
+            .append_input("s", batch(vec![record(&[n; 3_000])]))
+            .await
+            .is_ok()
+        {
             acked += 1;
         } else {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
     assert!(acked > 25, "{acked}");
-    assert_eq!(process.read_all("s", 0).await.expect("readable").len(), acked);
+    assert_eq!(
+        process.read_all("s", 0).await.expect("readable").len(),
+        acked
+    );
 }

@@ -33,21 +33,33 @@ fn lately(process: &Process) -> Range<u64> {
 
 async fn history(process: &Process, interval: Interval) -> History {
     let scope = Scope::Container(basin().to_string());
-    process.service.usage(scope, lately(process), interval).await.expect("readable")
+    process
+        .service
+        .usage(scope, lately(process), interval)
+        .await
+        .expect("readable")
 }
 
 /// Amount of a counter, by the start of the interval.
 fn amounts(history: &History, counter: Counter) -> Vec<(u64, i64)> {
     let amounts = history.amounts().iter();
-    amounts.filter_map(|(start, of)| Some((*start, *of.get(&counter)?))).collect()
+    amounts
+        .filter_map(|(start, of)| Some((*start, *of.get(&counter)?)))
+        .collect()
 }
 
 fn sum(history: &History, counter: Counter) -> i64 {
-    amounts(history, counter).iter().map(|(_, amount)| amount).sum()
+    amounts(history, counter)
+        .iter()
+        .map(|(_, amount)| amount)
+        .sum()
 }
 
 async fn appends(process: &Process) -> i64 {
-    sum(&history(process, Interval::Minute).await, Counter::StandardAppends)
+    sum(
+        &history(process, Interval::Minute).await,
+        Counter::StandardAppends,
+    )
 }
 
 async fn append(process: &Process, times: usize) {
@@ -58,7 +70,10 @@ async fn append(process: &Process, times: usize) {
 
 fn small() -> Cluster {
     Cluster {
-        options: engine::Options { manifest_limits: SMALL, ..engine::Options::default() },
+        options: engine::Options {
+            manifest_limits: SMALL,
+            ..engine::Options::default()
+        },
         ..Cluster::timed()
     }
 }
@@ -70,7 +85,9 @@ async fn appends_to_a_journal_count_like_others() {
         let process = journals::with_journal(&cluster, &["s".to_owned()]).await;
         append(&process, 20).await;
         let history = history(&process, Interval::Minute).await;
-        counted.push([Counter::StoredBytes, Counter::StandardBytes].map(|counter| sum(&history, counter)));
+        counted.push(
+            [Counter::StoredBytes, Counter::StandardBytes].map(|counter| sum(&history, counter)),
+        );
     }
     assert_eq!(counted, [[23 * 9; 2]; 2]);
 }
@@ -81,7 +98,11 @@ async fn a_killed_process_loses_only_what_it_has_not_written() {
     let (one, other) = (cluster.process_with_basin().await, cluster.process());
     append(&one, 3).await;
     append(&other, 5).await;
-    assert_eq!((appends(&one).await, appends(&other).await), (3, 5), "a process knows its own usage at once");
+    assert_eq!(
+        (appends(&one).await, appends(&other).await),
+        (3, 5),
+        "a process knows its own usage at once"
+    );
     one.service.write_usage().await;
     assert_eq!(appends(&other).await, 8);
     append(&one, 7).await;
@@ -99,7 +120,10 @@ async fn busy_hours(cluster: &Cluster) -> Vec<(u64, i64)> {
         append(&other, 1).await;
         one.service.write_usage().await;
         other.service.write_usage().await;
-        expected.push((Interval::Hour.start_of(cluster.clock.now_ms() / 1_000), hour as i64 + 1));
+        expected.push((
+            Interval::Hour.start_of(cluster.clock.now_ms() / 1_000),
+            hour as i64 + 1,
+        ));
         cluster.clock.advance_ms(HOUR_MS);
     }
     append(&one, 9).await;
@@ -118,12 +142,22 @@ async fn nothing_is_counted_twice_or_lost_wherever_a_sweep_is_interrupted() {
             let sweeper = cluster.process();
             sweeper.faults.die_after(requests, fault);
             let swept = tokio::time::timeout(Duration::from_millis(100), sweeper.sweep()).await;
-            let is_complete = swept.is_ok_and(|report| report.is_ok_and(|report| report.failures == 0));
+            let is_complete =
+                swept.is_ok_and(|report| report.is_ok_and(|report| report.failures == 0));
             for sweep in 0..3 {
                 let reader = cluster.process();
-                let by_hour = amounts(&history(&reader, Interval::Hour).await, Counter::StandardAppends);
-                assert_eq!(by_hour, expected, "after {requests} requests, {fault:?}, sweep {sweep}");
-                assert_eq!(appends(&reader).await, expected.iter().map(|(_, amount)| amount).sum::<i64>());
+                let by_hour = amounts(
+                    &history(&reader, Interval::Hour).await,
+                    Counter::StandardAppends,
+                );
+                assert_eq!(
+                    by_hour, expected,
+                    "after {requests} requests, {fault:?}, sweep {sweep}"
+                );
+                assert_eq!(
+                    appends(&reader).await,
+                    expected.iter().map(|(_, amount)| amount).sum::<i64>()
+                );
                 let (in_manifests, in_metrics) = sizes(&cluster).await;
                 assert_eq!(in_metrics, Some(in_manifests));
                 let report = cluster.process().sweep().await.expect("swept");
@@ -131,13 +165,19 @@ async fn nothing_is_counted_twice_or_lost_wherever_a_sweep_is_interrupted() {
             }
             let hours = load::<Manifest>(&*cluster.store, &UsageStream::Hours.identity()).await;
             let hours = hours.expect("readable").expect("written").doc;
-            assert_eq!(hours.log.next_seq_num, 3, "one record for each hour that is over");
+            assert_eq!(
+                hours.log.next_seq_num, 3,
+                "one record for each hour that is over"
+            );
             if is_complete {
                 break;
             }
             requests += 1;
         }
-        assert!(requests >= 8, "each of the three hours takes at least a request: {requests}");
+        assert!(
+            requests >= 8,
+            "each of the three hours takes at least a request: {requests}"
+        );
     }
 }
 
@@ -146,11 +186,16 @@ async fn several_sweepers_sum_up_each_hour_once() {
     let cluster = Cluster::timed();
     let expected = busy_hours(&cluster).await;
     let sweepers: Vec<_> = (0..4).map(|_| cluster.process()).collect();
-    let sums = sweepers.iter().map(|sweeper| sweeper.service.sum_up_usage());
+    let sums = sweepers
+        .iter()
+        .map(|sweeper| sweeper.service.sum_up_usage());
     for outcome in futures::future::join_all(sums).await {
         outcome.expect("summed up, or left to another sweeper");
     }
-    let by_hour = amounts(&history(&cluster.process(), Interval::Hour).await, Counter::StandardAppends);
+    let by_hour = amounts(
+        &history(&cluster.process(), Interval::Hour).await,
+        Counter::StandardAppends,
+    );
     assert_eq!(by_hour, expected);
 }
 
@@ -163,19 +208,41 @@ async fn hours_whose_sums_are_damaged_are_summed_up_again() {
     // With so many buckets, the last record is too large for the manifest.
     for bucket in 0..30 {
         let bucket = BucketName::try_from(format!("bucket-{bucket}").as_str()).expect("valid");
-        process.service.create_bucket(&bucket).await.expect("created");
+        process
+            .service
+            .create_bucket(&bucket)
+            .await
+            .expect("created");
     }
     process.service.write_usage().await;
     cluster.clock.advance_ms(HOUR_MS);
     process.service.sum_up_usage().await.expect("summed up");
-    let hours = load::<Manifest>(&*cluster.store, &UsageStream::Hours.identity()).await.expect("readable");
+    let hours = load::<Manifest>(&*cluster.store, &UsageStream::Hours.identity())
+        .await
+        .expect("readable");
     let hours = hours.expect("written").doc;
     let newest = hours.levels.iter().flatten().last().expect("a chunk");
-    assert_eq!(newest.end_seq(), hours.log.next_seq_num, "the last record is in a chunk");
+    assert_eq!(
+        newest.end_seq(),
+        hours.log.next_seq_num,
+        "the last record is in a chunk"
+    );
     let key = newest.key(&hours.hash, hours.header.incarnation);
-    cluster.store.put(&key, "damaged".into()).await.expect("written");
-    cluster.process().service.sum_up_usage().await.expect("summed up");
-    let by_hour = amounts(&history(&cluster.process(), Interval::Hour).await, Counter::StandardAppends);
+    cluster
+        .store
+        .put(&key, "damaged".into())
+        .await
+        .expect("written");
+    cluster
+        .process()
+        .service
+        .sum_up_usage()
+        .await
+        .expect("summed up");
+    let by_hour = amounts(
+        &history(&cluster.process(), Interval::Hour).await,
+        Counter::StandardAppends,
+    );
     assert_eq!(by_hour, expected);
 }
 
@@ -185,7 +252,10 @@ async fn the_requests_of_a_query_do_not_depend_on_the_number_of_streams() {
     let process = cluster.process_with_basin().await;
     for streams in [1, 300] {
         for stream in 0..streams {
-            process.append(&format!("s{stream}"), &["x"]).await.expect("appended");
+            process
+                .append(&format!("s{stream}"), &["x"])
+                .await
+                .expect("appended");
         }
         process.service.write_usage().await;
         cluster.clock.advance_ms(HOUR_MS);
@@ -194,13 +264,24 @@ async fn the_requests_of_a_query_do_not_depend_on_the_number_of_streams() {
         let (in_manifests, in_metrics) = sizes(&cluster).await;
         assert_eq!(in_metrics, Some(in_manifests));
         history(&reader, Interval::Hour).await;
-        assert_eq!(reader.meter.counts(), Counts { get: 2, ..Counts::default() }, "{streams} streams");
+        assert_eq!(
+            reader.meter.counts(),
+            Counts {
+                get: 2,
+                ..Counts::default()
+            },
+            "{streams} streams"
+        );
     }
 }
 
 /// Stored bytes by the manifests, and by the usage of a basin.
 async fn sizes(cluster: &Cluster) -> (u64, Option<u64>) {
-    let in_manifests = manifests(cluster).await.iter().map(Manifest::metered_bytes).sum();
+    let in_manifests = manifests(cluster)
+        .await
+        .iter()
+        .map(Manifest::metered_bytes)
+        .sum();
     let history = history(&cluster.process(), Interval::Hour).await;
     (in_manifests, history.sizes().last().map(|(_, bytes)| bytes))
 }
@@ -212,12 +293,19 @@ async fn the_size_of_a_basin_follows_appends_removals_and_deletions() {
     for round in 0..6 {
         for stream in ["a", "b", &format!("c{round}")] {
             for _ in 0..40 {
-                process.append(stream, &["a record of some length", "x"]).await.expect("appended");
+                process
+                    .append(stream, &["a record of some length", "x"])
+                    .await
+                    .expect("appended");
             }
         }
         if round > 0 {
             let gone = name(&format!("c{}", round - 1));
-            process.service.delete_stream(&basin(), &gone).await.expect("deleted");
+            process
+                .service
+                .delete_stream(&basin(), &gone)
+                .await
+                .expect("deleted");
         }
         // Records expire after 7 days.
         cluster.clock.advance_ms(50 * HOUR_MS);
@@ -235,14 +323,20 @@ async fn a_basin_of_unknown_size_is_counted_by_the_sweeper() {
     // It was created by a process that did not write its usage, like those of earlier versions.
     let old = cluster.process_with_basin().await;
     for stream in 0..30 {
-        old.append(&format!("s{stream}"), &["a record of some length"]).await.expect("appended");
+        old.append(&format!("s{stream}"), &["a record of some length"])
+            .await
+            .expect("appended");
     }
     drop(old);
     cluster.clock.advance_ms(HOUR_MS);
     let process = cluster.process();
     process.append("s1", &["more"]).await.expect("appended");
     process.service.write_usage().await;
-    assert_eq!(sizes(&cluster).await.1, None, "a part of the size would be wrong");
+    assert_eq!(
+        sizes(&cluster).await.1,
+        None,
+        "a part of the size would be wrong"
+    );
     cluster.clock.advance_ms(HOUR_MS);
     process.sweep().await.expect("swept");
     let (in_manifests, in_metrics) = sizes(&cluster).await;
@@ -261,7 +355,11 @@ async fn the_size_of_a_basin_is_corrected_after_a_month() {
         retention_policy: Some(RetentionPolicy::Infinite),
         ..StreamConfigLayer::default()
     };
-    process.service.create_stream(&basin(), &name("s"), kept, None).await.expect("created");
+    process
+        .service
+        .create_stream(&basin(), &name("s"), kept, None)
+        .await
+        .expect("created");
     process.service.write_usage().await;
     // A process is killed before it writes its usage.
     append(&cluster.process(), 50).await;
@@ -284,18 +382,41 @@ async fn buckets_of_durable_streams_count_like_basins() {
     let cluster = Cluster::timed();
     let process = cluster.process();
     let bucket = BucketName::try_from("chats").expect("valid");
-    let stream = DurableRef { bucket, name: name("room"), missing_bucket: MissingBucket::Create };
+    let stream = DurableRef {
+        bucket,
+        name: name("room"),
+        missing_bucket: MissingBucket::Create,
+    };
     let content_type = Some(ContentType::new("text/plain").expect("valid"));
-    let creation = Creation { content_type: content_type.clone(), ..Creation::default() };
-    process.service.create_durable(&stream, &creation).await.expect("created");
+    let creation = Creation {
+        content_type: content_type.clone(),
+        ..Creation::default()
+    };
+    process
+        .service
+        .create_durable(&stream, &creation)
+        .await
+        .expect("created");
     for _ in 0..3 {
-        let append = Append { content_type: content_type.clone(), body: "hello".into(), ..Append::default() };
-        process.service.append_durable(&stream, append).await.expect("appended");
+        let append = Append {
+            content_type: content_type.clone(),
+            body: "hello".into(),
+            ..Append::default()
+        };
+        process
+            .service
+            .append_durable(&stream, append)
+            .await
+            .expect("appended");
     }
     process.service.write_usage().await;
     let reader = cluster.process();
     let scope = Scope::Container("chats".to_owned());
-    let history = reader.service.usage(scope, lately(&reader), Interval::Hour).await.expect("readable");
+    let history = reader
+        .service
+        .usage(scope, lately(&reader), Interval::Hour)
+        .await
+        .expect("readable");
     assert_eq!(sum(&history, Counter::StandardAppends), 3);
     assert_eq!(sum(&history, Counter::StandardBytes), 3 * (8 + 5));
     assert_eq!(history.sizes().last().map(|(_, bytes)| bytes), Some(39));
@@ -311,13 +432,27 @@ async fn usage_takes_one_request_a_minute_and_none_without_clients() {
     let before = process.meter.counts();
     append(&process, 5).await;
     process.service.write_usage().await;
-    assert_eq!(process.meter.counts() - before, Counts { replace: 6, ..Counts::default() });
-    cluster.store.put(key::STORE, "a store".into()).await.expect("written");
+    assert_eq!(
+        process.meter.counts() - before,
+        Counts {
+            replace: 6,
+            ..Counts::default()
+        }
+    );
+    cluster
+        .store
+        .put(key::STORE, "a store".into())
+        .await
+        .expect("written");
     let before = process.meter.counts();
     process.service.check_store().await.expect("reachable");
     process.service.write_usage().await;
     let since = process.meter.counts() - before;
-    assert_eq!((since.replace, since.create), (0, 0), "a health check is no usage");
+    assert_eq!(
+        (since.replace, since.create),
+        (0, 0),
+        "a health check is no usage"
+    );
 }
 
 /// What `infra/COSTS.md` says about a server with clients all day.
@@ -332,7 +467,10 @@ async fn the_metrics_of_a_busy_server_cost_less_than_a_quarter_of_a_dollar_a_mon
         process.service.write_usage().await;
         process.service.wait_until_idle().await;
         if minute % 10 == 0 {
-            process.sweep_as(sweeper::Options::default()).await.expect("swept");
+            process
+                .sweep_as(sweeper::Options::default())
+                .await
+                .expect("swept");
         }
         cluster.clock.advance_ms(60_000);
     }
@@ -343,7 +481,10 @@ async fn the_metrics_of_a_busy_server_cost_less_than_a_quarter_of_a_dollar_a_mon
     let reads = day.get + day.get_range - sweeps;
     let dollars_a_month = (writes as f64 * 5.0 + reads as f64 * 0.4) / 1e6 * 365.0 / 12.0;
     println!("{day:?}, ${dollars_a_month:.3} a month");
-    assert!((0.21..0.25).contains(&dollars_a_month), "{day:?}, ${dollars_a_month:.3} a month");
+    assert!(
+        (0.21..0.25).contains(&dollars_a_month),
+        "{day:?}, ${dollars_a_month:.3} a month"
+    );
 }
 
 /// Requests of the store, as metrics show them, are those that were sent.
@@ -354,9 +495,16 @@ async fn every_request_of_a_basin_is_in_its_costs() {
     append(&process, 1).await;
     // The requests of a query are part of its result.
     let counted = async || {
-        let history = process.service.usage(Scope::Store, lately(&process), Interval::Hour).await;
+        let history = process
+            .service
+            .usage(Scope::Store, lately(&process), Interval::Hour)
+            .await;
         let history = history.expect("readable");
-        (sum(&history, Counter::StoreWrites), sum(&history, Counter::StoreReads), process.meter.counts())
+        (
+            sum(&history, Counter::StoreWrites),
+            sum(&history, Counter::StoreReads),
+            process.meter.counts(),
+        )
     };
     let (writes, reads, sent) = counted().await;
     append(&process, 100).await;
@@ -365,7 +513,10 @@ async fn every_request_of_a_basin_is_in_its_costs() {
     process.service.wait_until_idle().await;
     let now = counted().await;
     let since = now.2 - sent;
-    assert_eq!(now.0 - writes, (since.writes() - since.delete + since.list) as i64);
+    assert_eq!(
+        now.0 - writes,
+        (since.writes() - since.delete + since.list) as i64
+    );
     assert_eq!(now.1 - reads, (since.get + since.get_range) as i64);
     let of_basin = history(&process, Interval::Hour).await;
     assert!(sum(&of_basin, Counter::StoreWrites) > 100);
@@ -386,7 +537,14 @@ async fn a_query_of_many_days_takes_few_requests() {
         process.service.sum_up_usage().await.expect("summed up");
     }
     let reader = cluster.process();
-    let by_day = amounts(&history(&reader, Interval::Day).await, Counter::StandardAppends);
+    let by_day = amounts(
+        &history(&reader, Interval::Day).await,
+        Counter::StandardAppends,
+    );
     assert_eq!(by_day, expected.into_iter().collect::<Vec<_>>());
-    assert!(reader.meter.counts().total() < 10, "{:?}", reader.meter.counts());
+    assert!(
+        reader.meter.counts().total() < 10,
+        "{:?}",
+        reader.meter.counts()
+    );
 }

@@ -31,42 +31,96 @@ fn padded(len: usize) -> Vec<u8> {
 async fn gzip_and_zstd_bodies_are_accepted() {
     let client = Client::new().await;
     let basin = json!({"basin": format!("{}-two", client.basin)}).to_string();
-    let create = client.post("/basins").header("content-type", "application/json");
-    create.header("content-encoding", "zstd").body(zstd(basin.as_bytes())).send().await.is(201);
+    let create = client
+        .post("/basins")
+        .header("content-type", "application/json");
+    create
+        .header("content-encoding", "zstd")
+        .body(zstd(basin.as_bytes()))
+        .send()
+        .await
+        .is(201);
     client.stream("s").await;
     let input = br#"{"records":[{"body":"small"}]}"#;
-    for (coding, body) in
-        [("gzip", gzip(input)), ("x-gzip", gzip(input)), ("zstd", zstd(input)), ("identity", input.to_vec())]
-    {
-        let call = client.post(&records("s")).header("content-type", "application/json");
-        call.header("content-encoding", coding).body(body).send().await.is(200);
+    for (coding, body) in [
+        ("gzip", gzip(input)),
+        ("x-gzip", gzip(input)),
+        ("zstd", zstd(input)),
+        ("identity", input.to_vec()),
+    ] {
+        let call = client
+            .post(&records("s"))
+            .header("content-type", "application/json");
+        call.header("content-encoding", coding)
+            .body(body)
+            .send()
+            .await
+            .is(200);
     }
     // Several gzip members or zstd frames in one body.
     let halves = [&input[..9], &input[9..]];
-    for (coding, body) in [("gzip", halves.map(gzip).concat()), ("zstd", halves.map(zstd).concat())] {
-        let call = client.post(&records("s")).header("content-type", "application/json");
-        call.header("content-encoding", coding).body(body).send().await.is(200);
+    for (coding, body) in [
+        ("gzip", halves.map(gzip).concat()),
+        ("zstd", halves.map(zstd).concat()),
+    ] {
+        let call = client
+            .post(&records("s"))
+            .header("content-type", "application/json");
+        call.header("content-encoding", coding)
+            .body(body)
+            .send()
+            .await
+            .is(200);
     }
-    let proto = client.post(&records("s")).header("content-type", "application/protobuf");
-    proto.header("content-encoding", "gzip").body(gzip(b"\x0a\x07\x1a\x05small")).send().await.is(200);
+    let proto = client
+        .post(&records("s"))
+        .header("content-type", "application/protobuf");
+    proto
+        .header("content-encoding", "gzip")
+        .body(gzip(b"\x0a\x07\x1a\x05small"))
+        .send()
+        .await
+        .is(200);
     assert_eq!(client.read("s", "seq_num=0").await.bodies(), ["small"; 7]);
 }
 
 #[tokio::test]
 async fn bodies_over_2_mib_are_refused_before_and_after_decompression() {
     let client = Client::with_stream("s").await;
-    let post = || client.post(&records("s")).header("content-type", "application/json");
+    let post = || {
+        client
+            .post(&records("s"))
+            .header("content-type", "application/json")
+    };
     post().body(padded(BODY_BYTES_MAX)).send().await.is(200);
-    post().header("content-encoding", "gzip").body(gzip(&padded(BODY_BYTES_MAX))).send().await.is(200);
+    post()
+        .header("content-encoding", "gzip")
+        .body(gzip(&padded(BODY_BYTES_MAX)))
+        .send()
+        .await
+        .is(200);
     let over = padded(BODY_BYTES_MAX + 1);
-    post().body(over.clone()).send().await.refused(422, "invalid", "2097152");
-    post().body(vec![b' '; 8 << 20]).send().await.refused(422, "invalid", "2097152");
+    post()
+        .body(over.clone())
+        .send()
+        .await
+        .refused(422, "invalid", "2097152");
+    post()
+        .body(vec![b' '; 8 << 20])
+        .send()
+        .await
+        .refused(422, "invalid", "2097152");
     for (coding, pack) in [("gzip", gzip as fn(&[u8]) -> Vec<u8>), ("zstd", zstd)] {
         let call = post().header("content-encoding", coding).body(pack(&over));
         call.send().await.refused(422, "invalid", "2097152");
         let bomb = pack(&vec![b' '; 256 << 20]);
         assert!(bomb.len() < 1 << 20);
-        post().header("content-encoding", coding).body(bomb).send().await.refused(422, "invalid", "2097152");
+        post()
+            .header("content-encoding", coding)
+            .body(bomb)
+            .send()
+            .await
+            .refused(422, "invalid", "2097152");
     }
     assert_eq!(client.tail("s").await, 2);
 }
@@ -81,12 +135,21 @@ async fn a_body_that_does_not_match_its_content_encoding_is_refused() {
         ("br", &whole, "bad_header", "content-encoding"),
         ("gzip, gzip", &whole, "bad_header", "content-encoding"),
     ] {
-        let call = client.post(&records("s")).header("content-type", "application/json");
+        let call = client
+            .post(&records("s"))
+            .header("content-type", "application/json");
         let call = call.header("content-encoding", coding).body(body.to_vec());
         call.send().await.refused(400, code, part);
     }
-    let proto = client.post(&records("s")).header("content-type", "application/protobuf");
-    proto.header("content-encoding", "gzip").body("no").send().await.refused(400, "bad_proto", "gzip");
+    let proto = client
+        .post(&records("s"))
+        .header("content-type", "application/protobuf");
+    proto
+        .header("content-encoding", "gzip")
+        .body("no")
+        .send()
+        .await
+        .refused(400, "bad_proto", "gzip");
     assert_eq!(client.tail("s").await, 0);
 }
 
@@ -94,7 +157,10 @@ async fn a_body_that_does_not_match_its_content_encoding_is_refused() {
 async fn invalid_json_is_refused_with_the_path_of_the_field() {
     let client = Client::with_stream("s").await;
     let post = |body: &str| {
-        client.post(&records("s")).header("content-type", "application/json").body(body.to_owned())
+        client
+            .post(&records("s"))
+            .header("content-type", "application/json")
+            .body(body.to_owned())
     };
     for (body, part) in [
         ("", "body"),
@@ -107,12 +173,21 @@ async fn invalid_json_is_refused_with_the_path_of_the_field() {
         (r#"{"records":null}"#, "records"),
         (r#"{"records":[null]}"#, "records[0]"),
         (r#"{"records":[{},{"headers":null}]}"#, "records[1].headers"),
-        (r#"{"records":[{"headers":[["a"]]}]}"#, "records[0].headers[0]"),
-        (r#"{"records":[{"headers":{"a":"b"}}]}"#, "records[0].headers"),
+        (
+            r#"{"records":[{"headers":[["a"]]}]}"#,
+            "records[0].headers[0]",
+        ),
+        (
+            r#"{"records":[{"headers":{"a":"b"}}]}"#,
+            "records[0].headers",
+        ),
         (r#"{"records":[{"body":null}]}"#, "records[0].body"),
         (r#"{"records":[{"body":5}]}"#, "records[0].body"),
         (r#"{"records":[{"timestamp":-1}]}"#, "records[0].timestamp"),
-        (r#"{"records":[{"timestamp":18446744073709551616}]}"#, "records[0].timestamp"),
+        (
+            r#"{"records":[{"timestamp":18446744073709551616}]}"#,
+            "records[0].timestamp",
+        ),
         (r#"{"records":[{"timestamp":1.5}]}"#, "records[0].timestamp"),
         (r#"{"records":[{}],"match_seq_num":-1}"#, "match_seq_num"),
         (r#"{"records":[{}],"match_seq_num":"0"}"#, "match_seq_num"),
@@ -123,20 +198,34 @@ async fn invalid_json_is_refused_with_the_path_of_the_field() {
     ] {
         post(body).send().await.refused(400, "bad_json", part);
     }
-    let not_utf8 = client.post(&records("s")).header("content-type", "application/json");
-    let answer = not_utf8.body(b"{\"records\":[{\"body\":\"\xff\"}]}".to_vec()).send().await;
+    let not_utf8 = client
+        .post(&records("s"))
+        .header("content-type", "application/json");
+    let answer = not_utf8
+        .body(b"{\"records\":[{\"body\":\"\xff\"}]}".to_vec())
+        .send()
+        .await;
     answer.refused(400, "bad_json", "records[0].body");
     // Deep nesting is refused in known fields and skipped in unknown ones.
     let nested = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
-    post(&format!(r#"{{"records":{nested}}}"#)).send().await.refused(400, "bad_json", "records[0]");
-    post(&format!(r#"{{"x":{nested}}}"#)).send().await.refused(400, "bad_json", "`records`");
+    post(&format!(r#"{{"records":{nested}}}"#))
+        .send()
+        .await
+        .refused(400, "bad_json", "records[0]");
+    post(&format!(r#"{{"x":{nested}}}"#))
+        .send()
+        .await
+        .refused(400, "bad_json", "`records`");
     for bad in ["aGk", "a-_=", "aGl=", "=", "a b="] {
         let call = client.post(&records("s")).header("s2-format", "base64");
         let answer = call.json(&json!({"records": [{"body": bad}]})).send().await;
         answer.refused(422, "invalid", "record 0: the body is not base64");
     }
     let call = client.post(&records("s")).header("s2-format", "base64");
-    call.json(&json!({"records": [{"headers": [["?", ""]]}]})).send().await.refused(422, "invalid", "header");
+    call.json(&json!({"records": [{"headers": [["?", ""]]}]}))
+        .send()
+        .await
+        .refused(422, "invalid", "header");
     assert_eq!(client.tail("s").await, 0);
     // Unknown fields are ignored, and escape sequences are decoded.
     post(r#"{"records":[{"body":"\u00e9\ud83d\ude00\u0000","more":[{}]}],"match_seq_num":null,"fencing_token":null,"x":{}}"#).send().await.is(200);
@@ -146,19 +235,42 @@ async fn invalid_json_is_refused_with_the_path_of_the_field() {
 #[tokio::test]
 async fn a_body_without_a_json_content_type_is_refused() {
     let client = Client::with_stream("s").await;
-    for (method, path) in
-        [("POST", "/basins"), ("POST", "/streams"), ("PATCH", "/streams/s"), ("POST", "/streams/s/records")]
-    {
-        client.call(method, path).body("{}").send().await.refused(400, "bad_json", "content-type");
-        let text = client.call(method, path).header("content-type", "text/plain").body("{}");
+    for (method, path) in [
+        ("POST", "/basins"),
+        ("POST", "/streams"),
+        ("PATCH", "/streams/s"),
+        ("POST", "/streams/s/records"),
+    ] {
+        client
+            .call(method, path)
+            .body("{}")
+            .send()
+            .await
+            .refused(400, "bad_json", "content-type");
+        let text = client
+            .call(method, path)
+            .header("content-type", "text/plain")
+            .body("{}");
         text.send().await.refused(400, "bad_json", "`text/plain`");
     }
-    let other = client.post("/streams").header("content-type", "application/vnd.x+json; charset=utf-8");
+    let other = client
+        .post("/streams")
+        .header("content-type", "application/vnd.x+json; charset=utf-8");
     other.body(r#"{"stream":"t"}"#).send().await.is(201);
     // A PUT may have no body, but not one of another type.
     client.put("/streams/u").send().await.is(201);
-    client.put("/streams/v").header("content-type", "text/plain").send().await.is(201);
-    let answer = client.put("/streams/w").header("content-type", "text/plain").body("{}").send().await;
+    client
+        .put("/streams/v")
+        .header("content-type", "text/plain")
+        .send()
+        .await
+        .is(201);
+    let answer = client
+        .put("/streams/w")
+        .header("content-type", "text/plain")
+        .body("{}")
+        .send()
+        .await;
     answer.refused(400, "bad_json", "content-type");
 }
 
@@ -174,10 +286,14 @@ fn large(client: &Client, path: &str, headers: &str) -> String {
     let quarter = vec![b'x'; BODY_BYTES_MAX / 4];
     for _ in 0..4 {
         std::thread::sleep(std::time::Duration::from_millis(20));
-        stream.write_all(&quarter).expect("the server reads the whole body");
+        stream
+            .write_all(&quarter)
+            .expect("the server reads the whole body");
     }
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer, not a reset");
+    stream
+        .read_to_string(&mut answer)
+        .expect("an answer, not a reset");
     answer
 }
 
@@ -189,9 +305,21 @@ async fn a_client_that_sends_a_whole_large_body_still_receives_an_early_error() 
     for (path, headers, status) in [
         ("/v1/streams/s/records", json.to_owned(), 400),
         ("/v1/streams/s/records", basin.clone(), 400),
-        ("/v1/streams/s/records", format!("{basin}{json}s2-format: x\r\n"), 400),
-        ("/v1/streams/s/records", format!("{basin}{json}content-encoding: br\r\n"), 400),
-        ("/v1/streams/s/records", format!("{basin}content-type: s2s/proto\r\n"), 501),
+        (
+            "/v1/streams/s/records",
+            format!("{basin}{json}s2-format: x\r\n"),
+            400,
+        ),
+        (
+            "/v1/streams/s/records",
+            format!("{basin}{json}content-encoding: br\r\n"),
+            400,
+        ),
+        (
+            "/v1/streams/s/records",
+            format!("{basin}content-type: s2s/proto\r\n"),
+            501,
+        ),
         ("/v1/streams/%ff/records", format!("{basin}{json}"), 400),
         ("/v1/nowhere", json.to_owned(), 404),
         ("/v1/streams/s", format!("{basin}{json}"), 405),
@@ -210,7 +338,10 @@ async fn an_early_error_keeps_the_http_2_connection_open() {
     for _ in 0..20 {
         let call = two.post("/nowhere").body(vec![b'x'; BODY_BYTES_MAX]);
         call.send().await.refused(404, "not_found", "path");
-        let call = two.post(&records("s")).header("s2-format", "x").json(&json!({"records": [{}]}));
+        let call = two
+            .post(&records("s"))
+            .header("s2-format", "x")
+            .json(&json!({"records": [{}]}));
         call.send().await.refused(400, "bad_header", "s2-format");
     }
     let many = (0..20).map(|_| two.post("/nowhere").body(vec![b'x'; BODY_BYTES_MAX]).send());
@@ -225,13 +356,26 @@ async fn the_error_for_a_large_body_arrives_over_http_2() {
     two.stream("s").await;
     let large = vec![b' '; 40 * 1024 * 1024];
     for path in ["/v1/stream/large/s", "/ds/large/s"] {
-        let call = two.root("PUT", path).header("content-type", "text/plain").body(large.clone());
+        let call = two
+            .root("PUT", path)
+            .header("content-type", "text/plain")
+            .body(large.clone());
         call.send().await.refused(413, "too_large", "4194304");
     }
-    let call = two.post(&records("s")).header("content-type", "application/json").body(large.clone());
+    let call = two
+        .post(&records("s"))
+        .header("content-type", "application/json")
+        .body(large.clone());
     call.send().await.refused(422, "invalid", "2097152");
-    two.post("/nowhere").body(large).send().await.refused(404, "not_found", "path");
-    two.get(&format!("{}/tail", records("s"))).send().await.is(200);
+    two.post("/nowhere")
+        .body(large)
+        .send()
+        .await
+        .refused(404, "not_found", "path");
+    two.get(&format!("{}/tail", records("s")))
+        .send()
+        .await
+        .is(200);
 }
 
 #[tokio::test]
@@ -252,7 +396,8 @@ async fn a_connection_is_reused_after_an_early_error() {
     let client = Client::new().await;
     for coding in ["content-length: 300000", "transfer-encoding: chunked"] {
         let mut request =
-            format!("POST /v1/nowhere HTTP/1.1\r\nhost: localhost\r\n{coding}\r\n\r\n").into_bytes();
+            format!("POST /v1/nowhere HTTP/1.1\r\nhost: localhost\r\n{coding}\r\n\r\n")
+                .into_bytes();
         if coding.starts_with("transfer") {
             request.extend(b"3\r\nabc\r\n".repeat(1000));
             request.extend(b"0\r\n\r\n");
@@ -262,7 +407,10 @@ async fn a_connection_is_reused_after_an_early_error() {
         request.extend(b"GET /health HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
         let answer = raw(&client.address, &request);
         assert_eq!(raw_status(&answer), 404, "{answer}");
-        assert!(answer.ends_with("OK") && answer.contains("HTTP/1.1 200 OK"), "{answer}");
+        assert!(
+            answer.ends_with("OK") && answer.contains("HTTP/1.1 200 OK"),
+            "{answer}"
+        );
     }
 }
 
@@ -277,7 +425,10 @@ async fn expect_100_continue_gets_the_error_before_the_body_is_sent() {
     };
     let answer = raw(&client.address, head("No").as_bytes());
     assert_eq!(raw_status(&answer), 400, "{answer}");
-    assert!(!answer.contains("100 Continue"), "the server has asked for the body: {answer}");
+    assert!(
+        !answer.contains("100 Continue"),
+        "the server has asked for the body: {answer}"
+    );
 }
 
 #[tokio::test]
@@ -316,8 +467,10 @@ async fn bytes_that_are_not_http_do_not_crash_the_server() {
         assert!(is_fine, "{junk:?}: {answer}");
     }
     // A request head that is too long is refused.
-    let long =
-        format!("GET /v1/basins HTTP/1.1\r\nhost: localhost\r\nx-long: {}\r\n\r\n", "x".repeat(100_000));
+    let long = format!(
+        "GET /v1/basins HTTP/1.1\r\nhost: localhost\r\nx-long: {}\r\n\r\n",
+        "x".repeat(100_000)
+    );
     let answer = raw(&client.address, long.as_bytes());
     assert!(answer.is_empty() || raw_status(&answer) == 431, "{answer}");
     client.root("GET", "/health").send().await.is(200);
@@ -327,8 +480,15 @@ async fn bytes_that_are_not_http_do_not_crash_the_server() {
 fn memory(id: u32) -> (u64, u64) {
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
     let field = |name: &str| {
-        let line = status.lines().find(|line| line.starts_with(name)).unwrap_or_default();
-        line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).unwrap_or_default() / 1024
+        let line = status
+            .lines()
+            .find(|line| line.starts_with(name))
+            .unwrap_or_default();
+        line.split_whitespace()
+            .nth(1)
+            .and_then(|kib| kib.parse::<u64>().ok())
+            .unwrap_or_default()
+            / 1024
     };
     (field("VmRSS:"), field("VmHWM:"))
 }
@@ -353,9 +513,17 @@ async fn bodies_with_too_many_tiny_parts_are_refused_with_little_memory() {
     let (json, proto) = ("application/json", "application/protobuf");
     // Records beyond the limit need no memory; tiny headers need as much as in a valid batch.
     let cases = [
-        (json, repeated(r#"{"records":["#, "{},", "]}").into_bytes(), 64),
+        (
+            json,
+            repeated(r#"{"records":["#, "{},", "]}").into_bytes(),
+            64,
+        ),
         (proto, b"\x0a\x00".repeat(BODY_BYTES_MAX / 2), 64),
-        (json, repeated(r#"{"records":[{"headers":["#, r#"["",""],"#, "]}]}").into_bytes(), 256),
+        (
+            json,
+            repeated(r#"{"records":[{"headers":["#, r#"["",""],"#, "]}]}").into_bytes(),
+            256,
+        ),
         (proto, headers_proto, 256),
     ];
     for (kind, body, more_mib_max) in &cases {
@@ -366,15 +534,23 @@ async fn bodies_with_too_many_tiny_parts_are_refused_with_little_memory() {
         let (before, _) = memory(server.id());
         let calls = (0..2).map(|_| {
             let call = client.post(&records("s")).header("content-type", kind);
-            call.header("content-encoding", "zstd").body(zstd(body)).send()
+            call.header("content-encoding", "zstd")
+                .body(zstd(body))
+                .send()
         });
         for answer in futures::future::join_all(calls).await {
             let body: Value = answer.is(422).json();
             assert_eq!(body["code"], "invalid");
         }
         let (now, peak) = memory(server.id());
-        println!("{kind}, {} bytes: {before} MiB before, {now} MiB after, at most {peak} MiB", body.len());
-        assert!(peak < before + more_mib_max, "from {before} MiB to {peak} MiB");
+        println!(
+            "{kind}, {} bytes: {before} MiB before, {now} MiB after, at most {peak} MiB",
+            body.len()
+        );
+        assert!(
+            peak < before + more_mib_max,
+            "from {before} MiB to {peak} MiB"
+        );
         assert_eq!(client.tail("s").await, 0);
     }
 }

@@ -13,38 +13,75 @@ const OTHER_PAGE: &str = "https://evil.example";
 #[tokio::test]
 async fn pages_on_the_same_machine_may_send_requests_and_read_the_headers() {
     let client = Client::new().await;
-    for (method, path) in
-        [("PUT", "/v1/basins/some-basin"), ("POST", "/v1/streams/a%2Fb/records"), ("DELETE", "/v1/streams/s")]
-    {
+    for (method, path) in [
+        ("PUT", "/v1/basins/some-basin"),
+        ("POST", "/v1/streams/a%2Fb/records"),
+        ("DELETE", "/v1/streams/s"),
+    ] {
         let preflight = client
             .root("OPTIONS", path)
             .header("origin", PAGE)
             .header("access-control-request-method", method)
-            .header("access-control-request-headers", "authorization, s2-basin, s2-format, last-event-id");
+            .header(
+                "access-control-request-headers",
+                "authorization, s2-basin, s2-format, last-event-id",
+            );
         let answer = preflight.send().await.is(200);
         assert_eq!(answer.header("access-control-allow-origin"), PAGE);
         assert!(
             matches!(answer.header("access-control-allow-methods").as_str(), "*")
-                || answer.header("access-control-allow-methods").contains(method)
+                || answer
+                    .header("access-control-allow-methods")
+                    .contains(method)
         );
         let allowed = answer.header("access-control-allow-headers");
         for header in ["authorization", "s2-basin", "s2-format", "last-event-id"] {
             assert!(allowed.contains(header), "{allowed}");
         }
-        assert!(answer.header("access-control-max-age").parse::<u64>().unwrap() > 0);
+        assert!(
+            answer
+                .header("access-control-max-age")
+                .parse::<u64>()
+                .unwrap()
+                > 0
+        );
     }
-    let answer = client.put("/streams/s").header("origin", PAGE).send().await.is(201);
+    let answer = client
+        .put("/streams/s")
+        .header("origin", PAGE)
+        .send()
+        .await
+        .is(201);
     assert_eq!(answer.header("access-control-allow-origin"), PAGE);
     let exposed = answer.header("access-control-expose-headers");
     assert!(
-        exposed.starts_with("x-request-id,retry-after-ms,s2-provision-result,leat-hint,leat-repeat,stream-"),
+        exposed.starts_with(
+            "x-request-id,retry-after-ms,s2-provision-result,leat-hint,leat-repeat,stream-"
+        ),
         "{exposed}"
     );
-    assert_eq!(client.get("/streams/s").send().await.is(200).header("access-control-expose-headers"), "");
+    assert_eq!(
+        client
+            .get("/streams/s")
+            .send()
+            .await
+            .is(200)
+            .header("access-control-expose-headers"),
+        ""
+    );
     // Errors need the header too, or a browser hides them.
-    let answer = client.get("/streams/none").header("origin", PAGE).send().await.is(404);
+    let answer = client
+        .get("/streams/none")
+        .header("origin", PAGE)
+        .send()
+        .await
+        .is(404);
     assert_eq!(answer.header("access-control-allow-origin"), PAGE);
-    let events = client.get(&records("s")).header("origin", PAGE).events().await;
+    let events = client
+        .get(&records("s"))
+        .header("origin", PAGE)
+        .events()
+        .await;
     assert_eq!(events.headers["access-control-allow-origin"], PAGE);
 }
 
@@ -55,8 +92,14 @@ async fn a_server_without_a_token_refuses_requests_for_other_hosts() {
     let address: SocketAddr = client.address.parse().unwrap();
     let url = format!("http://evil.example:{}/v1/basins", address.port());
     for http_2 in [false, true] {
-        let browser = reqwest::Client::builder().no_proxy().resolve("evil.example", address);
-        let browser = if http_2 { browser.http2_prior_knowledge() } else { browser };
+        let browser = reqwest::Client::builder()
+            .no_proxy()
+            .resolve("evil.example", address);
+        let browser = if http_2 {
+            browser.http2_prior_knowledge()
+        } else {
+            browser
+        };
         let answer = browser.build().unwrap().get(&url).send().await.unwrap();
         assert_eq!(answer.status(), 421);
         let body: serde_json::Value = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
@@ -66,12 +109,21 @@ async fn a_server_without_a_token_refuses_requests_for_other_hosts() {
     }
     for (head, status) in [
         ("GET /v1/basins HTTP/1.1\r\nhost: evil.example", 421),
-        ("GET http://evil.example/v1/basins HTTP/1.1\r\nhost: localhost", 421),
-        ("GET /health HTTP/1.1\r\nhost: localhost\r\nhost: evil.example", 421),
+        (
+            "GET http://evil.example/v1/basins HTTP/1.1\r\nhost: localhost",
+            421,
+        ),
+        (
+            "GET /health HTTP/1.1\r\nhost: localhost\r\nhost: evil.example",
+            421,
+        ),
         ("GET /v1/basins HTTP/1.1\r\nhost: app.localhost:1", 200),
         ("GET /v1/basins HTTP/1.0", 200),
     ] {
-        let answer = raw(&client.address, format!("{head}\r\nconnection: close\r\n\r\n").as_bytes());
+        let answer = raw(
+            &client.address,
+            format!("{head}\r\nconnection: close\r\n\r\n").as_bytes(),
+        );
         assert_eq!(raw_status(&answer), status, "{head}: {answer}");
     }
 }
@@ -81,19 +133,47 @@ async fn a_server_without_a_token_refuses_requests_for_other_hosts() {
 async fn a_server_without_a_token_refuses_requests_of_other_pages() {
     let client = Client::new().await;
     let path = format!("/v1/stream/{}", client.basin);
-    let text = |method| client.root(method, &path).header("content-type", "text/plain");
+    let text = |method| {
+        client
+            .root(method, &path)
+            .header("content-type", "text/plain")
+    };
     text("PUT").send().await.is(201);
-    let answer = text("POST").header("origin", OTHER_PAGE).body("x").send().await;
-    let answer = answer.refused(403, "permission_denied", "`--cors-origin https://evil.example`");
+    let answer = text("POST")
+        .header("origin", OTHER_PAGE)
+        .body("x")
+        .send()
+        .await;
+    let answer = answer.refused(
+        403,
+        "permission_denied",
+        "`--cors-origin https://evil.example`",
+    );
     assert_eq!(answer.header("access-control-allow-origin"), "");
-    text("GET").header("origin", "null").send().await.refused(403, "permission_denied", "`null`");
+    text("GET")
+        .header("origin", "null")
+        .send()
+        .await
+        .refused(403, "permission_denied", "`null`");
     assert_eq!(text("GET").send().await.is(200).text(), "");
     // A page that a proxy serves at the same address.
-    text("POST").header("origin", &format!("https://{}", client.address)).body("x").send().await.is(204);
+    text("POST")
+        .header("origin", &format!("https://{}", client.address))
+        .body("x")
+        .send()
+        .await
+        .is(204);
     let preflight = client.root("OPTIONS", &path).header("origin", OTHER_PAGE);
     let preflight = preflight.header("access-control-request-method", "GET");
-    let answer = preflight.header("access-control-request-headers", "if-none-match").send().await.is(200);
-    assert_eq!(answer.header("access-control-allow-headers"), "if-none-match");
+    let answer = preflight
+        .header("access-control-request-headers", "if-none-match")
+        .send()
+        .await
+        .is(200);
+    assert_eq!(
+        answer.header("access-control-allow-headers"),
+        "if-none-match"
+    );
     assert_eq!(answer.header("access-control-allow-origin"), "");
 }
 
@@ -102,18 +182,31 @@ async fn other_hosts_and_pages_can_be_allowed() {
     let status = async |server: &ServerOptions, token: &str| {
         let server = server.start();
         let url = format!("{}/v1/basins", server.url);
-        let request = http_1().get(url).header("host", "leat.test").header("origin", "https://app.example");
+        let request = http_1()
+            .get(url)
+            .header("host", "leat.test")
+            .header("origin", "https://app.example");
         let answer = request.bearer_auth(token).send().await.unwrap();
         let origin = answer.headers().get("access-control-allow-origin").cloned();
-        (answer.status().as_u16(), origin.map(|origin| origin.to_str().unwrap().to_owned()))
+        (
+            answer.status().as_u16(),
+            origin.map(|origin| origin.to_str().unwrap().to_owned()),
+        )
     };
     let open = ServerOptions::on("memory:").flag("--host", "other.test,leat.test");
     assert_eq!(status(&open, "").await, (403, None));
     let listed = open.clone().flag("--cors-origin", "https://app.example");
-    assert_eq!(status(&listed, "").await, (200, Some("https://app.example".to_owned())));
-    assert_eq!(status(&open.flag("--cors-origin", "*"), "").await, (200, Some("*".to_owned())));
+    assert_eq!(
+        status(&listed, "").await,
+        (200, Some("https://app.example".to_owned()))
+    );
+    assert_eq!(
+        status(&open.flag("--cors-origin", "*"), "").await,
+        (200, Some("*".to_owned()))
+    );
     let token = "0123456789abcdef";
-    let closed = ServerOptions::on("memory:").variables(&[("LEAT_ROOT_TOKEN".to_owned(), token.to_owned())]);
+    let closed =
+        ServerOptions::on("memory:").variables(&[("LEAT_ROOT_TOKEN".to_owned(), token.to_owned())]);
     assert_eq!(status(&closed, token).await, (200, Some("*".to_owned())));
 }
 /// A stored page is not a page of this server: its scripts do not run, so they cannot use the API.
@@ -121,8 +214,16 @@ async fn other_hosts_and_pages_can_be_allowed() {
 async fn stored_content_cannot_run_scripts() {
     let client = Client::with_stream("s").await;
     let path = format!("/v1/stream/{}", client.basin);
-    let html = |method, path: &str| client.root(method, path).header("content-type", "text/html");
-    html("PUT", &path).body("<script>fetch('/v1/basins')</script>").send().await.is(201);
+    let html = |method, path: &str| {
+        client
+            .root(method, path)
+            .header("content-type", "text/html")
+    };
+    html("PUT", &path)
+        .body("<script>fetch('/v1/basins')</script>")
+        .send()
+        .await
+        .is(201);
     let tail = format!("{path}?offset=now");
     for call in [
         html("GET", &path),
@@ -132,7 +233,10 @@ async fn stored_content_cannot_run_scripts() {
         client.root("GET", "/"),
     ] {
         let answer = call.send().await;
-        assert_eq!(answer.header("content-security-policy"), "sandbox; default-src 'none'");
+        assert_eq!(
+            answer.header("content-security-policy"),
+            "sandbox; default-src 'none'"
+        );
         assert_eq!(answer.header("x-content-type-options"), "nosniff");
     }
 }

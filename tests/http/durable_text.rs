@@ -10,7 +10,12 @@ struct TextStream {
 impl TextStream {
     async fn create(content_type: &str) -> Self {
         let (client, path) = (Client::bare(), format!("/stream/texts/{}", unique("s")));
-        client.put(&path).header("content-type", content_type).send().await.is(201);
+        client
+            .put(&path)
+            .header("content-type", content_type)
+            .send()
+            .await
+            .is(201);
         Self { client, path }
     }
 
@@ -25,7 +30,10 @@ impl TextStream {
     }
 
     async fn follow(&self, offset: &str) -> Events {
-        self.client.get(&format!("{}?live=sse&offset={offset}", self.path)).events().await
+        self.client
+            .get(&format!("{}?live=sse&offset={offset}", self.path))
+            .events()
+            .await
     }
 }
 
@@ -46,10 +54,26 @@ async fn followers_get_the_text_of_a_plain_read_also_if_they_reconnect_after_eve
     let large = "é".repeat(20_000);
     let table: [(&str, Vec<&[u8]>, &str); 7] = [
         ("text/plain", vec![b"caf\xc3", b"\xa9"], "café"),
-        ("text/plain; charset=UTF-8", "a😀€\r\n".as_bytes().chunks(1).collect(), "a😀€\n"),
-        ("text/plain", vec![b"a\r", b"\nb\r", b"\n", b"\n", b"\r", b"c"], "a\nb\n\n\nc"),
-        ("text/plain", large.as_bytes().chunks(10_001).collect(), &large),
-        ("text/plain; Charset=\"ISO-8859-1\"", vec![b"caf\xe9", b"\xa9\r", b"\n"], "café©\n"),
+        (
+            "text/plain; charset=UTF-8",
+            "a😀€\r\n".as_bytes().chunks(1).collect(),
+            "a😀€\n",
+        ),
+        (
+            "text/plain",
+            vec![b"a\r", b"\nb\r", b"\n", b"\n", b"\r", b"c"],
+            "a\nb\n\n\nc",
+        ),
+        (
+            "text/plain",
+            large.as_bytes().chunks(10_001).collect(),
+            &large,
+        ),
+        (
+            "text/plain; Charset=\"ISO-8859-1\"",
+            vec![b"caf\xe9", b"\xa9\r", b"\n"],
+            "café©\n",
+        ),
         ("text/plain;charset=latin-1", vec![b"\xc3", b"\xa9"], "Ã©"),
         ("text/plain; charset=windows-1251", vec![b"\xe4\xe0"], "да"),
     ];
@@ -66,7 +90,10 @@ async fn followers_get_the_text_of_a_plain_read_also_if_they_reconnect_after_eve
             offset = next;
         }
         assert_eq!([followed, resumed], [expected; 2], "{content_type}");
-        assert_eq!(stream.client.get(&stream.path).send().await.body, messages.concat());
+        assert_eq!(
+            stream.client.get(&stream.path).send().await.body,
+            messages.concat()
+        );
     }
 }
 
@@ -75,12 +102,30 @@ async fn half_a_character_at_either_end_of_a_stream_is_replaced() {
     let stream = TextStream::create("text/plain").await;
     stream.append(b"\xc3").await;
     stream.append(b"\xa9a\xc3").await;
-    let snapshot = format!("{}/snapshot/0000000000000001", stream.path.replace("/stream/", "/ds/"));
-    stream.client.root("PUT", &snapshot).body("x").send().await.is(204);
+    let snapshot = format!(
+        "{}/snapshot/0000000000000001",
+        stream.path.replace("/stream/", "/ds/")
+    );
+    stream
+        .client
+        .root("PUT", &snapshot)
+        .body("x")
+        .send()
+        .await
+        .is(204);
     let mut follower = stream.follow("0000000000000001").await;
     assert_eq!(next_text(&mut follower).await.0, "\u{fffd}a");
-    stream.client.post(&stream.path).header("stream-closed", "true").send().await.is(204);
-    assert_eq!(next_text(&mut follower).await, ("\u{fffd}".into(), "0000000000000002:c".into()));
+    stream
+        .client
+        .post(&stream.path)
+        .header("stream-closed", "true")
+        .send()
+        .await
+        .is(204);
+    assert_eq!(
+        next_text(&mut follower).await,
+        ("\u{fffd}".into(), "0000000000000002:c".into())
+    );
 }
 
 #[tokio::test]

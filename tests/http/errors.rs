@@ -8,8 +8,13 @@ use crate::support::server::ServerOptions;
 #[tokio::test]
 async fn an_append_session_over_http_1_without_a_body_is_refused() {
     let client = Client::new().await;
-    let session = client.post(&records("s")).header("content-type", "s2s/proto");
-    session.send().await.refused(501, "not_implemented", "HTTP/2");
+    let session = client
+        .post(&records("s"))
+        .header("content-type", "s2s/proto");
+    session
+        .send()
+        .await
+        .refused(501, "not_implemented", "HTTP/2");
 }
 
 #[tokio::test]
@@ -21,21 +26,44 @@ async fn there_is_one_location_and_it_cannot_be_changed() {
         "storage_classes": ["standard"],
         "default_storage_class": "standard",
     });
-    assert_eq!(client.get("/locations").send().await.is(200).json(), json!([location]));
-    assert_eq!(client.get("/locations/default").send().await.is(200).json(), location);
+    assert_eq!(
+        client.get("/locations").send().await.is(200).json(),
+        json!([location])
+    );
+    assert_eq!(
+        client.get("/locations/default").send().await.is(200).json(),
+        location
+    );
     let set = |name| client.put("/locations/default").json(&json!(name));
     assert_eq!(set("local").send().await.is(200).json(), location);
-    set("aws:us-east-1").send().await.refused(422, "invalid", "aws:us-east-1");
-    client.put("/locations/default").json(&json!({})).send().await.refused(400, "bad_json", "JSON string");
+    set("aws:us-east-1")
+        .send()
+        .await
+        .refused(422, "invalid", "aws:us-east-1");
+    client
+        .put("/locations/default")
+        .json(&json!({}))
+        .send()
+        .await
+        .refused(400, "bad_json", "JSON string");
 }
 
 #[tokio::test]
 async fn unknown_paths_and_methods_are_refused() {
     let client = Client::new().await;
-    for path in
-        ["/v2", "/v2/basins", "//v1/basins", "/v1/basins/", "/v1/streams/s/records/tail/x", "/favicon.ico"]
-    {
-        client.root("GET", path).send().await.refused(404, "not_found", "path");
+    for path in [
+        "/v2",
+        "/v2/basins",
+        "//v1/basins",
+        "/v1/basins/",
+        "/v1/streams/s/records/tail/x",
+        "/favicon.ico",
+    ] {
+        client
+            .root("GET", path)
+            .send()
+            .await
+            .refused(404, "not_found", "path");
     }
     for (method, path) in [
         ("DELETE", "/basins"),
@@ -47,7 +75,12 @@ async fn unknown_paths_and_methods_are_refused() {
         ("POST", "/streams/s/records/tail"),
         ("BREW", "/basins"),
     ] {
-        let answer = client.call(method, path).send().await.refused(405, "method_not_allowed", method);
+        let answer =
+            client
+                .call(method, path)
+                .send()
+                .await
+                .refused(405, "method_not_allowed", method);
         assert!(!answer.header("allow").is_empty());
     }
 }
@@ -66,12 +99,24 @@ async fn an_invalid_header_is_refused_with_its_name() {
         ("POST", "/v1/streams/s/records"),
         ("GET", "/v1/streams/s/records/tail"),
     ] {
-        client.root(method, path).send().await.refused(400, "bad_header", "`s2-basin` is missing");
-        let twice =
-            client.root(method, path).header("s2-basin", &client.basin).header("s2-basin", &client.basin);
-        twice.send().await.refused(400, "bad_header", "`s2-basin` must be given at most once");
+        client
+            .root(method, path)
+            .send()
+            .await
+            .refused(400, "bad_header", "`s2-basin` is missing");
+        let twice = client
+            .root(method, path)
+            .header("s2-basin", &client.basin)
+            .header("s2-basin", &client.basin);
+        twice
+            .send()
+            .await
+            .refused(400, "bad_header", "`s2-basin` must be given at most once");
         let invalid = client.root(method, path).header("s2-basin", "No");
-        invalid.send().await.refused(400, "bad_header", "`s2-basin` is invalid");
+        invalid
+            .send()
+            .await
+            .refused(400, "bad_header", "`s2-basin` is invalid");
     }
     let long = "x".repeat(45);
     for (name, value) in [
@@ -82,22 +127,44 @@ async fn an_invalid_header_is_refused_with_its_name() {
         ("s2-stream-config", "{"),
         ("s2-stream-config", r#"{"retention_policy":{"age":0}}"#),
     ] {
-        let append = client.post(&records("s")).header(name, value).json(&json!({"records": [{}]}));
+        let append = client
+            .post(&records("s"))
+            .header(name, value)
+            .json(&json!({"records": [{}]}));
         append.send().await.refused(400, "bad_header", name);
-        let read = client.get(&format!("{}?seq_num=0", records("s"))).header(name, value);
+        let read = client
+            .get(&format!("{}?seq_num=0", records("s")))
+            .header(name, value);
         let answer = read.send().await.refused(400, "bad_header", name);
-        assert!(!answer.text().contains(&long), "the message does not contain the key");
+        assert!(
+            !answer.text().contains(&long),
+            "the message does not contain the key"
+        );
     }
     // A key for a stream without a cipher is ignored.
-    let append =
-        client.post(&records("s")).header("s2-encryption-key", "a2V5").json(&json!({"records": [{}]}));
+    let append = client
+        .post(&records("s"))
+        .header("s2-encryption-key", "a2V5")
+        .json(&json!({"records": [{}]}));
     append.send().await.is(200);
-    for (path, body) in [("/basins", json!({"basin": "some-other"})), ("/streams", json!({"stream": "t"}))] {
+    for (path, body) in [
+        ("/basins", json!({"basin": "some-other"})),
+        ("/streams", json!({"stream": "t"})),
+    ] {
         for token in ["", &"t".repeat(37)] {
-            let create = client.post(path).header("s2-request-token", token).json(&body);
-            create.send().await.refused(400, "bad_header", "s2-request-token");
+            let create = client
+                .post(path)
+                .header("s2-request-token", token)
+                .json(&body);
+            create
+                .send()
+                .await
+                .refused(400, "bad_header", "s2-request-token");
         }
-        let create = client.post(path).header("s2-request-token", &"t".repeat(36)).json(&body);
+        let create = client
+            .post(path)
+            .header("s2-request-token", &"t".repeat(36))
+            .json(&body);
         assert_ne!(create.send().await.status, 400);
     }
 }
@@ -105,10 +172,19 @@ async fn an_invalid_header_is_refused_with_its_name() {
 #[tokio::test]
 async fn errors_are_json_for_every_accept_header() {
     let client = Client::new().await;
-    for accept in ["application/protobuf", "text/event-stream", "text/html", "image/*;q=0.1"] {
-        let read = client.get(&format!("{}?seq_num=0", records("none"))).header("accept", accept);
+    for accept in [
+        "application/protobuf",
+        "text/event-stream",
+        "text/html",
+        "image/*;q=0.1",
+    ] {
+        let read = client
+            .get(&format!("{}?seq_num=0", records("none")))
+            .header("accept", accept);
         read.send().await.refused(404, "stream_not_found", "`none`");
-        let read = client.get(&format!("{}?seq_num=x", records("none"))).header("accept", accept);
+        let read = client
+            .get(&format!("{}?seq_num=x", records("none")))
+            .header("accept", accept);
         read.send().await.refused(400, "bad_query", "`seq_num`");
     }
 }
@@ -131,10 +207,18 @@ async fn a_failure_of_the_store_is_explained_in_the_log_and_not_to_clients() {
     let server = ServerOptions::on_folder(folder.path()).start();
     let client = Client::with_basin_on(&server, "broken-store").await;
     client.stream("s").await;
-    client.root("PUT", "/v1/stream/s").header("content-type", "text/plain").send().await.is(201);
+    client
+        .root("PUT", "/v1/stream/s")
+        .header("content-type", "text/plain")
+        .send()
+        .await
+        .is(201);
     overwrite(&folder.path().join("manifest"), b"not a manifest");
     let path = folder.path().to_string_lossy().into_owned();
-    for call in [client.get(&records("s")), client.root("GET", "/v1/stream/s")] {
+    for call in [
+        client.get(&records("s")),
+        client.root("GET", "/v1/stream/s"),
+    ] {
         let answer = call.header("x-request-id", "find-me-18").send().await;
         let answer = answer.refused(500, "storage", "`x-request-id`");
         for secret in ["manifest", path.as_str()] {
@@ -155,11 +239,27 @@ async fn a_failure_of_the_store_is_explained_in_the_log_and_not_to_clients() {
 async fn a_request_is_validated_before_the_stream_is_looked_up() {
     // Nothing here exists. The order of the checks is: path and headers, query, body, lookup.
     let client = Client::bare();
-    client.get("/streams/%ff/records?seq_num=x").send().await.refused(400, "bad_path", "");
-    client.read("s", "seq_num=x").await.refused(400, "bad_query", "");
-    client.read("s", "seq_num=0&timestamp=0").await.refused(422, "invalid", "");
-    client.append("s", json!({"records": []})).await.refused(422, "invalid", "");
-    client.read("s", "seq_num=0").await.refused(404, "basin_not_found", "");
+    client
+        .get("/streams/%ff/records?seq_num=x")
+        .send()
+        .await
+        .refused(400, "bad_path", "");
+    client
+        .read("s", "seq_num=x")
+        .await
+        .refused(400, "bad_query", "");
+    client
+        .read("s", "seq_num=0&timestamp=0")
+        .await
+        .refused(422, "invalid", "");
+    client
+        .append("s", json!({"records": []}))
+        .await
+        .refused(422, "invalid", "");
+    client
+        .read("s", "seq_num=0")
+        .await
+        .refused(404, "basin_not_found", "");
 }
 
 /// A linear congruential generator: every run sends the same requests.
@@ -167,7 +267,10 @@ struct Dice(u64);
 
 impl Dice {
     fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         from[(self.0 >> 33) as usize % from.len()]
     }
 
@@ -190,10 +293,19 @@ impl Dice {
 
     fn path(&mut self) -> String {
         let stream = self.pick(&["s", "t", "u", "%20", "%2F", "%ff", "%2e%2e%2e"]);
-        match self.pick(&["records", "records", "records", "tail", "stream", "streams", "basin", "basins"]) {
+        match self.pick(&[
+            "records", "records", "records", "tail", "stream", "streams", "basin", "basins",
+        ]) {
             "records" => {
                 let mut path = format!("/streams/{stream}/records?wait=0");
-                for name in ["seq_num", "timestamp", "tail_offset", "count", "bytes", "until"] {
+                for name in [
+                    "seq_num",
+                    "timestamp",
+                    "tail_offset",
+                    "count",
+                    "bytes",
+                    "until",
+                ] {
                     if self.pick(&["y", "n", "n", "n"]) == "y" {
                         path += &format!("&{name}={}", self.number());
                     }
@@ -210,13 +322,20 @@ impl Dice {
 
     fn body(&mut self) -> String {
         let number = self.number();
-        match self.pick(&["append", "append", "append", "config", "create", "basin", "junk"]) {
+        match self.pick(&[
+            "append", "append", "append", "config", "create", "basin", "junk",
+        ]) {
             "append" => format!(
                 r#"{{"records":[{{"timestamp":{number},"body":"{}"}},{{"headers":[["{}","{}"]],"body":"{}"}}]{}}}"#,
                 self.pick(&["", "x", r"\u0000"]),
                 self.pick(&["", "k"]),
                 self.pick(&["fence", "trim", "", "v"]),
-                self.pick(&["", "token", r"\u0000\u0000\u0000\u0000\u0000\u0000\u0000\u0003", "zzzzzzzz"]),
+                self.pick(&[
+                    "",
+                    "token",
+                    r"\u0000\u0000\u0000\u0000\u0000\u0000\u0000\u0003",
+                    "zzzzzzzz"
+                ]),
                 self.pick(&[
                     "",
                     "",
@@ -239,12 +358,14 @@ impl Dice {
         let call = client.call(method, path);
         let call = match self.pick(&["", "", "s2-format", "accept", "accept", "last-event-id"]) {
             "s2-format" => call.header("s2-format", "base64"),
-            "accept" => {
-                call.header("accept", self.pick(&["text/event-stream", "application/protobuf", "*/*"]))
-            }
+            "accept" => call.header(
+                "accept",
+                self.pick(&["text/event-stream", "application/protobuf", "*/*"]),
+            ),
             "last-event-id" => {
                 let id = format!("{},{},1", self.number(), self.number());
-                call.header("accept", "text/event-stream").header("last-event-id", &id)
+                call.header("accept", "text/event-stream")
+                    .header("last-event-id", &id)
             }
             _ => call,
         };
@@ -260,18 +381,26 @@ impl Dice {
 async fn random_requests_cause_no_server_error() {
     let server = ServerOptions::on("memory:").start();
     let client = Client::on(&server, "odd-requests");
-    client.create_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true})).await;
+    client
+        .create_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true}))
+        .await;
     let mut dice = Dice(1);
     let mut answered = std::collections::BTreeMap::new();
     for _ in 0..150 {
         let calls: Vec<_> = (0..20)
             .map(|_| {
                 let method = dice.pick(&[
-                    "GET", "GET", "GET", "POST", "POST", "POST", "POST", "PUT", "PATCH", "DELETE", "HEAD",
+                    "GET", "GET", "GET", "POST", "POST", "POST", "POST", "PUT", "PATCH", "DELETE",
+                    "HEAD",
                 ]);
                 let (path, body) = (dice.path(), dice.body());
                 let call = dice.call(&client, method, &path);
-                async move { (call.body(body.clone()).send().await, format!("{method} {path} {body}")) }
+                async move {
+                    (
+                        call.body(body.clone()).send().await,
+                        format!("{method} {path} {body}"),
+                    )
+                }
             })
             .collect();
         for (answer, request) in futures::future::join_all(calls).await {
@@ -281,7 +410,10 @@ async fn random_requests_cause_no_server_error() {
         }
     }
     for status in [200, 201, 202, 400, 404, 405, 409, 412, 416, 422] {
-        assert!(answered.contains_key(&status), "no {status} in {answered:?}");
+        assert!(
+            answered.contains_key(&status),
+            "no {status} in {answered:?}"
+        );
     }
     let log = server.log();
     assert!(!log.contains("panicked") && !log.contains("ERROR"), "{log}");

@@ -7,12 +7,23 @@ use crate::support::server::ServerOptions;
 
 fn names(page: &Value, kind: &str) -> Vec<String> {
     let items = page[kind].as_array().expect("a list");
-    items.iter().map(|item| item["name"].as_str().expect("a name").to_owned()).collect()
+    items
+        .iter()
+        .map(|item| item["name"].as_str().expect("a name").to_owned())
+        .collect()
 }
 
 async fn streams(client: &Client, query: &str) -> (Vec<String>, bool) {
-    let page = client.get(&format!("/streams?{query}")).send().await.is(200).json();
-    (names(&page, "streams"), page["has_more"].as_bool().expect("a flag"))
+    let page = client
+        .get(&format!("/streams?{query}"))
+        .send()
+        .await
+        .is(200)
+        .json();
+    (
+        names(&page, "streams"),
+        page["has_more"].as_bool().expect("a flag"),
+    )
 }
 
 async fn filled() -> (Client, Vec<String>) {
@@ -71,10 +82,17 @@ async fn prefix_and_start_after_filter_a_listing() {
         ("staging-1", "staging-"),
         ("Z", ""),
     ] {
-        let expected: Vec<_> =
-            all.iter().filter(|n| n.starts_with(prefix) && n.as_str() > after).cloned().collect();
+        let expected: Vec<_> = all
+            .iter()
+            .filter(|n| n.starts_with(prefix) && n.as_str() > after)
+            .cloned()
+            .collect();
         let query = format!("prefix={}&start_after={}", encode(prefix), encode(after));
-        assert_eq!(streams(&client, &query).await, (expected, false), "{prefix:?} {after:?}");
+        assert_eq!(
+            streams(&client, &query).await,
+            (expected, false),
+            "{prefix:?} {after:?}"
+        );
     }
 }
 
@@ -89,7 +107,11 @@ async fn pages_of_any_size_list_each_stream_once() {
             let (page, has_more) = streams(&client, &query).await;
             assert!(page.len() <= limit);
             seen.extend(page);
-            assert_eq!(has_more, seen.len() < all.len(), "limit {limit} after {after:?}");
+            assert_eq!(
+                has_more,
+                seen.len() < all.len(),
+                "limit {limit} after {after:?}"
+            );
             if !has_more {
                 break;
             }
@@ -106,13 +128,25 @@ async fn a_page_has_at_most_1000_streams() {
     for some in names.chunks(100) {
         futures::future::join_all(some.iter().map(|name| client.stream(name))).await;
     }
-    for query in ["", "limit=0", "limit=1000", "limit=1001", "limit=18446744073709551615"] {
+    for query in [
+        "",
+        "limit=0",
+        "limit=1000",
+        "limit=1001",
+        "limit=18446744073709551615",
+    ] {
         let (page, has_more) = streams(&client, query).await;
         assert_eq!((page.len(), has_more), (1000, true), "{query}");
         assert_eq!(page, names[..1000], "{query}");
     }
-    assert_eq!(streams(&client, "start_after=s0999").await, (names[1000..].to_vec(), false));
-    assert_eq!(streams(&client, "start_after=s0002").await, (names[3..].to_vec(), false));
+    assert_eq!(
+        streams(&client, "start_after=s0999").await,
+        (names[1000..].to_vec(), false)
+    );
+    assert_eq!(
+        streams(&client, "start_after=s0002").await,
+        (names[3..].to_vec(), false)
+    );
     assert!(streams(&client, "start_after=s0001").await.1);
 }
 
@@ -123,7 +157,8 @@ async fn changes_between_pages_do_not_hide_other_streams() {
     let mut after = String::new();
     let mut round = 0;
     loop {
-        let (page, has_more) = streams(&client, &format!("limit=3&start_after={}", encode(&after))).await;
+        let (page, has_more) =
+            streams(&client, &format!("limit=3&start_after={}", encode(&after))).await;
         seen.extend(page.clone());
         if !has_more {
             break;
@@ -132,7 +167,11 @@ async fn changes_between_pages_do_not_hide_other_streams() {
         // Create a stream before and one after the current position, and recreate the last one seen.
         client.stream(&format!("A{round}")).await;
         client.stream(&format!("zz{round}")).await;
-        client.delete(&format!("/streams/{}", encode(&after))).send().await.is(202);
+        client
+            .delete(&format!("/streams/{}", encode(&after)))
+            .send()
+            .await
+            .is(202);
         client.stream(&after).await;
         round += 1;
         assert!(round < 50);
@@ -144,7 +183,11 @@ async fn changes_between_pages_do_not_hide_other_streams() {
 
 #[tokio::test]
 async fn listing_the_streams_of_a_missing_basin_answers_404() {
-    Client::bare().get("/streams").send().await.refused(404, "basin_not_found", "basin");
+    Client::bare()
+        .get("/streams")
+        .send()
+        .await
+        .refused(404, "basin_not_found", "basin");
 }
 
 #[tokio::test]
@@ -153,21 +196,55 @@ async fn basins_are_listed_with_prefix_start_after_and_limit() {
     let client = Client::on(&server, "unused-basin");
     let empty = client.get("/basins").send().await.is(200).json();
     assert_eq!(empty, json!({"basins": [], "has_more": false}));
-    let all = ["a-basin-1", "a-basin-10", "a-basin-2", "b-basin-1", "b-basin-2"];
-    for name in ["b-basin-2", "a-basin-10", "a-basin-1", "b-basin-1", "a-basin-2"] {
-        client.post("/basins").json(&json!({"basin": name})).send().await.is(201);
+    let all = [
+        "a-basin-1",
+        "a-basin-10",
+        "a-basin-2",
+        "b-basin-1",
+        "b-basin-2",
+    ];
+    for name in [
+        "b-basin-2",
+        "a-basin-10",
+        "a-basin-1",
+        "b-basin-1",
+        "a-basin-2",
+    ] {
+        client
+            .post("/basins")
+            .json(&json!({"basin": name}))
+            .send()
+            .await
+            .is(201);
     }
     let basins = async |query: &str| {
-        let page = client.get(&format!("/basins?{query}")).send().await.is(200).json();
-        (names(&page, "basins"), page["has_more"].as_bool().expect("a flag"))
+        let page = client
+            .get(&format!("/basins?{query}"))
+            .send()
+            .await
+            .is(200)
+            .json();
+        (
+            names(&page, "basins"),
+            page["has_more"].as_bool().expect("a flag"),
+        )
     };
     let owned = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
     assert_eq!(basins("").await, (owned(&all), false));
     assert_eq!(basins("prefix=b-").await, (owned(&all[3..]), false));
-    assert_eq!(basins("prefix=b-&start_after=a").await, (owned(&all[3..]), false));
+    assert_eq!(
+        basins("prefix=b-&start_after=a").await,
+        (owned(&all[3..]), false)
+    );
     assert_eq!(basins("prefix=a-&start_after=b").await, (vec![], false));
-    assert_eq!(basins("start_after=a-basin-1&limit=2").await, (owned(&all[1..3]), true));
-    assert_eq!(basins("start_after=a-basin-1&limit=4").await, (owned(&all[1..]), false));
+    assert_eq!(
+        basins("start_after=a-basin-1&limit=2").await,
+        (owned(&all[1..3]), true)
+    );
+    assert_eq!(
+        basins("start_after=a-basin-1&limit=4").await,
+        (owned(&all[1..]), false)
+    );
     assert_eq!(basins("limit=0").await, (owned(&all), false));
     // A deleted basin does not count for `has_more`.
     client.delete("/basins/b-basin-2").send().await.is(202);
@@ -185,6 +262,10 @@ async fn basins_are_listed_with_prefix_start_after_and_limit() {
         ("limit=x", "`limit`"),
         ("limit=-1", "`limit`"),
     ] {
-        client.get(&format!("/basins?{query}")).send().await.refused(400, "bad_query", part);
+        client
+            .get(&format!("/basins?{query}"))
+            .send()
+            .await
+            .refused(400, "bad_query", part);
     }
 }

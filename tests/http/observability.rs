@@ -23,9 +23,17 @@ async fn every_response_has_a_request_id_and_keeps_a_valid_one_of_the_client() {
         let id = client.root("GET", path).send().await.header("x-request-id");
         assert_eq!(id.len(), 16, "{id}");
         assert!(seen.insert(id));
-        let kept = client.root("GET", path).header("x-request-id", "trace-0af7:1").send().await;
+        let kept = client
+            .root("GET", path)
+            .header("x-request-id", "trace-0af7:1")
+            .send()
+            .await;
         assert_eq!(kept.header("x-request-id"), "trace-0af7:1");
-        let replaced = client.root("GET", path).header("x-request-id", &"x".repeat(65)).send().await;
+        let replaced = client
+            .root("GET", path)
+            .header("x-request-id", &"x".repeat(65))
+            .send()
+            .await;
         assert_eq!(replaced.header("x-request-id").len(), 16);
     }
 }
@@ -40,11 +48,17 @@ async fn metrics_count_requests_commits_and_store_requests() {
     }
     client.read("secret/name", "seq_num=0").await.is(200);
     client.read("secret/name", "seq_num=99").await.is(416);
-    client.append("secret/name", json!({"records": [{}], "match_seq_num": 0})).await.is(412);
+    client
+        .append("secret/name", json!({"records": [{}], "match_seq_num": 0}))
+        .await
+        .is(412);
     client.root("GET", "/v1/secret").send().await.is(404);
     client.root("GET", "/metrics").send().await.is(200);
     let answer = client.root("GET", "/metrics").send().await.is(200);
-    assert_eq!(answer.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
+    assert_eq!(
+        answer.header("content-type"),
+        "text/plain; version=0.0.4; charset=utf-8"
+    );
     let text = answer.text();
     for line in [
         r#"leat_http_requests_total{route="/v1/basins",method="POST",code="201"} 1"#,
@@ -64,8 +78,14 @@ async fn metrics_count_requests_commits_and_store_requests() {
     ] {
         assert!(text.contains(line), "{line} in\n{text}");
     }
-    assert!(!text.contains("secret"), "stream names are not metric labels");
-    for line in text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
+    assert!(
+        !text.contains("secret"),
+        "stream names are not metric labels"
+    );
+    for line in text
+        .lines()
+        .filter(|line| !line.starts_with('#') && !line.is_empty())
+    {
         let value = line.rsplit(' ').next().unwrap();
         assert!(value.parse::<f64>().is_ok(), "{line}");
     }
@@ -75,13 +95,19 @@ async fn metrics_count_requests_commits_and_store_requests() {
 async fn an_append_at_position_0_counts_one_use_of_the_cached_basin() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = format!("file://{}", folder.path().display());
-    let (first, second) = (ServerOptions::on(&store).start(), ServerOptions::on(&store).start());
+    let (first, second) = (
+        ServerOptions::on(&store).start(),
+        ServerOptions::on(&store).start(),
+    );
     let creator = Client::with_basin_on(&first, "metrics-basin").await;
     let client = Client::on(&second, "metrics-basin");
     // The first append fills the cache. The second finds a stream that its server does not know.
     for stream in ["a", "b"] {
         creator.stream(stream).await;
-        client.append(stream, json!({"records": [{}], "match_seq_num": 0})).await.is(200);
+        client
+            .append(stream, json!({"records": [{}], "match_seq_num": 0}))
+            .await
+            .is(200);
     }
     let text = client.root("GET", "/metrics").send().await.is(200).text();
     let hits = r#"leat_cache_requests_total{cache="container",result="hit"} 1"#;
@@ -92,19 +118,31 @@ async fn an_append_at_position_0_counts_one_use_of_the_cached_basin() {
 async fn metrics_count_the_events_of_feeds_and_their_delay() {
     let server = ServerOptions::on("memory:").start();
     let client = Client::with_basin_on(&server, "metrics-basin").await;
-    client.put("/basins/metrics-basin/feed").send().await.is(200);
+    client
+        .put("/basins/metrics-basin/feed")
+        .send()
+        .await
+        .is(200);
     client.stream("a").await;
     client.append_bodies("a", &["x", "y"]).await;
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     assert_eq!(client.tail("$all").await, 3);
     let text = client.root("GET", "/metrics").send().await.is(200).text();
     let value = |name: &str| -> f64 {
-        let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        let value = text
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         value.unwrap_or_else(|| panic!("{name} in\n{text}"))
     };
     assert_eq!(value("leat_feed_events_total"), 3.0);
-    assert!((1.0..=2.0).contains(&value("leat_feed_delay_seconds_count")), "{text}");
-    assert!((0.01..30.0).contains(&value("leat_feed_delay_seconds_sum")), "{text}");
+    assert!(
+        (1.0..=2.0).contains(&value("leat_feed_delay_seconds_count")),
+        "{text}"
+    );
+    assert!(
+        (0.01..30.0).contains(&value("leat_feed_delay_seconds_sum")),
+        "{text}"
+    );
 }
 
 #[tokio::test]
@@ -126,8 +164,14 @@ async fn the_log_has_requests_but_no_secrets() {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     let log = server.log();
-    let line = log.lines().find(|line| line.contains("find-me-17")).unwrap_or_else(|| panic!("{log}"));
-    assert!(line.contains("/v1/streams/{stream}/records") && line.contains("code=200"), "{line}");
+    let line = log
+        .lines()
+        .find(|line| line.contains("find-me-17"))
+        .unwrap_or_else(|| panic!("{log}"));
+    assert!(
+        line.contains("/v1/streams/{stream}/records") && line.contains("code=200"),
+        "{line}"
+    );
     assert!(!log.contains("very-secret"), "{log}");
 }
 
@@ -145,7 +189,9 @@ async fn metrics_count_the_outcomes_of_conditions() {
             .is(status);
         let metrics = client.root("GET", "/metrics").send().await.text();
         assert!(
-            metrics.contains(&format!("leat_event_appends_total{{outcome=\"{outcome}\"}} 1")),
+            metrics.contains(&format!(
+                "leat_event_appends_total{{outcome=\"{outcome}\"}} 1"
+            )),
             "{metrics}"
         );
     }

@@ -25,15 +25,26 @@ fn routes(folder: &Path, found: &mut BTreeSet<String>) {
 #[tokio::test]
 async fn the_document_has_all_paths_and_methods_and_no_others() {
     let mut expected = BTreeSet::from(["/".to_owned()]);
-    routes(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api"), &mut expected);
+    routes(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api"),
+        &mut expected,
+    );
     assert_eq!(document()["info"]["version"], env!("CARGO_PKG_VERSION"));
     let documented = document()["paths"].as_object().unwrap();
-    assert_eq!(documented.keys().cloned().collect::<BTreeSet<_>>(), expected);
+    assert_eq!(
+        documented.keys().cloned().collect::<BTreeSet<_>>(),
+        expected
+    );
 
     let client = Client::bare();
     let mut differing = BTreeMap::new();
     for (path, item) in documented {
-        let allowed = client.root("BREW", &path.replace(['{', '}'], "")).send().await.is(405).header("allow");
+        let allowed = client
+            .root("BREW", &path.replace(['{', '}'], ""))
+            .send()
+            .await
+            .is(405)
+            .header("allow");
         // Every path with `GET` also supports `HEAD`.
         let served: BTreeSet<_> = allowed
             .split(',')
@@ -41,10 +52,16 @@ async fn the_document_has_all_paths_and_methods_and_no_others() {
             .filter(|method| method != "head")
             .collect();
         let known = ["get", "put", "post", "patch", "delete"].map(str::to_owned);
-        let known: BTreeSet<_> = known.into_iter().filter(|method| item.get(method).is_some()).collect();
+        let known: BTreeSet<_> = known
+            .into_iter()
+            .filter(|method| item.get(method).is_some())
+            .collect();
         if served != known {
             differing.insert(path, (served, known));
         }
     }
-    assert!(differing.is_empty(), "served and documented methods differ: {differing:?}");
+    assert!(
+        differing.is_empty(),
+        "served and documented methods differ: {differing:?}"
+    );
 }

@@ -20,7 +20,11 @@ const DURABLE: &str = "/ds/chats/d";
 const SNAPSHOT: &str = "/ds/chats/d/snapshot/0000000000000001";
 
 async fn set(client: &Client, container: &str, protection: Value) -> Answer {
-    client.put(&format!("{container}/protection")).json(&json!({"protected": protection})).send().await
+    client
+        .put(&format!("{container}/protection"))
+        .json(&json!({"protected": protection}))
+        .send()
+        .await
 }
 
 fn trim() -> Value {
@@ -29,12 +33,17 @@ fn trim() -> Value {
 
 fn trim_input() -> AppendInput {
     let mut trim = input(1u64.to_be_bytes().to_vec());
-    trim.records[0].headers.push(Header { name: "".into(), value: "trim".into() });
+    trim.records[0].headers.push(Header {
+        name: "".into(),
+        value: "trim".into(),
+    });
     trim
 }
 
 async fn fill(client: &Client) {
-    client.create_basin(json!({"default_stream_config": {"retention_policy": {"age": 10_000_000}}})).await;
+    client
+        .create_basin(json!({"default_stream_config": {"retention_policy": {"age": 10_000_000}}}))
+        .await;
     client.stream("s").await;
     client.append_bodies("s", &["kept"]).await;
     client
@@ -49,7 +58,8 @@ async fn fill(client: &Client) {
 /// Two servers on one store. The first has created a stream of each kind.
 async fn servers() -> (Faulty, [Client; 2]) {
     let store = Faulty::over(memory());
-    let clients = [(); 2].map(|()| Client::embedded(Arc::new(store.clone()), ApiOptions::default()));
+    let clients =
+        [(); 2].map(|()| Client::embedded(Arc::new(store.clone()), ApiOptions::default()));
     fill(&clients[0]).await;
     (store, clients)
 }
@@ -61,9 +71,13 @@ async fn remove_all(client: &Client) -> Vec<Answer> {
     for call in [
         client.patch("/streams/s").json(&age(9_999_999)),
         client.put("/streams/s").json(&age(60)),
-        client.patch("/streams/s").json(&json!({"delete_on_empty": {"min_age_secs": 60}})),
+        client
+            .patch("/streams/s")
+            .json(&json!({"delete_on_empty": {"min_age_secs": 60}})),
         client.put(BASIN),
-        client.patch(BASIN).json(&json!({"default_stream_config": age(60)})),
+        client
+            .patch(BASIN)
+            .json(&json!({"default_stream_config": age(60)})),
         client.delete("/streams/s"),
         client.delete(BASIN),
         client.root("PUT", SNAPSHOT).body("state"),
@@ -79,10 +93,18 @@ async fn remove_all(client: &Client) -> Vec<Answer> {
 async fn every_server_refuses_every_removal_until_the_protection_is_lifted() {
     let (_, [warm, other]) = servers().await;
     for container in [BASIN, BUCKET] {
-        let shown = async || warm.get(&format!("{container}/protection")).send().await.is(200).json();
+        let shown = async || {
+            warm.get(&format!("{container}/protection"))
+                .send()
+                .await
+                .is(200)
+                .json()
+        };
         assert_eq!(shown().await, json!({"protected": false}));
         set(&other, container, json!(true)).await.is(200);
-        set(&other, container, json!(null)).await.refused(400, "bad_json", "protected");
+        set(&other, container, json!(null))
+            .await
+            .refused(400, "bad_json", "protected");
         assert_eq!(shown().await, json!({"protected": true}));
     }
     for answer in remove_all(&warm).await {
@@ -90,7 +112,10 @@ async fn every_server_refuses_every_removal_until_the_protection_is_lifted() {
     }
     sleep(Duration::from_secs(120)).await;
     assert_eq!(other.read_all("s").await, ["kept"]);
-    assert_eq!(other.root("GET", DURABLE).send().await.is(200).text(), "kept");
+    assert_eq!(
+        other.root("GET", DURABLE).send().await.is(200).text(),
+        "kept"
+    );
     for container in [BASIN, BUCKET] {
         set(&other, container, json!(false)).await.is(200);
     }
@@ -104,30 +129,62 @@ async fn other_changes_are_allowed_and_keep_the_protection() {
     let (store, [client, _]) = servers().await;
     set(&client, BASIN, json!(true)).await.is(200);
     let infinite = json!({"retention_policy": {"infinite": {}}});
-    client.patch("/streams/s").json(&infinite).send().await.is(200);
+    client
+        .patch("/streams/s")
+        .json(&infinite)
+        .send()
+        .await
+        .is(200);
     // Both would return to the default of the basin.
     client.put("/streams/s").send().await.is(403);
-    client.patch("/streams/s").json(&json!({"retention_policy": null})).send().await.is(403);
-    client.put(BASIN).json(&json!({"config": {"default_stream_config": infinite}})).send().await.is(200);
-    client.patch(BASIN).json(&json!({"create_stream_on_append": true})).send().await.is(200);
+    client
+        .patch("/streams/s")
+        .json(&json!({"retention_policy": null}))
+        .send()
+        .await
+        .is(403);
+    client
+        .put(BASIN)
+        .json(&json!({"config": {"default_stream_config": infinite}}))
+        .send()
+        .await
+        .is(200);
+    client
+        .patch(BASIN)
+        .json(&json!({"create_stream_on_append": true}))
+        .send()
+        .await
+        .is(200);
     client.append_bodies("new", &["x"]).await;
     client.delete(BASIN).send().await.is(403);
 
     // Only a trim needs the basin, and it fails without it.
     store.inject(Operation::Get, "basins/", usize::MAX, Fault::Unavailable);
-    client.append("s", json!({"records": [{"headers": [["", "fence"]], "body": "f"}]})).await.is(200);
+    client
+        .append(
+            "s",
+            json!({"records": [{"headers": [["", "fence"]], "body": "f"}]}),
+        )
+        .await
+        .is(200);
     client.append("s", trim()).await.is(503);
     assert_eq!(client.read_all("s").await, ["kept", "f"]);
 }
 
 #[apply(simulated_test!)]
 async fn a_protection_stops_a_deletion_that_has_not_committed() {
-    for (container, path, prefix) in
-        [(BASIN, "/v1/basins/test-basin", "basins/"), (BUCKET, "/ds/chats", "buckets/")]
-    {
+    for (container, path, prefix) in [
+        (BASIN, "/v1/basins/test-basin", "basins/"),
+        (BUCKET, "/ds/chats", "buckets/"),
+    ] {
         let (store, [client, other]) = servers().await;
         client.root("DELETE", DURABLE).send().await.is(204);
-        store.inject(Operation::Replace, prefix, 1, Fault::Delay(Duration::from_millis(100)));
+        store.inject(
+            Operation::Replace,
+            prefix,
+            1,
+            Fault::Delay(Duration::from_millis(100)),
+        );
         let protect = async {
             sleep(Duration::from_millis(50)).await;
             set(&other, container, json!(true)).await.is(200);
@@ -140,43 +197,79 @@ async fn a_protection_stops_a_deletion_that_has_not_committed() {
 #[apply(simulated_test!)]
 async fn lists_name_damaged_buckets_and_durable_streams() {
     let (store, [_, client]) = servers().await;
-    for listed in leat::store::list_all(&store, "manifest/".to_owned()).await.unwrap() {
+    for listed in leat::store::list_all(&store, "manifest/".to_owned())
+        .await
+        .unwrap()
+    {
         overwrite(&store, &listed.key, "damaged".into()).await;
     }
-    let listed = client.root("GET", "/ds/chats/streams").send().await.is(200).json();
-    assert_eq!((&listed["streams"], &listed["damaged_streams"]), (&json!([]), &json!(["d"])));
+    let listed = client
+        .root("GET", "/ds/chats/streams")
+        .send()
+        .await
+        .is(200)
+        .json();
+    assert_eq!(
+        (&listed["streams"], &listed["damaged_streams"]),
+        (&json!([]), &json!(["d"]))
+    );
     overwrite(&store, "buckets/chats", "damaged".into()).await;
-    assert_eq!(client.get("/buckets").send().await.is(200).json()["buckets"][0]["name"], "chats");
+    assert_eq!(
+        client.get("/buckets").send().await.is(200).json()["buckets"][0]["name"],
+        "chats"
+    );
 }
 
 #[tokio::test]
 async fn an_older_session_ends_at_its_first_trim() {
     let client = Client::with_stream("s").await.over_2();
     let mut session = client.append_session("s").await;
-    set(&client, &format!("/basins/{}", client.basin), json!(true)).await.is(200);
+    set(&client, &format!("/basins/{}", client.basin), json!(true))
+        .await
+        .is(200);
     for input in [input("a"), input("b"), trim_input(), input("c")] {
         session.append(&input);
     }
     let frames = session.rest().await;
-    assert_eq!((frames[0].acked(), frames[1].acked(), frames[2].terminal().0), (0..1, 1..2, 403));
+    assert_eq!(
+        (frames[0].acked(), frames[1].acked(), frames[2].terminal().0),
+        (0..1, 1..2, 403)
+    );
     assert_eq!(client.read_all("s").await, ["a", "b"]);
 }
 
 #[tokio::test]
 async fn the_log_names_each_change_and_its_token_at_level_warn() {
     let secret = "0123456789abcdef";
-    let options = ServerOptions::on("memory:").flag("--log", "warn").flag("--log-format", "json");
-    let server = options.variables(&[("LEAT_ROOT_TOKEN".to_owned(), secret.to_owned())]).start();
+    let options = ServerOptions::on("memory:")
+        .flag("--log", "warn")
+        .flag("--log-format", "json");
+    let server = options
+        .variables(&[("LEAT_ROOT_TOKEN".to_owned(), secret.to_owned())])
+        .start();
     let root = Client::on(&server, "test-basin").with_token(secret);
     fill(&root).await;
     let all = json!({"prefix": ""});
-    let scope = json!({"basins": all, "streams": all, "ops": ["reconfigure-basin", "delete-stream"]});
-    let issued =
-        root.post("/access-tokens").json(&json!({"id": "ci", "scope": scope})).send().await.is(201).json();
+    let scope =
+        json!({"basins": all, "streams": all, "ops": ["reconfigure-basin", "delete-stream"]});
+    let issued = root
+        .post("/access-tokens")
+        .json(&json!({"id": "ci", "scope": scope}))
+        .send()
+        .await
+        .is(201)
+        .json();
     let ci = root.with_token(issued["access_token"].as_str().unwrap());
     set(&ci, BASIN, json!(true)).await.is(200);
-    set(&ci, BASIN, json!(false)).await.refused(403, "permission_denied", "delete-basin");
-    let request_id = ci.delete("/streams/s").send().await.is(403).header("x-request-id");
+    set(&ci, BASIN, json!(false))
+        .await
+        .refused(403, "permission_denied", "delete-basin");
+    let request_id = ci
+        .delete("/streams/s")
+        .send()
+        .await
+        .is(403)
+        .header("x-request-id");
     set(&root, BASIN, json!(false)).await.is(200);
     // These change nothing.
     root.put("/streams/s").send().await.is(200);
@@ -187,13 +280,22 @@ async fn the_log_names_each_change_and_its_token_at_level_warn() {
     remove_all(&root).await;
     root.delete("/access-tokens/ci").send().await.is(204);
 
-    eventually("the last line", async || server.log().contains("revoke-access-token")).await;
+    eventually("the last line", async || {
+        server.log().contains("revoke-access-token")
+    })
+    .await;
     let log = server.log();
     let lines = log.lines().filter(|line| line.contains("leat::audit"));
-    let lines: Vec<Value> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
+    let lines: Vec<Value> = lines
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
     let summary = |line: &Value| {
         let fields = ["action", "outcome", "basin", "bucket", "stream", "token"];
-        fields.iter().filter_map(|field| line[field].as_str()).collect::<Vec<_>>().join(" ")
+        fields
+            .iter()
+            .filter_map(|field| line[field].as_str())
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     let expected = [
         "issue-access-token done",
@@ -215,8 +317,16 @@ async fn the_log_names_each_change_and_its_token_at_level_warn() {
         "revoke-access-token done",
     ];
     assert_eq!(lines.iter().map(summary).collect::<Vec<_>>(), expected);
-    assert_eq!((&lines[0]["detail"], &lines[0]["root"]), (&json!("ci"), &json!(true)));
+    assert_eq!(
+        (&lines[0]["detail"], &lines[0]["root"]),
+        (&json!("ci"), &json!(true))
+    );
     assert_eq!(lines[2]["request_id"], request_id);
-    assert!(lines[6]["detail"].as_str().unwrap().contains(r#"{"age":9999999}"#));
+    assert!(
+        lines[6]["detail"]
+            .as_str()
+            .unwrap()
+            .contains(r#"{"age":9999999}"#)
+    );
     assert!(!log.contains(secret) && !log.contains(issued["access_token"].as_str().unwrap()));
 }

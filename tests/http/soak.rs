@@ -16,9 +16,17 @@ const BYTES_PER_SESSION_MAX: u64 = 32 * 1024;
 
 /// Resident memory of a server.
 fn resident_bytes(server: &Server) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.id())).expect("a Linux system");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
-    line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", server.id())).expect("a Linux system");
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .expect("VmRSS");
+    line.trim()
+        .trim_end_matches(" kB")
+        .parse::<u64>()
+        .expect("a number")
+        * 1024
 }
 
 #[tokio::test]
@@ -27,12 +35,23 @@ fn resident_bytes(server: &Server) -> u64 {
 async fn soak_a_thousand_idle_sessions() {
     let server = ServerOptions::on("memory:").start();
     let client = Client::on(&server, &unique("soak")).over_2();
-    client.create_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true})).await;
+    client
+        .create_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true}))
+        .await;
     // The first session allocates shared memory.
     let mut first = client.append_session("warm").await;
     first.append(&input("x"));
     assert_eq!(first.ack().await, 0..1);
-    assert_eq!(client.read_session("warm", "seq_num=0").await.records().await.records.len(), 1);
+    assert_eq!(
+        client
+            .read_session("warm", "seq_num=0")
+            .await
+            .records()
+            .await
+            .records
+            .len(),
+        1
+    );
     let before = resident_bytes(&server);
 
     let mut open: Vec<(Client, Vec<Session>)> = Vec::new();
@@ -62,7 +81,9 @@ async fn soak_a_thousand_idle_sessions() {
     assert!(each <= BYTES_PER_SESSION_MAX, "{each} bytes for a session");
     // The idle sessions still work.
     for (_, sessions) in &mut open {
-        let [append, read, ..] = &mut sessions[..] else { panic!("two sessions") };
+        let [append, read, ..] = &mut sessions[..] else {
+            panic!("two sessions")
+        };
         append.append(&input("y"));
         assert_eq!(append.ack().await, 1..2);
         assert_eq!(read.records().await.records[0].seq_num, 1);

@@ -19,14 +19,24 @@ const OUTAGES: [Fault; 2] = [Fault::Unavailable, Fault::Hang];
 /// Two servers on one store. Only the first one knows the stream `s` and the Durable Stream, which have one record each.
 async fn servers() -> (Faulty, [Client; 2]) {
     let store = Faulty::over(memory());
-    startup::open(&store, "memory", OpenMode::Probe, &Clock::system()).await.unwrap();
-    let options = ApiOptions { auth: Auth::Token(RootToken::new(ROOT).unwrap()), ..ApiOptions::default() };
-    let [warm, cold] =
-        [(); 2].map(|()| Client::embedded(Arc::new(store.clone()), options.clone()).with_token(ROOT));
+    startup::open(&store, "memory", OpenMode::Probe, &Clock::system())
+        .await
+        .unwrap();
+    let options = ApiOptions {
+        auth: Auth::Token(RootToken::new(ROOT).unwrap()),
+        ..ApiOptions::default()
+    };
+    let [warm, cold] = [(); 2]
+        .map(|()| Client::embedded(Arc::new(store.clone()), options.clone()).with_token(ROOT));
     warm.create_basin(json!({})).await;
     warm.stream("s").await;
     warm.append_bodies("s", &["before"]).await;
-    warm.root("PUT", DURABLE).header("content-type", "text/plain").body("before").send().await.is(201);
+    warm.root("PUT", DURABLE)
+        .header("content-type", "text/plain")
+        .body("before")
+        .send()
+        .await
+        .is(201);
     (store, [warm, cold])
 }
 
@@ -45,7 +55,11 @@ async fn requests_during_an_outage_are_answered_before_the_sdks_give_up_after_5_
             for call in client.every_read("s", DURABLE) {
                 let began = Instant::now();
                 call.send().await.is(503);
-                assert!(began.elapsed() <= Duration::from_millis(4_500), "{outage:?}: {:?}", began.elapsed());
+                assert!(
+                    began.elapsed() <= Duration::from_millis(4_500),
+                    "{outage:?}: {:?}",
+                    began.elapsed()
+                );
             }
         }
     }
@@ -59,10 +73,17 @@ async fn requests_wait_for_the_end_of_a_short_outage() {
         sleep(Duration::from_millis(2_500)).await;
         store.heal();
     };
-    let poll = cold.root("GET", &format!("{DURABLE}?offset=-1&live=long-poll")).send();
+    let poll = cold
+        .root("GET", &format!("{DURABLE}?offset=-1&live=long-poll"))
+        .send();
     let append = warm.append_bodies("s", &["during"]);
-    let (read, poll, ready, _ack, ()) =
-        tokio::join!(cold.read("s", "seq_num=0"), poll, cold.root("GET", "/ready").send(), append, heal);
+    let (read, poll, ready, _ack, ()) = tokio::join!(
+        cold.read("s", "seq_num=0"),
+        poll,
+        cold.root("GET", "/ready").send(),
+        append,
+        heal
+    );
     assert_eq!(read.bodies()[0], "before");
     assert_eq!(poll.is(200).text(), "before");
     ready.is(200);
@@ -72,7 +93,10 @@ async fn requests_wait_for_the_end_of_a_short_outage() {
 async fn a_follower_notices_appends_within_10_seconds_after_an_outage() {
     for outage in OUTAGES {
         let (store, [warm, cold]) = servers().await;
-        let mut events = warm.root("GET", &format!("{DURABLE}?offset=-1&live=sse")).events().await;
+        let mut events = warm
+            .root("GET", &format!("{DURABLE}?offset=-1&live=sse"))
+            .events()
+            .await;
         while !events.next().await.unwrap().data.contains("upToDate") {}
         begin_outage(&store, outage);
         let heal = async {
@@ -86,9 +110,14 @@ async fn a_follower_notices_appends_within_10_seconds_after_an_outage() {
                 .is(204);
             Instant::now()
         };
-        let (healed, ()) =
-            tokio::join!(heal, async { while events.next().await.unwrap().data != "after" {} });
-        assert!(healed.elapsed() < Duration::from_secs(10), "{outage:?}: {:?}", healed.elapsed());
+        let (healed, ()) = tokio::join!(heal, async {
+            while events.next().await.unwrap().data != "after" {}
+        });
+        assert!(
+            healed.elapsed() < Duration::from_secs(10),
+            "{outage:?}: {:?}",
+            healed.elapsed()
+        );
     }
 }
 
@@ -104,29 +133,45 @@ async fn issue(root: &Client, expires_at: Value) -> Answer {
 #[apply(simulated_test!)]
 async fn a_revocation_reaches_another_server_within_a_second() {
     let (_store, [root, other]) = servers().await;
-    let reader =
-        other.with_token(issue(&root, Value::Null).await.is(201).json()["access_token"].as_str().unwrap());
+    let reader = other.with_token(
+        issue(&root, Value::Null).await.is(201).json()["access_token"]
+            .as_str()
+            .unwrap(),
+    );
     let mut events = reader.follow("s", "seq_num=0").await;
     root.delete("/access-tokens/t").send().await.is(204);
     sleep(Duration::from_secs(1)).await;
-    reader.read("s", "seq_num=0").await.refused(401, "authn", "revoked");
+    reader
+        .read("s", "seq_num=0")
+        .await
+        .refused(401, "authn", "revoked");
     let end = async { while events.try_next().await.is_ok_and(|event| event.is_some()) {} };
-    tokio::time::timeout(Duration::from_secs(10), end).await.expect("the response ends");
+    tokio::time::timeout(Duration::from_secs(10), end)
+        .await
+        .expect("the response ends");
 }
 
 #[apply(simulated_test!)]
 async fn a_token_is_valid_until_it_expires() {
     let (_store, [root, _]) = servers().await;
     let expires_at = json!(rfc3339(Clock::system().now_ms() + 2_000));
-    let reader = root
-        .with_token(issue(&root, expires_at.clone()).await.is(201).json()["access_token"].as_str().unwrap());
+    let reader = root.with_token(
+        issue(&root, expires_at.clone()).await.is(201).json()["access_token"]
+            .as_str()
+            .unwrap(),
+    );
     sleep(Duration::from_millis(1_999)).await;
     reader.read("s", "seq_num=0").await.is(200);
     sleep(Duration::from_millis(1)).await;
-    reader.read("s", "seq_num=0").await.refused(401, "authn", "expired");
+    reader
+        .read("s", "seq_num=0")
+        .await
+        .refused(401, "authn", "expired");
     assert_eq!(
         root.get("/access-tokens").send().await.is(200).json(),
         json!({"access_tokens": [], "has_more": false})
     );
-    issue(&root, expires_at).await.refused(422, "invalid", "`expires_at`");
+    issue(&root, expires_at)
+        .await
+        .refused(422, "invalid", "`expires_at`");
 }

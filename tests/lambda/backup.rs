@@ -12,8 +12,11 @@ use crate::support::{s3, s3::S3, s3_server::Ignored};
 
 async fn start(function: &Function, server: &S3, proxy: &FaultProxy) -> (Runtime, Environment) {
     let (backup, aws) = (server.store("backup"), s3::variables(&proxy.address));
-    let mut variables =
-        vec![("LEAT_ROLE", "backup"), ("LEAT_BACKUP", &backup), ("LEAT_BACKUP_KEEP_DAYS", "30")];
+    let mut variables = vec![
+        ("LEAT_ROLE", "backup"),
+        ("LEAT_BACKUP", &backup),
+        ("LEAT_BACKUP_KEEP_DAYS", "30"),
+    ];
     variables.extend(aws.iter().map(|(name, value)| (&**name, &**value)));
     let runtime = Runtime::start().await;
     let environment = Environment::start(&runtime, &function.store(), &variables);
@@ -21,7 +24,11 @@ async fn start(function: &Function, server: &S3, proxy: &FaultProxy) -> (Runtime
 }
 
 async fn invoke(runtime: &Runtime, time: Duration) -> Result<Value, Value> {
-    match runtime.invoke(&json!({ "source": "aws.scheduler" }), time).piece().await {
+    match runtime
+        .invoke(&json!({ "source": "aws.scheduler" }), time)
+        .piece()
+        .await
+    {
         Piece::Whole(report) => Ok(serde_json::from_slice(&report).unwrap()),
         Piece::Failed(error) => Err(serde_json::from_slice(&error).unwrap()),
         other => panic!("{other:?}"),
@@ -31,19 +38,30 @@ async fn invoke(runtime: &Runtime, time: Duration) -> Result<Value, Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_generation_continues_across_invocations_and_failures_are_errors_of_the_function() {
     let function = Function::with_basin(&[]).await;
-    function.call(Gateway::Url, append("s", &"x".repeat(50_000))).await.is(200);
+    function
+        .call(Gateway::Url, append("s", &"x".repeat(50_000)))
+        .await
+        .is(200);
     let server = S3::in_process(Ignored::Nothing);
     let proxy = FaultProxy::before(&server.address).await;
     let (runtime, _backup) = start(&function, &server, &proxy).await;
 
     proxy.inject("PUT", "/objects/", usize::MAX, Fault::Hold);
     while proxy.met() == 0 {
-        assert_eq!(invoke(&runtime, Duration::from_secs(2)).await, Ok(Value::Null), "nothing is complete");
+        assert_eq!(
+            invoke(&runtime, Duration::from_secs(2)).await,
+            Ok(Value::Null),
+            "nothing is complete"
+        );
     }
     proxy.heal();
     let newest = invoke(&runtime, TIMEOUT).await.unwrap();
     assert_eq!(newest["streams"], 1, "{newest}");
-    assert_eq!(invoke(&runtime, TIMEOUT).await.unwrap(), newest, "the next one is not due");
+    assert_eq!(
+        invoke(&runtime, TIMEOUT).await.unwrap(),
+        newest,
+        "the next one is not due"
+    );
     assert_eq!(proxy.seen("PUT", "/meta/pruned"), 1);
     let mut generations = proxy.log();
     generations.retain(|(method, path)| method == "PUT" && path.contains("/generations/"));
@@ -53,10 +71,16 @@ async fn a_generation_continues_across_invocations_and_failures_are_errors_of_th
     let before = proxy.log().len();
     assert_eq!(invoke(&runtime, TIMEOUT).await.unwrap(), newest);
     let idle = proxy.log().split_off(before);
-    assert!(idle.len() <= 7 && idle.iter().all(|(method, _)| method == "GET"), "without work: {idle:?}");
+    assert!(
+        idle.len() <= 7 && idle.iter().all(|(method, _)| method == "GET"),
+        "without work: {idle:?}"
+    );
 
     proxy.inject(ANY, "", usize::MAX, Fault::Answer(403));
-    assert_eq!(invoke(&runtime, TIMEOUT).await.unwrap_err()["errorType"], "BackupFailed");
+    assert_eq!(
+        invoke(&runtime, TIMEOUT).await.unwrap_err()["errorType"],
+        "BackupFailed"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,7 +90,13 @@ async fn no_generation_begins_in_a_bucket_that_fails_the_probe() {
     let proxy = FaultProxy::before(&server.address).await;
     let (runtime, _backup) = start(&function, &server, &proxy).await;
     let error = invoke(&runtime, TIMEOUT).await.unwrap_err();
-    assert!(error["errorMessage"].as_str().unwrap().starts_with("cannot write to the backup: "), "{error}");
+    assert!(
+        error["errorMessage"]
+            .as_str()
+            .unwrap()
+            .starts_with("cannot write to the backup: "),
+        "{error}"
+    );
     assert_eq!(proxy.seen("PUT", "/generations/"), 0);
 }
 

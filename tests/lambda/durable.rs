@@ -19,12 +19,30 @@ fn header(reply: &Reply, name: &str) -> String {
 async fn function() -> Function {
     let function = Function::with(&[]).await;
     for gateway in GATEWAYS {
-        let made =
-            function.call(gateway, Call::new("PUT", &path(gateway)).body("text/plain", "")).await.is(201);
-        assert!(header(&made, "location").ends_with(&path(gateway)), "{}", header(&made, "location"));
-        let added =
-            function.call(gateway, Call::new("POST", &path(gateway)).body("text/plain", "one")).await.is(204);
-        assert_eq!(header(&added, "stream-next-offset"), "0000000000000001", "{gateway:?}");
+        let made = function
+            .call(
+                gateway,
+                Call::new("PUT", &path(gateway)).body("text/plain", ""),
+            )
+            .await
+            .is(201);
+        assert!(
+            header(&made, "location").ends_with(&path(gateway)),
+            "{}",
+            header(&made, "location")
+        );
+        let added = function
+            .call(
+                gateway,
+                Call::new("POST", &path(gateway)).body("text/plain", "one"),
+            )
+            .await
+            .is(204);
+        assert_eq!(
+            header(&added, "stream-next-offset"),
+            "0000000000000001",
+            "{gateway:?}"
+        );
     }
     function
 }
@@ -33,24 +51,53 @@ async fn function() -> Function {
 async fn durable_streams_can_be_written_and_read_through_every_gateway() {
     let function = function().await;
     for gateway in GATEWAYS {
-        let read = function.call(gateway, Call::new("GET", &path(gateway))).await.is(200);
-        assert_eq!((read.text(), header(&read, "stream-up-to-date")), ("one".to_owned(), "true".to_owned()));
-        assert_eq!(header(&read, "x-content-type-options"), "nosniff", "{gateway:?}");
+        let read = function
+            .call(gateway, Call::new("GET", &path(gateway)))
+            .await
+            .is(200);
+        assert_eq!(
+            (read.text(), header(&read, "stream-up-to-date")),
+            ("one".to_owned(), "true".to_owned())
+        );
+        assert_eq!(
+            header(&read, "x-content-type-options"),
+            "nosniff",
+            "{gateway:?}"
+        );
         let bytes: Vec<u8> = (0..=255).collect();
         function
-            .call(gateway, Call::new("POST", &path(gateway)).body("text/plain", bytes.clone()))
+            .call(
+                gateway,
+                Call::new("POST", &path(gateway)).body("text/plain", bytes.clone()),
+            )
             .await
             .is(204);
         let query = format!("{}?offset=0000000000000001", path(gateway));
-        assert_eq!(function.call(gateway, Call::new("GET", &query)).await.is(200).body, bytes, "{gateway:?}");
+        assert_eq!(
+            function
+                .call(gateway, Call::new("GET", &query))
+                .await
+                .is(200)
+                .body,
+            bytes,
+            "{gateway:?}"
+        );
         let producer = |call: Call| {
-            call.header("producer-id", "p").header("producer-epoch", "0").header("producer-seq", "0")
+            call.header("producer-id", "p")
+                .header("producer-epoch", "0")
+                .header("producer-seq", "0")
         };
         let add = || producer(Call::new("POST", &path(gateway)).body("text/plain", "two"));
         function.call(gateway, add()).await.is(200);
         function.call(gateway, add()).await.is(204);
-        function.call(gateway, Call::new("DELETE", &path(gateway))).await.is(204);
-        function.call(gateway, Call::new("GET", &path(gateway))).await.is(404);
+        function
+            .call(gateway, Call::new("DELETE", &path(gateway)))
+            .await
+            .is(204);
+        function
+            .call(gateway, Call::new("GET", &path(gateway)))
+            .await
+            .is(404);
     }
 }
 
@@ -59,7 +106,9 @@ async fn sse_ends_before_the_deadline_with_a_control_event() {
     let function = function().await;
     for gateway in GATEWAYS {
         let query = format!("{}?offset=-1&live=sse", path(gateway));
-        let following = function.runtime.invoke(&Call::new("GET", &query).event(gateway), SHORT);
+        let following = function
+            .runtime
+            .invoke(&Call::new("GET", &query).event(gateway), SHORT);
         let events = reply(following, gateway).await.is(200).text();
         assert!(
             events.starts_with(

@@ -19,9 +19,12 @@ async fn a_read_without_content_delivers_no_bytes() {
         let buffered = function.call(Gateway::Http, request.clone()).await.is(200);
         assert_eq!(buffered.body, b"", "{request:?}");
         for gateway in [Gateway::Url, Gateway::Rest] {
-            for (accepted, status) in
-                [("gzip, deflate", 200), ("zstd", 200), ("identity", 204), ("gzip;q=0", 204)]
-            {
+            for (accepted, status) in [
+                ("gzip, deflate", 200),
+                ("zstd", 200),
+                ("identity", 204),
+                ("gzip;q=0", 204),
+            ] {
                 let got = function
                     .call(gateway, request.clone().header("accept-encoding", accepted))
                     .await
@@ -32,10 +35,23 @@ async fn a_read_without_content_delivers_no_bytes() {
                         Some("zstd") => Box::new(zstd::Decoder::new(&got.body[..]).unwrap()),
                         _ => Box::new(&got.body[..]),
                     };
-                assert_eq!(content.read_to_end(&mut Vec::new()).unwrap(), 0, "{request:?}: {got:?}");
+                assert_eq!(
+                    content.read_to_end(&mut Vec::new()).unwrap(),
+                    0,
+                    "{request:?}: {got:?}"
+                );
                 assert!(got.headers()["vary"].contains("accept-encoding"), "{got:?}");
-                for name in ["content-type", "etag", "stream-next-offset", "stream-up-to-date"] {
-                    assert_eq!(got.headers().get(name), buffered.headers().get(name), "{name}");
+                for name in [
+                    "content-type",
+                    "etag",
+                    "stream-next-offset",
+                    "stream-up-to-date",
+                ] {
+                    assert_eq!(
+                        got.headers().get(name),
+                        buffered.headers().get(name),
+                        "{name}"
+                    );
                 }
             }
         }
@@ -48,9 +64,17 @@ async fn a_read_session_without_frames_ends_and_delivers_no_bytes() {
     function.call(Gateway::Url, append("s", "x")).await.is(200);
     for gateway in GATEWAYS {
         let session = read("s", "seq_num=0&count=0").header("content-type", "s2s/proto");
-        let status = if matches!(gateway, Gateway::Url | Gateway::Rest) { 204 } else { 200 };
+        let status = if matches!(gateway, Gateway::Url | Gateway::Rest) {
+            204
+        } else {
+            200
+        };
         assert_eq!(
-            function.call(gateway, session.header("accept-encoding", "gzip")).await.is(status).body,
+            function
+                .call(gateway, session.header("accept-encoding", "gzip"))
+                .await
+                .is(status)
+                .body,
             b""
         );
     }

@@ -18,23 +18,42 @@ async fn events_are_appended_read_and_followed_through_every_gateway() {
         let condition = json!({"fail_if_events_match": [{"tags": [tag]}]});
         let append = call("POST", EVENTS)
             .json(&json!({"events": [{"type": "a", "tags": [tag]}], "condition": condition}));
-        assert_eq!(function.call(gateway, append.clone()).await.is(200).json()["first"], position);
-        function.call(gateway, append).await.refused(412, "condition_failed", "matches");
-        function.call(gateway, call("PUT", "/streams/s/index")).await.is(200);
+        assert_eq!(
+            function.call(gateway, append.clone()).await.is(200).json()["first"],
+            position
+        );
+        function
+            .call(gateway, append)
+            .await
+            .refused(412, "condition_failed", "matches");
+        function
+            .call(gateway, call("PUT", "/streams/s/index"))
+            .await
+            .is(200);
         let read = call("GET", &format!("{EVENTS}?tag={tag}"));
         let page = function.call(gateway, read.clone()).await.is(200).json();
         assert_eq!(page["events"][0]["position"], position);
         let history = page["history"].as_str().unwrap();
-        let followed =
-            function.call(gateway, read.header("accept", "text/event-stream")).await.is(200).text();
-        let (events, end) = followed.split_once("event: error").expect("the end is an error event");
+        let followed = function
+            .call(gateway, read.header("accept", "text/event-stream"))
+            .await
+            .is(200)
+            .text();
+        let (events, end) = followed
+            .split_once("event: error")
+            .expect("the end is an error event");
         assert!(
-            events.contains(&format!("id: {position}:{history}\n")) && end.contains("server_draining"),
+            events.contains(&format!("id: {position}:{history}\n"))
+                && end.contains("server_draining"),
             "{followed}"
         );
     }
     let waiting = call("GET", &format!("{EVENTS}?tag=none&wait=60")).event(Gateway::Url);
-    let idle = reply(function.runtime.invoke(&waiting, Duration::from_secs(3)), Gateway::Url).await;
+    let idle = reply(
+        function.runtime.invoke(&waiting, Duration::from_secs(3)),
+        Gateway::Url,
+    )
+    .await;
     assert_eq!(idle.is(200).json()["head"], 3);
 }
 
@@ -42,8 +61,18 @@ async fn events_are_appended_read_and_followed_through_every_gateway() {
 async fn pages_fit_into_the_responses_of_a_load_balancer() {
     let function = Function::with_basin(&[]).await;
     let event = json!({"type": "a", "metadata": {"escaped": "\u{1}".repeat(20_000)}});
-    function.call(Gateway::Url, call("POST", EVENTS).json(&json!({"events": vec![event; 10]}))).await.is(200);
-    let page = function.call(Gateway::Balancer, call("GET", EVENTS)).await.is(200).json();
+    function
+        .call(
+            Gateway::Url,
+            call("POST", EVENTS).json(&json!({"events": vec![event; 10]})),
+        )
+        .await
+        .is(200);
+    let page = function
+        .call(Gateway::Balancer, call("GET", EVENTS))
+        .await
+        .is(200)
+        .json();
     assert!((1..10).contains(&page["events"].as_array().unwrap().len()));
     assert_eq!(page["has_more"], true);
 }
@@ -51,12 +80,19 @@ async fn pages_fit_into_the_responses_of_a_load_balancer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_function_erases_events() {
     let function = Function::with_basin(&[]).await;
-    let append = call("POST", EVENTS).json(&json!({"events": [{"type": "a", "tags": ["x"], "data": 1}]}));
+    let append =
+        call("POST", EVENTS).json(&json!({"events": [{"type": "a", "tags": ["x"], "data": 1}]}));
     function.call(Gateway::Url, append).await.is(200);
     let erase = call("POST", "/streams/s/erase").json(&json!({"query": [{"tags": ["x"]}]}));
     eventually("the erasure", async || {
         function.call(Gateway::Url, erase.clone()).await.json()["is_complete"] == true
     })
     .await;
-    assert_eq!(function.call(Gateway::Url, call("GET", EVENTS)).await.json()["events"][0]["erased"], true);
+    assert_eq!(
+        function
+            .call(Gateway::Url, call("GET", EVENTS))
+            .await
+            .json()["events"][0]["erased"],
+        true
+    );
 }

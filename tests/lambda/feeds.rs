@@ -27,14 +27,31 @@ async fn a_feed_is_read_and_followed_across_environments() {
     let mut expected = Vec::new();
     for gateway in GATEWAYS {
         expected.push(format!("{gateway:?}"));
-        function.call(gateway, append(&format!("{gateway:?}"), &format!("{gateway:?}"))).await.is(200);
-        assert_eq!(function.call(gateway, read("$all", "seq_num=0&types=record")).await.bodies(), expected);
+        function
+            .call(
+                gateway,
+                append(&format!("{gateway:?}"), &format!("{gateway:?}")),
+            )
+            .await
+            .is(200);
+        assert_eq!(
+            function
+                .call(gateway, read("$all", "seq_num=0&types=record"))
+                .await
+                .bodies(),
+            expected
+        );
     }
-    let mut following = function.runtime.invoke(&follow("$all", "prefix=a").event(Gateway::Url), TIMEOUT);
+    let mut following = function
+        .runtime
+        .invoke(&follow("$all", "prefix=a").event(Gateway::Url), TIMEOUT);
     assert_eq!(following.head().await.status, 200);
     let mut got = String::new();
     for (stream, body, part) in [("b", "other", "progress"), ("a", "wanted", "wanted")] {
-        function.call(Gateway::Url, append(stream, body)).await.is(200);
+        function
+            .call(Gateway::Url, append(stream, body))
+            .await
+            .is(200);
         until(&mut following, &mut got, part).await;
     }
     assert!(!got.contains("other"), "{got}");
@@ -45,21 +62,54 @@ async fn requests_that_reach_the_deadline_say_how_to_continue() {
     let server = S3::shared().await;
     let proxy = FaultProxy::before(&server.address).await;
     let variables = s3::variables(&proxy.address);
-    let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (&**name, &**value)).collect();
+    let variables: Vec<(&str, &str)> = variables
+        .iter()
+        .map(|(name, value)| (&**name, &**value))
+        .collect();
     let runtime = Runtime::start().await;
     let environment = Environment::start(&runtime, &server.store("feed"), &variables);
-    let hurried = |call: Call| reply(runtime.invoke(&call.event(Gateway::Url), SHORT), Gateway::Url);
+    let hurried = |call: Call| {
+        reply(
+            runtime.invoke(&call.event(Gateway::Url), SHORT),
+            Gateway::Url,
+        )
+    };
     create_basin(&runtime).await;
-    send(&runtime, Gateway::Url, &append("b", "before")).await.is(200);
+    send(&runtime, Gateway::Url, &append("b", "before"))
+        .await
+        .is(200);
     proxy.inject("GET", "catalog", usize::MAX, Fault::Hold);
-    hurried(enable()).await.refused(503, "unavailable", "repeat the request");
+    hurried(enable())
+        .await
+        .refused(503, "unavailable", "repeat the request");
     proxy.release();
-    assert_eq!(send(&runtime, Gateway::Url, &enable()).await.is(200).json()["state"], "active");
+    assert_eq!(
+        send(&runtime, Gateway::Url, &enable()).await.is(200).json()["state"],
+        "active"
+    );
 
-    send(&runtime, Gateway::Url, &append("b", "after")).await.is(200);
-    assert_eq!(send(&runtime, Gateway::Url, &read("$all", "seq_num=0")).await.bodies(), ["after"]);
-    let batch: Value = hurried(read("$all", "seq_num=0&prefix=a&wait=60")).await.is(200).json();
-    assert_eq!(batch["records"][0]["headers"], json!([["leat-type", "progress"]]), "{batch}");
+    send(&runtime, Gateway::Url, &append("b", "after"))
+        .await
+        .is(200);
+    assert_eq!(
+        send(&runtime, Gateway::Url, &read("$all", "seq_num=0"))
+            .await
+            .bodies(),
+        ["after"]
+    );
+    let batch: Value = hurried(read("$all", "seq_num=0&prefix=a&wait=60"))
+        .await
+        .is(200)
+        .json();
+    assert_eq!(
+        batch["records"][0]["headers"],
+        json!([["leat-type", "progress"]]),
+        "{batch}"
+    );
     assert_eq!(runtime.gone(), 0);
-    assert!(!environment.log().contains("background work did not finish"), "{}", environment.log());
+    assert!(
+        !environment.log().contains("background work did not finish"),
+        "{}",
+        environment.log()
+    );
 }

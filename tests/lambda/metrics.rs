@@ -23,9 +23,16 @@ async fn a_function_writes_its_metrics_once_a_minute_and_at_its_end() {
         assert!(value.is_u64() || value[0].is_f64(), "{metric}: {first}");
     }
     let requests = first["StoreRequests"].as_u64().unwrap();
-    assert_eq!(first["StoreRequestDuration"].as_array().unwrap().len() as u64, requests, "{first}");
+    assert_eq!(
+        first["StoreRequestDuration"].as_array().unwrap().len() as u64,
+        requests,
+        "{first}"
+    );
 
-    function.call(Gateway::Url, call("GET", "/streams")).await.is(200);
+    function
+        .call(Gateway::Url, call("GET", "/streams"))
+        .await
+        .is(200);
     function.call(Gateway::Url, append("s", "x")).await.is(200);
     function.call(Gateway::Url, append("s", "y")).await.is(200);
     function.environment.signal("TERM");
@@ -33,5 +40,8 @@ async fn a_function_writes_its_metrics_once_a_minute_and_at_its_end() {
     let last = entry(&mut function);
     // The first append creates its stream in the same commit.
     assert_eq!(last["Commits"], 2, "{last}");
-    assert!(last["_aws"]["Timestamp"].as_u64() > first["_aws"]["Timestamp"].as_u64(), "{last}");
+    assert!(
+        last["_aws"]["Timestamp"].as_u64() > first["_aws"]["Timestamp"].as_u64(),
+        "{last}"
+    );
 }

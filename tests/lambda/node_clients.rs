@@ -19,7 +19,8 @@ const CONSOLE: Script = (console, 4);
 
 fn sdk() -> Command {
     let mut node = tools::node_script("tests/conformance/ts", "session.mjs");
-    node.args(["fetch", "function"]).env("S2_ACCESS_TOKEN", "test");
+    node.args(["fetch", "function"])
+        .env("S2_ACCESS_TOKEN", "test");
     node
 }
 
@@ -33,20 +34,37 @@ async fn run((script, steps): Script, responses: &str, gateway: Gateway) {
     let variables = [("LEAT_RESPONSES", responses)];
     let function = Function::with(&variables).await;
     // A live read occupies an environment.
-    let _more: Vec<_> =
-        (0..3).map(|_| Environment::start(&function.runtime, &function.store(), &variables)).collect();
+    let _more: Vec<_> = (0..3)
+        .map(|_| Environment::start(&function.runtime, &function.store(), &variables))
+        .collect();
     let url = gateway_server::open(&function.runtime, gateway, TIMEOUT).await;
     let output = tokio::task::spawn_blocking(move || {
         let mut node = script();
-        node.env("LEAT_URL", &url).env("S2_ACCOUNT_ENDPOINT", &url).env("S2_BASIN_ENDPOINT", &url);
+        node.env("LEAT_URL", &url)
+            .env("S2_ACCOUNT_ENDPOINT", &url)
+            .env("S2_BASIN_ENDPOINT", &url);
         node.output().expect("node can be run")
     });
     let output = output.await.unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{gateway:?}, {responses}:\n{stdout}\n{stderr}");
+    let (stdout, stderr) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(
+        output.status.success(),
+        "{gateway:?}, {responses}:\n{stdout}\n{stderr}"
+    );
     let last = format!("{steps} steps passed");
-    assert_eq!(stdout.lines().last(), Some(&*last), "{gateway:?}, {responses}:\n{stdout}");
-    assert_eq!(function.runtime.gone(), 0, "a response came after its deadline");
+    assert_eq!(
+        stdout.lines().last(),
+        Some(&*last),
+        "{gateway:?}, {responses}:\n{stdout}"
+    );
+    assert_eq!(
+        function.runtime.gone(),
+        0,
+        "a response came after its deadline"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

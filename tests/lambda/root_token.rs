@@ -12,7 +12,11 @@ const OLD: &str = "the-old-root-token";
 const NEW: &str = "the-new-root-token";
 
 async fn start(file: &Path) -> Function {
-    Function::with(&[("LEAT_AUTH", ""), ("LEAT_ROOT_TOKEN_FILE", file.to_str().unwrap())]).await
+    Function::with(&[
+        ("LEAT_AUTH", ""),
+        ("LEAT_ROOT_TOKEN_FILE", file.to_str().unwrap()),
+    ])
+    .await
 }
 
 fn with_token(call: Call, token: &str) -> Call {
@@ -20,7 +24,14 @@ fn with_token(call: Call, token: &str) -> Call {
 }
 
 async fn status(function: &Function, token: &str) -> u16 {
-    function.call(Gateway::Url, with_token(Call::new("GET", "/v1/basins"), token)).await.head.status
+    function
+        .call(
+            Gateway::Url,
+            with_token(Call::new("GET", "/v1/basins"), token),
+        )
+        .await
+        .head
+        .status
 }
 
 async fn until(is_reached: impl AsyncFn() -> bool) {
@@ -29,14 +40,23 @@ async fn until(is_reached: impl AsyncFn() -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, reached).await.expect("the change of the file is noticed");
+    tokio::time::timeout(TIMEOUT, reached)
+        .await
+        .expect("the change of the file is noticed");
 }
 
 /// A read with a link that this token has signed.
 async fn linked_read(function: &Function, token: &str) -> Call {
     let sign = Call::new("POST", "/v1/links").json(&json!({ "basin": "chats", "stream": "s" }));
-    let signed = function.call(Gateway::Url, with_token(sign, token)).await.is(201).json();
-    Call::new("GET", &format!("/ds/chats/s?link={}", signed["link"].as_str().unwrap()))
+    let signed = function
+        .call(Gateway::Url, with_token(sign, token))
+        .await
+        .is(201)
+        .json();
+    Call::new(
+        "GET",
+        &format!("/ds/chats/s?link={}", signed["link"].as_str().unwrap()),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -44,9 +64,18 @@ async fn two_tokens_and_their_links_are_valid_until_one_is_removed() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, format!("\u{feff}{OLD}\r\n")).unwrap();
     let function = start(file.path()).await;
-    assert_eq!((status(&function, OLD).await, status(&function, NEW).await), (200, 401));
-    for create in [Call::new("PUT", "/ds/chats"), Call::new("PUT", "/ds/chats/s").body("text/plain", "x")] {
-        function.call(Gateway::Url, with_token(create, OLD)).await.is(201);
+    assert_eq!(
+        (status(&function, OLD).await, status(&function, NEW).await),
+        (200, 401)
+    );
+    for create in [
+        Call::new("PUT", "/ds/chats"),
+        Call::new("PUT", "/ds/chats/s").body("text/plain", "x"),
+    ] {
+        function
+            .call(Gateway::Url, with_token(create, OLD))
+            .await
+            .is(201);
     }
     let old_link = linked_read(&function, OLD).await;
 
@@ -57,7 +86,10 @@ async fn two_tokens_and_their_links_are_valid_until_one_is_removed() {
         function.call(Gateway::Url, link.clone()).await.is(200);
     }
     for function in [&function, &start(file.path()).await] {
-        assert_eq!((status(function, OLD).await, status(function, NEW).await), (200, 200));
+        assert_eq!(
+            (status(function, OLD).await, status(function, NEW).await),
+            (200, 200)
+        );
     }
 
     std::fs::write(&file, NEW).unwrap();
@@ -67,8 +99,14 @@ async fn two_tokens_and_their_links_are_valid_until_one_is_removed() {
 
     file.close().unwrap();
     until(async || {
-        assert_eq!((status(&function, OLD).await, status(&function, NEW).await), (401, 200));
-        function.environment.log().contains("cannot read the root token from")
+        assert_eq!(
+            (status(&function, OLD).await, status(&function, NEW).await),
+            (401, 200)
+        );
+        function
+            .environment
+            .log()
+            .contains("cannot read the root token from")
     })
     .await;
 }
@@ -77,17 +115,44 @@ async fn two_tokens_and_their_links_are_valid_until_one_is_removed() {
 async fn a_server_cuts_off_the_responses_of_a_removed_token() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, OLD).unwrap();
-    let server =
-        ServerOptions::on("memory:").flag("--root-token-file", file.path().to_str().unwrap()).start();
+    let server = ServerOptions::on("memory:")
+        .flag("--root-token-file", file.path().to_str().unwrap())
+        .start();
     leat::serve::install_crypto();
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = format!("{}/v1/stream/s", server.url);
-    assert_eq!(client.put(&url).bearer_auth(OLD).send().await.unwrap().status(), 201);
-    let following = client.get(format!("{url}?offset=-1&live=sse")).bearer_auth(OLD).send().await.unwrap();
+    assert_eq!(
+        client
+            .put(&url)
+            .bearer_auth(OLD)
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        201
+    );
+    let following = client
+        .get(format!("{url}?offset=-1&live=sse"))
+        .bearer_auth(OLD)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(following.status(), 200);
     std::fs::write(&file, NEW).unwrap();
-    following.bytes().await.expect_err("the response has no regular end");
+    following
+        .bytes()
+        .await
+        .expect_err("the response has no regular end");
     for (token, status) in [(OLD, 401), (NEW, 200)] {
-        assert_eq!(client.get(&url).bearer_auth(token).send().await.unwrap().status(), status);
+        assert_eq!(
+            client
+                .get(&url)
+                .bearer_auth(token)
+                .send()
+                .await
+                .unwrap()
+                .status(),
+            status
+        );
     }
 }

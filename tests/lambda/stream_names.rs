@@ -43,7 +43,9 @@ async fn a_name_is_the_same_stream_through_every_gateway_or_refused() {
     for name in NAMES.into_iter().chain([long.as_str()]) {
         let mut expected = Vec::new();
         for gateway in GATEWAYS {
-            let appended = function.call(gateway, append(name, &format!("{gateway:?}"))).await;
+            let appended = function
+                .call(gateway, append(name, &format!("{gateway:?}")))
+                .await;
             if gateway == Gateway::Http && !survives_decoding(name) {
                 // The gateway cuts the path at a `?`, which leads to another route.
                 match name.contains('?') {
@@ -59,16 +61,24 @@ async fn a_name_is_the_same_stream_through_every_gateway_or_refused() {
             let path = format!("/streams/{}", encode(name));
             let (got, tail) = (
                 function.call(gateway, read(name, "seq_num=0")).await,
-                function.call(gateway, call("GET", &format!("{}/tail", records(name)))).await,
+                function
+                    .call(gateway, call("GET", &format!("{}/tail", records(name))))
+                    .await,
             );
             let listed = function
-                .call(gateway, call("GET", &format!("/streams?prefix={}", encode(name))))
+                .call(
+                    gateway,
+                    call("GET", &format!("/streams?prefix={}", encode(name))),
+                )
                 .await
                 .is(200);
             assert_eq!(listed.json()["streams"][0]["name"], name, "{gateway:?}");
             if gateway == Gateway::Http && !survives_decoding(name) {
                 for refused in [got, tail, function.call(gateway, call("GET", &path)).await] {
-                    assert!(matches!(refused.head.status, 400 | 404), "{name:?}: {refused:?}");
+                    assert!(
+                        matches!(refused.head.status, 400 | 404),
+                        "{name:?}: {refused:?}"
+                    );
                     if !name.contains('?') {
                         refused.refused(400, "bad_path", "HTTP API");
                     }
@@ -79,9 +89,19 @@ async fn a_name_is_the_same_stream_through_every_gateway_or_refused() {
             assert_eq!(tail.is(200).json()["tail"]["seq_num"], expected.len());
             function.call(gateway, call("GET", &path)).await.is(200);
         }
-        function.call(Gateway::Rest, call("DELETE", &format!("/streams/{}", encode(name)))).await.is(202);
+        function
+            .call(
+                Gateway::Rest,
+                call("DELETE", &format!("/streams/{}", encode(name))),
+            )
+            .await
+            .is(202);
     }
-    let all = function.call(Gateway::Url, call("GET", "/streams")).await.is(200).json();
+    let all = function
+        .call(Gateway::Url, call("GET", "/streams"))
+        .await
+        .is(200)
+        .json();
     assert_eq!(all["streams"], json!([]));
 }
 
@@ -90,15 +110,22 @@ async fn dot_segments_and_invalid_escapes_are_refused_by_every_gateway() {
     let function = Function::with_basin(&[]).await;
     for written in [".", "..", "%2e", "%2E%2E", "%", "%zz", "%ff", "a%00b"] {
         for gateway in GATEWAYS {
-            let refused =
-                function.call(gateway, call("GET", &format!("/streams/{written}/records/tail"))).await;
+            let refused = function
+                .call(
+                    gateway,
+                    call("GET", &format!("/streams/{written}/records/tail")),
+                )
+                .await;
             refused.refused(400, "bad_path", "");
         }
     }
     for gateway in GATEWAYS {
         for path in ["/streams/a/b/records", "/streams//records"] {
             let refused = function.call(gateway, call("GET", path)).await;
-            assert!(matches!(refused.head.status, 400 | 404), "{gateway:?} {path}: {refused:?}");
+            assert!(
+                matches!(refused.head.status, 400 | 404),
+                "{gateway:?} {path}: {refused:?}"
+            );
         }
     }
 }

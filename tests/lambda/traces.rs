@@ -10,7 +10,16 @@ async fn a_function_sends_the_trace_of_a_request_before_it_is_frozen() {
     let function =
         Function::with_basin(&[("LEAT_OTLP_ENDPOINT", &collector.url), ("LEAT_LOG", "warn")]).await;
     function.call(Gateway::Url, append("s", "x")).await.is(200);
-    let names: Vec<_> = collector.spans().into_iter().map(|span| span.name).collect();
-    assert!(names.iter().any(|name| name == "POST /v1/streams/{stream}/records"), "{names:?}");
+    let names: Vec<_> = collector
+        .spans()
+        .into_iter()
+        .map(|span| span.name)
+        .collect();
+    assert!(
+        names
+            .iter()
+            .any(|name| name == "POST /v1/streams/{stream}/records"),
+        "{names:?}"
+    );
     assert!(names.iter().any(|name| name == "store create"), "{names:?}");
 }

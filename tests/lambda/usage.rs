@@ -10,11 +10,20 @@ use crate::runtime_api::Runtime;
 async fn appends(function: &Function) -> f64 {
     let runtime = Runtime::start().await;
     let _environment = Environment::start(&runtime, &function.store(), &[]);
-    let now_secs = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let query = format!("set=append-ops&interval=hour&start={}&end={now_secs}", now_secs - 3_600);
+    let now_secs = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs();
+    let query = format!(
+        "set=append-ops&interval=hour&start={}&end={now_secs}",
+        now_secs - 3_600
+    );
     let request = Call::new("GET", &format!("/v1/metrics/{BASIN}?{query}"));
     let response = send(&runtime, Gateway::Url, &request).await.is(200).json();
-    let points = response["values"][0]["accumulation"]["values"].as_array().cloned().unwrap_or_default();
+    let points = response["values"][0]["accumulation"]["values"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
     points.iter().map(|point| point[1].as_f64().unwrap()).sum()
 }
 
@@ -22,7 +31,10 @@ async fn appends(function: &Function) -> f64 {
 async fn a_function_writes_its_usage_when_aws_ends_its_environment() {
     let mut function = Function::with_basin(&[]).await;
     function.call(Gateway::Url, append("s", "x")).await.is(200);
-    function.call(Gateway::Url, call("GET", "/streams")).await.is(200);
+    function
+        .call(Gateway::Url, call("GET", "/streams"))
+        .await
+        .is(200);
     function.environment.signal("TERM");
     let ended = function.environment.wait(TIMEOUT);
     assert!(ended.success(), "{ended}\n{}", function.environment.log());

@@ -22,7 +22,10 @@ async fn append_through_all(processes: &[Process], stream: &str) {
         let taken = acked[start as usize].replace(n.to_string());
         assert!(taken.is_none(), "two appends were acknowledged as {start}");
     }
-    let acked: Vec<_> = acked.into_iter().map(|body| body.expect("no number is left out")).collect();
+    let acked: Vec<_> = acked
+        .into_iter()
+        .map(|body| body.expect("no number is left out"))
+        .collect();
     for process in processes {
         assert_eq!(process.tail(stream).await, APPENDS as u64);
         assert_eq!(process.read_all(stream).await, acked);
@@ -59,9 +62,16 @@ async fn one_of_several_appends_with_the_same_match_seq_num_succeeds() {
         });
         let answers = futures::future::join_all(appends).await;
         let all: Vec<_> = answers.iter().map(|a| (a.status, a.text())).collect();
-        assert_eq!(answers.iter().filter(|a| a.status == 200).count(), 1, "round {round}: {all:?}");
+        assert_eq!(
+            answers.iter().filter(|a| a.status == 200).count(),
+            1,
+            "round {round}: {all:?}"
+        );
         for answer in answers.iter().filter(|a| a.status != 200) {
-            assert_eq!((answer.status, answer.json()), (412, json!({"seq_num_mismatch": round + 1})));
+            assert_eq!(
+                (answer.status, answer.json()),
+                (412, json!({"seq_num_mismatch": round + 1}))
+            );
         }
     }
 }
@@ -89,7 +99,11 @@ async fn concurrent_first_appends_create_the_stream_once() {
             }
         }
         let listed = processes[3].get("/streams").send().await.json();
-        assert_eq!(listed["streams"].as_array().unwrap().len(), streams, "{listed}");
+        assert_eq!(
+            listed["streams"].as_array().unwrap().len(),
+            streams,
+            "{listed}"
+        );
     }
 }
 
@@ -109,6 +123,10 @@ async fn a_stream_that_ends_with_a_trim_and_a_fence_is_read_to_its_end() {
     ]});
     writer.append("s", end).await.is(200);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!(other.read("s", "seq_num=0").await.bodies(), ["first", "last", all, "ended"]);
-    live.has_seen(&["first", "last", all, "ended"].map(str::to_owned)).await;
+    assert_eq!(
+        other.read("s", "seq_num=0").await.bodies(),
+        ["first", "last", all, "ended"]
+    );
+    live.has_seen(&["first", "last", all, "ended"].map(str::to_owned))
+        .await;
 }

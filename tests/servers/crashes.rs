@@ -19,7 +19,11 @@ async fn a_kill_during_a_commit_loses_no_acknowledged_record() {
     let mut expected = Vec::new();
     for kill in 0..KILLS {
         // The server has written the chunk. It dies before or after the bucket stores the manifest.
-        let fault = if kill % 2 == 0 { Fault::Swallow } else { Fault::ApplyAndSwallow };
+        let fault = if kill % 2 == 0 {
+            Fault::Swallow
+        } else {
+            Fault::ApplyAndSwallow
+        };
         let proxy = bucket.proxy().await;
         let mut victim = join(bucket.server_behind(&proxy)).await;
         let small = format!("acknowledged {kill}");
@@ -29,12 +33,21 @@ async fn a_kill_during_a_commit_loses_no_acknowledged_record() {
         let large = format!("{kill} {}", "x".repeat(40_000));
         let client = victim.client.clone();
         let input = json!({"records": [{"body": large}]});
-        let append =
-            tokio::spawn(async move { client.post(&records("s")).json(&input).try_send().await.is_ok() });
+        let append = tokio::spawn(async move {
+            client
+                .post(&records("s"))
+                .json(&input)
+                .try_send()
+                .await
+                .is_ok()
+        });
         proxy.has_met(1).await;
         assert!(proxy.seen("PUT", CHUNKS) > 0, "the chunk is written first");
         victim.server.kill_9();
-        assert!(!append.await.expect("no panic"), "the append has no response");
+        assert!(
+            !append.await.expect("no panic"),
+            "the append has no response"
+        );
         if fault == Fault::ApplyAndSwallow {
             expected.push(large);
         }
@@ -87,14 +100,20 @@ async fn acknowledged_records_survive_repeated_kills() {
     assert!(acked.len() >= 12 * KILLS, "{}", acked.len());
     let all = reader.read_all("s").await;
     for (seq_num, body) in &acked {
-        assert!(all[*seq_num as usize] == *body, "record {seq_num} is not the acknowledged one");
+        assert!(
+            all[*seq_num as usize] == *body,
+            "record {seq_num} is not the acknowledged one"
+        );
     }
     let mut distinct = all.clone();
     distinct.sort_unstable();
     distinct.dedup();
     assert_eq!(distinct.len(), all.len(), "no record is stored twice");
     follower.has_seen(&all).await;
-    assert!(spare.read_all("s").await == all, "a server without a cache reads the same");
+    assert!(
+        spare.read_all("s").await == all,
+        "a server without a cache reads the same"
+    );
 }
 
 #[tokio::test]
@@ -113,7 +132,11 @@ async fn a_repeated_delete_finishes_a_basin_deletion_that_kills_interrupted() {
         let until = Instant::now() + WITHIN;
         loop {
             let now = process.get("/streams").send().await;
-            let now = if now.status == 200 { now.json()["streams"].as_array().unwrap().len() } else { 0 };
+            let now = if now.status == 200 {
+                now.json()["streams"].as_array().unwrap().len()
+            } else {
+                0
+            };
             if now < left {
                 left = now;
                 break;
@@ -130,7 +153,10 @@ async fn a_repeated_delete_finishes_a_basin_deletion_that_kills_interrupted() {
     assert!(matches!(last.status, 202 | 404), "{}", last.text());
     process.basin_is_gone().await;
     process.create_basin(json!({})).await;
-    assert_eq!(process.get("/streams").send().await.json()["streams"], json!([]));
+    assert_eq!(
+        process.get("/streams").send().await.json()["streams"],
+        json!([])
+    );
 }
 
 #[tokio::test]
@@ -138,18 +164,42 @@ async fn the_readme_shows_the_answer_that_the_second_booking_gets() {
     const README: &str = include_str!("../../README.md");
     let store = SharedStore::folder();
     let (one, mut two) = (store.server().start(), store.server().start());
-    let (bob, ann) = (Client::on(&one, "demo-basin"), Client::on(&two, "demo-basin"));
-    bob.create_basin(json!({"create_stream_on_append": true})).await;
+    let (bob, ann) = (
+        Client::on(&one, "demo-basin"),
+        Client::on(&two, "demo-basin"),
+    );
+    bob.create_basin(json!({"create_stream_on_append": true}))
+        .await;
     let booking = |guest: &str| -> Value {
-        let (_, rest) = README.split_once("book() {").expect("the README has the function");
+        let (_, rest) = README
+            .split_once("book() {")
+            .expect("the README has the function");
         let rest = rest.replace("'$2'", guest);
         serde_json::from_str(rest.split('\'').nth(1).expect("a body in quotes")).expect("JSON")
     };
-    ann.post("/streams/concert/events").json(&booking("ann")).send().await.is(200);
-    let refused = bob.post("/streams/concert/events").json(&booking("bob")).send().await.is(412);
-    assert!(README.contains(&format!("\n{}\n", refused.text())), "{}", refused.text());
+    ann.post("/streams/concert/events")
+        .json(&booking("ann"))
+        .send()
+        .await
+        .is(200);
+    let refused = bob
+        .post("/streams/concert/events")
+        .json(&booking("bob"))
+        .send()
+        .await
+        .is(412);
+    assert!(
+        README.contains(&format!("\n{}\n", refused.text())),
+        "{}",
+        refused.text()
+    );
     two.kill_9();
-    let page = bob.get("/streams/concert/events?tag=seat:12").send().await.is(200).json();
+    let page = bob
+        .get("/streams/concert/events?tag=seat:12")
+        .send()
+        .await
+        .is(200)
+        .json();
     assert_eq!(page["events"][0]["tags"], json!(["seat:12", "guest:ann"]));
     assert_eq!(page["head"], 0);
 }
@@ -160,23 +210,45 @@ async fn records_in_a_folder_survive_a_kill() {
     let mut server = store.server().start();
     let client = Client::on(&server, "demo-basin");
     let send = async |path: &str, body: &str| {
-        client.post(path).header("content-type", "application/json").body(body.to_owned()).send().await
+        client
+            .post(path)
+            .header("content-type", "application/json")
+            .body(body.to_owned())
+            .send()
+            .await
     };
     send("/basins", r#"{"basin":"demo-basin"}"#).await.is(201);
     send("/streams", r#"{"stream":"order-42"}"#).await.is(201);
     let first = r#"{"match_seq_num":0,"records":[{"body":"created"},{"body":"paid"}]}"#;
     send("/streams/order-42/records", first).await.is(200);
     send("/streams/order-42/records", first).await.is(412);
-    assert_eq!(client.read("order-42", "seq_num=0").await.bodies(), ["created", "paid"]);
+    assert_eq!(
+        client.read("order-42", "seq_num=0").await.bodies(),
+        ["created", "paid"]
+    );
     let mut events = client.follow("order-42", "seq_num=0").await;
-    assert_eq!(bodies(&events.next().await.unwrap().json()), ["created", "paid"]);
-    send("/streams/order-42/records", r#"{"match_seq_num":2,"records":[{"body":"shipped"}]}"#).await.is(200);
-    assert_eq!(bodies(&events.next_but_pings().await.unwrap().json()), ["shipped"]);
+    assert_eq!(
+        bodies(&events.next().await.unwrap().json()),
+        ["created", "paid"]
+    );
+    send(
+        "/streams/order-42/records",
+        r#"{"match_seq_num":2,"records":[{"body":"shipped"}]}"#,
+    )
+    .await
+    .is(200);
+    assert_eq!(
+        bodies(&events.next_but_pings().await.unwrap().json()),
+        ["shipped"]
+    );
     let before = client.read("order-42", "seq_num=0").await.json();
     server.kill_9();
     assert!(matches!(events.try_next().await, Err(_) | Ok(None)));
     let server = store.server().start();
     let client = Client::on(&server, "demo-basin");
     assert_eq!(client.read("order-42", "seq_num=0").await.json(), before);
-    assert_eq!(client.append_bodies("order-42", &["delivered"]).await["start"]["seq_num"], 3);
+    assert_eq!(
+        client.append_bodies("order-42", &["delivered"]).await["start"]["seq_num"],
+        3
+    );
 }

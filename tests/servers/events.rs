@@ -20,7 +20,10 @@ async fn two_servers(store: &SharedStore) -> [Process; 2] {
 async fn read(client: &Client, query: &Value, mut after: Value) -> (Vec<Value>, Value) {
     let mut events = Vec::new();
     loop {
-        let path = format!("{EVENTS}?query={}&after={after}", encode(&query.to_string()));
+        let path = format!(
+            "{EVENTS}?query={}&after={after}",
+            encode(&query.to_string())
+        );
         let mut page = client.get(&path).send().await.is(200).json();
         events.append(page["events"].as_array_mut().unwrap());
         after = page["next"].take();
@@ -31,7 +34,9 @@ async fn read(client: &Client, query: &Value, mut after: Value) -> (Vec<Value>, 
 }
 
 fn some(random: &mut fastrand::Rng, kind: &str, most: usize) -> Vec<String> {
-    (0..random.usize(..=most)).map(|_| format!("{kind}{}", random.usize(..6))).collect()
+    (0..random.usize(..=most))
+        .map(|_| format!("{kind}{}", random.usize(..6)))
+        .collect()
 }
 
 fn is_match(query: &Value, event: &Value) -> bool {
@@ -52,7 +57,9 @@ async fn decide(servers: &[Process; 2], seed: u64) -> usize {
             .map(|_| json!({"types": some(&mut random, "type", 2), "tags": some(&mut random, "tag", 2)}))
             .collect();
         let (seen, head) = read(&servers[random.usize(..2)], &query, Value::Null).await;
-        let last = seen.last().map_or(Value::Null, |event| event["position"].clone());
+        let last = seen
+            .last()
+            .map_or(Value::Null, |event| event["position"].clone());
         let event = json!({
             "type": format!("type{}", random.usize(..6)),
             "tags": some(&mut random, "tag", 3),
@@ -60,7 +67,11 @@ async fn decide(servers: &[Process; 2], seed: u64) -> usize {
         });
         let after = if random.bool() { head } else { last };
         let body = json!({"events": [event], "condition": {"fail_if_events_match": query, "after": after}});
-        let answer = servers[random.usize(..2)].post(EVENTS).json(&body).send().await;
+        let answer = servers[random.usize(..2)]
+            .post(EVENTS)
+            .json(&body)
+            .send()
+            .await;
         assert!(matches!(answer.status, 200 | 412), "{}", answer.text());
         stored += usize::from(answer.status == 200);
     }
@@ -71,12 +82,20 @@ async fn decide(servers: &[Process; 2], seed: u64) -> usize {
 async fn the_last_earlier_match_of_each_event_is_the_one_that_its_writer_saw() {
     for store in SharedStore::each().await {
         let servers = two_servers(&store).await;
-        let stored: usize =
-            join_all((0..CLIENTS as u64).map(|seed| decide(&servers, seed))).await.iter().sum();
+        let stored: usize = join_all((0..CLIENTS as u64).map(|seed| decide(&servers, seed)))
+            .await
+            .iter()
+            .sum();
         let (all, _) = read(&servers[0], &json!([]), Value::Null).await;
-        assert!(all.len() == stored && stored >= APPENDS, "{} events, {stored} acknowledged", all.len());
+        assert!(
+            all.len() == stored && stored >= APPENDS,
+            "{} events, {stored} acknowledged",
+            all.len()
+        );
         for (position, event) in all.iter().enumerate() {
-            let last = all[..position].iter().rposition(|earlier| is_match(&event["data"]["query"], earlier));
+            let last = all[..position]
+                .iter()
+                .rposition(|earlier| is_match(&event["data"]["query"], earlier));
             assert_eq!(event["data"]["last"], json!(last), "{event}");
         }
     }
@@ -92,7 +111,12 @@ async fn unrelated_appends_do_not_fail_and_no_position_appears_late() {
                 // Two events each, so that the stream gets a segment of the index.
                 let events = vec![json!({"type": "a", "tags": tags}); 2];
                 let body = json!({"events": events, "condition": {"fail_if_events_match": [{"tags": tags}]}});
-                servers[(client + n) % 2].post(EVENTS).json(&body).send().await.is(200);
+                servers[(client + n) % 2]
+                    .post(EVENTS)
+                    .json(&body)
+                    .send()
+                    .await
+                    .is(200);
             }
         };
         let follow = async {

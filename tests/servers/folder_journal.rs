@@ -26,17 +26,33 @@ async fn acknowledged_records_survive_a_second_writer_and_a_kill() {
     });
     let (acknowledged, ()) = tokio::join!(join_all(appends), async {
         let metrics = async || client.root("GET", "/metrics").send().await.text();
-        eventually("the server writes a journal", async || metrics().await.contains("outcome=\"journaled\""))
-            .await;
-        join_all(streams[..4].iter().map(|stream| other.append_bodies(stream, &["other"]))).await;
+        eventually("the server writes a journal", async || {
+            metrics().await.contains("outcome=\"journaled\"")
+        })
+        .await;
+        join_all(
+            streams[..4]
+                .iter()
+                .map(|stream| other.append_bodies(stream, &["other"])),
+        )
+        .await;
         victim.server.kill_9();
     });
     for (number, (stream, positions)) in streams.iter().zip(acknowledged).enumerate() {
         other.append_bodies(stream, &["other"]).await;
         let all = other.read_all(stream).await;
-        assert!(positions.iter().enumerate().all(|(n, at)| all[*at] == n.to_string()), "{stream}: {all:?}");
+        assert!(
+            positions
+                .iter()
+                .enumerate()
+                .all(|(n, at)| all[*at] == n.to_string()),
+            "{stream}: {all:?}"
+        );
         let others = all.iter().filter(|body| *body == "other").count();
         assert_eq!(others, if number < 4 { 2 } else { 1 }, "{stream}");
-        assert!(all.len() - others <= positions.len() + 1, "{stream}: {all:?}");
+        assert!(
+            all.len() - others <= positions.len() + 1,
+            "{stream}: {all:?}"
+        );
     }
 }

@@ -30,7 +30,10 @@ async fn start_two() -> (SharedStore, [Process; 2]) {
 fn options(bucket: &SharedStore) -> [ServerOptions; 2] {
     [free_port(), free_port()].map(|port| {
         let address = format!("127.0.0.1:{port}");
-        bucket.server().flag("--listen", &address).flag("--advertise", &format!("http://{address}"))
+        bucket
+            .server()
+            .flag("--listen", &address)
+            .flag("--advertise", &format!("http://{address}"))
     })
 }
 
@@ -38,14 +41,20 @@ fn options(bucket: &SharedStore) -> [ServerOptions; 2] {
 fn total(metrics: &str, name: &str, labels: &[&str]) -> u64 {
     let lines = metrics.lines().filter(|line| line.starts_with(name));
     let lines = lines.filter(|line| labels.iter().any(|label| line.contains(label)));
-    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+    lines
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+        .sum()
 }
 
 /// The same over both servers.
 async fn sum(clients: &[Client; 2], name: &str, labels: &[&str]) -> u64 {
     let mut sum = 0;
     for client in clients {
-        sum += total(&client.root("GET", "/metrics").send().await.is(200).text(), name, labels);
+        sum += total(
+            &client.root("GET", "/metrics").send().await.is(200).text(),
+            name,
+            labels,
+        );
     }
     sum
 }
@@ -71,7 +80,12 @@ impl Load {
     /// Appends to this many streams. A writer waits this long between two appends.
     async fn on_streams(streams: usize, pause: Duration, clients: &[Client; 2]) -> Self {
         let (acked, failed, is_over) = Default::default();
-        let mut load = Self { failed, writers: Vec::new(), acked, is_over };
+        let mut load = Self {
+            failed,
+            writers: Vec::new(),
+            acked,
+            is_over,
+        };
         for stream in 0..streams {
             clients[0].stream(&format!("s{stream}")).await;
             let counts = [load.acked.clone(), load.failed.clone()];
@@ -84,7 +98,13 @@ impl Load {
     /// Waits until there are fewer than half as many PUTs as appends.
     async fn has_few_puts(&self, clients: &[Client; 2]) {
         let until = Instant::now() + WITHIN * 2;
-        let puts = || sum(clients, "leat_store_requests_total", &["\"create\"", "\"replace\"", "\"put\""]);
+        let puts = || {
+            sum(
+                clients,
+                "leat_store_requests_total",
+                &["\"create\"", "\"replace\"", "\"put\""],
+            )
+        };
         let mut before = (self.acked.load(Ordering::SeqCst), puts().await);
         loop {
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -92,7 +112,12 @@ impl Load {
             if now.0 - before.0 > 2 * (now.1 - before.1) {
                 return;
             }
-            assert!(Instant::now() < until, "{} appends, {} PUTs", now.0 - before.0, now.1 - before.1);
+            assert!(
+                Instant::now() < until,
+                "{} appends, {} PUTs",
+                now.0 - before.0,
+                now.1 - before.1
+            );
             before = now;
         }
     }
@@ -106,7 +131,11 @@ impl Load {
             let acked = writer.await.unwrap();
             let all = client.read_all(&format!("s{stream}")).await;
             for (seq_num, body) in &acked {
-                assert_eq!(all.get(*seq_num as usize), Some(body), "s{stream}, record {seq_num}");
+                assert_eq!(
+                    all.get(*seq_num as usize),
+                    Some(body),
+                    "s{stream}, record {seq_num}"
+                );
             }
             assert!(all.is_sorted(), "the records of s{stream} are out of order");
             others += all.len() - acked.len();
@@ -131,10 +160,18 @@ async fn write(
         let body = format!("{n:06}");
         let input = json!({"records": [{"body": body}]});
         let client = &clients[(n * n / 3 + stream) % 2];
-        match client.post(&records(&format!("s{stream}"))).json(&input).try_send().await {
+        match client
+            .post(&records(&format!("s{stream}")))
+            .json(&input)
+            .try_send()
+            .await
+        {
             Ok(answer) if answer.status == 200 => {
                 let seq_num = answer.json()["start"]["seq_num"].as_u64().unwrap();
-                assert!(records_acked.insert(seq_num, body).is_none(), "two records have the same number");
+                assert!(
+                    records_acked.insert(seq_num, body).is_none(),
+                    "two records have the same number"
+                );
                 acked.fetch_add(1, Ordering::SeqCst);
             }
             Ok(answer) if answer.status == 503 => drop(answer.refused(503, "server_draining", "")),
@@ -157,14 +194,21 @@ async fn appends_to_any_server_are_in_order_and_need_few_puts() {
     let load = Load::start(&clients).await;
     load.has_few_puts(&clients).await;
     assert!(forwarded(&clients).await > 0);
-    assert_eq!(load.end(&clients[1]).await, 0, "all appends are acknowledged");
+    assert_eq!(
+        load.end(&clients[1]).await,
+        0,
+        "all appends are acknowledged"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_owner_loses_no_acknowledged_record_and_its_streams_go_on() {
     let _alone = PROCESSORS.lock().await;
     let (lost, _) = lose_one(Server::kill_9).await;
-    assert!(lost <= 2 * STREAMS, "{lost} records were stored without an acknowledgement");
+    assert!(
+        lost <= 2 * STREAMS,
+        "{lost} records were stored without an acknowledgement"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -182,14 +226,24 @@ async fn lose_one(end: impl FnOnce(&mut Server)) -> (usize, u64) {
     let load = Load::start(&clients).await;
     load.has_few_puts(&clients).await;
     end(&mut victim.server);
-    let (before, until) = (load.acked.load(Ordering::SeqCst), Instant::now() + WITHIN * 2);
+    let (before, until) = (
+        load.acked.load(Ordering::SeqCst),
+        Instant::now() + WITHIN * 2,
+    );
     while load.acked.load(Ordering::SeqCst) < before + 20 * STREAMS as u64 {
-        assert!(Instant::now() < until, "appends do not go on:\n{}", other.server.log());
+        assert!(
+            Instant::now() < until,
+            "appends do not go on:\n{}",
+            other.server.log()
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let lost = load.end(&other.client).await;
     let text = other.root("GET", "/metrics").send().await.is(200).text();
-    (lost, total(&text, "leat_forwarded_requests_total", &["\"failed\""]))
+    (
+        lost,
+        total(&text, "leat_forwarded_requests_total", &["\"failed\""]),
+    )
 }
 
 /// Otherwise they would take their first common streams from each other.
@@ -205,11 +259,18 @@ async fn busy_servers_know_each_other_before_they_share_a_stream() {
     }
     let until = Instant::now() + WITHIN;
     while forwarded(&clients).await == 0 {
-        assert!(Instant::now() < until, "nothing is forwarded:\n{}", servers[0].server.log());
+        assert!(
+            Instant::now() < until,
+            "nothing is forwarded:\n{}",
+            servers[0].server.log()
+        );
         for stream in 0..8 {
             for (server, client) in clients.iter().enumerate() {
                 client
-                    .append(&format!("of-{server}-{stream}"), json!({"records": [{"body": "x"}]}))
+                    .append(
+                        &format!("of-{server}-{stream}"),
+                        json!({"records": [{"body": "x"}]}),
+                    )
                     .await
                     .is(200);
             }
@@ -235,12 +296,18 @@ async fn measure_a_rolling_restart_with_a_thousand_streams() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         *server = join(options).await;
         tokio::time::sleep(Duration::from_secs(15)).await;
-        println!("{} appends during a restart", load.acked.load(Ordering::SeqCst) - acked);
+        println!(
+            "{} appends during a restart",
+            load.acked.load(Ordering::SeqCst) - acked
+        );
     }
     load.has_few_puts(&clients).await;
     let failed = load.failed.clone();
     let unacknowledged = load.end(&clients[0]).await;
-    println!("{} failed, {unacknowledged} stored without an acknowledgement", failed.load(Ordering::SeqCst));
+    println!(
+        "{} failed, {unacknowledged} stored without an acknowledgement",
+        failed.load(Ordering::SeqCst)
+    );
 }
 
 /// The certificate must have the name in the URL, and the other server must trust it.
@@ -256,11 +323,18 @@ async fn servers_forward_over_tls() {
     let mut clients = Vec::new();
     let mut servers = Vec::new();
     for port in [free_port(), free_port()] {
-        let options = bucket.server().flag("--listen", &format!("127.0.0.1:{port}"));
+        let options = bucket
+            .server()
+            .flag("--listen", &format!("127.0.0.1:{port}"));
         let options = options.flag("--advertise", &format!("https://localhost:{port}"));
-        let options = options.flag("--tls-cert", &certificate).flag("--tls-key", &key);
-        let server = join(options.variables(&[("SSL_CERT_FILE".to_owned(), certificate.clone())])).await;
-        let http = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true);
+        let options = options
+            .flag("--tls-cert", &certificate)
+            .flag("--tls-key", &key);
+        let server =
+            join(options.variables(&[("SSL_CERT_FILE".to_owned(), certificate.clone())])).await;
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .tls_danger_accept_invalid_certs(true);
         clients.push(server.client.over(http.build().unwrap()));
         servers.push(server);
     }
@@ -283,17 +357,36 @@ async fn sessions_tail_checks_and_durable_streams_are_forwarded_once() {
     // A forwarded request is counted by both servers.
     let path = "/ds/test-bucket/log";
     clients[0].root("PUT", "/ds/test-bucket").send().await;
-    clients[0].root("PUT", path).header("content-type", "text/plain").send().await.is(201);
+    clients[0]
+        .root("PUT", path)
+        .header("content-type", "text/plain")
+        .send()
+        .await
+        .is(201);
     let mut sent = String::new();
-    let requests = || sum(&clients, "leat_http_requests_total", &["{bucket}/{stream}\",method=\"POST\""]);
+    let requests = || {
+        sum(
+            &clients,
+            "leat_http_requests_total",
+            &["{bucket}/{stream}\",method=\"POST\""],
+        )
+    };
     while requests().await <= sent.len() as u64 {
-        assert!(sent.len() < 500, "no append to a Durable Stream was forwarded");
+        assert!(
+            sent.len() < 500,
+            "no append to a Durable Stream was forwarded"
+        );
         let letter = char::from(b'a' + (sent.len() % 26) as u8).to_string();
-        let append = clients[sent.len() % 2].root("POST", path).header("content-type", "text/plain");
+        let append = clients[sent.len() % 2]
+            .root("POST", path)
+            .header("content-type", "text/plain");
         has_single_headers(&append.body(letter.clone()).send().await.is(204));
         sent.push_str(&letter);
     }
-    assert_eq!(clients[1].root("GET", path).send().await.is(200).text(), sent);
+    assert_eq!(
+        clients[1].root("GET", path).send().await.is(200).text(),
+        sent
+    );
     assert_eq!(load.end(&clients[1]).await, 0);
 
     for stream in ["s0", "s1", "s2", "s3"] {
@@ -307,16 +400,26 @@ async fn sessions_tail_checks_and_durable_streams_are_forwarded_once() {
             session.half_close();
             assert_eq!(session.next().await, None);
         }
-        assert_eq!(forwarded(&clients).await, before + 1, "one of the two servers is the owner");
+        assert_eq!(
+            forwarded(&clients).await,
+            before + 1,
+            "one of the two servers is the owner"
+        );
         for client in &clients {
             assert_eq!(client.tail(stream).await, tail + 6);
         }
         assert_eq!(forwarded(&clients).await, before + 2);
         for client in &clients {
-            let append = client.post(&records(stream)).json(&json!({"records": [{"body": "x"}]}));
+            let append = client
+                .post(&records(stream))
+                .json(&json!({"records": [{"body": "x"}]}));
             has_single_headers(&append.header("leat-forwarded", "1").send().await.is(200));
         }
-        assert_eq!(forwarded(&clients).await, before + 2, "a forwarded request is not forwarded again");
+        assert_eq!(
+            forwarded(&clients).await,
+            before + 2,
+            "a forwarded request is not forwarded again"
+        );
     }
 
     // A server that shuts down ends all sessions in the same way.
@@ -340,13 +443,23 @@ async fn sessions_tail_checks_and_durable_streams_are_forwarded_once() {
 async fn append_to_all(client: &Client) -> (usize, u64) {
     let attempts = async || {
         let metrics = client.root("GET", "/metrics").send().await.is(200).text();
-        total(&metrics, "leat_forwarded_requests_total", &["\"answered\"", "\"failed\""])
+        total(
+            &metrics,
+            "leat_forwarded_requests_total",
+            &["\"answered\"", "\"failed\""],
+        )
     };
     let before = attempts().await;
-    let append =
-        async |stream| client.append(&format!("s{stream}"), json!({"records": [{"body": "x"}]})).await;
+    let append = async |stream| {
+        client
+            .append(&format!("s{stream}"), json!({"records": [{"body": "x"}]}))
+            .await
+    };
     let answers = futures::future::join_all((0..STREAMS).map(append)).await;
-    (answers.iter().filter(|answer| answer.status != 200).count(), attempts().await - before)
+    (
+        answers.iter().filter(|answer| answer.status != 200).count(),
+        attempts().await - before,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -354,12 +467,25 @@ async fn a_server_gets_no_requests_while_it_cannot_use_the_store() {
     let _alone = PROCESSORS.lock().await;
     let bucket = SharedStore::bucket().await;
     let proxy = bucket.proxy().await;
-    let [healthy, other] = start([bucket.server(), bucket.server_at(Some(&proxy.address), "4500")]).await;
+    let [healthy, other] = start([
+        bucket.server(),
+        bucket.server_at(Some(&proxy.address), "4500"),
+    ])
+    .await;
     for stream in 0..STREAMS {
         healthy.stream(&format!("s{stream}")).await;
     }
-    for (method, fault) in [("PUT", Fault::Answer(403)), (ANY, Fault::Answer(500)), (ANY, Fault::Swallow)] {
-        let forwards = async || tokio::join!(append_to_all(&healthy), append_to_all(&other)).0.1 > 0;
+    for (method, fault) in [
+        ("PUT", Fault::Answer(403)),
+        (ANY, Fault::Answer(500)),
+        (ANY, Fault::Swallow),
+    ] {
+        let forwards = async || {
+            tokio::join!(append_to_all(&healthy), append_to_all(&other))
+                .0
+                .1
+                > 0
+        };
         eventually("appends are forwarded", forwards).await;
         proxy.inject(method, "", usize::MAX, fault);
         let is_down = async || {
@@ -415,7 +541,12 @@ async fn appends_reach_their_stream_whatever_its_name_means_in_a_url() {
 
 #[track_caller]
 fn has_single_headers(answer: &Answer) {
-    assert_eq!(answer.headers.len(), answer.headers.keys_len(), "{:?}", answer.headers);
+    assert_eq!(
+        answer.headers.len(),
+        answer.headers.keys_len(),
+        "{:?}",
+        answer.headers
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -31,14 +31,26 @@ struct Place {
 
 async fn place(prefix: &str) -> Place {
     let server = tokio::task::spawn_blocking(S3::start).await.unwrap();
-    let options =
-        S3Options::at(&format!("http://{}", server.address), "test", crate::support::s3::SECRET_KEY);
+    let options = S3Options::at(
+        &format!("http://{}", server.address),
+        "test",
+        crate::support::s3::SECRET_KEY,
+    );
     let url = server.store(prefix);
     let store = Arc::new(Metered::new(open(&url.parse().unwrap(), &options).unwrap()));
     let (clock, basin) = (Clock::system(), BasinName::try_from("sweep-basin").unwrap());
     let service = Service::new(store.clone(), clock.clone(), Options::default());
-    service.create_basin(&basin, BasinConfig::default(), None).await.unwrap();
-    Place { store, service, clock, basin, _server: server }
+    service
+        .create_basin(&basin, BasinConfig::default(), None)
+        .await
+        .unwrap();
+    Place {
+        store,
+        service,
+        clock,
+        basin,
+        _server: server,
+    }
 }
 
 impl Place {
@@ -56,7 +68,11 @@ impl Place {
     }
 
     async fn count(&self, prefix: &str) -> usize {
-        let query = ListQuery { prefix: prefix.to_owned(), start_after: None, limit: 100_000 };
+        let query = ListQuery {
+            prefix: prefix.to_owned(),
+            start_after: None,
+            limit: 100_000,
+        };
         self.store.list(query).await.unwrap().len()
     }
 }
@@ -71,11 +87,19 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
         let (service, basin) = (place.service.clone(), place.basin.clone());
         async move {
             let name = StreamName::try_from(format!("s{n}").as_str()).unwrap();
-            let config =
-                StreamConfigLayer { storage_class: Some(StorageClass::Standard), ..Default::default() };
-            service.create_stream(&basin, &name, config, None).await.unwrap();
+            let config = StreamConfigLayer {
+                storage_class: Some(StorageClass::Standard),
+                ..Default::default()
+            };
+            service
+                .create_stream(&basin, &name, config, None)
+                .await
+                .unwrap();
             let input = AppendInput::new(
-                vec![Record { body: Bytes::from_static(b"a record"), ..Record::default() }],
+                vec![Record {
+                    body: Bytes::from_static(b"a record"),
+                    ..Record::default()
+                }],
                 None,
                 None,
             );
@@ -83,7 +107,11 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
             service.append(&target, input.unwrap()).await.unwrap();
         }
     };
-    stream::iter(0..STREAMS).map(create).buffer_unordered(32).collect::<Vec<()>>().await;
+    stream::iter(0..STREAMS)
+        .map(create)
+        .buffer_unordered(32)
+        .collect::<Vec<()>>()
+        .await;
     // Changing the retention and deleting a stream make it due now.
     for n in 0..DUE {
         let name = StreamName::try_from(format!("s{n}").as_str()).unwrap();
@@ -92,16 +120,28 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
                 retention_policy: Patch::Set(RetentionPolicy::Age(86_400)),
                 ..StreamConfigPatch::default()
             };
-            place.service.reconfigure_stream(&place.basin, &name, patch).await.unwrap();
+            place
+                .service
+                .reconfigure_stream(&place.basin, &name, patch)
+                .await
+                .unwrap();
         } else {
-            place.service.delete_stream(&place.basin, &name).await.unwrap();
+            place
+                .service
+                .delete_stream(&place.basin, &name)
+                .await
+                .unwrap();
         }
     }
     let before = place.store.counts();
     let started = Instant::now();
     let report = place.sweep().await;
     let (took, after) = (started.elapsed(), place.store.counts());
-    assert_eq!(report.streams_visited + report.streams_purged, DUE as u64, "{report}");
+    assert_eq!(
+        report.streams_visited + report.streams_purged,
+        DUE as u64,
+        "{report}"
+    );
     let requests = after.total() - before.total();
     println!(
         "{STREAMS} streams, {DUE} due: {requests} requests ({:.1} a visit), {took:?}; {after:?} after {before:?}",
@@ -109,24 +149,43 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
     );
     let before = place.store.counts().total();
     assert_eq!(place.sweep().await.markers, 0);
-    println!("nothing due: {} requests", place.store.counts().total() - before);
+    println!(
+        "nothing due: {} requests",
+        place.store.counts().total() - before
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn measure_the_compaction_of_a_stream_of_small_chunks() {
     let place = place("sweep-compact").await;
-    let (name, target) = (StreamName::try_from("small").unwrap(), place.target("small"));
+    let (name, target) = (
+        StreamName::try_from("small").unwrap(),
+        place.target("small"),
+    );
     let config = StreamConfigLayer {
         retention_policy: Some(RetentionPolicy::Age(30 * 86_400)),
         ..StreamConfigLayer::default()
     };
-    place.service.create_stream(&place.basin, &name, config, None).await.unwrap();
-    let body: Bytes = (0..63 * 1024u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    place
+        .service
+        .create_stream(&place.basin, &name, config, None)
+        .await
+        .unwrap();
+    let body: Bytes = (0..63 * 1024u32)
+        .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
+        .collect();
     let total = 1024 * MIB;
     for _ in 0..total / body.len() {
-        let record = Record { body: body.clone(), ..Record::default() };
-        place.service.append(&target, AppendInput::new(vec![record], None, None).unwrap()).await.unwrap();
+        let record = Record {
+            body: body.clone(),
+            ..Record::default()
+        };
+        place
+            .service
+            .append(&target, AppendInput::new(vec![record], None, None).unwrap())
+            .await
+            .unwrap();
     }
     let read = async |label: &str| {
         // A service without caches.
@@ -135,7 +194,10 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
         let request = ReadRequest {
             start: ReadStart::SeqNum(0),
             beyond_tail: BeyondTail::Refuse,
-            limits: ReadLimits { bytes: Some(total as u64), ..ReadLimits::default() },
+            limits: ReadLimits {
+                bytes: Some(total as u64),
+                ..ReadLimits::default()
+            },
             wait_secs: None,
         };
         let mut session = service.read_session(&target, request).await.unwrap();
@@ -162,7 +224,11 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
         retention_policy: Patch::Set(RetentionPolicy::Age(29 * 86_400)),
         ..StreamConfigPatch::default()
     };
-    place.service.reconfigure_stream(&place.basin, &name, patch).await.unwrap();
+    place
+        .service
+        .reconfigure_stream(&place.basin, &name, patch)
+        .await
+        .unwrap();
     let (before, started) = (place.store.counts(), Instant::now());
     let mut passes = 0;
     loop {
@@ -196,21 +262,47 @@ async fn measure_a_fork_of_a_long_stream() {
         name: StreamName::try_from(name).unwrap(),
         missing_bucket: MissingBucket::Create,
     };
-    place.service.create_durable(&at("source"), &Creation::default()).await.unwrap();
-    let body: Bytes = (0..4 * 1024 * 1024u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    place
+        .service
+        .create_durable(&at("source"), &Creation::default())
+        .await
+        .unwrap();
+    let body: Bytes = (0..4 * 1024 * 1024u32)
+        .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
+        .collect();
     for _ in 0..APPENDS {
         let content_type = Some(ContentType::octet_stream());
         place
             .service
-            .append_durable(&at("source"), Append { content_type, body: body.clone(), ..Append::default() })
+            .append_durable(
+                &at("source"),
+                Append {
+                    content_type,
+                    body: body.clone(),
+                    ..Append::default()
+                },
+            )
             .await
             .unwrap();
     }
     // A service without caches.
     let service = Service::new(place.store.clone(), place.clock.clone(), Options::default());
     let (before, started) = (place.store.counts(), Instant::now());
-    let fork = ForkOf { source: at("source"), at: None, beyond: 0 };
-    service.create_durable(&at("fork"), &Creation { fork: Some(fork), ..Creation::default() }).await.unwrap();
+    let fork = ForkOf {
+        source: at("source"),
+        at: None,
+        beyond: 0,
+    };
+    service
+        .create_durable(
+            &at("fork"),
+            &Creation {
+                fork: Some(fork),
+                ..Creation::default()
+            },
+        )
+        .await
+        .unwrap();
     let (took, asked) = (started.elapsed(), place.store.counts() - before);
     println!(
         "fork of {} MiB in {APPENDS} chunks: {took:?}, {} requests, {asked:?}",
@@ -218,13 +310,24 @@ async fn measure_a_fork_of_a_long_stream() {
         asked.total()
     );
     let (before, started) = (place.store.counts(), Instant::now());
-    let mut reader = service.read_durable(&at("fork"), ReadFrom::Start).await.unwrap();
+    let mut reader = service
+        .read_durable(&at("fork"), ReadFrom::Start)
+        .await
+        .unwrap();
     let mut bytes = 0;
     while !reader.is_at_tail() {
-        bytes +=
-            reader.messages(u64::MAX).await.unwrap().iter().map(|message| message.body.len()).sum::<usize>();
+        bytes += reader
+            .messages(u64::MAX)
+            .await
+            .unwrap()
+            .iter()
+            .map(|message| message.body.len())
+            .sum::<usize>();
     }
     assert_eq!(bytes, APPENDS * body.len());
     let requests = (place.store.counts() - before).total();
-    println!("reading it through the process, without writing: {:?}, {requests} requests", started.elapsed());
+    println!(
+        "reading it through the process, without writing: {:?}, {requests} requests",
+        started.elapsed()
+    );
 }

@@ -21,14 +21,22 @@ async fn server() -> (FaultProxy, SharedStore, Process) {
     let [process] = start([bucket.server_at(Some(&proxy.address), "4500")]).await;
     process.stream("s").await;
     process.append_bodies("s", &["before"]).await;
-    let create = process.root("PUT", DURABLE).header("content-type", "text/plain").body("before");
+    let create = process
+        .root("PUT", DURABLE)
+        .header("content-type", "text/plain")
+        .body("before");
     create.send().await.is(201);
     (proxy, bucket, process)
 }
 
 /// Appends to the Durable Stream.
 async fn append(process: &Process, text: &'static str) -> Answer {
-    process.root("POST", DURABLE).header("content-type", "text/plain").body(text).send().await
+    process
+        .root("POST", DURABLE)
+        .header("content-type", "text/plain")
+        .body(text)
+        .send()
+        .await
 }
 
 /// Reads a body until it contains this text.
@@ -36,7 +44,9 @@ async fn read_until(response: &mut reqwest::Response, seen: &mut String, wanted:
     let read = async {
         while !seen.contains(wanted) {
             let chunk = response.chunk().await.expect("the connection holds");
-            seen.push_str(&String::from_utf8_lossy(&chunk.expect("the response does not end")));
+            seen.push_str(&String::from_utf8_lossy(
+                &chunk.expect("the response does not end"),
+            ));
         }
     };
     let read = tokio::time::timeout(Duration::from_secs(20), read).await;
@@ -54,7 +64,9 @@ async fn server_sent_events_continue_after_an_outage() {
         let mut seen = String::new();
         read_until(&mut earlier, &mut seen, "\"upToDate\":true").await;
         proxy.inject(ANY, "", usize::MAX, outage);
-        let follow = fresh.get(&format!("{}?seq_num=0", records("s"))).header("accept", "text/event-stream");
+        let follow = fresh
+            .get(&format!("{}?seq_num=0", records("s")))
+            .header("accept", "text/event-stream");
         let (durable, s2) = tokio::join!(fresh.root("GET", &live).open(), follow.open());
         let (mut durable, mut s2) = (durable.expect("an answer"), s2.expect("an answer"));
         for response in [&mut durable, &mut s2] {
@@ -69,7 +81,10 @@ async fn server_sent_events_continue_after_an_outage() {
         append(&fresh, "after").await.is(204);
         read_until(&mut earlier, &mut seen, "after").await;
         process.root("DELETE", DURABLE).send().await.is(204);
-        let create = process.root("PUT", DURABLE).header("content-type", "text/plain").body("before");
+        let create = process
+            .root("PUT", DURABLE)
+            .header("content-type", "text/plain")
+            .body("before");
         create.send().await.is(201);
     }
 }
@@ -90,7 +105,10 @@ async fn running_event_streams_wait_or_end_with_an_error() {
     writer.append_bodies("s", &[large]).await;
     read_until(&mut durable, &mut seen, ": waiting").await;
     let end = s2.next_but_pings().await.expect("an event");
-    assert_eq!((end.name.as_str(), &end.json()["code"]), ("error", &json!("unavailable")));
+    assert_eq!(
+        (end.name.as_str(), &end.json()["code"]),
+        ("error", &json!("unavailable"))
+    );
     assert_eq!(s2.next().await, None);
     proxy.heal();
     read_until(&mut durable, &mut seen, large).await;
@@ -101,16 +119,30 @@ async fn server_sent_events_of_a_missing_stream_end_after_an_outage() {
     let (proxy, _bucket, process) = server().await;
     proxy.inject(ANY, "", usize::MAX, Fault::Answer(500));
     let live = "/v1/stream/none?offset=-1&live=sse";
-    let follow = process.get(&format!("{}?seq_num=0", records("none"))).header("accept", "text/event-stream");
+    let follow = process
+        .get(&format!("{}?seq_num=0", records("none")))
+        .header("accept", "text/event-stream");
     let (durable, s2) = tokio::join!(process.root("GET", live).open(), follow.open());
     proxy.heal();
     let (durable, s2) = (durable.expect("an answer"), s2.expect("an answer"));
-    assert_eq!((durable.status().as_u16(), s2.status().as_u16()), (200, 200));
+    assert_eq!(
+        (durable.status().as_u16(), s2.status().as_u16()),
+        (200, 200)
+    );
     // The client reconnects, and gets the reason then.
-    let (durable, s2) = (durable.text().await.expect("a whole body"), s2.text().await.expect("a whole body"));
-    assert!(durable.contains("event: control\ndata:{\"streamNextOffset\":\"0000000000000000\""), "{durable}");
+    let (durable, s2) = (
+        durable.text().await.expect("a whole body"),
+        s2.text().await.expect("a whole body"),
+    );
+    assert!(
+        durable.contains("event: control\ndata:{\"streamNextOffset\":\"0000000000000000\""),
+        "{durable}"
+    );
     process.root("GET", live).send().await.is(404);
-    assert!(s2.contains("event: error\ndata: {\"code\":\"stream_not_found\""), "{s2}");
+    assert!(
+        s2.contains("event: error\ndata: {\"code\":\"stream_not_found\""),
+        "{s2}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -145,15 +177,21 @@ async fn an_append_during_an_outage_is_unknown_if_it_was_sent() {
     proxy.inject("PUT", "", usize::MAX, Fault::AnswerAfterApply(500));
     proxy.inject("GET", "", usize::MAX, Fault::Answer(500));
     let body = json!({"records": [{"body": "sent"}]});
-    let (s2, durable, unsent) =
-        tokio::join!(process.append("s", body.clone()), append(&process, "sent"), fresh.append("s", body));
+    let (s2, durable, unsent) = tokio::join!(
+        process.append("s", body.clone()),
+        append(&process, "sent"),
+        fresh.append("s", body)
+    );
     s2.refused(500, "storage", "may or may not");
     durable.refused(500, "storage", "may or may not");
     // This server could not even look up the stream.
     unsent.refused(503, "unavailable", "does not answer");
     proxy.heal();
     assert_eq!(process.read_all("s").await, ["before", "sent"]);
-    assert_eq!(process.root("GET", DURABLE).send().await.is(200).text(), "beforesent");
+    assert_eq!(
+        process.root("GET", DURABLE).send().await.is(200).text(),
+        "beforesent"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,10 +199,16 @@ async fn requests_are_repeated_after_errors_of_the_bucket() {
     let (proxy, bucket, process) = server().await;
     let fresh = join(bucket.server_behind(&proxy)).await;
     proxy.inject(ANY, "", 8, Fault::Answer(500));
-    let poll = fresh.root("GET", &format!("{DURABLE}?offset=-1&live=long-poll")).send();
+    let poll = fresh
+        .root("GET", &format!("{DURABLE}?offset=-1&live=long-poll"))
+        .send();
     let append = process.append_bodies("s", &["during"]);
-    let (read, poll, ready, _ack) =
-        tokio::join!(fresh.read("s", "seq_num=0"), poll, fresh.root("GET", "/ready").send(), append);
+    let (read, poll, ready, _ack) = tokio::join!(
+        fresh.read("s", "seq_num=0"),
+        poll,
+        fresh.root("GET", "/ready").send(),
+        append
+    );
     assert_eq!(read.bodies()[0], "before");
     assert_eq!(poll.is(200).text(), "before");
     ready.is(200);
@@ -205,7 +249,9 @@ async fn servers_start_during_an_outage_of_the_express_store() {
     let options = || bucket.server().flag("--express-store", &express);
     let [process] = start([options()]).await;
     process.stream("standard").await;
-    process.stream_with("express", json!({"storage_class": "express"})).await;
+    process
+        .stream_with("express", json!({"storage_class": "express"}))
+        .await;
     process.append_bodies("express", &["before"]).await;
     drop(process);
     for outage in OUTAGES {

@@ -17,7 +17,9 @@ async fn a_recreated_stream_is_empty_for_a_server_that_knew_the_old_one() {
         let [a, b] = &processes;
         a.stream("s").await;
         for n in 0..10 {
-            processes[n % 2].append_bodies("s", &[&format!("old {n}")]).await;
+            processes[n % 2]
+                .append_bodies("s", &[&format!("old {n}")])
+                .await;
         }
         let mut follower = b.follow("s", "seq_num=0").await;
         let mut last_id = String::new();
@@ -27,22 +29,41 @@ async fn a_recreated_stream_is_empty_for_a_server_that_knew_the_old_one() {
         a.delete("/streams/s").send().await.is(202);
         a.stream("s").await;
         let ack = b.append_bodies("s", &["x"]).await;
-        assert_eq!((&ack["start"]["seq_num"], &ack["tail"]["seq_num"]), (&json!(0), &json!(1)));
+        assert_eq!(
+            (&ack["start"]["seq_num"], &ack["tail"]["seq_num"]),
+            (&json!(0), &json!(1))
+        );
         for process in [a, b] {
             assert_eq!(process.read_all("s").await, ["x"]);
         }
         let rest = follower.rest().await;
         let last = rest.last().unwrap();
         let code = &last.json()["code"];
-        assert_eq!((last.name.as_str(), code), ("error", &json!("stream_not_found")), "{rest:?}");
+        assert_eq!(
+            (last.name.as_str(), code),
+            ("error", &json!("stream_not_found")),
+            "{rest:?}"
+        );
         assert!(rest.iter().all(|event| event.name != "batch"), "{rest:?}");
         // An id beyond the new tail is refused.
         let resumed = b.get(&records("s")).header("last-event-id", &last_id);
-        assert_eq!(resumed.try_events().await.unwrap().expect_err("refused").status, 416);
+        assert_eq!(
+            resumed
+                .try_events()
+                .await
+                .unwrap()
+                .expect_err("refused")
+                .status,
+            416
+        );
         // The same with the roles exchanged: now both servers have the stream in their caches.
         b.delete("/streams/s").send().await.is(202);
         for process in [a, b] {
-            process.append("s", json!({"records": [{}]})).await.refused(404, "stream_not_found", "`s`");
+            process.append("s", json!({"records": [{}]})).await.refused(
+                404,
+                "stream_not_found",
+                "`s`",
+            );
         }
         b.stream("s").await;
         assert_eq!(a.append_bodies("s", &["y"]).await["start"]["seq_num"], 0);
@@ -58,13 +79,24 @@ async fn a_recreated_basin_is_empty_for_a_server_that_knew_the_old_one() {
         if round > 0 {
             a.create_basin(config.clone()).await;
         }
-        assert_eq!(b.append_bodies("s", &["b"]).await["start"]["seq_num"], 0, "round {round}");
+        assert_eq!(
+            b.append_bodies("s", &["b"]).await["start"]["seq_num"],
+            0,
+            "round {round}"
+        );
         assert_eq!(a.append_bodies("s", &["a"]).await["start"]["seq_num"], 1);
         b.delete(&format!("/basins/{BASIN}")).send().await.is(202);
         a.basin_is_gone().await;
         for process in [&a, &b] {
-            process.append("s", json!({"records": [{}]})).await.refused(404, "basin_not_found", BASIN);
-            process.read("s", "seq_num=0").await.refused(404, "basin_not_found", BASIN);
+            process.append("s", json!({"records": [{}]})).await.refused(
+                404,
+                "basin_not_found",
+                BASIN,
+            );
+            process
+                .read("s", "seq_num=0")
+                .await
+                .refused(404, "basin_not_found", BASIN);
         }
     }
 }
@@ -105,7 +137,11 @@ async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
         for process in [&a, &b] {
             assert_eq!(process.read_all(&stream).await, expected, "{case}");
         }
-        assert_eq!(b.append_bodies(&stream, &["new"]).await["start"]["seq_num"], expected.len(), "{case}");
+        assert_eq!(
+            b.append_bodies(&stream, &["new"]).await["start"]["seq_num"],
+            expected.len(),
+            "{case}"
+        );
     }
 }
 
@@ -115,11 +151,17 @@ fn append_until(process: &Process, stop: Arc<AtomicBool>) -> tokio::task::JoinHa
     tokio::spawn(async move {
         let mut statuses = Vec::new();
         while !stop.load(Ordering::SeqCst) {
-            let answer = client.append("s", json!({"records": [{"body": "x"}]})).await;
+            let answer = client
+                .append("s", json!({"records": [{"body": "x"}]}))
+                .await;
             match answer.status {
                 200 | 404 => {}
                 // If the server had to send a commit twice, it cannot know the outcome, and says so.
-                500 => assert!(answer.text().contains("may or may not be"), "{}", answer.text()),
+                500 => assert!(
+                    answer.text().contains("may or may not be"),
+                    "{}",
+                    answer.text()
+                ),
                 _ => assert!(answer.is_retryable(), "{} {}", answer.status, answer.text()),
             }
             statuses.push(answer.status);
@@ -134,12 +176,19 @@ async fn delete_while_appending(processes: &[Process; 2], proxies: &[FaultProxy]
         let (deleting, other) = (&processes[round % 2], &processes[(round + 1) % 2]);
         deleting.stream("s").await;
         let stop = Arc::new(AtomicBool::new(false));
-        let appenders: Vec<_> = (0..8).map(|n| append_until(&processes[n % 2], stop.clone())).collect();
+        let appenders: Vec<_> = (0..8)
+            .map(|n| append_until(&processes[n % 2], stop.clone()))
+            .collect();
         // Each appender may still wait for one answer, which the deletion can leave unknown.
         while other.tail("s").await < 28 {}
         if let Some(proxy) = proxies.get(round % 2) {
             // The tombstone competes with the appends of both servers and loses some of the races.
-            proxy.inject("PUT", MANIFESTS, 6, Fault::Delay(Duration::from_millis(150)));
+            proxy.inject(
+                "PUT",
+                MANIFESTS,
+                6,
+                Fault::Delay(Duration::from_millis(150)),
+            );
         }
         deleting.delete("/streams/s").send().await.is(202);
         let after = other.append("s", json!({"records": [{}]})).await;
@@ -151,12 +200,21 @@ async fn delete_while_appending(processes: &[Process; 2], proxies: &[FaultProxy]
             landed += statuses.iter().filter(|s| **s == 200).count();
             unknown += statuses.iter().filter(|s| **s == 500).count();
             // No append succeeds after the first 404.
-            let gone = statuses.iter().position(|s| *s == 404).unwrap_or(statuses.len());
+            let gone = statuses
+                .iter()
+                .position(|s| *s == 404)
+                .unwrap_or(statuses.len());
             assert!(statuses[gone..].iter().all(|s| *s != 200), "{statuses:?}");
         }
-        assert!(landed >= 20 && landed + unknown >= 28, "{landed} acknowledged, {unknown} unknown");
+        assert!(
+            landed >= 20 && landed + unknown >= 28,
+            "{landed} acknowledged, {unknown} unknown"
+        );
         for process in processes {
-            assert_eq!(process.get("/streams").send().await.json()["streams"], json!([]));
+            assert_eq!(
+                process.get("/streams").send().await.json()["streams"],
+                json!([])
+            );
         }
         deleting.stream("s").await;
         assert_eq!(other.tail("s").await, 0);
@@ -176,7 +234,10 @@ async fn appends_during_a_slow_deletion_succeed_or_are_refused() {
     let proxies = [bucket.proxy().await, bucket.proxy().await];
     let processes = start(proxies.each_ref().map(|proxy| bucket.server_behind(proxy))).await;
     delete_while_appending(&processes, &proxies).await;
-    assert!(proxies.iter().map(FaultProxy::met).sum::<usize>() >= 5, "every deletion was slow");
+    assert!(
+        proxies.iter().map(FaultProxy::met).sum::<usize>() >= 5,
+        "every deletion was slow"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -186,18 +247,38 @@ async fn a_fork_keeps_its_data_after_its_source_is_deleted() {
     let [a, b] = start([bucket.server_behind(&proxy), bucket.server()]).await;
     let source = "/v1/stream/forks/source";
     let text = ("content-type", "text/plain");
-    b.root("PUT", source).header(text.0, text.1).send().await.is(201);
-    let parts: Vec<String> = ('a'..='e').map(|letter| letter.to_string().repeat(400_000)).collect();
+    b.root("PUT", source)
+        .header(text.0, text.1)
+        .send()
+        .await
+        .is(201);
+    let parts: Vec<String> = ('a'..='e')
+        .map(|letter| letter.to_string().repeat(400_000))
+        .collect();
     for part in &parts {
-        b.root("POST", source).header(text.0, text.1).body(part.clone()).send().await.is(204);
+        b.root("POST", source)
+            .header(text.0, text.1)
+            .body(part.clone())
+            .send()
+            .await
+            .is(204);
     }
     // A copy whose response is lost is repeated.
     proxy.inject("PUT", CHUNKS, 2, Fault::DropAfterApply);
-    let fork =
-        |name: &str| a.root("PUT", &format!("/v1/stream/forks/{name}")).header("stream-forked-from", source);
+    let fork = |name: &str| {
+        a.root("PUT", &format!("/v1/stream/forks/{name}"))
+            .header("stream-forked-from", source)
+    };
     fork("all").send().await.is(201);
-    assert_eq!((proxy.met(), proxy.seen("PUT", CHUNKS)), (2, parts.len() + 2));
-    fork("half").header("stream-fork-offset", "0000000000000003").send().await.is(201);
+    assert_eq!(
+        (proxy.met(), proxy.seen("PUT", CHUNKS)),
+        (2, parts.len() + 2)
+    );
+    fork("half")
+        .header("stream-fork-offset", "0000000000000003")
+        .send()
+        .await
+        .is(201);
     b.root("DELETE", source).send().await.is(204);
     for (name, expected) in [("all", parts.concat()), ("half", parts[..3].concat())] {
         for process in [&a, &b] {

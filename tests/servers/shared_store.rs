@@ -32,14 +32,22 @@ pub(crate) struct SharedStore {
 impl SharedStore {
     pub(crate) fn folder() -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        Self { url: format!("file://{}", folder.path().display()), address: None, _held: Box::new(folder) }
+        Self {
+            url: format!("file://{}", folder.path().display()),
+            address: None,
+            _held: Box::new(folder),
+        }
     }
 
     pub(crate) async fn bucket() -> Self {
         static PREFIXES: AtomicUsize = AtomicUsize::new(0);
         let server = S3::shared().await;
         let url = server.store(&format!("case-{}", PREFIXES.fetch_add(1, Ordering::SeqCst)));
-        Self { url, address: Some(server.address.clone()), _held: Box::new(server) }
+        Self {
+            url,
+            address: Some(server.address.clone()),
+            _held: Box::new(server),
+        }
     }
 
     /// A folder and a bucket.
@@ -63,9 +71,15 @@ impl SharedStore {
     }
 
     /// A server that reaches the bucket at this address and has this append timeout.
-    pub(crate) fn server_at(&self, address: Option<&str>, append_timeout_ms: &str) -> ServerOptions {
+    pub(crate) fn server_at(
+        &self,
+        address: Option<&str>,
+        append_timeout_ms: &str,
+    ) -> ServerOptions {
         let variables = address.map(s3::variables).unwrap_or_default();
-        ServerOptions::on(&self.url).variables(&variables).flag("--append-timeout-ms", append_timeout_ms)
+        ServerOptions::on(&self.url)
+            .variables(&variables)
+            .flag("--append-timeout-ms", append_timeout_ms)
     }
 }
 
@@ -89,19 +103,26 @@ pub(crate) async fn start<const N: usize>(options: [ServerOptions; N]) -> [Proce
 }
 
 /// The same with a configuration of the basin.
-pub(crate) async fn start_with<const N: usize>(basin: Value, options: [ServerOptions; N]) -> [Process; N] {
+pub(crate) async fn start_with<const N: usize>(
+    basin: Value,
+    options: [ServerOptions; N],
+) -> [Process; N] {
     let starting = options.map(|options| tokio::spawn(join(options)));
     let mut processes = Vec::new();
     for starting in starting {
         processes.push(starting.await.expect("it starts"));
     }
     processes[0].create_basin(basin).await;
-    processes.try_into().unwrap_or_else(|_| unreachable!("as many as there were options"))
+    processes
+        .try_into()
+        .unwrap_or_else(|_| unreachable!("as many as there were options"))
 }
 
 /// Starts one more server for the basin.
 pub(crate) async fn join(options: ServerOptions) -> Process {
-    let server = tokio::task::spawn_blocking(move || options.start()).await.expect("it starts");
+    let server = tokio::task::spawn_blocking(move || options.start())
+        .await
+        .expect("it starts");
     let client = Client::on(&server, BASIN);
     Process { server, client }
 }
@@ -119,7 +140,10 @@ impl Follower {
         let task = tokio::spawn(async move {
             let mut events = client.follow("s", "seq_num=0").await;
             loop {
-                let event = events.next_but_pings().await.expect("the stream does not end");
+                let event = events
+                    .next_but_pings()
+                    .await
+                    .expect("the stream does not end");
                 assert_eq!(event.name, "batch", "{event:?}");
                 let batch = event.json();
                 let mut seen = received.lock().unwrap();
@@ -136,10 +160,16 @@ impl Follower {
     pub(crate) async fn has_seen(self, expected: &[String]) {
         let until = Instant::now() + WITHIN;
         while self.seen.lock().unwrap().len() < expected.len() {
-            assert!(Instant::now() < until && !self.task.is_finished(), "the follower is behind");
+            assert!(
+                Instant::now() < until && !self.task.is_finished(),
+                "the follower is behind"
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert!(*self.seen.lock().unwrap() == expected, "the follower received other records");
+        assert!(
+            *self.seen.lock().unwrap() == expected,
+            "the follower received other records"
+        );
         self.task.abort();
     }
 }

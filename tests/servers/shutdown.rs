@@ -11,7 +11,9 @@ use crate::support::server::ServerOptions;
 #[tokio::test]
 async fn a_server_that_shuts_down_finishes_running_appends_and_refuses_new_requests() {
     // It must end because nothing is left to do, not because its time is over.
-    let mut server = ServerOptions::on("memory:").flag("--drain-timeout-ms", "600000").start();
+    let mut server = ServerOptions::on("memory:")
+        .flag("--drain-timeout-ms", "600000")
+        .start();
     let client = Client::with_basin_on(&server, "drains-off").await;
     client.stream("s").await;
     client.append_bodies("s", &["x"]).await;
@@ -59,7 +61,10 @@ async fn a_server_that_shuts_down_finishes_running_appends_and_refuses_new_reque
         assert!(rest.iter().all(|event| event.data != "[DONE]"));
     }
     for poll in long_polls {
-        let answer = poll.await.unwrap().refused(503, "server_draining", "shutting down");
+        let answer = poll
+            .await
+            .unwrap()
+            .refused(503, "server_draining", "shutting down");
         assert!(answer.header("retry-after-ms").parse::<u64>().unwrap() > 0);
     }
     append.write_all(&body.as_bytes()[5..]).unwrap();
@@ -70,6 +75,9 @@ async fn a_server_that_shuts_down_finishes_running_appends_and_refuses_new_reque
     let mut answer = String::new();
     half.read_to_string(&mut answer).unwrap();
     assert_eq!(raw_status(&answer), 503, "{answer}");
-    assert!(answer.contains("server_draining") && answer.contains("retry-after-ms"), "{answer}");
+    assert!(
+        answer.contains("server_draining") && answer.contains("retry-after-ms"),
+        "{answer}"
+    );
     assert_eq!(server.wait(WITHIN).code(), Some(0), "{}", server.log());
 }

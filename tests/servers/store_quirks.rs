@@ -13,7 +13,8 @@ use crate::support::server::ServerOptions;
 async fn every_server_works_around_the_quirks_that_one_probe_has_found() {
     let bucket = S3::in_process(Ignored::QuotesAndMissingObjects);
     let proxy = FaultProxy::before(&bucket.address).await;
-    let options = ServerOptions::on(&bucket.store("main")).flag("--express-store", &bucket.store("fast"));
+    let options =
+        ServerOptions::on(&bucket.store("main")).flag("--express-store", &bucket.store("fast"));
     let options = options.variables(&s3::variables(&proxy.address));
     let [first] = start([options.clone()]).await;
     // A server probes its main store at each start, but takes the result for the express store from its record.
@@ -43,7 +44,10 @@ async fn a_409_of_the_store_means_neither_an_unusable_store_nor_an_existing_toke
         let token = json!({"id": id, "scope": {"ops": ["list-basins"]}});
         admin.post("/access-tokens").json(&token).send().await
     };
-    for (id, fault) in [("refused", Fault::Answer(409)), ("sent-twice", Fault::AnswerAfterApply(409))] {
+    for (id, fault) in [
+        ("refused", Fault::Answer(409)),
+        ("sent-twice", Fault::AnswerAfterApply(409)),
+    ] {
         proxy.inject("PUT", "/tokens/", 1, fault);
         issue(id).await.is(201);
         issue(id).await.is(409);

@@ -44,7 +44,11 @@ async fn a_commit_with_a_lost_response_is_acknowledged_once() {
         }
         let body = format!("{faults:?}");
         let ack = process.append_bodies("s", &[&body]).await;
-        assert_eq!(proxy.met() - before, faults.len(), "{faults:?} was injected");
+        assert_eq!(
+            proxy.met() - before,
+            faults.len(),
+            "{faults:?} was injected"
+        );
         let seq_num = expected.len();
         assert_eq!(
             (&ack["start"]["seq_num"], &ack["end"]["seq_num"]),
@@ -61,7 +65,10 @@ async fn a_commit_with_a_lost_response_is_found_after_other_commits() {
     let proxy = bucket.proxy().await;
     let [a, b] = start([bucket.server_behind(&proxy), bucket.server()]).await;
     a.stream("s").await;
-    for (round, lost) in [Fault::DropAfterApply, Fault::AnswerAfterApply(500)].into_iter().enumerate() {
+    for (round, lost) in [Fault::DropAfterApply, Fault::AnswerAfterApply(500)]
+        .into_iter()
+        .enumerate()
+    {
         // The server that committed last writes without reading first.
         a.append_bodies("s", &["warm"]).await;
         let before = proxy.met();
@@ -91,7 +98,10 @@ async fn a_repeated_commit_does_not_conflict_with_itself() {
     let second = json!({"records": [{"body": "second"}], "match_seq_num": 1});
     proxy.inject("PUT", MANIFESTS, 1, Fault::DropAfterApply);
     let ack = process.append("s", second.clone()).await.is(200).json();
-    assert_eq!((ack["start"]["seq_num"].as_u64(), proxy.met()), (Some(1), 1));
+    assert_eq!(
+        (ack["start"]["seq_num"].as_u64(), proxy.met()),
+        (Some(1), 1)
+    );
     let again = process.append("s", second).await.is(412).json();
     assert_eq!(again, json!({"seq_num_mismatch": 2}));
     assert_eq!(process.read_all("s").await, ["first", "second"]);
@@ -101,17 +111,32 @@ async fn a_repeated_commit_does_not_conflict_with_itself() {
 async fn a_late_write_is_reported_as_unknown_and_not_as_failed() {
     let bucket = SharedStore::bucket().await;
     let proxy = bucket.proxy().await;
-    let [a, b] = start([bucket.server_at(Some(&proxy.address), "2000"), bucket.server()]).await;
+    let [a, b] = start([
+        bucket.server_at(Some(&proxy.address), "2000"),
+        bucket.server(),
+    ])
+    .await;
     a.stream("s").await;
     a.append_bodies("s", &["first"]).await;
     proxy.inject("PUT", MANIFESTS, usize::MAX, Fault::Hold);
     let large = "x".repeat(LARGE);
     let answer = a.append("s", json!({"records": [{"body": large}]})).await;
-    assert!(UNKNOWN.contains(&answer.status), "{} {}", answer.status, answer.text());
-    assert!(proxy.met() > 0 && proxy.seen("PUT", CHUNKS) > 0, "a chunk, then a PUT that is late");
+    assert!(
+        UNKNOWN.contains(&answer.status),
+        "{} {}",
+        answer.status,
+        answer.text()
+    );
+    assert!(
+        proxy.met() > 0 && proxy.seen("PUT", CHUNKS) > 0,
+        "a chunk, then a PUT that is late"
+    );
     assert_eq!(b.tail("s").await, 1, "it has not landed yet");
     proxy.release();
-    eventually("the PUTs arrive", async || proxy.open() == 0 && b.tail("s").await > 1).await;
+    eventually("the PUTs arrive", async || {
+        proxy.open() == 0 && b.tail("s").await > 1
+    })
+    .await;
     for process in [&a, &b] {
         let bodies = process.read_all("s").await;
         assert_eq!(bodies.len(), 2, "it landed after all, once");
@@ -134,7 +159,12 @@ fn outcome(answer: &Answer) -> Outcome {
         status if UNKNOWN.contains(&status) && !is_without_effect(answer) => Outcome::Unknown,
         // No other status can occur here.
         _ => {
-            assert!(is_without_effect(answer), "{} {}", answer.status, answer.text());
+            assert!(
+                is_without_effect(answer),
+                "{} {}",
+                answer.status,
+                answer.text()
+            );
             Outcome::Failed
         }
     }
@@ -178,15 +208,25 @@ async fn append_under_faults(
             let before = proxy.met();
             proxy.inject("PUT", part, times, fault);
             let body = "x".repeat(LARGE);
-            let answer = process.append(&stream, json!({"records": [{"body": body}]})).await;
-            let case = format!("{fault:?} on {part}, {times} times: {} {}", answer.status, answer.text());
+            let answer = process
+                .append(&stream, json!({"records": [{"body": body}]}))
+                .await;
+            let case = format!(
+                "{fault:?} on {part}, {times} times: {} {}",
+                answer.status,
+                answer.text()
+            );
             assert!(proxy.met() > before, "{case}: it was injected");
             proxy.heal();
             let outcome = outcome(&answer);
             if outcome == Outcome::Stored {
                 assert_eq!(reader.tail(&stream).await, 2, "{case}");
             }
-            attempts.push(Attempt { stream, outcome, case });
+            attempts.push(Attempt {
+                stream,
+                outcome,
+                case,
+            });
         }
     }
     attempts
@@ -205,7 +245,12 @@ async fn an_append_that_is_reported_as_failed_is_not_stored() {
     attempts.extend(more);
     tokio::time::sleep(LATE).await;
     let mut stored_unknown = 0;
-    for Attempt { stream, outcome, case } in &attempts {
+    for Attempt {
+        stream,
+        outcome,
+        case,
+    } in &attempts
+    {
         let stored = reader.tail(stream).await == 2;
         match outcome {
             Outcome::Stored => assert!(stored, "{case}"),
@@ -213,8 +258,21 @@ async fn an_append_that_is_reported_as_failed_is_not_stored() {
             Outcome::Unknown => stored_unknown += usize::from(stored),
         }
     }
-    let count = |wanted| attempts.iter().filter(|attempt| attempt.outcome == wanted).count();
-    let all = (count(Outcome::Stored), count(Outcome::Failed), count(Outcome::Unknown), stored_unknown);
-    assert!(all.0 > 0 && all.1 > 0 && all.2 > 0, "each kind of answer was given: {all:?}");
+    let count = |wanted| {
+        attempts
+            .iter()
+            .filter(|attempt| attempt.outcome == wanted)
+            .count()
+    };
+    let all = (
+        count(Outcome::Stored),
+        count(Outcome::Failed),
+        count(Outcome::Unknown),
+        stored_unknown,
+    );
+    assert!(
+        all.0 > 0 && all.1 > 0 && all.2 > 0,
+        "each kind of answer was given: {all:?}"
+    );
     assert!(all.3 > 0, "an unknown outcome may be a success: {all:?}");
 }

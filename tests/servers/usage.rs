@@ -7,11 +7,28 @@ use crate::support::client::WITHIN;
 
 /// Appends of the last hour, as this server sees them.
 async fn appends(process: &Process) -> i64 {
-    let now_secs = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let query = format!("set=append-ops&interval=hour&start={}&end={now_secs}", now_secs - 3_600);
-    let response = process.get(&format!("/metrics/{BASIN}?{query}")).send().await.is(200).json();
-    let points = response["values"][0]["accumulation"]["values"].as_array().cloned().unwrap_or_default();
-    points.iter().map(|point| point[1].as_f64().unwrap() as i64).sum()
+    let now_secs = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs();
+    let query = format!(
+        "set=append-ops&interval=hour&start={}&end={now_secs}",
+        now_secs - 3_600
+    );
+    let response = process
+        .get(&format!("/metrics/{BASIN}?{query}"))
+        .send()
+        .await
+        .is(200)
+        .json();
+    let points = response["values"][0]["accumulation"]["values"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    points
+        .iter()
+        .map(|point| point[1].as_f64().unwrap() as i64)
+        .sum()
 }
 
 async fn append(process: &Process, times: usize) {
@@ -24,7 +41,11 @@ async fn append(process: &Process, times: usize) {
 async fn wait_for(process: &Process, expected: i64) {
     let until = Instant::now() + WITHIN;
     while appends(process).await != expected {
-        assert!(Instant::now() < until, "{} appends instead of {expected}", appends(process).await);
+        assert!(
+            Instant::now() < until,
+            "{} appends instead of {expected}",
+            appends(process).await
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -50,7 +71,11 @@ async fn metrics_add_up_over_servers_and_miss_only_the_last_moments_of_a_killed_
         let mut polite = join(store.server()).await;
         append(&polite, 4).await;
         polite.server.sigterm();
-        assert!(polite.server.wait(WITHIN).success(), "{}", polite.server.log());
+        assert!(
+            polite.server.wait(WITHIN).success(),
+            "{}",
+            polite.server.log()
+        );
         assert_eq!(appends(&reader).await, left + 4);
     }
 }

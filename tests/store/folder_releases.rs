@@ -43,13 +43,18 @@ async fn a_folder_with_a_journal_is_refused_only_by_releases_that_would_miss_its
     .await;
     server.kill_9();
     let (after, format) = record(&folder).await;
-    assert!(FORMAT_OF_87075DC < format && format <= FORMAT_OF_67C712E, "{format}");
+    assert!(
+        FORMAT_OF_87075DC < format && format <= FORMAT_OF_67C712E,
+        "{format}"
+    );
     assert!(after == before && after.min_writer <= WRITER_OF_67C712E);
 
     // A new probe and an express store each change the record.
     std::fs::rename(&folder, &moved).unwrap();
     let express = format!("file://{}", parent.path().join("express").display());
-    let _server = ServerOptions::on_folder(&moved).flag("--express-store", &express).start();
+    let _server = ServerOptions::on_folder(&moved)
+        .flag("--express-store", &express)
+        .start();
     let (changed, kept) = record(&moved).await;
     assert!(changed.probe != before.probe && changed.express.is_some());
     assert_eq!(kept, format);

@@ -26,9 +26,14 @@ async fn create_until_batch(store: &LocalStore, folder: &Path) -> u64 {
     let deadline = Deadline::after(Duration::from_secs(60));
     let mut number = 0;
     loop {
-        store.create(&key(number), key(number).into()).await.unwrap();
+        store
+            .create(&key(number), key(number).into())
+            .await
+            .unwrap();
         // The batch is replaced after every 128 objects from the second one on.
-        if (10..100).contains(&(number % 128)) && (number - 2..=number).all(|of| is_in_batch(folder, of)) {
+        if (10..100).contains(&(number % 128))
+            && (number - 2..=number).all(|of| is_in_batch(folder, of))
+        {
             return number;
         }
         assert!(!deadline.has_passed(), "no batch is used");
@@ -52,13 +57,20 @@ async fn links_that_a_power_failure_has_undone_are_back_for_the_first_operation(
             "get" => assert!(store.get(&key(last)).await.unwrap().is_some()),
             "list" => assert_eq!(pages(&store, "", 50).await, all),
             "create" => {
-                assert!(matches!(store.create(&key(last), "x".into()).await, Err(Error::Conflict { .. })));
+                assert!(matches!(
+                    store.create(&key(last), "x".into()).await,
+                    Err(Error::Conflict { .. })
+                ));
             }
             _ => drop(store.put("other", "x".into()).await.unwrap()),
         }
         assert_eq!(pages(&store, "log/", 50).await, all, "{first}");
         let found = content(&store, &key(last)).await;
-        assert_eq!((found.bytes, found.etag), (object.bytes, object.etag), "{first}");
+        assert_eq!(
+            (found.bytes, found.etag),
+            (object.bytes, object.etag),
+            "{first}"
+        );
     }
 }
 
@@ -68,9 +80,20 @@ async fn objects_that_were_deleted_or_replaced_do_not_come_back() {
     let store = LocalStore::new(folder.path());
     let last = create_until_batch(&store, folder.path()).await;
     store.put(&key(last), "replaced".into()).await.unwrap();
-    assert_eq!(content(&LocalStore::new(folder.path()), &key(last)).await.bytes, "replaced");
+    assert_eq!(
+        content(&LocalStore::new(folder.path()), &key(last))
+            .await
+            .bytes,
+        "replaced"
+    );
     store.delete(&key(last - 1)).await.unwrap();
-    assert!(LocalStore::new(folder.path()).get(&key(last - 1)).await.unwrap().is_none());
+    assert!(
+        LocalStore::new(folder.path())
+            .get(&key(last - 1))
+            .await
+            .unwrap()
+            .is_none()
+    );
     store.create(&key(last + 1), "next".into()).await.unwrap();
     assert_eq!(content(&store, &key(last + 1)).await.bytes, "next");
 }
@@ -79,7 +102,10 @@ async fn objects_that_were_deleted_or_replaced_do_not_come_back() {
 async fn a_batch_is_removed_when_its_process_ends_or_one_of_its_objects_is_deleted() {
     for ends in [true, false] {
         let folder = tempfile::tempdir().unwrap();
-        let (writer, other) = (LocalStore::new(folder.path()), LocalStore::new(folder.path()));
+        let (writer, other) = (
+            LocalStore::new(folder.path()),
+            LocalStore::new(folder.path()),
+        );
         let last = create_until_batch(&writer, folder.path()).await;
         other.put("other", "x".into()).await.unwrap();
         assert!(is_in_batch(folder.path(), last));
@@ -96,7 +122,11 @@ async fn a_batch_is_removed_when_its_process_ends_or_one_of_its_objects_is_delet
 /// The content of all files below a folder.
 fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     match path.is_dir() {
-        true => path.read_dir().unwrap().flat_map(|entry| files(&entry.unwrap().path())).collect(),
+        true => path
+            .read_dir()
+            .unwrap()
+            .flat_map(|entry| files(&entry.unwrap().path()))
+            .collect(),
         false => [(path.to_owned(), std::fs::read(path).unwrap())].into(),
     }
 }
@@ -117,8 +147,11 @@ async fn a_folder_and_its_copy_with_hard_links_do_not_change_each_other() {
         let store = LocalStore::new(original.path());
         let last = create_until_batch(&store, original.path()).await;
         copy_with_hard_links(original.path(), copy.path());
-        let (changed, other) =
-            if changes_copy { (LocalStore::new(copy.path()), &original) } else { (store.clone(), &copy) };
+        let (changed, other) = if changes_copy {
+            (LocalStore::new(copy.path()), &original)
+        } else {
+            (store.clone(), &copy)
+        };
         let before = files(other.path());
         for number in last + 1..last + 10 {
             changed.create(&key(number), "later".into()).await.unwrap();
@@ -126,7 +159,10 @@ async fn a_folder_and_its_copy_with_hard_links_do_not_change_each_other() {
         }
         changed.put(&key(last), "replaced".into()).await.unwrap();
         changed.delete(&key(last - 1)).await.unwrap();
-        assert!(files(other.path()) == before, "changes the copy: {changes_copy}");
+        assert!(
+            files(other.path()) == before,
+            "changes the copy: {changes_copy}"
+        );
     }
 }
 
@@ -142,12 +178,17 @@ async fn each_number_has_one_winner_while_other_processes_start() {
         Err(Error::Conflict { .. }) => None,
         Err(error) => panic!("{error}"),
     };
-    let (owner, other) = (LocalStore::new(folder.path()), LocalStore::new(folder.path()));
+    let (owner, other) = (
+        LocalStore::new(folder.path()),
+        LocalStore::new(folder.path()),
+    );
     let mut won = Vec::new();
     for number in 0..NUMBERS {
         let started = LocalStore::new(folder.path());
         let rival = (number % 5 == 0).then_some(if number % 200 == 50 { &started } else { &other });
-        let writers = [(&owner, "owner")].into_iter().chain(rival.map(|rival| (rival, "rival")));
+        let writers = [(&owner, "owner")]
+            .into_iter()
+            .chain(rival.map(|rival| (rival, "rival")));
         let creations = join_all(writers.map(|(store, writer)| create(store, number, writer)));
         let (created, read) = tokio::join!(creations, started.get("other"));
         assert!(read.unwrap().is_none());

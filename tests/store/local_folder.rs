@@ -17,7 +17,11 @@ const CHILD_FOLDER: &str = "LEAT_TEST_CHILD_FOLDER";
 /// Runs one test of this binary in another process, on the same folder.
 fn child(test: &str, folder: &Path) -> Child {
     Command::new(std::env::current_exe().unwrap())
-        .args([&format!("local_folder::{test}"), "--exact", "--test-threads=1"])
+        .args([
+            &format!("local_folder::{test}"),
+            "--exact",
+            "--test-threads=1",
+        ])
         .env(CHILD_FOLDER, folder)
         .stdout(Stdio::null())
         .spawn()
@@ -35,7 +39,10 @@ async fn count_up(store: &dyn Store, key: &str, times: usize) -> usize {
     while done < times {
         let object = content(store, key).await;
         let number: usize = std::str::from_utf8(&object.bytes).unwrap().parse().unwrap();
-        match store.replace(key, (number + 1).to_string().into(), &object.etag).await {
+        match store
+            .replace(key, (number + 1).to_string().into(), &object.etag)
+            .await
+        {
             Ok(_) => done += 1,
             Err(Error::Conflict { .. }) => conflicts += 1,
             Err(error) => panic!("{error}"),
@@ -92,14 +99,20 @@ async fn a_store_folder_that_was_removed_or_replaced_cannot_be_used_until_a_rest
     let restarted = LocalStore::new(&folder);
     restarted.create("a/b", bytes("z")).await.unwrap();
     let error = store.get("a/b").await.unwrap_err();
-    assert!(error.source().unwrap().to_string().contains("restart"), "{error}");
+    assert!(
+        error.source().unwrap().to_string().contains("restart"),
+        "{error}"
+    );
     assert_eq!(content(&restarted, "a/b").await.bytes, "z");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_creation_and_removal_of_folders_loses_no_write() {
     let folder = tempfile::tempdir().unwrap();
-    let handles = [LocalStore::new(folder.path()), LocalStore::new(folder.path())];
+    let handles = [
+        LocalStore::new(folder.path()),
+        LocalStore::new(folder.path()),
+    ];
     let writers = (0..16).map(|writer| {
         let store = handles[writer % 2].clone();
         tokio::spawn(async move {
@@ -115,7 +128,10 @@ async fn concurrent_creation_and_removal_of_folders_loses_no_write() {
     for outcome in join_all(writers).await {
         outcome.unwrap();
     }
-    assert!(!folder.path().join("a").exists(), "emptied folders are removed");
+    assert!(
+        !folder.path().join("a").exists(),
+        "emptied folders are removed"
+    );
 }
 
 #[tokio::test]
@@ -130,7 +146,9 @@ async fn several_processes_on_one_folder_lose_no_update() {
     let folder = tempfile::tempdir().unwrap();
     let store = LocalStore::new(folder.path());
     store.create("n", bytes("0")).await.unwrap();
-    let children: Vec<Child> = (0..4).map(|_| child("child_that_counts", folder.path())).collect();
+    let children: Vec<Child> = (0..4)
+        .map(|_| child("child_that_counts", folder.path()))
+        .collect();
     for mut child in children {
         assert!(child.wait().unwrap().success());
     }
@@ -160,7 +178,10 @@ async fn child_that_writes_until_killed() {
         let next = pattern(pattern_number(&object) + 1);
         store.replace(&key, next, &object.etag).await.unwrap();
         // Create and remove folders too.
-        store.put(&format!("fresh/{turn}/x"), bytes("x")).await.unwrap();
+        store
+            .put(&format!("fresh/{turn}/x"), bytes("x"))
+            .await
+            .unwrap();
         store.delete(&format!("fresh/{turn}/x")).await.unwrap();
     }
 }
@@ -171,7 +192,10 @@ async fn a_killed_process_leaves_complete_objects_and_no_lock() {
     let store = LocalStore::new(folder.path());
     let mut numbers = vec![0; usize::try_from(KILLED_KEYS).unwrap()];
     for at in 0..numbers.len() {
-        store.create(&format!("killed/{at}"), pattern(0)).await.unwrap();
+        store
+            .create(&format!("killed/{at}"), pattern(0))
+            .await
+            .unwrap();
     }
     for round in 0..25_u64 {
         let before = content(&store, "killed/0").await.etag;
@@ -191,11 +215,18 @@ async fn a_killed_process_leaves_complete_objects_and_no_lock() {
             let found = pattern_number(&object);
             assert!(found >= *number, "an object has an older version");
             *number = found + 1;
-            store.replace(&key, pattern(*number), &object.etag).await.unwrap();
+            store
+                .replace(&key, pattern(*number), &object.etag)
+                .await
+                .unwrap();
         }
     }
     let keys = pages(&store, "", 100).await;
-    assert!(keys.iter().all(|key| key.starts_with("killed/") || key.starts_with("fresh/")), "{keys:?}");
+    assert!(
+        keys.iter()
+            .all(|key| key.starts_with("killed/") || key.starts_with("fresh/")),
+        "{keys:?}"
+    );
 }
 
 #[tokio::test]
@@ -212,13 +243,26 @@ async fn latencies_of_a_local_folder() {
         let replaced = begun.elapsed();
         store.get_if_changed("m/k", &etag).await.unwrap();
         let looked = begun.elapsed() - replaced;
-        store.put(&format!("data/{}/{at}", at % 64), content.clone()).await.unwrap();
+        store
+            .put(&format!("data/{}/{at}", at % 64), content.clone())
+            .await
+            .unwrap();
         times.push((replaced, looked, begun.elapsed() - replaced - looked));
     }
-    for (name, pick) in [("replace", 0), ("unchanged get", 1), ("put of a fresh key", 2)] {
-        let mut some: Vec<Duration> = times.iter().map(|time| [time.0, time.1, time.2][pick]).collect();
+    for (name, pick) in [
+        ("replace", 0),
+        ("unchanged get", 1),
+        ("put of a fresh key", 2),
+    ] {
+        let mut some: Vec<Duration> = times
+            .iter()
+            .map(|time| [time.0, time.1, time.2][pick])
+            .collect();
         some.sort();
-        eprintln!("{name}: p50 {:?}, p99 {:?}, max {:?}", some[250], some[495], some[499]);
+        eprintln!(
+            "{name}: p50 {:?}, p99 {:?}, max {:?}",
+            some[250], some[495], some[499]
+        );
     }
 }
 
@@ -241,8 +285,14 @@ async fn changes_of_a_large_folder_are_listed_at_once() {
     // Now the folder has not changed for so long that it is remembered.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(pages(&store, prefix, 100).await.len(), 600);
-    LocalStore::new(folder.path()).put("catalog/c/000100/!2", bytes("x")).await.unwrap();
-    LocalStore::new(folder.path()).put("catalog/c/0001000/!1", bytes("x")).await.unwrap();
+    LocalStore::new(folder.path())
+        .put("catalog/c/000100/!2", bytes("x"))
+        .await
+        .unwrap();
+    LocalStore::new(folder.path())
+        .put("catalog/c/0001000/!1", bytes("x"))
+        .await
+        .unwrap();
     assert_eq!(pages(&store, prefix, 100).await.len(), 602);
     store.delete("catalog/c/000300/!1").await.unwrap();
     assert_eq!(pages(&store, prefix, 100).await.len(), 601);
@@ -264,12 +314,16 @@ async fn time_to_list_many_folders_in_pages() {
 #[tokio::test]
 async fn old_temporary_files_are_removed_by_the_first_write() {
     let folder = tempfile::tempdir().unwrap();
-    LocalStore::new(folder.path()).put("k", bytes("x")).await.unwrap();
+    LocalStore::new(folder.path())
+        .put("k", bytes("x"))
+        .await
+        .unwrap();
     let temporary = folder.path().join(".leat/tmp");
     let (old, young) = (temporary.join("old"), temporary.join("young"));
     std::fs::write(&young, "x").unwrap();
     let file = std::fs::File::create(&old).unwrap();
-    file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000)).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000))
+        .unwrap();
     let store = LocalStore::new(folder.path());
     store.put("k", bytes("y")).await.unwrap();
     assert!(!old.exists() && young.exists());
@@ -284,10 +338,14 @@ async fn a_sweep_removes_a_temporary_file_that_was_young_at_the_first_write() {
     store.put("k", bytes("x")).await.unwrap();
     let left = folder.path().join(".leat/tmp/left");
     let file = std::fs::File::create(&left).unwrap();
-    let sweeper = Sweeper::new(Service::new(store, Clock::system(), Default::default()), Default::default());
+    let sweeper = Sweeper::new(
+        Service::new(store, Clock::system(), Default::default()),
+        Default::default(),
+    );
     Box::pin(sweeper.sweep(None)).await.unwrap();
     assert!(left.exists());
-    file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000)).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000))
+        .unwrap();
     Box::pin(sweeper.sweep(None)).await.unwrap();
     assert!(!left.exists());
 }
@@ -310,11 +368,19 @@ async fn a_file_that_was_cut_off_is_an_object_without_content() {
     let folder = tempfile::tempdir().unwrap();
     let store = LocalStore::new(folder.path());
     store.put("k", bytes("content")).await.unwrap();
-    std::fs::File::options().write(true).open(folder.path().join("k")).unwrap().set_len(5).unwrap();
+    std::fs::File::options()
+        .write(true)
+        .open(folder.path().join("k"))
+        .unwrap()
+        .set_len(5)
+        .unwrap();
     assert_eq!(list(&store, "", None, 10).await, ["k"]);
     let object = store.get("k").await.unwrap().unwrap();
     assert!(object.bytes.is_empty());
-    store.replace("k", bytes("new"), &object.etag).await.unwrap();
+    store
+        .replace("k", bytes("new"), &object.etag)
+        .await
+        .unwrap();
     assert_eq!(store.get("k").await.unwrap().unwrap().bytes, "new");
 }
 
@@ -326,17 +392,35 @@ async fn errors_of_a_local_folder_name_the_file_and_the_problem() {
     store.put("file", bytes("x")).await.unwrap();
     store.put("folder/file", bytes("x")).await.unwrap();
     let long = "k".repeat(256);
-    let table =
-        [("file/below", "is a file, not a folder"), ("folder", "is a folder"), (&long, "longer than")];
+    let table = [
+        ("file/below", "is a file, not a folder"),
+        ("folder", "is a folder"),
+        (&long, "longer than"),
+    ];
     for (key, expected) in table {
         let error = store.put(key, bytes("y")).await.unwrap_err();
         let said = error.source().unwrap().to_string();
-        assert!(matches!(error, Error::Refused { .. }) && said.contains(expected), "{key}: {error}: {said}");
+        assert!(
+            matches!(error, Error::Refused { .. }) && said.contains(expected),
+            "{key}: {error}: {said}"
+        );
     }
-    let error = LocalStore::new(&folder.path().join("file")).put("k", bytes("x")).await.unwrap_err();
+    let error = LocalStore::new(&folder.path().join("file"))
+        .put("k", bytes("x"))
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::Refused { .. }), "{error}");
-    assert!(error.source().unwrap().to_string().contains("not a folder"), "{error}");
-    assert_eq!(std::fs::read_dir(folder.path().join(".leat/tmp")).unwrap().count(), 0, "no leftovers");
+    assert!(
+        error.source().unwrap().to_string().contains("not a folder"),
+        "{error}"
+    );
+    assert_eq!(
+        std::fs::read_dir(folder.path().join(".leat/tmp"))
+            .unwrap()
+            .count(),
+        0,
+        "no leftovers"
+    );
 }
 
 #[cfg(unix)]
@@ -346,7 +430,17 @@ async fn a_folder_that_cannot_be_created_is_refused_without_retries() {
     let parent = tempfile::tempdir().unwrap();
     let folder = parent.path().join("dangling");
     std::os::unix::fs::symlink(parent.path().join("missing"), &folder).unwrap();
-    let error = LocalStore::new(&folder).put("k", bytes("x")).await.unwrap_err();
+    let error = LocalStore::new(&folder)
+        .put("k", bytes("x"))
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::Refused { .. }), "{error}");
-    assert!(error.source().unwrap().to_string().starts_with("cannot create"), "{error}");
+    assert!(
+        error
+            .source()
+            .unwrap()
+            .to_string()
+            .starts_with("cannot create"),
+        "{error}"
+    );
 }

@@ -53,13 +53,25 @@ impl std::ops::Deref for Backend {
 }
 
 async fn memory_backend() -> Backend {
-    Backend { store: memory(), writers: 64, rounds: 200, keys: 2_345, _held: Box::new(()) }
+    Backend {
+        store: memory(),
+        writers: 64,
+        rounds: 200,
+        keys: 2_345,
+        _held: Box::new(()),
+    }
 }
 
 async fn local_backend() -> Backend {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(LocalStore::new(folder.path()));
-    Backend { store, writers: 32, rounds: 20, keys: 1_100, _held: Box::new(folder) }
+    Backend {
+        store,
+        writers: 32,
+        rounds: 20,
+        keys: 1_100,
+        _held: Box::new(folder),
+    }
 }
 
 async fn s3_backend() -> Backend {
@@ -73,22 +85,51 @@ async fn quirky_backend() -> Backend {
 async fn backend_on(server: Arc<S3>) -> Backend {
     let options = S3Options::at(&format!("http://{}", server.address), "test", SECRET_KEY);
     let store = open_with_workarounds(&server.store(&fresh_prefix()), &options).await;
-    Backend { store, writers: 16, rounds: 10, keys: 2_100, _held: Box::new(server) }
+    Backend {
+        store,
+        writers: 16,
+        rounds: 10,
+        keys: 2_100,
+        _held: Box::new(server),
+    }
 }
 
 /// Opens an empty store with the workarounds that `leat` would use. The probe has its own prefix in the bucket.
 async fn open_with_workarounds(url: &str, options: &S3Options) -> Arc<dyn Store> {
     let url: StoreUrl = url.parse().unwrap();
-    let probed = open(&format!("s3://{}/probed", url.bucket().unwrap().0).parse().unwrap(), options).unwrap();
-    let opened =
-        startup::open(&*probed, &url.endpoint(options), OpenMode::ReuseProbe, &Clock::system()).await;
-    opened.unwrap().with_workarounds(open(&url, options).unwrap())
+    let probed = open(
+        &format!("s3://{}/probed", url.bucket().unwrap().0)
+            .parse()
+            .unwrap(),
+        options,
+    )
+    .unwrap();
+    let opened = startup::open(
+        &*probed,
+        &url.endpoint(options),
+        OpenMode::ReuseProbe,
+        &Clock::system(),
+    )
+    .await;
+    opened
+        .unwrap()
+        .with_workarounds(open(&url, options).unwrap())
 }
 
 /// Two stores in one: the keys that start with `a` or another letter are in different ones.
 async fn express_backend() -> Backend {
-    let store = Arc::new(Placement::new(Arc::new(WithExpress::new(memory(), memory(), "a"))));
-    Backend { store, writers: 64, rounds: 200, keys: 2_345, _held: Box::new(()) }
+    let store = Arc::new(Placement::new(Arc::new(WithExpress::new(
+        memory(),
+        memory(),
+        "a",
+    ))));
+    Backend {
+        store,
+        writers: 64,
+        rounds: 200,
+        keys: 2_345,
+        _held: Box::new(()),
+    }
 }
 
 /// The bucket that the environment names.
@@ -99,9 +140,20 @@ async fn given_backend() -> Backend {
         &variable("AWS_ACCESS_KEY_ID"),
         &variable("AWS_SECRET_ACCESS_KEY"),
     );
-    let url = format!("s3://{}/{}-{}", variable("LEAT_SUITE_BUCKET"), std::process::id(), fresh_prefix());
+    let url = format!(
+        "s3://{}/{}-{}",
+        variable("LEAT_SUITE_BUCKET"),
+        std::process::id(),
+        fresh_prefix()
+    );
     let store = open_with_workarounds(&url, &options).await;
-    Backend { store, writers: 8, rounds: 5, keys: 1_100, _held: Box::new(()) }
+    Backend {
+        store,
+        writers: 8,
+        rounds: 5,
+        keys: 1_100,
+        _held: Box::new(()),
+    }
 }
 
 fn fresh_prefix() -> String {
@@ -183,8 +235,18 @@ async fn content(store: &dyn Store, key: &str) -> Object {
 }
 
 async fn list(store: &dyn Store, prefix: &str, after: Option<&str>, limit: usize) -> Vec<String> {
-    let query = ListQuery { prefix: prefix.to_owned(), start_after: after.map(str::to_owned), limit };
-    store.list(query).await.unwrap().into_iter().map(|listed| listed.key).collect()
+    let query = ListQuery {
+        prefix: prefix.to_owned(),
+        start_after: after.map(str::to_owned),
+        limit,
+    };
+    store
+        .list(query)
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|listed| listed.key)
+        .collect()
 }
 
 /// All keys with this prefix, read in pages of this size.

@@ -9,17 +9,26 @@ use leat::store::Store;
 /// The keys that the policy names. A `*` at the end stands for any text.
 static PATTERNS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let lines = include_str!("../../infra/bucket-policy.yaml").lines();
-    lines.filter_map(|line| line.split_once("/${Prefix}/")?.1.strip_suffix('\'')).collect()
+    lines
+        .filter_map(|line| line.split_once("/${Prefix}/")?.1.strip_suffix('\''))
+        .collect()
 });
 
 /// Whether a PUT to this key of a store must have a condition.
 pub(crate) fn protects(key: &str) -> bool {
-    PATTERNS.iter().any(|pattern| pattern.strip_suffix('*').map_or(key == *pattern, |it| key.starts_with(it)))
+    PATTERNS.iter().any(|pattern| {
+        pattern
+            .strip_suffix('*')
+            .map_or(key == *pattern, |it| key.starts_with(it))
+    })
 }
 
 /// Panics if the policy denies a PUT or copy without a condition. A test with faults would tolerate an error.
 pub(crate) fn assert_allows_put(key: &str) {
-    assert!(!protects(key), "the bucket policy denies a write to `{key}` without a condition");
+    assert!(
+        !protects(key),
+        "the bucket policy denies a write to `{key}` without a condition"
+    );
 }
 
 /// Writes over whatever has this key, in a way that the policy allows.

@@ -36,8 +36,17 @@ fn shared() -> &'static Shared {
     SHARED.get_or_init(|| {
         let server = ServerOptions::on("memory:").start();
         let mut guard = Command::new("sh");
-        guard.args(["-c", "cat >/dev/null; kill -9 \"$1\"", "guard", &server.id().to_string()]);
-        let guard = guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        guard.args([
+            "-c",
+            "cat >/dev/null; kill -9 \"$1\"",
+            "guard",
+            &server.id().to_string(),
+        ]);
+        let guard = guard
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
         Shared {
             url: server.url.clone(),
             _server: Mutex::new(server),
@@ -53,7 +62,10 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(tokio::time::timeout(WITHIN * 3, wait).await.is_ok(), "waited in vain until {what}");
+    assert!(
+        tokio::time::timeout(WITHIN * 3, wait).await.is_ok(),
+        "waited in vain until {what}"
+    );
 }
 
 /// A unique name with this prefix.
@@ -65,13 +77,21 @@ pub fn unique(prefix: &str) -> String {
 /// An HTTP/1.1 client.
 pub fn http_1() -> reqwest::Client {
     leat::serve::install_crypto();
-    reqwest::Client::builder().no_proxy().http1_only().build().expect("a client")
+    reqwest::Client::builder()
+        .no_proxy()
+        .http1_only()
+        .build()
+        .expect("a client")
 }
 
 /// An HTTP/2 client without protocol negotiation.
 pub fn http_2() -> reqwest::Client {
     leat::serve::install_crypto();
-    reqwest::Client::builder().no_proxy().http2_prior_knowledge().build().expect("a client")
+    reqwest::Client::builder()
+        .no_proxy()
+        .http2_prior_knowledge()
+        .build()
+        .expect("a client")
 }
 
 /// Percent-encodes all but letters and digits.
@@ -151,12 +171,19 @@ impl Client {
 
     /// A client that calls a router in this process, as if over HTTP/2. Without sockets, a test can run in simulated time.
     pub fn of_router(router: Router, basin: &str) -> Self {
-        Self { router: Some(router), ..Self::at("http://localhost", basin) }
+        Self {
+            router: Some(router),
+            ..Self::at("http://localhost", basin)
+        }
     }
 
     /// The same with a service of its own on this store.
     pub fn embedded(store: Arc<dyn Store>, options: ApiOptions) -> Self {
-        let service = Service::new(Arc::new(Retrying::new(store)), Clock::system(), Options::default());
+        let service = Service::new(
+            Arc::new(Retrying::new(store)),
+            Clock::system(),
+            Options::default(),
+        );
         Self::of_router(leat::api::router(service, options), "test-basin")
     }
 
@@ -173,17 +200,26 @@ impl Client {
 
     /// The same with another HTTP client.
     pub fn over(&self, http: reqwest::Client) -> Self {
-        Self { http, ..self.clone() }
+        Self {
+            http,
+            ..self.clone()
+        }
     }
 
     /// The same with an access token or the root token.
     pub fn with_token(&self, token: &str) -> Self {
-        Self { token: Some(token.to_owned()), ..self.clone() }
+        Self {
+            token: Some(token.to_owned()),
+            ..self.clone()
+        }
     }
 
     /// The same without a token.
     pub fn without_token(&self) -> Self {
-        Self { token: None, ..self.clone() }
+        Self {
+            token: None,
+            ..self.clone()
+        }
     }
 
     /// Creates the basin.
@@ -194,7 +230,8 @@ impl Client {
 
     /// A request below `/v1`.
     pub fn call(&self, method: &str, path: &str) -> Call {
-        self.root(method, &format!("/v1{path}")).header("s2-basin", &self.basin)
+        self.root(method, &format!("/v1{path}"))
+            .header("s2-basin", &self.basin)
     }
 
     /// A request without `s2-basin`, with any path.
@@ -251,7 +288,10 @@ impl Client {
     /// Appends a record per body and returns the acknowledgement.
     pub async fn append_bodies(&self, stream: &str, bodies: &[&str]) -> Value {
         let records: Vec<_> = bodies.iter().map(|body| json!({"body": body})).collect();
-        self.append(stream, json!({"records": records})).await.is(200).json()
+        self.append(stream, json!({"records": records}))
+            .await
+            .is(200)
+            .json()
     }
 
     /// The bodies of all records. Their sequence numbers are consecutive from 0.
@@ -259,7 +299,11 @@ impl Client {
         let mut all = Vec::new();
         let tail = self.tail(stream).await;
         while (all.len() as u64) < tail {
-            let page = self.read(stream, &format!("seq_num={}", all.len())).await.is(200).json();
+            let page = self
+                .read(stream, &format!("seq_num={}", all.len()))
+                .await
+                .is(200)
+                .json();
             for (seq_num, body) in seq_nums(&page).into_iter().zip(bodies(&page)) {
                 assert_eq!(seq_num, all.len() as u64, "a gap");
                 all.push(body);
@@ -272,7 +316,12 @@ impl Client {
     pub async fn basin_is_gone(&self) {
         let until = std::time::Instant::now() + WITHIN;
         loop {
-            let page = self.get(&format!("/basins?prefix={}", self.basin)).send().await.is(200).json();
+            let page = self
+                .get(&format!("/basins?prefix={}", self.basin))
+                .send()
+                .await
+                .is(200)
+                .json();
             if page["basins"] == json!([]) {
                 return;
             }
@@ -283,12 +332,18 @@ impl Client {
 
     /// A single read.
     pub async fn read(&self, stream: &str, query: &str) -> Answer {
-        self.get(&format!("{}?{query}", records(stream))).send().await
+        self.get(&format!("{}?{query}", records(stream)))
+            .send()
+            .await
     }
 
     /// The tail's sequence number.
     pub async fn tail(&self, stream: &str) -> u64 {
-        let answer = self.get(&format!("{}/tail", records(stream))).send().await.is(200);
+        let answer = self
+            .get(&format!("{}/tail", records(stream)))
+            .send()
+            .await
+            .is(200);
         answer.json()["tail"]["seq_num"].as_u64().expect("a number")
     }
 
@@ -300,7 +355,8 @@ impl Client {
             self.root("GET", &format!("{durable}?offset=now&live=long-poll")),
             self.get(&format!("{}?seq_num=0", records(stream))),
             self.get(&format!("{}?seq_num=1&wait=20", records(stream))),
-            self.get(&format!("{}?seq_num=0", records(stream))).header("content-type", "s2s/proto"),
+            self.get(&format!("{}?seq_num=0", records(stream)))
+                .header("content-type", "s2s/proto"),
             self.get(&format!("{}/tail", records(stream))),
             self.get(&format!("/streams/{stream}")),
             self.root("GET", "/ready"),
@@ -309,7 +365,9 @@ impl Client {
 
     /// A read over SSE.
     pub async fn follow(&self, stream: &str, query: &str) -> Events {
-        self.get(&format!("{}?{query}", records(stream))).events().await
+        self.get(&format!("{}?{query}", records(stream)))
+            .events()
+            .await
     }
 }
 
@@ -325,7 +383,8 @@ impl Call {
 
     /// A JSON body and its type.
     pub fn json(self, body: &Value) -> Self {
-        self.header("content-type", "application/json").body(body.to_string())
+        self.header("content-type", "application/json")
+            .body(body.to_string())
     }
 
     /// A body without a type.
@@ -343,7 +402,9 @@ impl Call {
         let (http, request) = self.0.timeout(Duration::from_secs(90)).build_split();
         let request = request?;
         let sent = request.try_clone();
-        let response = Self(reqwest::RequestBuilder::from_parts(http, request), self.1).open().await?;
+        let response = Self(reqwest::RequestBuilder::from_parts(http, request), self.1)
+            .open()
+            .await?;
         // A streamed body cannot be cloned, and a redirect leads to the response of another request.
         let sent = sent.filter(|sent| sent.url() == response.url());
         let answer = Answer {
@@ -360,14 +421,26 @@ impl Call {
 
     /// Sends the request and returns the response before its body.
     pub async fn open(self) -> reqwest::Result<reqwest::Response> {
-        let Some(router) = self.1 else { return self.0.send().await };
+        let Some(router) = self.1 else {
+            return self.0.send().await;
+        };
         let request = self.0.version(http::Version::HTTP_2).build()?;
-        let mut response =
-            http::Response::builder().url(request.url().clone()).body(()).expect("valid").into_parts().0;
-        let Ok(answer) = router.oneshot(http::Request::try_from(request)?.map(Body::new)).await;
+        let mut response = http::Response::builder()
+            .url(request.url().clone())
+            .body(())
+            .expect("valid")
+            .into_parts()
+            .0;
+        let Ok(answer) = router
+            .oneshot(http::Request::try_from(request)?.map(Body::new))
+            .await;
         let (parts, body) = answer.into_parts();
         (response.status, response.headers) = (parts.status, parts.headers);
-        Ok(http::Response::from_parts(response, reqwest::Body::wrap_stream(body.into_data_stream())).into())
+        Ok(http::Response::from_parts(
+            response,
+            reqwest::Body::wrap_stream(body.into_data_stream()),
+        )
+        .into())
     }
 
     /// Sends the request and reads the response as server-sent events.
@@ -382,9 +455,18 @@ impl Call {
         let (status, version) = (response.status().as_u16(), response.version());
         let headers = response.headers().clone();
         if status != 200 {
-            return Ok(Err(Answer { status, version, headers, body: response.bytes().await? }));
+            return Ok(Err(Answer {
+                status,
+                version,
+                headers,
+                body: response.bytes().await?,
+            }));
         }
-        Ok(Ok(Events { headers, response, buffer: Vec::new() }))
+        Ok(Ok(Events {
+            headers,
+            response,
+            buffer: Vec::new(),
+        }))
     }
 }
 
@@ -424,7 +506,10 @@ impl Answer {
     /// Whether clients can safely repeat the request at once, because it had no effect.
     pub fn is_retryable(&self) -> bool {
         let code = self.json()["code"].as_str().unwrap_or_default().to_owned();
-        matches!((self.status, code.as_str()), (409, "transaction_conflict") | (429, "rate_limited"))
+        matches!(
+            (self.status, code.as_str()),
+            (409, "transaction_conflict") | (429, "rate_limited")
+        )
     }
 
     /// The body as text.
@@ -440,7 +525,10 @@ impl Answer {
 
     /// A header, or an empty text.
     pub fn header(&self, name: &str) -> String {
-        self.headers.get(name).map(|value| value.to_str().expect("text").to_owned()).unwrap_or_default()
+        self.headers
+            .get(name)
+            .map(|value| value.to_str().expect("text").to_owned())
+            .unwrap_or_default()
     }
 
     /// Sequence numbers of the records in a batch.
@@ -461,13 +549,19 @@ impl Answer {
 /// Sequence numbers of the records in a batch.
 pub fn seq_nums(batch: &Value) -> Vec<u64> {
     let records = batch["records"].as_array().expect("records");
-    records.iter().map(|record| record["seq_num"].as_u64().expect("a number")).collect()
+    records
+        .iter()
+        .map(|record| record["seq_num"].as_u64().expect("a number"))
+        .collect()
 }
 
 /// Bodies of the records in a batch.
 pub fn bodies(batch: &Value) -> Vec<String> {
     let records = batch["records"].as_array().expect("records");
-    records.iter().map(|record| record["body"].as_str().unwrap_or_default().to_owned()).collect()
+    records
+        .iter()
+        .map(|record| record["body"].as_str().unwrap_or_default().to_owned())
+        .collect()
 }
 
 /// The server-sent events of a response.
@@ -517,7 +611,8 @@ impl Events {
         loop {
             if let Some(end) = self.buffer.windows(2).position(|pair| pair == b"\n\n") {
                 let rest = self.buffer.split_off(end + 2);
-                let text = String::from_utf8(std::mem::replace(&mut self.buffer, rest)).expect("UTF-8");
+                let text =
+                    String::from_utf8(std::mem::replace(&mut self.buffer, rest)).expect("UTF-8");
                 return Ok(Some(parse_event(&text)));
             }
             match self.response.chunk().await? {
@@ -555,7 +650,9 @@ fn parse_event(text: &str) -> Event {
     // The format allows three line endings; the server must use `\n` only.
     assert!(!text.contains('\r'), "{text:?}");
     for line in text.lines().filter(|line| !line.is_empty()) {
-        let (field, value) = line.split_once(':').unwrap_or_else(|| panic!("a line {line:?}"));
+        let (field, value) = line
+            .split_once(':')
+            .unwrap_or_else(|| panic!("a line {line:?}"));
         let value = value.strip_prefix(' ').unwrap_or(value);
         match field {
             // A comment.
@@ -582,5 +679,9 @@ pub fn raw(address: &str, request: &[u8]) -> String {
 
 /// The status code of a response to [`raw`].
 pub fn raw_status(answer: &str) -> u16 {
-    answer.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or_else(|| panic!("{answer:?}"))
+    answer
+        .split(' ')
+        .nth(1)
+        .and_then(|code| code.parse().ok())
+        .unwrap_or_else(|| panic!("{answer:?}"))
 }

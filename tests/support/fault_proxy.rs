@@ -74,7 +74,9 @@ type Answer = Result<Response<Full<Bytes>>, io::Error>;
 impl FaultProxy {
     /// Starts a proxy on a free port of loopback, in front of the server at this `host:port`.
     pub async fn before(backend: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
+        let listener = TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("loopback has a free port");
         let address = listener.local_addr().expect("bound").to_string();
         let released = watch::Sender::new(true);
         let state = State {
@@ -85,7 +87,11 @@ impl FaultProxy {
             met: Vec::new(),
             released,
         };
-        let proxy = Self { address, backend: backend.to_owned(), state: Arc::new(Mutex::new(state)) };
+        let proxy = Self {
+            address,
+            backend: backend.to_owned(),
+            state: Arc::new(Mutex::new(state)),
+        };
         let accepting = proxy.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -111,7 +117,14 @@ impl FaultProxy {
             state.released.send_replace(false);
         }
         let (method, part) = (method.to_owned(), part.to_owned());
-        state.rules.push(Rule { method, part, every, passed: 0, times, fault });
+        state.rules.push(Rule {
+            method,
+            part,
+            every,
+            passed: 0,
+            times,
+            fault,
+        });
     }
 
     /// Injects no more faults. Held requests stay held.
@@ -139,7 +152,9 @@ impl FaultProxy {
     /// Number of such requests so far, with or without a fault.
     pub fn seen(&self, method: &str, part: &str) -> usize {
         let log = &self.state().log;
-        log.iter().filter(|(m, target)| m.as_str() == method && target.contains(part)).count()
+        log.iter()
+            .filter(|(m, target)| m.as_str() == method && target.contains(part))
+            .count()
     }
 
     /// Number of requests that have no response yet.
@@ -160,7 +175,11 @@ impl FaultProxy {
             }
         };
         let waited = tokio::time::timeout(Duration::from_secs(20), waited).await;
-        assert!(waited.is_ok(), "{} of {times} faults were injected", self.met());
+        assert!(
+            waited.is_ok(),
+            "{} of {times} faults were injected",
+            self.met()
+        );
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -184,7 +203,9 @@ impl FaultProxy {
         });
         // An error of the service closes the connection: the client sees a lost response.
         drop(
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(client), service).await,
+            hyper::server::conn::http1::Builder::new()
+                .serve_connection(TokioIo::new(client), service)
+                .await,
         );
     }
 
@@ -202,7 +223,11 @@ impl FaultProxy {
             }
             Some(Fault::Answer(status)) => return Ok(refusal(status)),
             Some(Fault::Swallow) => return std::future::pending().await,
-            Some(fault @ (Fault::DropAfterApply | Fault::AnswerAfterApply(_) | Fault::ApplyAndSwallow)) => {
+            Some(
+                fault @ (Fault::DropAfterApply
+                | Fault::AnswerAfterApply(_)
+                | Fault::ApplyAndSwallow),
+            ) => {
                 let applied = self.forward(request, &backend).await?.status();
                 self.applied(fault, applied);
                 return match fault {
@@ -217,9 +242,19 @@ impl FaultProxy {
 
     /// Records the request and chooses its fault.
     fn meets(&self, request: &Request<Full<Bytes>>) -> Option<Fault> {
-        let target = request.uri().path_and_query().map_or("/", |target| target.as_str()).to_owned();
+        let target = request
+            .uri()
+            .path_and_query()
+            .map_or("/", |target| target.as_str())
+            .to_owned();
         let mut state = self.state();
-        let State { rules, log, signers, met, .. } = &mut *state;
+        let State {
+            rules,
+            log,
+            signers,
+            met,
+            ..
+        } = &mut *state;
         signers.insert(signer(request.headers()));
         let fault = rules.iter_mut().find_map(|rule| {
             let is_method = rule.method == ANY || rule.method == request.method().as_str();
@@ -254,7 +289,10 @@ impl FaultProxy {
             Some(sender) if !sender.is_closed() => sender,
             _ => self.connect().await?,
         };
-        let answer = sender.send_request(request).await.map_err(io::Error::other)?;
+        let answer = sender
+            .send_request(request)
+            .await
+            .map_err(io::Error::other)?;
         let (mut head, body) = answer.into_parts();
         let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
         *kept = Some(sender);
@@ -278,14 +316,23 @@ type Backend = Arc<tokio::sync::Mutex<Option<Sender>>>;
 impl Fault {
     /// Whether the server executes the request before the fault.
     fn applies(self) -> bool {
-        matches!(self, Self::DropAfterApply | Self::AnswerAfterApply(_) | Self::ApplyAndSwallow)
+        matches!(
+            self,
+            Self::DropAfterApply | Self::AnswerAfterApply(_) | Self::ApplyAndSwallow
+        )
     }
 }
 
 /// The id of the access key that signed a request.
 fn signer(headers: &HeaderMap) -> String {
-    let signed = headers.get("authorization").and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let id = signed.split("Credential=").nth(1).and_then(|rest| rest.split('/').next());
+    let signed = headers
+        .get("authorization")
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let id = signed
+        .split("Credential=")
+        .nth(1)
+        .and_then(|rest| rest.split('/').next());
     id.unwrap_or("nobody").to_owned()
 }
 
@@ -305,10 +352,14 @@ fn refusal(status: u16) -> Response<Full<Bytes>> {
         503 => "SlowDown",
         _ => "InternalError",
     };
-    let body =
-        format!("<?xml version=\"1.0\"?><Error><Code>{code}</Code><Message>injected</Message></Error>");
+    let body = format!(
+        "<?xml version=\"1.0\"?><Error><Code>{code}</Code><Message>injected</Message></Error>"
+    );
     let mut answer = Response::new(Full::new(Bytes::from(body)));
     *answer.status_mut() = StatusCode::from_u16(status).expect("a status");
-    answer.headers_mut().insert("content-type", http::HeaderValue::from_static("application/xml"));
+    answer.headers_mut().insert(
+        "content-type",
+        http::HeaderValue::from_static("application/xml"),
+    );
     answer
 }

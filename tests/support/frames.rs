@@ -16,13 +16,24 @@ pub const GZIP: u8 = 0b0100_0000;
 
 /// An input of one record.
 pub fn input(body: impl Into<Bytes>) -> AppendInput {
-    let record = AppendRecord { timestamp: None, headers: vec![], body: body.into() };
-    AppendInput { records: vec![record], match_seq_num: None, fencing_token: None }
+    let record = AppendRecord {
+        timestamp: None,
+        headers: vec![],
+        body: body.into(),
+    };
+    AppendInput {
+        records: vec![record],
+        match_seq_num: None,
+        fencing_token: None,
+    }
 }
 
 /// The same with `match_seq_num`.
 pub fn input_at(seq_num: u64, body: impl Into<Bytes>) -> AppendInput {
-    AppendInput { match_seq_num: Some(seq_num), ..input(body) }
+    AppendInput {
+        match_seq_num: Some(seq_num),
+        ..input(body)
+    }
 }
 
 /// A frame with this flag and payload.
@@ -53,10 +64,17 @@ impl Frame {
             ZSTD => zstd::decode_all(&self.payload[..]).expect("zstd"),
             GZIP => {
                 let mut plain = Vec::new();
-                io::copy(&mut flate2::read::GzDecoder::new(&self.payload[..]), &mut plain).expect("gzip");
+                io::copy(
+                    &mut flate2::read::GzDecoder::new(&self.payload[..]),
+                    &mut plain,
+                )
+                .expect("gzip");
                 plain
             }
-            flag => panic!("flag {flag:#010b}: {}", String::from_utf8_lossy(&self.payload)),
+            flag => panic!(
+                "flag {flag:#010b}: {}",
+                String::from_utf8_lossy(&self.payload)
+            ),
         }
     }
 
@@ -64,8 +82,15 @@ impl Frame {
     #[track_caller]
     pub fn acked(&self) -> std::ops::Range<u64> {
         let ack = AppendAck::decode(&self.message()[..]).expect("an ack");
-        let (start, end, tail) = (ack.start.expect("start"), ack.end.expect("end"), ack.tail.expect("tail"));
-        assert!(tail.seq_num >= end.seq_num && end.timestamp >= start.timestamp, "{ack:?}");
+        let (start, end, tail) = (
+            ack.start.expect("start"),
+            ack.end.expect("end"),
+            ack.tail.expect("tail"),
+        );
+        assert!(
+            tail.seq_num >= end.seq_num && end.timestamp >= start.timestamp,
+            "{ack:?}"
+        );
         start.seq_num..end.seq_num
     }
 
@@ -79,7 +104,10 @@ impl Frame {
     pub fn terminal(&self) -> (u16, Value) {
         assert_eq!(self.flag, TERMINAL, "{self:?}");
         let mut payload = self.payload.clone();
-        (payload.get_u16(), serde_json::from_slice(&payload).expect("JSON"))
+        (
+            payload.get_u16(),
+            serde_json::from_slice(&payload).expect("JSON"),
+        )
     }
 }
 
@@ -94,7 +122,11 @@ impl Session {
     /// Sends bytes as they are.
     pub fn push(&self, bytes: impl Into<Bytes>) {
         // This fails after the server has ended the session.
-        let _ = self.input.as_ref().expect("open").unbounded_send(Ok(bytes.into()));
+        let _ = self
+            .input
+            .as_ref()
+            .expect("open")
+            .unbounded_send(Ok(bytes.into()));
     }
 
     /// Sends an input.
@@ -116,7 +148,8 @@ impl Session {
     /// The next frame, or `None` at the regular end.
     pub async fn next(&mut self) -> Option<Frame> {
         let next = tokio::time::timeout(WITHIN, self.try_next()).await;
-        next.expect("a frame in time").expect("the connection holds")
+        next.expect("a frame in time")
+            .expect("the connection holds")
     }
 
     /// The next frame, or an error if the connection breaks.
@@ -128,7 +161,10 @@ impl Session {
                 if self.buffer.len() >= 3 + length {
                     let mut frame = self.buffer.split_to(3 + length).freeze();
                     frame.advance(3);
-                    return Ok(Some(Frame { flag: frame.get_u8(), payload: frame }));
+                    return Ok(Some(Frame {
+                        flag: frame.get_u8(),
+                        payload: frame,
+                    }));
                 }
             }
             match self.response.chunk().await? {
@@ -189,12 +225,14 @@ impl Client {
 
     /// A call that opens an append session.
     pub fn append_call(&self, stream: &str) -> Call {
-        self.post(&records(stream)).header("content-type", "s2s/proto")
+        self.post(&records(stream))
+            .header("content-type", "s2s/proto")
     }
 
     /// A call that opens a read session.
     pub fn read_call(&self, stream: &str, query: &str) -> Call {
-        self.get(&format!("{}?{query}", records(stream))).header("content-type", "s2s/proto")
+        self.get(&format!("{}?{query}", records(stream)))
+            .header("content-type", "s2s/proto")
     }
 
     /// Opens an append session.
@@ -214,7 +252,12 @@ pub async fn append_session(call: Call) -> Session {
     let call = call.body(reqwest::Body::wrap_stream(body));
     // The response comes before any input is sent.
     let response = tokio::time::timeout(WITHIN, call.open()).await;
-    opened(response.expect("an answer without input").expect("an answer"), Some(input))
+    opened(
+        response
+            .expect("an answer without input")
+            .expect("an answer"),
+        Some(input),
+    )
 }
 
 /// Opens a read session with this request.
@@ -228,9 +271,19 @@ pub async fn refused(call: Call) -> Answer {
     call.body(reqwest::Body::wrap_stream(body)).send().await
 }
 
-fn opened(response: reqwest::Response, input: Option<mpsc::UnboundedSender<io::Result<Bytes>>>) -> Session {
+fn opened(
+    response: reqwest::Response,
+    input: Option<mpsc::UnboundedSender<io::Result<Bytes>>>,
+) -> Session {
     assert_eq!(response.status(), 200);
     assert_eq!(response.headers()["content-type"], "s2s/proto");
-    assert_eq!(response.headers()["cache-control"], "no-cache, no-transform");
-    Session { input, response, buffer: BytesMut::new() }
+    assert_eq!(
+        response.headers()["cache-control"],
+        "no-cache, no-transform"
+    );
+    Session {
+        input,
+        response,
+        buffer: BytesMut::new(),
+    }
 }

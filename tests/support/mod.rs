@@ -2,8 +2,15 @@
 //!
 //! Each test binary compiles this whole module and uses a part of it.
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses a part")]
-#![allow(clippy::disallowed_methods, reason = "tests wait on the real clock and read their own environment")]
-#![allow(clippy::print_stderr, clippy::indexing_slicing, reason = "a test may fail loudly")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests wait on the real clock and read their own environment"
+)]
+#![allow(
+    clippy::print_stderr,
+    clippy::indexing_slicing,
+    reason = "a test may fail loudly"
+)]
 
 pub mod bucket_policy;
 pub mod client;

@@ -10,26 +10,47 @@ use super::client::Answer;
 /// Statuses that any request can cause. They belong to the response `default`.
 const COMMON: [u16; 9] = [401, 403, 408, 421, 429, 499, 500, 501, 503];
 /// Begins of the names of headers that must be documented.
-const OWN_HEADERS: [&str; 6] = ["stream-", "producer-", "s2-", "leat-", "retry-after", "location"];
+const OWN_HEADERS: [&str; 6] = [
+    "stream-",
+    "producer-",
+    "s2-",
+    "leat-",
+    "retry-after",
+    "location",
+];
 /// Headers that clients send with every request, also where they have no meaning.
 const SENT_ALWAYS: [&str; 2] = ["s2-basin", "s2-format"];
 /// Keywords of schemas that need no check here.
-const ANNOTATIONS: [&str; 8] =
-    ["$ref", "description", "examples", "default", "format", "pattern", "contentMediaType", "required"];
+const ANNOTATIONS: [&str; 8] = [
+    "$ref",
+    "description",
+    "examples",
+    "default",
+    "format",
+    "pattern",
+    "contentMediaType",
+    "required",
+];
 
 /// The document.
 pub fn document() -> &'static Value {
     static DOCUMENT: OnceLock<Value> = OnceLock::new();
     DOCUMENT.get_or_init(|| {
-        serde_saphyr::from_str(include_str!("../../docs/openapi.yaml")).expect("docs/openapi.yaml is valid")
+        serde_saphyr::from_str(include_str!("../../docs/openapi.yaml"))
+            .expect("docs/openapi.yaml is valid")
     })
 }
 
 /// Asserts that a request and its response are as documented. Requests for unknown paths and methods are ignored.
 pub fn check(request: &reqwest::Request, answer: &Answer) {
     let method = request.method().as_str().to_lowercase();
-    let Some(item) = path_item(request.url().path()) else { return };
-    let Some(operation) = item.get(&method).or_else(|| item.get("get").filter(|_| method == "head")) else {
+    let Some(item) = path_item(request.url().path()) else {
+        return;
+    };
+    let Some(operation) = item
+        .get(&method)
+        .or_else(|| item.get("get").filter(|_| method == "head"))
+    else {
         return;
     };
     let mut problems = Vec::new();
@@ -52,26 +73,43 @@ pub fn check(request: &reqwest::Request, answer: &Answer) {
 /// The documented path that a path matches with the most fixed parts.
 fn path_item(path: &str) -> Option<&'static Value> {
     let paths = document()["paths"].as_object().expect("paths");
-    let matching = paths.iter().filter_map(|(template, item)| Some((fixed_parts(template, path)?, item)));
-    matching.max_by_key(|(fixed, _)| *fixed).map(|(_, item)| item)
+    let matching = paths
+        .iter()
+        .filter_map(|(template, item)| Some((fixed_parts(template, path)?, item)));
+    matching
+        .max_by_key(|(fixed, _)| *fixed)
+        .map(|(_, item)| item)
 }
 
 /// How many parts of a path are fixed in a template that it matches.
 fn fixed_parts(template: &str, path: &str) -> Option<usize> {
-    let parts_max = if template.ends_with("{path}") { template.split('/').count() } else { usize::MAX };
-    let (template, path): (Vec<_>, Vec<_>) =
-        (template.split('/').collect(), path.splitn(parts_max, '/').collect());
+    let parts_max = if template.ends_with("{path}") {
+        template.split('/').count()
+    } else {
+        usize::MAX
+    };
+    let (template, path): (Vec<_>, Vec<_>) = (
+        template.split('/').collect(),
+        path.splitn(parts_max, '/').collect(),
+    );
     let is_name = |part: &str| part.starts_with('{');
     let is_match = template.len() == path.len()
-        && template.iter().zip(&path).all(|(own, given)| own == given || is_name(own) && !given.is_empty());
+        && template
+            .iter()
+            .zip(&path)
+            .all(|(own, given)| own == given || is_name(own) && !given.is_empty());
     is_match.then(|| template.iter().filter(|part| !is_name(part)).count())
 }
 
 /// Follows references.
 fn resolve(mut value: &Value) -> &Value {
     while let Some(reference) = value.get("$ref").and_then(Value::as_str) {
-        let pointer = reference.strip_prefix('#').expect("a reference within the document");
-        value = document().pointer(pointer).unwrap_or_else(|| panic!("{reference} does not exist"));
+        let pointer = reference
+            .strip_prefix('#')
+            .expect("a reference within the document");
+        value = document()
+            .pointer(pointer)
+            .unwrap_or_else(|| panic!("{reference} does not exist"));
     }
     value
 }
@@ -81,24 +119,49 @@ fn must_be_documented(name: &str) -> bool {
     name != "leat-forwarded" && OWN_HEADERS.iter().any(|own| name.starts_with(own))
 }
 
-fn check_parameters(item: &Value, operation: &Value, request: &reqwest::Request, problems: &mut Vec<String>) {
-    let lists = [item, operation].into_iter().filter_map(|owner| owner["parameters"].as_array());
+fn check_parameters(
+    item: &Value,
+    operation: &Value,
+    request: &reqwest::Request,
+    problems: &mut Vec<String>,
+) {
+    let lists = [item, operation]
+        .into_iter()
+        .filter_map(|owner| owner["parameters"].as_array());
     let known: Vec<_> = lists.flatten().map(resolve).collect();
-    let query = request.url().query_pairs().map(|(name, value)| ("query", name.into_owned(), value.into()));
+    let query = request
+        .url()
+        .query_pairs()
+        .map(|(name, value)| ("query", name.into_owned(), value.into()));
     let headers = request.headers().iter().map(|(name, value)| {
-        ("header", name.as_str().to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned())
+        (
+            "header",
+            name.as_str().to_owned(),
+            String::from_utf8_lossy(value.as_bytes()).into_owned(),
+        )
     });
     for (place, name, text) in query.chain(headers) {
-        match known.iter().find(|known| known["in"] == place && known["name"] == name.as_str()) {
+        match known
+            .iter()
+            .find(|known| known["in"] == place && known["name"] == name.as_str())
+        {
             Some(parameter) => {
-                let schema =
-                    parameter.get("schema").unwrap_or(&parameter["content"]["application/json"]["schema"]);
+                let schema = parameter
+                    .get("schema")
+                    .unwrap_or(&parameter["content"]["application/json"]["schema"]);
                 let is_text = resolve(schema)["type"] == "string";
-                let value = if is_text { None } else { serde_json::from_str(&text).ok() };
+                let value = if is_text {
+                    None
+                } else {
+                    serde_json::from_str(&text).ok()
+                };
                 let value = value.unwrap_or_else(|| Value::from(text.trim()));
                 check_value(schema, &value, &name, Unknown::Accept, problems);
             }
-            None if place == "header" && must_be_documented(&name) && !SENT_ALWAYS.contains(&&*name) => {
+            None if place == "header"
+                && must_be_documented(&name)
+                && !SENT_ALWAYS.contains(&&*name) =>
+            {
                 problems.push(format!("the header {name} is missing"));
             }
             None => {}
@@ -107,7 +170,9 @@ fn check_parameters(item: &Value, operation: &Value, request: &reqwest::Request,
 }
 
 fn check_request_body(operation: &Value, request: &reqwest::Request, problems: &mut Vec<String>) {
-    let Some(body) = request.body().and_then(reqwest::Body::as_bytes) else { return };
+    let Some(body) = request.body().and_then(reqwest::Body::as_bytes) else {
+        return;
+    };
     let headers = request.headers();
     if let (Some("application/json"), None) = (media_type(headers), headers.get("content-encoding"))
         && let Some(schema) = operation["requestBody"].pointer("/content/application~1json/schema")
@@ -129,7 +194,9 @@ fn check_response(operation: &Value, answer: &Answer, problems: &mut Vec<String>
             problems.push(format!("the header {name} of the response is missing"));
         }
     }
-    let Some(media_type) = media_type(&answer.headers).filter(|_| !answer.body.is_empty()) else { return };
+    let Some(media_type) = media_type(&answer.headers).filter(|_| !answer.body.is_empty()) else {
+        return;
+    };
     let content = &response["content"];
     let Some(content) = content.get(media_type).or_else(|| content.get("*/*")) else {
         return problems.push(format!("the type {media_type} of the response is missing"));
@@ -138,7 +205,13 @@ fn check_response(operation: &Value, answer: &Answer, problems: &mut Vec<String>
         return;
     }
     let json = answer.json();
-    check_value(&content["schema"], &json, "response", Unknown::Refuse, problems);
+    check_value(
+        &content["schema"],
+        &json,
+        "response",
+        Unknown::Refuse,
+        problems,
+    );
     if let (Some(code), Some(_)) = (json["code"].as_str(), json.get("message")) {
         check_code(answer.status, code, problems);
     }
@@ -147,15 +220,28 @@ fn check_response(operation: &Value, answer: &Answer, problems: &mut Vec<String>
 /// Checks that the tables of the introduction contain an error code.
 fn check_code(status: u16, code: &str, problems: &mut Vec<String>) {
     let (row, code) = (format!("| {status} |"), format!("`{code}`"));
-    let introduction = document()["info"]["description"].as_str().expect("an introduction");
-    if !introduction.lines().any(|line| line.starts_with(&row) && line.contains(&code)) {
-        problems.push(format!("the code {code} with the status {status} is missing"));
+    let introduction = document()["info"]["description"]
+        .as_str()
+        .expect("an introduction");
+    if !introduction
+        .lines()
+        .any(|line| line.starts_with(&row) && line.contains(&code))
+    {
+        problems.push(format!(
+            "the code {code} with the status {status} is missing"
+        ));
     }
 }
 
 /// The content type without parameters.
 fn media_type(headers: &HeaderMap) -> Option<&str> {
-    headers.get("content-type")?.to_str().ok()?.split(';').next().map(str::trim)
+    headers
+        .get("content-type")?
+        .to_str()
+        .ok()?
+        .split(';')
+        .next()
+        .map(str::trim)
 }
 
 /// What to do with fields that a schema does not have.
@@ -168,22 +254,38 @@ enum Unknown {
 }
 
 /// Checks a value against the keywords that the document uses.
-fn check_value(schema: &Value, value: &Value, at: &str, unknown: Unknown, problems: &mut Vec<String>) {
+fn check_value(
+    schema: &Value,
+    value: &Value,
+    at: &str,
+    unknown: Unknown,
+    problems: &mut Vec<String>,
+) {
     let schema = resolve(schema);
     let number = |value: &Value| value.as_f64().unwrap_or_default();
     for (keyword, rule) in schema.as_object().expect("a schema") {
         let holds = match keyword.as_str() {
-            "type" if rule.is_array() => {
-                rule.as_array().expect("types").iter().any(|name| has_type(value, name))
-            }
+            "type" if rule.is_array() => rule
+                .as_array()
+                .expect("types")
+                .iter()
+                .any(|name| has_type(value, name)),
             "type" => has_type(value, rule),
             "enum" => rule.as_array().expect("values").contains(value),
             "minimum" => !value.is_number() || number(value) >= number(rule),
             "maximum" => !value.is_number() || number(value) <= number(rule),
-            "minLength" => value.as_str().is_none_or(|text| text.chars().count() as f64 >= number(rule)),
-            "maxLength" => value.as_str().is_none_or(|text| text.chars().count() as f64 <= number(rule)),
-            "minItems" => value.as_array().is_none_or(|items| items.len() as f64 >= number(rule)),
-            "maxItems" => value.as_array().is_none_or(|items| items.len() as f64 <= number(rule)),
+            "minLength" => value
+                .as_str()
+                .is_none_or(|text| text.chars().count() as f64 >= number(rule)),
+            "maxLength" => value
+                .as_str()
+                .is_none_or(|text| text.chars().count() as f64 <= number(rule)),
+            "minItems" => value
+                .as_array()
+                .is_none_or(|items| items.len() as f64 >= number(rule)),
+            "maxItems" => value
+                .as_array()
+                .is_none_or(|items| items.len() as f64 <= number(rule)),
             "oneOf" | "anyOf" => {
                 let fits = |schema| {
                     let mut problems = Vec::new();
@@ -200,7 +302,10 @@ fn check_value(schema: &Value, value: &Value, at: &str, unknown: Unknown, proble
             }
             "properties" | "additionalProperties" => true,
             other => {
-                assert!(ANNOTATIONS.contains(&other), "tests/support/openapi.rs does not know `{other}`");
+                assert!(
+                    ANNOTATIONS.contains(&other),
+                    "tests/support/openapi.rs does not know `{other}`"
+                );
                 true
             }
         };
@@ -209,15 +314,24 @@ fn check_value(schema: &Value, value: &Value, at: &str, unknown: Unknown, proble
         }
     }
     if let (Some(fields), Some(known)) = (value.as_object(), schema.get("properties")) {
-        for name in schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        for name in schema["required"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+        {
             if !fields.contains_key(name) {
                 problems.push(format!("{at}.{name} is required"));
             }
         }
         for (name, value) in fields {
             match known.get(name) {
-                Some(schema) => check_value(schema, value, &format!("{at}.{name}"), unknown, problems),
-                None if unknown == Unknown::Refuse => problems.push(format!("{at}.{name} is missing")),
+                Some(schema) => {
+                    check_value(schema, value, &format!("{at}.{name}"), unknown, problems)
+                }
+                None if unknown == Unknown::Refuse => {
+                    problems.push(format!("{at}.{name} is missing"))
+                }
                 None => {}
             }
         }

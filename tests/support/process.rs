@@ -17,7 +17,10 @@ pub struct Output(Arc<Mutex<Vec<String>>>);
 impl Output {
     /// The lines as one text.
     pub fn text(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).join("\n")
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .join("\n")
     }
 
     fn push(&self, line: String) {
@@ -42,21 +45,43 @@ pub struct Process {
 impl Process {
     /// Starts the command and captures its output.
     pub fn start(name: &str, command: &mut Command) -> Self {
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let mut child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
         let stderr = Output::default();
         let (sender, stdout) = mpsc::channel();
         let kept = stderr.clone();
-        let log = follow(child.stderr.take().expect("stderr is piped"), move |line| kept.push(line));
-        follow(child.stdout.take().expect("stdout is piped"), move |line| drop(sender.send(line)));
-        Self { name: name.to_owned(), child, stderr, stdout: Mutex::new(stdout), log }
+        let log = follow(child.stderr.take().expect("stderr is piped"), move |line| {
+            kept.push(line)
+        });
+        follow(child.stdout.take().expect("stdout is piped"), move |line| {
+            drop(sender.send(line))
+        });
+        Self {
+            name: name.to_owned(),
+            child,
+            stderr,
+            stdout: Mutex::new(stdout),
+            log,
+        }
     }
 
     /// The next line on stdout.
     pub fn line(&mut self, within: Duration) -> String {
-        let stdout = self.stdout.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let stdout = self
+            .stdout
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
         stdout.recv_timeout(within).unwrap_or_else(|_| {
-            panic!("{} printed no line within {within:?}; its log:\n{}", self.name, self.stderr.text())
+            panic!(
+                "{} printed no line within {within:?}; its log:\n{}",
+                self.name,
+                self.stderr.text()
+            )
         })
     }
 
@@ -74,7 +99,10 @@ impl Process {
     pub fn signal(&self, signal: &str) {
         let id = self.id().to_string();
         // The `kill` of the shell, because minimal systems have no other.
-        let status = Command::new("sh").args(["-c", "kill -s $0 $1", signal, &id]).status().expect("a shell");
+        let status = Command::new("sh")
+            .args(["-c", "kill -s $0 $1", signal, &id])
+            .status()
+            .expect("a shell");
         assert!(status.success(), "cannot send {signal} to {}", self.name);
     }
 
@@ -88,7 +116,11 @@ impl Process {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        panic!("{} did not end within {within:?}; its log:\n{}", self.name, self.stderr.text())
+        panic!(
+            "{} did not end within {within:?}; its log:\n{}",
+            self.name,
+            self.stderr.text()
+        )
     }
 
     /// Kills the process and waits for its end.
@@ -118,7 +150,10 @@ impl Drop for Process {
     }
 }
 
-fn follow(pipe: impl Read + Send + 'static, mut each: impl FnMut(String) + Send + 'static) -> JoinHandle<()> {
+fn follow(
+    pipe: impl Read + Send + 'static,
+    mut each: impl FnMut(String) + Send + 'static,
+) -> JoinHandle<()> {
     std::thread::spawn(move || {
         for line in BufReader::new(pipe).lines() {
             let Ok(line) = line else { return };
@@ -135,10 +170,18 @@ pub fn wait_for(process: &mut Process, address: &str, path: &str, within: Durati
             return;
         }
         if let Some(status) = process.ended() {
-            panic!("{} ended with {status}; its log:\n{}", process.name, process.stderr.text());
+            panic!(
+                "{} ended with {status}; its log:\n{}",
+                process.name,
+                process.stderr.text()
+            );
         }
         if Instant::now() > until {
-            panic!("{} did not answer within {within:?}; its log:\n{}", process.name, process.stderr.text());
+            panic!(
+                "{} did not answer within {within:?}; its log:\n{}",
+                process.name,
+                process.stderr.text()
+            );
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -167,9 +210,17 @@ pub fn request(address: &str, method: &str, path: &str) -> Option<u16> {
 pub fn free_port() -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
-        let port = listener.local_addr().expect("a bound socket has an address").port();
-        if GIVEN.lock().unwrap_or_else(PoisonError::into_inner).insert(port) {
+        let listener =
+            std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
+        let port = listener
+            .local_addr()
+            .expect("a bound socket has an address")
+            .port();
+        if GIVEN
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(port)
+        {
             return port;
         }
     }

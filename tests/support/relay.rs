@@ -34,10 +34,16 @@ impl Relay {
         let noted = open.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let to = current.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let to = current
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .clone();
                 // Without a server, the connection closes at once, and the client retries.
                 if let Ok(joined) = TcpStream::connect(to).and_then(|server| join(client, server)) {
-                    noted.lock().unwrap_or_else(PoisonError::into_inner).push(joined);
+                    noted
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .push(joined);
                 }
             }
         });
@@ -76,7 +82,11 @@ fn join(client: TcpStream, server: TcpStream) -> io::Result<Weak<Open>> {
     for socket in [&client, &server] {
         socket.set_nodelay(true)?;
     }
-    let open = Arc::new(Open { client, server, is_dead: AtomicBool::default() });
+    let open = Arc::new(Open {
+        client,
+        server,
+        is_dead: AtomicBool::default(),
+    });
     let (there, back) = (open.clone(), open.clone());
     thread::spawn(move || copy(&there.client, &there.server, &there.is_dead));
     thread::spawn(move || copy(&back.server, &back.client, &back.is_dead));

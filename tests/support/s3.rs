@@ -36,7 +36,9 @@ impl S3 {
             "ministack" => Self::ministack("s3"),
             "localstack" => Self::localstack(),
             "minio" => Self::minio(),
-            other => panic!("{VARIABLE} is `{other}`: it can be `ministack`, `localstack` or `minio`"),
+            other => {
+                panic!("{VARIABLE} is `{other}`: it can be `ministack`, `localstack` or `minio`")
+            }
         }
     }
 
@@ -122,10 +124,21 @@ impl S3 {
             .env("MINIO_UPDATE", "off")
             .env("MINIO_BROWSER", "off");
         let mut process = Process::start("minio", &mut command);
-        wait_for(&mut process, &address, "/minio/health/cluster", START_TIMEOUT);
-        let server = Self { address, emulator: Some(process), _data: Some(data) };
-        let setup =
-            leat().args(["setup", "--store", &server.store("setup")]).envs(server.variables()).output();
+        wait_for(
+            &mut process,
+            &address,
+            "/minio/health/cluster",
+            START_TIMEOUT,
+        );
+        let server = Self {
+            address,
+            emulator: Some(process),
+            _data: Some(data),
+        };
+        let setup = leat()
+            .args(["setup", "--store", &server.store("setup")])
+            .envs(server.variables())
+            .output();
         assert!(
             setup.as_ref().is_ok_and(|setup| setup.status.success()),
             "cannot create the bucket: {setup:?}"
@@ -133,16 +146,30 @@ impl S3 {
         server
     }
 
-    fn emulator(name: &str, command: &mut Command, address: String, data: tempfile::TempDir) -> Self {
+    fn emulator(
+        name: &str,
+        command: &mut Command,
+        address: String,
+        data: tempfile::TempDir,
+    ) -> Self {
         let mut process = Process::start(name, command);
         wait_for(&mut process, &address, "/_localstack/health", START_TIMEOUT);
         Self::ready(address, Some(process), Some(data))
     }
 
     fn ready(address: String, emulator: Option<Process>, data: Option<tempfile::TempDir>) -> Self {
-        let server = Self { address, emulator, _data: data };
+        let server = Self {
+            address,
+            emulator,
+            _data: data,
+        };
         let created = request(&server.address, "PUT", &format!("/{BUCKET}"));
-        assert_eq!(created, Some(200), "cannot create the bucket; log:\n{}", server.log());
+        assert_eq!(
+            created,
+            Some(200),
+            "cannot create the bucket; log:\n{}",
+            server.log()
+        );
         server
     }
 
@@ -158,7 +185,10 @@ impl S3 {
 
     /// The log of the emulator so far.
     pub fn log(&self) -> String {
-        self.emulator.as_ref().map(|process| process.stderr.text()).unwrap_or_default()
+        self.emulator
+            .as_ref()
+            .map(|process| process.stderr.text())
+            .unwrap_or_default()
     }
 }
 

@@ -17,7 +17,13 @@ use time::macros::format_description;
 use super::bucket_policy;
 
 /// Settings of a bucket that `leat setup` reads and writes.
-const SETTINGS: [&str; 5] = ["lifecycle", "publicAccessBlock", "versioning", "encryption", "object-lock"];
+const SETTINGS: [&str; 5] = [
+    "lifecycle",
+    "publicAccessBlock",
+    "versioning",
+    "encryption",
+    "object-lock",
+];
 
 /// The most keys in one page of a listing, as on S3.
 const PAGE_KEYS_MAX: usize = 1_000;
@@ -49,7 +55,11 @@ impl Object {
     /// Like S3, gives the same ETag to the same content.
     fn new(body: Bytes) -> Self {
         let etag = format!("\"{}\"", &blake3::hash(&body).to_hex()[..32]);
-        Self { body, etag, modified: OffsetDateTime::now_utc() }
+        Self {
+            body,
+            etag,
+            modified: OffsetDateTime::now_utc(),
+        }
     }
 }
 
@@ -63,12 +73,23 @@ struct Server {
 pub fn start(ignored: Ignored) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let address = listener.local_addr().expect("bound").to_string();
-    listener.set_nonblocking(true).expect("a listener can be set to non-blocking");
-    let server = Server { ignored, buckets: Arc::default() };
-    let app = Router::new().fallback(respond).layer(DefaultBodyLimit::disable()).with_state(server);
+    listener
+        .set_nonblocking(true)
+        .expect("a listener can be set to non-blocking");
+    let server = Server {
+        ignored,
+        buckets: Arc::default(),
+    };
+    let app = Router::new()
+        .fallback(respond)
+        .layer(DefaultBodyLimit::disable())
+        .with_state(server);
     // A runtime of its own: the server outlives the runtime of the test that started it.
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("a runtime");
         runtime.block_on(async move {
             let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
             axum::serve(listener, app).await
@@ -84,21 +105,32 @@ async fn respond(
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let path = percent_decode_str(uri.path().trim_start_matches('/')).decode_utf8_lossy().into_owned();
+    let path = percent_decode_str(uri.path().trim_start_matches('/'))
+        .decode_utf8_lossy()
+        .into_owned();
     let (name, key) = path.split_once('/').unwrap_or((&path, ""));
     let query = uri.query().unwrap_or_default().as_bytes();
     let query: HashMap<String, String> = form_urlencoded::parse(query).into_owned().collect();
-    let mut buckets = server.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut buckets = server
+        .buckets
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
     if key.is_empty() && method == Method::PUT && query.is_empty() {
         let bucket = buckets.entry(name.to_owned()).or_default();
         if headers.contains_key("x-amz-bucket-object-lock-enabled") {
             let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
-            let versions = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
-            bucket.settings.extend([("object-lock", lock.into()), ("versioning", versions.into())]);
+            let versions =
+                "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+            bucket.settings.extend([
+                ("object-lock", lock.into()),
+                ("versioning", versions.into()),
+            ]);
         }
         return StatusCode::OK.into_response();
     }
-    let Some(bucket) = buckets.get_mut(name) else { return error(StatusCode::NOT_FOUND, "NoSuchBucket") };
+    let Some(bucket) = buckets.get_mut(name) else {
+        return error(StatusCode::NOT_FOUND, "NoSuchBucket");
+    };
     if !key.is_empty() {
         return match method {
             Method::PUT => bucket.write(server.ignored, key, &headers, body),
@@ -109,7 +141,10 @@ async fn respond(
             _ => bucket.read(key, &headers),
         };
     }
-    match SETTINGS.into_iter().find(|setting| query.contains_key(*setting)) {
+    match SETTINGS
+        .into_iter()
+        .find(|setting| query.contains_key(*setting))
+    {
         Some(setting) => bucket.setting(setting, &method, body),
         None => bucket.list(&query),
     }
@@ -137,14 +172,27 @@ impl Bucket {
     fn list(&self, query: &HashMap<String, String>) -> Response {
         let text = |name: &str| query.get(name).map(String::as_str).unwrap_or_default();
         let after = text("start-after").max(text("continuation-token"));
-        let keys_max = text("max-keys").parse().unwrap_or(PAGE_KEYS_MAX).min(PAGE_KEYS_MAX);
-        let mut found = self
-            .objects
-            .iter()
-            .filter(|(key, _)| key.starts_with(text("prefix")) && (after.is_empty() || key.as_str() > after));
+        let keys_max = text("max-keys")
+            .parse()
+            .unwrap_or(PAGE_KEYS_MAX)
+            .min(PAGE_KEYS_MAX);
+        let mut found = self.objects.iter().filter(|(key, _)| {
+            key.starts_with(text("prefix")) && (after.is_empty() || key.as_str() > after)
+        });
         let (mut contents, mut last) = (String::new(), "");
-        for (key, Object { body, etag, modified }) in found.by_ref().take(keys_max) {
-            let (size, modified) = (body.len(), modified.format(&Rfc3339).expect("a date of this century"));
+        for (
+            key,
+            Object {
+                body,
+                etag,
+                modified,
+            },
+        ) in found.by_ref().take(keys_max)
+        {
+            let (size, modified) = (
+                body.len(),
+                modified.format(&Rfc3339).expect("a date of this century"),
+            );
             let etag = etag.trim_matches('"');
             write!(
                 contents,
@@ -166,15 +214,26 @@ impl Bucket {
     }
 
     fn write(&mut self, ignored: Ignored, key: &str, headers: &HeaderMap, body: Bytes) -> Response {
-        let is_conditional = headers.contains_key("if-none-match") || headers.contains_key("if-match");
-        if !is_conditional && key.split_once('/').is_some_and(|(_prefix, key)| bucket_policy::protects(key)) {
+        let is_conditional =
+            headers.contains_key("if-none-match") || headers.contains_key("if-match");
+        if !is_conditional
+            && key
+                .split_once('/')
+                .is_some_and(|(_prefix, key)| bucket_policy::protects(key))
+        {
             return error(StatusCode::FORBIDDEN, "AccessDenied");
         }
         let current = self.objects.get(key);
-        if headers.contains_key("if-none-match") && ignored != Ignored::IfNoneMatch && current.is_some() {
+        if headers.contains_key("if-none-match")
+            && ignored != Ignored::IfNoneMatch
+            && current.is_some()
+        {
             return error(StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
         }
-        if let Some(expected) = headers.get("if-match").filter(|_| ignored != Ignored::IfMatch) {
+        if let Some(expected) = headers
+            .get("if-match")
+            .filter(|_| ignored != Ignored::IfMatch)
+        {
             let has_quirks = ignored == Ignored::QuotesAndMissingObjects;
             match current.map(|object| object.etag.trim_matches(|c| has_quirks && c == '"')) {
                 None if has_quirks => {}
@@ -192,10 +251,19 @@ impl Bucket {
             return [("etag", etag)].into_response();
         };
         let source = percent_decode_str(source.to_str().expect("text")).decode_utf8_lossy();
-        let source = source.trim_start_matches('/').split_once('/').expect("a bucket and a key").1;
-        let Some(source) = self.objects.get(source) else { return error(StatusCode::NOT_FOUND, "NoSuchKey") };
+        let source = source
+            .trim_start_matches('/')
+            .split_once('/')
+            .expect("a bucket and a key")
+            .1;
+        let Some(source) = self.objects.get(source) else {
+            return error(StatusCode::NOT_FOUND, "NoSuchKey");
+        };
         let copy = Object::new(source.body.clone());
-        let modified = copy.modified.format(&Rfc3339).expect("a date of this century");
+        let modified = copy
+            .modified
+            .format(&Rfc3339)
+            .expect("a date of this century");
         let (etag, _) = (copy.etag.clone(), self.objects.insert(key.to_owned(), copy));
         format!(
             "<CopyObjectResult><ETag>{etag}</ETag><LastModified>{modified}</LastModified></CopyObjectResult>"
@@ -204,7 +272,12 @@ impl Bucket {
     }
 
     fn read(&self, key: &str, headers: &HeaderMap) -> Response {
-        let Some(Object { body, etag, modified }) = self.objects.get(key) else {
+        let Some(Object {
+            body,
+            etag,
+            modified,
+        }) = self.objects.get(key)
+        else {
             return error(StatusCode::NOT_FOUND, "NoSuchKey");
         };
         let http_date = format_description!(
@@ -213,23 +286,40 @@ impl Bucket {
         let modified = modified.format(http_date).expect("a date of this century");
         let about = [("etag", etag.clone()), ("last-modified", modified)]
             .map(|(name, value)| (HeaderName::from_static(name), value));
-        if headers.get("if-none-match").is_some_and(|known| known == etag.as_str()) {
+        if headers
+            .get("if-none-match")
+            .is_some_and(|known| known == etag.as_str())
+        {
             return (StatusCode::NOT_MODIFIED, about).into_response();
         }
-        let Some(range) = headers.get("range") else { return (about, body.clone()).into_response() };
+        let Some(range) = headers.get("range") else {
+            return (about, body.clone()).into_response();
+        };
         let range = range.to_str().expect("text").trim_start_matches("bytes=");
         let (first, last) = range.split_once('-').expect("a range");
         let first: usize = first.parse().expect("an offset");
         if first >= body.len() {
             return error(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidRange");
         }
-        let end = last.parse::<usize>().map_or(body.len(), |last| body.len().min(last.saturating_add(1)));
+        let end = last
+            .parse::<usize>()
+            .map_or(body.len(), |last| body.len().min(last.saturating_add(1)));
         let range = format!("bytes {first}-{}/{}", end - 1, body.len());
         let part = body.slice(first..end);
-        (StatusCode::PARTIAL_CONTENT, about, [("content-range", range)], part).into_response()
+        (
+            StatusCode::PARTIAL_CONTENT,
+            about,
+            [("content-range", range)],
+            part,
+        )
+            .into_response()
     }
 }
 
 fn error(status: StatusCode, code: &str) -> Response {
-    (status, format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>")).into_response()
+    (
+        status,
+        format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>"),
+    )
+        .into_response()
 }

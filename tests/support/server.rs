@@ -18,7 +18,10 @@ pub fn leat() -> Command {
 pub fn without_settings(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(|name| name.starts_with("LEAT_") || name.starts_with("AWS_")) {
+        if name
+            .to_str()
+            .is_some_and(|name| name.starts_with("LEAT_") || name.starts_with("AWS_"))
+        {
             command.env_remove(name);
         }
     }
@@ -43,7 +46,11 @@ pub struct ServerOptions {
 impl ServerOptions {
     /// A server on this store.
     pub fn on(store: &str) -> Self {
-        Self { store: store.to_owned(), flags: Vec::new(), variables: Vec::new() }
+        Self {
+            store: store.to_owned(),
+            flags: Vec::new(),
+            variables: Vec::new(),
+        }
     }
 
     /// A server on a local folder.
@@ -82,13 +89,25 @@ impl ServerOptions {
     pub fn start(&self) -> Server {
         let mut process = Process::start("leat", &mut self.command());
         let banner = [(); 4].map(|()| process.line(START_TIMEOUT));
-        let url = banner[0].split_whitespace().last().unwrap_or_default().to_owned();
+        let url = banner[0]
+            .split_whitespace()
+            .last()
+            .unwrap_or_default()
+            .to_owned();
         let address = url.rsplit('/').next().unwrap_or_default().to_owned();
-        assert!(address.contains(':'), "the first line does not end in an address: {banner:?}");
+        assert!(
+            address.contains(':'),
+            "the first line does not end in an address: {banner:?}"
+        );
         if url.starts_with("http://") {
             wait_for(&mut process, &address, "/health", START_TIMEOUT);
         }
-        Server { process, address, url, banner }
+        Server {
+            process,
+            address,
+            url,
+            banner,
+        }
     }
 }
 

@@ -27,10 +27,16 @@ impl Machine for Paused {
 
 /// Runs a test in simulated time.
 pub(crate) fn run<T>(test: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .start_paused(true)
+        .build();
     let runtime = runtime.expect("a runtime");
     let start = runtime.block_on(async { Instant::now() });
-    simulate(Arc::new(Paused(start, Mutex::new(fastrand::Rng::with_seed(1)))), || runtime.block_on(test))
+    simulate(
+        Arc::new(Paused(start, Mutex::new(fastrand::Rng::with_seed(1)))),
+        || runtime.block_on(test),
+    )
 }
 
 /// Write `#[apply(simulated_test!)]` instead of `#[tokio::test]`.

@@ -21,7 +21,8 @@ fn source(path: &str) -> PathBuf {
 }
 
 fn read(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
+    fs::read_to_string(path)
+        .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
 }
 
 /// The folder of the tools, below the target folder.
@@ -46,7 +47,10 @@ pub fn localstack() -> PathBuf {
 pub fn minio() -> PathBuf {
     let lock = File::create(folder().join("minio.lock")).expect("the target folder can be written");
     lock.lock().expect("the file system has locks");
-    let path = run(Command::new(source("localstack/minio.sh")).arg("program"), "cannot install MinIO");
+    let path = run(
+        Command::new(source("localstack/minio.sh")).arg("program"),
+        "cannot install MinIO",
+    );
     PathBuf::from(String::from_utf8_lossy(&path).trim_end())
 }
 
@@ -65,7 +69,9 @@ pub fn python_script(name: &str) -> Command {
     let packages = format!("tests/conformance/python/{name}.txt");
     let environment = python_environment(&format!("python-{name}"), &packages, 11);
     let mut python = Command::new(environment.join("bin").join("python"));
-    python.arg("-B").arg(source(&format!("tests/conformance/python/{name}.py")));
+    python
+        .arg("-B")
+        .arg(source(&format!("tests/conformance/python/{name}.py")));
     python
 }
 
@@ -76,12 +82,28 @@ fn python_environment(name: &str, requirements: &str, minor: u32) -> PathBuf {
     let made_of = format!("# Python 3.{minor} or newer\n{pins}");
     install(name, &made_of, |home| {
         let hint = format!("cannot make a Python environment for {name}");
-        run(Command::new(python(name, minor)).args(["-m", "venv", "--clear"]).arg(home), &hint);
+        run(
+            Command::new(python(name, minor))
+                .args(["-m", "venv", "--clear"])
+                .arg(home),
+            &hint,
+        );
         let mut pip = Command::new(home.join("bin").join("python"));
         // The file lists all packages, so pip has no dependencies to resolve.
-        pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps", "-r"]);
+        pip.args([
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--disable-pip-version-check",
+            "--no-deps",
+            "-r",
+        ]);
         pip.arg(source(requirements));
-        run(&mut pip, &format!("pip could not install {name}; is a package registry reachable?"));
+        run(
+            &mut pip,
+            &format!("pip could not install {name}; is a package registry reachable?"),
+        );
     })
 }
 
@@ -89,14 +111,24 @@ fn python_environment(name: &str, requirements: &str, minor: u32) -> PathBuf {
 fn python(name: &str, minor: u32) -> PathBuf {
     let names = ["python3", "python3.13", "python3.14"];
     let is_new_enough = |python: &Path| {
-        let check = format!("import ensurepip, sys, venv; sys.exit(sys.version_info < (3, {minor}))");
-        Command::new(python).args(["-c", &check]).output().is_ok_and(|output| output.status.success())
+        let check =
+            format!("import ensurepip, sys, venv; sys.exit(sys.version_info < (3, {minor}))");
+        Command::new(python)
+            .args(["-c", &check])
+            .output()
+            .is_ok_and(|output| output.status.success())
     };
     // With pyenv, only the selected version is on PATH.
     let hidden = names.iter().flat_map(|name| {
-        let found = Command::new("pyenv").args(["whence", "--path", name]).output();
+        let found = Command::new("pyenv")
+            .args(["whence", "--path", name])
+            .output();
         let paths = found.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-        paths.unwrap_or_default().lines().map(PathBuf::from).collect::<Vec<_>>()
+        paths
+            .unwrap_or_default()
+            .lines()
+            .map(PathBuf::from)
+            .collect::<Vec<_>>()
     });
     let mut pythons = names.iter().map(PathBuf::from).chain(hidden);
     pythons.find(|python| is_new_enough(python)).unwrap_or_else(|| {
@@ -110,7 +142,14 @@ fn python(name: &str, minor: u32) -> PathBuf {
 pub fn rust_sdk_suite(suite: &str) -> Command {
     let mut cargo = cargo();
     cargo
-        .args(["test", "--quiet", "--locked", "--no-default-features", "--features", "rustls-ring"])
+        .args([
+            "test",
+            "--quiet",
+            "--locked",
+            "--no-default-features",
+            "--features",
+            "rustls-ring",
+        ])
         .args(["--test", suite, "--manifest-path"])
         .arg(rust_sdk_manifest())
         .arg("--target-dir")
@@ -124,12 +163,25 @@ pub fn rust_sdk_suite(suite: &str) -> Command {
 fn rust_sdk_manifest() -> PathBuf {
     let mut metadata = cargo();
     metadata
-        .args(["metadata", "--quiet", "--locked", "--format-version", "1", "--manifest-path"])
+        .args([
+            "metadata",
+            "--quiet",
+            "--locked",
+            "--format-version",
+            "1",
+            "--manifest-path",
+        ])
         .arg(source("tests/conformance/rust/Cargo.toml"));
-    let output = run(&mut metadata, "cargo could not fetch the s2-sdk crate; is a crate registry reachable?");
+    let output = run(
+        &mut metadata,
+        "cargo could not fetch the s2-sdk crate; is a crate registry reachable?",
+    );
     let metadata: serde_json::Value = serde_json::from_slice(&output).expect("cargo prints JSON");
     let packages = metadata["packages"].as_array().expect("a list of packages");
-    let package = packages.iter().find(|package| package["name"] == "s2-sdk").expect("it is a dependency");
+    let package = packages
+        .iter()
+        .find(|package| package["name"] == "s2-sdk")
+        .expect("it is a dependency");
     PathBuf::from(package["manifest_path"].as_str().expect("a path"))
 }
 
@@ -141,12 +193,16 @@ fn cargo() -> Command {
 /// The system's Chromium.
 pub fn chromium() -> PathBuf {
     if let Some(given) = std::env::var_os(CHROMIUM_VARIABLE).map(PathBuf::from) {
-        assert!(given.is_file(), "{CHROMIUM_VARIABLE} is `{}`, which does not exist", given.display());
+        assert!(
+            given.is_file(),
+            "{CHROMIUM_VARIABLE} is `{}`, which does not exist",
+            given.display()
+        );
         return given;
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut places =
-        std::env::split_paths(&path).flat_map(|folder| CHROMIUM_NAMES.map(|name| folder.join(name)));
+    let mut places = std::env::split_paths(&path)
+        .flat_map(|folder| CHROMIUM_NAMES.map(|name| folder.join(name)));
     places.find(|place| place.is_file()).unwrap_or_else(|| {
         panic!(
             "the test of the page needs Chromium (on Debian: `apt-get install chromium`), on PATH as one of \
@@ -162,12 +218,15 @@ pub fn node_packages(folder: &str) -> PathBuf {
     let copy = |home: &Path| {
         let entries = fs::read_dir(&from).expect("the folder exists");
         // There may be installed packages, too.
-        let files = entries.map(|entry| entry.expect("readable").path()).filter(|path| path.is_file());
+        let files = entries
+            .map(|entry| entry.expect("readable").path())
+            .filter(|path| path.is_file());
         for file in NODE_FILES.map(source).into_iter().chain(files) {
             // Two tests may do this at once, so each file appears by a rename.
             let fresh = home.join(format!("{}.tmp", fresh_number()));
             fs::copy(&file, &fresh).expect("the target folder can be written");
-            fs::rename(&fresh, home.join(file.file_name().expect("a file"))).expect("the same folder");
+            fs::rename(&fresh, home.join(file.file_name().expect("a file")))
+                .expect("the same folder");
         }
     };
     let home = install(&folder.replace('/', "-"), &pins, |home| {
@@ -175,8 +234,12 @@ pub fn node_packages(folder: &str) -> PathBuf {
         fs::create_dir_all(home).expect("the target folder can be written");
         copy(home);
         let mut npm = Command::new("npm");
-        npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(home);
-        run(&mut npm, "the tests need npm (from Node 20 or newer) on PATH and access to a package registry");
+        npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund"])
+            .current_dir(home);
+        run(
+            &mut npm,
+            "the tests need npm (from Node 20 or newer) on PATH and access to a package registry",
+        );
     });
     // The scripts may change without the packages.
     copy(&home);
@@ -186,7 +249,10 @@ pub fn node_packages(folder: &str) -> PathBuf {
 /// A command that runs a script of the folder with Node, beside the packages that the folder lists.
 pub fn node_script(folder: &str, script: &str) -> Command {
     let mut version = Command::new("node");
-    run(version.arg("--version"), "the tests need node (20 or newer) on PATH");
+    run(
+        version.arg("--version"),
+        "the tests need node (20 or newer) on PATH",
+    );
     let mut node = Command::new("node");
     node.current_dir(node_packages(folder)).arg(script);
     node
@@ -197,7 +263,8 @@ fn install(name: &str, pins: &str, make: impl FnOnce(&Path)) -> PathBuf {
     let folder = folder();
     let home = folder.join(name);
     let stamp = folder.join(format!("{name}.stamp"));
-    let lock = File::create(folder.join(format!("{name}.lock"))).expect("the target folder can be written");
+    let lock = File::create(folder.join(format!("{name}.lock")))
+        .expect("the target folder can be written");
     lock.lock().expect("the file system has locks");
     if fs::read_to_string(&stamp).is_ok_and(|installed| installed == pins) && home.exists() {
         return home;
@@ -213,12 +280,18 @@ fn install(name: &str, pins: &str, make: impl FnOnce(&Path)) -> PathBuf {
 /// A number that is unique among all processes.
 fn fresh_number() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
+    format!(
+        "{}-{}",
+        std::process::id(),
+        NEXT.fetch_add(1, Ordering::Relaxed)
+    )
 }
 
 /// Runs a command and returns its output. Panics with the hint if it fails.
 fn run(command: &mut Command, hint: &str) -> Vec<u8> {
-    let output = command.output().unwrap_or_else(|error| panic!("{hint} ({error})"));
+    let output = command
+        .output()
+        .unwrap_or_else(|error| panic!("{hint} ({error})"));
     assert!(
         output.status.success(),
         "{hint}\n{command:?} ended with {}\n{}{}",

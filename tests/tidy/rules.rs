@@ -14,17 +14,32 @@ const LAYERS: &[&[&str]] = &[
     &["compat"],
     &["commands"],
     &["library", "tools", "tools::repair", "tools::transfer"],
-    &["serve", "lambda", "tools::setup", "tools::inspect", "tools::recover"],
+    &[
+        "serve",
+        "lambda",
+        "tools::setup",
+        "tools::inspect",
+        "tools::recover",
+    ],
     &["config"],
     &["tools::backup"],
     &["api"],
     &["sweeper", "tools::walk"],
     &["service"],
-    &["service::subscriptions", "service::details", "service::restore", "service::transfer"],
+    &[
+        "service::subscriptions",
+        "service::details",
+        "service::restore",
+        "service::transfer",
+    ],
     &["service::erasure"],
     &["service::s2", "service::durable", "service::usage"],
     &["service::feed"],
-    &["service::lifecycle", "service::access_tokens", "service::readiness"],
+    &[
+        "service::lifecycle",
+        "service::access_tokens",
+        "service::readiness",
+    ],
     &["service::context"],
     &["service::error"],
     &["engine"],
@@ -39,15 +54,35 @@ const FORBIDDEN: [(&str, &str, &str); 12] = [
     ("api", "engine", "the API uses the service only"),
     ("api", "storage", "the API uses the service only"),
     ("api", "store", "the API uses the service only"),
-    ("api::http", "api::s2", "code that both APIs share depends on neither"),
-    ("api::http", "api::durable", "code that both APIs share depends on neither"),
+    (
+        "api::http",
+        "api::s2",
+        "code that both APIs share depends on neither",
+    ),
+    (
+        "api::http",
+        "api::durable",
+        "code that both APIs share depends on neither",
+    ),
     ("api::s2", "api::durable", "the two APIs are independent"),
     ("api::durable", "api::s2", "the two APIs are independent"),
-    ("service::s2", "service::durable", "the two kinds of streams are independent"),
-    ("service::durable", "service::s2", "the two kinds of streams are independent"),
+    (
+        "service::s2",
+        "service::durable",
+        "the two kinds of streams are independent",
+    ),
+    (
+        "service::durable",
+        "service::s2",
+        "the two kinds of streams are independent",
+    ),
     ("store", "types::stream", "a store has objects, not streams"),
     ("store", "types::record", "a store has objects, not records"),
-    ("store", "types::config", "a store has objects, not configurations of streams"),
+    (
+        "store",
+        "types::config",
+        "a store has objects, not configurations of streams",
+    ),
 ];
 
 /// Imports of impure modules that a pure file may have.
@@ -58,7 +93,10 @@ const PURE_EXCEPTIONS: [(&str, &str); 6] = [
     ("src/api/s2/error.rs", "api::http::body::BodyError"),
     ("src/api/durable/error.rs", "service"),
     ("src/api/durable/error.rs", "api::http::body::BodyError"),
-    ("src/api/durable/respond.rs", "service::durable::StreamProperties"),
+    (
+        "src/api/durable/respond.rs",
+        "service::durable::StreamProperties",
+    ),
 ];
 
 /// Crates and modules that a pure file may not use, and the one file that may.
@@ -78,7 +116,15 @@ const IMPURE: [(&str, &str); 11] = [
 
 /// Third-party crates and parts of `std`, and the only files that may use them.
 const CONFINED: [(&str, &[&str]); 40] = [
-    ("axum", &["src/api/*", "src/serve*", "src/library/mod.rs", "src/lambda*"]),
+    (
+        "axum",
+        &[
+            "src/api/*",
+            "src/serve*",
+            "src/library/mod.rs",
+            "src/lambda*",
+        ],
+    ),
     (
         "http",
         &[
@@ -91,13 +137,27 @@ const CONFINED: [(&str, &[&str]); 40] = [
         ],
     ),
     ("http_body", &["src/api/*", "src/serve*", "src/lambda*"]),
-    ("http_body_util", &["src/api/*", "src/serve*", "src/lambda*"]),
-    ("tower", &["src/api/*", "src/serve*", "src/commands/mod.rs", "src/lambda*"]),
+    (
+        "http_body_util",
+        &["src/api/*", "src/serve*", "src/lambda*"],
+    ),
+    (
+        "tower",
+        &[
+            "src/api/*",
+            "src/serve*",
+            "src/commands/mod.rs",
+            "src/lambda*",
+        ],
+    ),
     ("hyper", &["src/serve*"]),
     ("socket2", &["src/serve*"]),
     ("hyper_util", &["src/serve*", "src/lambda/runtime.rs"]),
     ("tokio_rustls", &["src/serve*"]),
-    ("rustls", &["src/serve*", "src/api/http/webhooks/mod.rs", "src/store/*"]),
+    (
+        "rustls",
+        &["src/serve*", "src/api/http/webhooks/mod.rs", "src/store/*"],
+    ),
     (
         "reqwest",
         &[
@@ -112,7 +172,10 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("opentelemetry_http", &["src/runtime/telemetry/traces.rs"]),
     ("opentelemetry_otlp", &["src/runtime/telemetry/traces.rs"]),
     ("opentelemetry_sdk", &["src/runtime/telemetry/traces.rs"]),
-    ("tracing_opentelemetry", &["src/runtime/telemetry/traces.rs"]),
+    (
+        "tracing_opentelemetry",
+        &["src/runtime/telemetry/traces.rs"],
+    ),
     ("object_store", &["src/store/*", "src/compat/aws_client.rs"]),
     ("lambda_runtime", &["src/lambda*"]),
     ("aws_config", &["src/store/aws.rs"]),
@@ -123,13 +186,27 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("aws_sdk_sqs", &["src/store/queue.rs"]),
     ("subtle", &["src/api/http/root_token.rs"]),
     ("md5", &["src/tools/setup/*"]),
-    ("prost", &["src/api/s2/wire/proto.rs", "src/storage/*", "src/types/record.rs"]),
+    (
+        "prost",
+        &[
+            "src/api/s2/wire/proto.rs",
+            "src/storage/*",
+            "src/types/record.rs",
+        ],
+    ),
     ("clap", &["src/config/*"]),
     // A program that uses the library chooses its own allocator.
     ("mimalloc", &["src/main.rs"]),
     ("rlimit", &["src/serve/limits.rs"]),
     ("tracing_subscriber", &["src/runtime/telemetry*"]),
-    ("metrics_exporter_prometheus", &["src/runtime/telemetry/mod.rs", "src/commands/mod.rs", "src/api/*"]),
+    (
+        "metrics_exporter_prometheus",
+        &[
+            "src/runtime/telemetry/mod.rs",
+            "src/commands/mod.rs",
+            "src/api/*",
+        ],
+    ),
     // The local folder backend needs hashes for its locks, and servers need them to distribute streams.
     (
         "blake3",
@@ -142,40 +219,62 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ),
     ("aegis", &["src/service/s2/encryption.rs"]),
     ("aes_gcm", &["src/service/s2/encryption.rs"]),
-    ("zeroize", &["src/service/s2/encryption.rs", "src/types/encryption.rs"]),
+    (
+        "zeroize",
+        &["src/service/s2/encryption.rs", "src/types/encryption.rs"],
+    ),
     ("getrandom", &["src/types/id.rs"]),
-    ("std::env", &["src/config/mod.rs", "src/config/environment.rs"]),
+    (
+        "std::env",
+        &["src/config/mod.rs", "src/config/environment.rs"],
+    ),
     ("std::time::SystemTime", &["src/types/time.rs"]),
-    ("std::process", &["src/commands*", "src/config/environment.rs", "src/main.rs"]),
+    (
+        "std::process",
+        &["src/commands*", "src/config/environment.rs", "src/main.rs"],
+    ),
 ];
 
 /// Whether a path equals a pattern, which may end in `*`.
 fn matches(path: &str, pattern: &str) -> bool {
-    pattern.strip_suffix('*').map_or(path == pattern, |prefix| path.starts_with(prefix))
+    pattern
+        .strip_suffix('*')
+        .map_or(path == pattern, |prefix| path.starts_with(prefix))
 }
 
 /// Whether a file must not have I/O, a clock or async. The first line of such a file says so.
 fn is_pure(source: &Source) -> bool {
     source.path.starts_with("src/types/")
-        || source.text.lines().next().is_some_and(|line| line.contains("(*pure*)"))
+        || source
+            .text
+            .lines()
+            .next()
+            .is_some_and(|line| line.contains("(*pure*)"))
 }
 
 /// Whether a path is `what` or an item in it.
 fn names(segments: &[String], what: &str) -> bool {
     let mut segments = segments.iter();
-    what.split("::").all(|part| segments.next().is_some_and(|segment| segment == part))
+    what.split("::")
+        .all(|part| segments.next().is_some_and(|segment| segment == part))
 }
 
 /// The layer of a module or item: its position from the top, and its name.
 fn layer(path: &[String]) -> Option<(usize, &'static str)> {
-    let layers =
-        LAYERS.iter().enumerate().flat_map(|(level, all)| all.iter().map(move |name| (level, *name)));
-    layers.filter(|(_, name)| names(path, name)).max_by_key(|(_, name)| name.len())
+    let layers = LAYERS
+        .iter()
+        .enumerate()
+        .flat_map(|(level, all)| all.iter().map(move |name| (level, *name)));
+    layers
+        .filter(|(_, name)| names(path, name))
+        .max_by_key(|(_, name)| name.len())
 }
 
 /// Whether a path is in a line `pub use crate::compat::<module>::*;`, by which a module offers its released items.
 fn is_compat_reexport(source: &Source, named: &Named) -> bool {
-    let [first, _module, .., last] = named.segments.as_slice() else { return false };
+    let [first, _module, .., last] = named.segments.as_slice() else {
+        return false;
+    };
     let line = || format!("pubusecrate::{};", named.segments.join("::"));
     first == "compat" && last == "*" && source.code().get(&named.line) == Some(&line())
 }
@@ -188,7 +287,12 @@ fn own_paths(source: &Source) -> Vec<Named> {
             named
         })
     };
-    source.paths().into_iter().filter_map(inside).filter(|named| !is_compat_reexport(source, named)).collect()
+    source
+        .paths()
+        .into_iter()
+        .filter_map(inside)
+        .filter(|named| !is_compat_reexport(source, named))
+        .collect()
 }
 
 /// Runs every rule.
@@ -244,9 +348,16 @@ pub fn check_shape(source: &Source) -> Vec<String> {
 pub fn check_layers(source: &Source) -> Vec<String> {
     let mut broken = Vec::new();
     let path = &source.path;
-    let module = if source.module.is_empty() { vec![source.top().to_owned()] } else { source.module.clone() };
+    let module = if source.module.is_empty() {
+        vec![source.top().to_owned()]
+    } else {
+        source.module.clone()
+    };
     let Some((level, own)) = layer(&module) else {
-        return vec![format!("{path}:1: add the module `{}` to LAYERS in tests/tidy/rules.rs", source.top())];
+        return vec![format!(
+            "{path}:1: add the module `{}` to LAYERS in tests/tidy/rules.rs",
+            source.top()
+        )];
     };
     for named in own_paths(source) {
         let line = named.line;
@@ -262,7 +373,9 @@ pub fn check_layers(source: &Source) -> Vec<String> {
         }
         for (importer, imported, reason) in FORBIDDEN {
             if names(&source.module, importer) && names(&named.segments, imported) {
-                broken.push(format!("{path}:{line}: `{importer}` may not import `{imported}`: {reason}"));
+                broken.push(format!(
+                    "{path}:{line}: `{importer}` may not import `{imported}`: {reason}"
+                ));
             }
         }
     }
@@ -274,9 +387,14 @@ pub fn check_confinement(source: &Source) -> Vec<String> {
     let mut broken = Vec::new();
     for named in source.paths() {
         for (what, places) in CONFINED {
-            if names(&named.segments, what) && !places.iter().any(|place| matches(&source.path, place)) {
+            if names(&named.segments, what)
+                && !places.iter().any(|place| matches(&source.path, place))
+            {
                 let places = places.join(", ");
-                broken.push(format!("{}:{}: `{what}` may be used in {places} only", source.path, named.line));
+                broken.push(format!(
+                    "{}:{}: `{what}` may be used in {places} only",
+                    source.path, named.line
+                ));
             }
         }
     }
@@ -289,10 +407,14 @@ pub fn check_purity(sources: &[Source]) -> Vec<String> {
     for source in sources.iter().filter(|source| is_pure(source)) {
         let path = &source.path;
         for named in own_paths(source) {
-            let Some(target) = target(sources, &named.segments) else { continue };
+            let Some(target) = target(sources, &named.segments) else {
+                continue;
+            };
             let allowed = target.path == *path
                 || is_pure(target)
-                || PURE_EXCEPTIONS.iter().any(|(who, whom)| who == path && names(&named.segments, whom));
+                || PURE_EXCEPTIONS
+                    .iter()
+                    .any(|(who, whom)| who == path && names(&named.segments, whom));
             if !allowed {
                 let line = named.line;
                 broken.push(format!(
@@ -304,12 +426,22 @@ pub fn check_purity(sources: &[Source]) -> Vec<String> {
         for named in source.paths() {
             for (what, exception) in IMPURE {
                 if names(&named.segments, what) && path != exception {
-                    broken.push(format!("{path}:{}: a pure file may not use `{what}`", named.line));
+                    broken.push(format!(
+                        "{path}:{}: a pure file may not use `{what}`",
+                        named.line
+                    ));
                 }
             }
         }
-        for token in source.tokens.iter().filter(|token| matches!(token.text.as_str(), "async" | "await")) {
-            broken.push(format!("{path}:{}: a pure file may not be async", token.line));
+        for token in source
+            .tokens
+            .iter()
+            .filter(|token| matches!(token.text.as_str(), "async" | "await"))
+        {
+            broken.push(format!(
+                "{path}:{}: a pure file may not be async",
+                token.line
+            ));
         }
     }
     broken
@@ -317,9 +449,11 @@ pub fn check_purity(sources: &[Source]) -> Vec<String> {
 
 /// The file of the module that contains an item.
 fn target<'a>(sources: &'a [Source], segments: &[String]) -> Option<&'a Source> {
-    (1..=segments.len())
-        .rev()
-        .find_map(|length| sources.iter().find(|source| source.module == segments[..length]))
+    (1..=segments.len()).rev().find_map(|length| {
+        sources
+            .iter()
+            .find(|source| source.module == segments[..length])
+    })
 }
 
 /// The first import for each pair of modules.
@@ -330,9 +464,17 @@ pub fn check_cycles(sources: &[Source]) -> Vec<String> {
     let mut graphs: BTreeMap<String, Graph> = BTreeMap::new();
     for source in sources {
         for named in own_paths(source) {
-            let Some(target) = target(sources, &named.segments) else { continue };
-            let common = source.module.iter().zip(&target.module).take_while(|(a, b)| a == b).count();
-            let (Some(from), Some(to)) = (source.module.get(common), target.module.get(common)) else {
+            let Some(target) = target(sources, &named.segments) else {
+                continue;
+            };
+            let common = source
+                .module
+                .iter()
+                .zip(&target.module)
+                .take_while(|(a, b)| a == b)
+                .count();
+            let (Some(from), Some(to)) = (source.module.get(common), target.module.get(common))
+            else {
                 // A parent and its child may import each other.
                 continue;
             };
@@ -343,19 +485,32 @@ pub fn check_cycles(sources: &[Source]) -> Vec<String> {
             };
             let place = format!("{}:{}", source.path, named.line);
             let folder = source.module[..common].join("::");
-            let edges = graphs.entry(folder).or_default().entry(from.to_owned()).or_default();
+            let edges = graphs
+                .entry(folder)
+                .or_default()
+                .entry(from.to_owned())
+                .or_default();
             edges.entry(to.to_owned()).or_insert(place);
         }
     }
     let mut broken = Vec::new();
     for (folder, graph) in &graphs {
         if let Some(cycle) = find_cycle(graph) {
-            let places: Vec<_> =
-                cycle.windows(2).filter_map(|pair| graph.get(&pair[0])?.get(&pair[1]).cloned()).collect();
+            let places: Vec<_> = cycle
+                .windows(2)
+                .filter_map(|pair| graph.get(&pair[0])?.get(&pair[1]).cloned())
+                .collect();
             let place = places.first().cloned().unwrap_or_default();
-            let within = if folder.is_empty() { "the crate" } else { folder };
+            let within = if folder.is_empty() {
+                "the crate"
+            } else {
+                folder
+            };
             let places = places.join(", ");
-            broken.push(format!("{place}: import cycle in {within}: {} ({places})", cycle.join(" -> ")));
+            broken.push(format!(
+                "{place}: import cycle in {within}: {} ({places})",
+                cycle.join(" -> ")
+            ));
         }
     }
     broken
@@ -363,7 +518,9 @@ pub fn check_cycles(sources: &[Source]) -> Vec<String> {
 
 fn find_cycle(graph: &Graph) -> Option<Vec<String>> {
     let mut done = BTreeSet::new();
-    graph.keys().find_map(|start| visit(graph, start, &mut Vec::new(), &mut done))
+    graph
+        .keys()
+        .find_map(|start| visit(graph, start, &mut Vec::new(), &mut done))
 }
 
 fn visit(
@@ -381,8 +538,11 @@ fn visit(
         return None;
     }
     trail.push(node.to_owned());
-    let found =
-        graph.get(node).and_then(|edges| edges.keys().find_map(|next| visit(graph, next, trail, done)));
+    let found = graph.get(node).and_then(|edges| {
+        edges
+            .keys()
+            .find_map(|next| visit(graph, next, trail, done))
+    });
     trail.pop();
     found
 }
@@ -391,7 +551,10 @@ fn visit(
 fn unwanted() -> Vec<(String, &'static str)> {
     let mut unwanted = Vec::new();
     for folder in ["work", "root", "tmp", "home"] {
-        unwanted.push((format!("/{folder}/"), "paths of one machine are not allowed"));
+        unwanted.push((
+            format!("/{folder}/"),
+            "paths of one machine are not allowed",
+        ));
     }
     for (host, end) in [
         ("crates", "io"),
@@ -401,7 +564,10 @@ fn unwanted() -> Vec<(String, &'static str)> {
         ("pythonhosted", "org"),
         ("deb.debian", "org"),
     ] {
-        unwanted.push((format!("{host}.{end}"), "names of registry hosts are not allowed"));
+        unwanted.push((
+            format!("{host}.{end}"),
+            "names of registry hosts are not allowed",
+        ));
     }
     unwanted
 }
@@ -416,7 +582,10 @@ pub fn check_text(path: &str, text: &str) -> Vec<String> {
     let mut broken = Vec::new();
     for (index, line) in text.lines().enumerate() {
         for (what, rule) in &unwanted {
-            if line.match_indices(what.as_str()).any(|(at, _)| !what.starts_with('/') || begins(line, at)) {
+            if line
+                .match_indices(what.as_str())
+                .any(|(at, _)| !what.starts_with('/') || begins(line, at))
+            {
                 broken.push(format!("{path}:{}: {rule}", index + 1));
             }
         }

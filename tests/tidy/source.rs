@@ -40,10 +40,19 @@ pub struct Named {
 impl Source {
     /// Parses a file.
     pub fn new(path: &str, text: &str) -> Self {
-        let module = path.trim_start_matches("src/").trim_end_matches(".rs").split('/');
-        let module = module.filter(|part| !matches!(*part, "mod" | "lib" | "main")).map(str::to_owned);
+        let module = path
+            .trim_start_matches("src/")
+            .trim_end_matches(".rs")
+            .split('/');
+        let module = module
+            .filter(|part| !matches!(*part, "mod" | "lib" | "main"))
+            .map(str::to_owned);
         let (mut all, mut tokens, mut test_files) = (Vec::new(), Vec::new(), Vec::new());
-        flatten(text.parse().unwrap_or_else(|error| panic!("{path}: {error}")), &mut all);
+        flatten(
+            text.parse()
+                .unwrap_or_else(|error| panic!("{path}: {error}")),
+            &mut all,
+        );
         let mut rest = all.as_slice();
         while let Some((token, after)) = rest.split_first() {
             if let Some(item) = after_texts(rest, &["#", "[", "cfg", "(", "test", ")", "]"]) {
@@ -54,7 +63,13 @@ impl Source {
                 rest = after;
             }
         }
-        Self { path: path.to_owned(), text: text.to_owned(), module: module.collect(), test_files, tokens }
+        Self {
+            path: path.to_owned(),
+            text: text.to_owned(),
+            module: module.collect(),
+            test_files,
+            tokens,
+        }
     }
 
     /// The top-level module, or `lib`/`main` for the roots.
@@ -82,7 +97,9 @@ impl Source {
             rest = after;
             if token.text == "use" {
                 rest = self.expand(after, &mut found);
-            } else if let Some(inner) = after_texts(after, &["(", "in"]).filter(|_| token.text == "pub") {
+            } else if let Some(inner) =
+                after_texts(after, &["(", "in"]).filter(|_| token.text == "pub")
+            {
                 // `pub(in path)` imports nothing.
                 rest = &inner[inner.iter().take_while(|token| token.text != ")").count()..];
             } else if is_name(token) {
@@ -134,7 +151,10 @@ impl Source {
 
     /// Makes `self`, `super` and, in `main.rs`, `leat` absolute.
     fn named(&self, line: usize, segments: Vec<String>) -> Named {
-        let supers = segments.iter().take_while(|segment| *segment == "super").count();
+        let supers = segments
+            .iter()
+            .take_while(|segment| *segment == "super")
+            .count();
         let base = match segments[0].as_str() {
             "leat" if self.path == "src/main.rs" => &[][..],
             "self" => &self.module[..],
@@ -147,7 +167,9 @@ impl Source {
 }
 
 fn is_name(token: &Token) -> bool {
-    token.text.starts_with(|c: char| c.is_alphabetic() || c == '_')
+    token
+        .text
+        .starts_with(|c: char| c.is_alphabetic() || c == '_')
         && token.text.chars().all(|c| c.is_alphanumeric() || c == '_')
 }
 
@@ -159,9 +181,16 @@ fn flatten(stream: TokenStream, out: &mut Vec<Token>) {
         match tree {
             TokenTree::Group(group) => {
                 let is_comment = group.delimiter() == Delimiter::Bracket
-                    && group.stream().into_iter().next().is_some_and(|first| first.to_string() == "doc");
+                    && group
+                        .stream()
+                        .into_iter()
+                        .next()
+                        .is_some_and(|first| first.to_string() == "doc");
                 if is_comment {
-                    while out.last().is_some_and(|token| matches!(token.text.as_str(), "#" | "!")) {
+                    while out
+                        .last()
+                        .is_some_and(|token| matches!(token.text.as_str(), "#" | "!"))
+                    {
                         out.pop();
                     }
                     continue;
@@ -172,18 +201,33 @@ fn flatten(stream: TokenStream, out: &mut Vec<Token>) {
                     Delimiter::Parenthesis => ("(", ")"),
                     Delimiter::None => ("", ""),
                 };
-                out.push(Token { line, text: open.to_owned() });
+                out.push(Token {
+                    line,
+                    text: open.to_owned(),
+                });
                 flatten(group.stream(), out);
-                out.push(Token { line: group.span_close().start().line, text: close.to_owned() });
+                out.push(Token {
+                    line: group.span_close().start().line,
+                    text: close.to_owned(),
+                });
             }
             TokenTree::Punct(sign) => {
-                match out.last_mut().filter(|last| is_joint && last.text == ":" && sign.as_char() == ':') {
+                match out
+                    .last_mut()
+                    .filter(|last| is_joint && last.text == ":" && sign.as_char() == ':')
+                {
                     Some(last) => last.text = "::".to_owned(),
-                    None => out.push(Token { line, text: sign.to_string() }),
+                    None => out.push(Token {
+                        line,
+                        text: sign.to_string(),
+                    }),
                 }
                 is_joint = sign.spacing() == Spacing::Joint;
             }
-            TokenTree::Ident(_) | TokenTree::Literal(_) => out.push(Token { line, text: tree.to_string() }),
+            TokenTree::Ident(_) | TokenTree::Literal(_) => out.push(Token {
+                line,
+                text: tree.to_string(),
+            }),
         }
     }
 }
@@ -191,7 +235,11 @@ fn flatten(stream: TokenStream, out: &mut Vec<Token>) {
 /// The tokens after these texts, if `tokens` begin with them.
 fn after_texts<'a>(tokens: &'a [Token], texts: &[&str]) -> Option<&'a [Token]> {
     let (start, rest) = tokens.split_at_checked(texts.len())?;
-    start.iter().map(|token| token.text.as_str()).eq(texts.iter().copied()).then_some(rest)
+    start
+        .iter()
+        .map(|token| token.text.as_str())
+        .eq(texts.iter().copied())
+        .then_some(rest)
 }
 
 /// The tokens after an item, which ends at its closing brace or at a `;` outside braces.
@@ -215,8 +263,14 @@ fn after_item(tokens: &[Token]) -> &[Token] {
 fn test_file(path: &str, item: &[Token]) -> Option<String> {
     let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
     // The submodules of `mod.rs`, `lib.rs` and `main.rs` are in the same folder; those of `a.rs` are in `a/`.
-    let is_root = ["mod.rs", "lib.rs", "main.rs"].iter().any(|name| path.ends_with(name));
-    let children = if is_root { folder } else { path.trim_end_matches(".rs") };
+    let is_root = ["mod.rs", "lib.rs", "main.rs"]
+        .iter()
+        .any(|name| path.ends_with(name));
+    let children = if is_root {
+        folder
+    } else {
+        path.trim_end_matches(".rs")
+    };
     if let Some([file, ..]) = after_texts(item, &["#", "[", "path", "="]) {
         return Some(format!("{folder}/{}", file.text.trim_matches('"')));
     }

@@ -67,16 +67,24 @@ static OTHERS: [File; 24] = files! {
 impl File {
     fn respond(&self, headers: &HeaderMap) -> Response {
         let tag = format!("\"{:08x}\"", crc32c::crc32c(self.content.as_bytes()));
-        let known = headers.get(header::IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
+        let known = headers
+            .get(header::IF_NONE_MATCH)
+            .and_then(|tags| tags.to_str().ok());
         let is_known = known.is_some_and(|tags| tags.contains(&tag));
         let mut response = match is_known {
             true => StatusCode::NOT_MODIFIED.into_response(),
             false => self.content.into_response(),
         };
         let own = response.headers_mut();
-        own.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
+        own.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static(self.content_type),
+        );
         own.insert(header::CONTENT_SECURITY_POLICY, POLICY);
-        own.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+        own.insert(
+            header::REFERRER_POLICY,
+            HeaderValue::from_static("no-referrer"),
+        );
         // The next version of the server may have other files under the same names.
         own.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         own.extend(HeaderValue::try_from(tag).map(|tag| (header::ETAG, tag)));

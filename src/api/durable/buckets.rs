@@ -7,7 +7,9 @@ use serde::Serialize;
 use crate::api::destructive::Deletion;
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{position, respond::ResponseBuilder, stream_path::BucketInPath};
-use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits, respond::json, uri::Query};
+use crate::api::http::{
+    access::Access, audit::Audit, gateway::GatewayLimits, respond::json, uri::Query,
+};
 use crate::service::durable::StreamPage;
 use crate::types::access::Operation;
 use crate::types::name::NamePart;
@@ -46,14 +48,32 @@ struct StreamBody {
 
 /// `PUT /ds/{bucket}`
 pub(crate) async fn create(access: Access, BucketInPath(bucket): BucketInPath) -> Result<Response> {
-    access.basin(Operation::CreateBasin, &bucket)?.create_bucket(&bucket).await?;
-    Ok(json(StatusCode::CREATED, &InfoBody { bucket_id: bucket.as_str(), streams: 0 }))
+    access
+        .basin(Operation::CreateBasin, &bucket)?
+        .create_bucket(&bucket)
+        .await?;
+    Ok(json(
+        StatusCode::CREATED,
+        &InfoBody {
+            bucket_id: bucket.as_str(),
+            streams: 0,
+        },
+    ))
 }
 
 /// `GET /ds/{bucket}`
 pub(crate) async fn info(access: Access, BucketInPath(bucket): BucketInPath) -> Result<Response> {
-    let info = access.basin(Operation::GetBasinConfig, &bucket)?.bucket(&bucket).await?;
-    Ok(json(StatusCode::OK, &InfoBody { bucket_id: bucket.as_str(), streams: info.streams }))
+    let info = access
+        .basin(Operation::GetBasinConfig, &bucket)?
+        .bucket(&bucket)
+        .await?;
+    Ok(json(
+        StatusCode::OK,
+        &InfoBody {
+            bucket_id: bucket.as_str(),
+            streams: info.streams,
+        },
+    ))
 }
 
 /// `DELETE /ds/{bucket}`
@@ -64,7 +84,9 @@ pub(crate) async fn delete(
 ) -> Result<Response> {
     let service = access.basin(Operation::DeleteBasin, &bucket)?;
     deletion.check_is_bare()?;
-    Audit::container(&access, "delete-bucket", &bucket).run(service.delete_bucket(&bucket)).await?;
+    Audit::container(&access, "delete-bucket", &bucket)
+        .run(service.delete_bucket(&bucket))
+        .await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }
 
@@ -72,35 +94,67 @@ pub(crate) async fn delete(
 pub(crate) async fn list(
     access: Access,
     BucketInPath(bucket): BucketInPath,
-    Parts { uri, extensions, .. }: Parts,
+    Parts {
+        uri, extensions, ..
+    }: Parts,
 ) -> Result<Response> {
     let query = Query::new(uri.query().unwrap_or_default());
-    let part =
-        |name| -> Result<_> { Ok(StreamNamePart::parse(&query.text(name)?.unwrap_or_default(), name)?) };
+    let part = |name| -> Result<_> {
+        Ok(StreamNamePart::parse(
+            &query.text(name)?.unwrap_or_default(),
+            name,
+        )?)
+    };
     let asked = query.u64("limit")?.unwrap_or(LIST_PAGE_NAMES_MAX as u64);
-    let limit = usize::try_from(asked).ok().filter(|limit| (1..=LIST_PAGE_NAMES_MAX).contains(limit));
+    let limit = usize::try_from(asked)
+        .ok()
+        .filter(|limit| (1..=LIST_PAGE_NAMES_MAX).contains(limit));
     let limit = limit.ok_or_else(|| {
         Error::bad_request(format!(
             "query parameter `limit` must be from 1 to {LIST_PAGE_NAMES_MAX}, got {asked}"
         ))
     })?;
-    let limit = limit.min(GatewayLimits::of(&extensions).map_or(limit, |gateway| gateway.list_entries_max()));
-    let request = ListRequest { prefix: part("prefix")?, start_after: part("after")?, limit };
+    let limit = limit
+        .min(GatewayLimits::of(&extensions).map_or(limit, |gateway| gateway.list_entries_max()));
+    let request = ListRequest {
+        prefix: part("prefix")?,
+        start_after: part("after")?,
+        limit,
+    };
     let prefix = request.prefix.clone();
     let service = access.basin(Operation::ListStreams, &bucket)?;
     let visible = access.visible_streams();
     let (page, damaged) = match visible.narrow(request) {
-        Some(request) => service.durable().buckets().list_durable_and_damaged(&bucket, request).await?,
-        None => (StreamPage { items: Vec::new(), next_after: None }, Vec::new()),
+        Some(request) => {
+            service
+                .durable()
+                .buckets()
+                .list_durable_and_damaged(&bucket, request)
+                .await?
+        }
+        None => (
+            StreamPage {
+                items: Vec::new(),
+                next_after: None,
+            },
+            Vec::new(),
+        ),
     };
-    let next_after = page.next_after.as_ref().and_then(|name| visible.stream(name));
+    let next_after = page
+        .next_after
+        .as_ref()
+        .and_then(|name| visible.stream(name));
     let streams: Vec<_> = page
         .items
         .into_iter()
         .filter_map(|item| Some((visible.stream(&item.name)?, item)))
         .map(|(name, item)| StreamBody {
             stream_id: name.to_string(),
-            status: if item.properties.is_closed { "closed" } else { "open" },
+            status: if item.properties.is_closed {
+                "closed"
+            } else {
+                "open"
+            },
             content_type: item.properties.content_type.as_str().to_owned(),
             tail_offset: item.properties.tail,
             next_offset: position::offset(item.properties.tail),
@@ -114,7 +168,10 @@ pub(crate) async fn list(
         stream_count: streams.len(),
         next_cursor: next_after.as_ref().map(ToString::to_string),
         streams,
-        damaged_streams: damaged.iter().filter_map(|name| visible.shown(name.as_str())).collect(),
+        damaged_streams: damaged
+            .iter()
+            .filter_map(|name| visible.shown(name.as_str()))
+            .collect(),
         has_more: next_after.is_some(),
     };
     Ok(json(StatusCode::OK, &body))

@@ -28,7 +28,12 @@ pub(crate) struct Error {
 
 impl Error {
     pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into(), headers: Vec::new() }
+        Self {
+            status,
+            code,
+            message: message.into(),
+            headers: Vec::new(),
+        }
     }
 
     pub(super) fn code_and_message(&self) -> (&str, &str) {
@@ -67,7 +72,10 @@ impl Error {
 
     /// Tells a producer that a conflict is not a gap in its sequence.
     pub(crate) fn for_producer(self, producer: Option<&Producer>) -> Self {
-        let is_gap = self.headers.iter().any(|(name, _)| *name == header_names::PRODUCER_EXPECTED_SEQ);
+        let is_gap = self
+            .headers
+            .iter()
+            .any(|(name, _)| *name == header_names::PRODUCER_EXPECTED_SEQ);
         match producer {
             Some(producer) if self.status == StatusCode::CONFLICT && !is_gap => self
                 .header(header_names::PRODUCER_EXPECTED_SEQ, producer.seq)
@@ -78,9 +86,13 @@ impl Error {
 
     fn refused(message: String, why: &Refusal, tail: u64, is_closed: bool) -> Self {
         let error = match *why {
-            Refusal::StaleEpoch { epoch } => Self::new(StatusCode::FORBIDDEN, "stale_epoch", message)
-                .header(header_names::PRODUCER_EPOCH, epoch),
-            Refusal::EpochStartsAboveZero { .. } => Self::new(StatusCode::BAD_REQUEST, "bad_epoch", message),
+            Refusal::StaleEpoch { epoch } => {
+                Self::new(StatusCode::FORBIDDEN, "stale_epoch", message)
+                    .header(header_names::PRODUCER_EPOCH, epoch)
+            }
+            Refusal::EpochStartsAboveZero { .. } => {
+                Self::new(StatusCode::BAD_REQUEST, "bad_epoch", message)
+            }
             Refusal::Malformed(_) => Self::bad_request(message),
             Refusal::ProducerSeqGap { expected, received } => Self::conflict("gap", message)
                 .header(header_names::PRODUCER_EXPECTED_SEQ, expected)
@@ -88,14 +100,19 @@ impl Error {
             Refusal::ContentTypeMismatch { .. } => Self::conflict("content_type", message),
             Refusal::WriterSeqNotIncreasing { .. } => Self::conflict("stream_seq", message),
             Refusal::TooManyProducers => Self::conflict("too_many_producers", message),
-            Refusal::Closed | Refusal::AlreadyClosed => {
-                Self::conflict("closed", message).header(header_names::NEXT_OFFSET, position::offset(tail))
-            }
+            Refusal::Closed | Refusal::AlreadyClosed => Self::conflict("closed", message)
+                .header(header_names::NEXT_OFFSET, position::offset(tail)),
             Refusal::Unusable(_) => Self::not_found(message),
             Refusal::Duplicate { .. } => Self::conflict("duplicate", message),
-            Refusal::StateMismatch => Self::new(StatusCode::PRECONDITION_FAILED, "other_state", message),
+            Refusal::StateMismatch => {
+                Self::new(StatusCode::PRECONDITION_FAILED, "other_state", message)
+            }
         };
-        if is_closed { error.header(header_names::CLOSED, "true") } else { error }
+        if is_closed {
+            error.header(header_names::CLOSED, "true")
+        } else {
+            error
+        }
     }
 
     fn from_service(message: String, error: service::Error) -> Self {
@@ -105,14 +122,18 @@ impl Error {
             E::RateLimited(_) => Self::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message)
                 .header(header::RETRY_AFTER, 1),
             E::TransactionConflict(_) | E::BasinDeletionPending(_) => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", message).header(header::RETRY_AFTER, 1)
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", message)
+                    .header(header::RETRY_AFTER, 1)
             }
             E::AlreadyExists { .. } => Self::conflict("already_exists", message),
-            E::Invalid(_) if error.is_denied() => HttpError::new(Code::PermissionDenied, message).into(),
-            // Durable Streams are not encrypted.
-            E::Invalid(_) | E::BeyondTail { .. } | E::InvalidKey { .. } | E::DecryptionFailed { .. } => {
-                Self::bad_request(message)
+            E::Invalid(_) if error.is_denied() => {
+                HttpError::new(Code::PermissionDenied, message).into()
             }
+            // Durable Streams are not encrypted.
+            E::Invalid(_)
+            | E::BeyondTail { .. }
+            | E::InvalidKey { .. }
+            | E::DecryptionFailed { .. } => Self::bad_request(message),
             E::FencingTokenMismatch { .. } | E::SeqNumMismatch { .. } => {
                 Self::new(StatusCode::PRECONDITION_FAILED, "other_state", message)
             }
@@ -122,12 +143,20 @@ impl Error {
             }
             E::Unavailable { source, .. } => {
                 log_failure(&message, &*source);
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", see_log(&message))
-                    .header(header::RETRY_AFTER, 1)
+                Self::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "unavailable",
+                    see_log(&message),
+                )
+                .header(header::RETRY_AFTER, 1)
             }
             E::Storage { source, .. } | E::Indefinite { source, .. } => {
                 log_failure(&message, &*source);
-                Self::new(StatusCode::INTERNAL_SERVER_ERROR, "storage", see_log(&message))
+                Self::new(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    "storage",
+                    see_log(&message),
+                )
             }
         }
     }
@@ -157,7 +186,11 @@ impl From<durable::Error> for Error {
             E::SnapshotBeyondTail { .. } => Self::conflict("beyond_tail", message),
             E::BeyondTail { .. } => Self::new(StatusCode::BAD_REQUEST, "beyond_tail", message),
             E::StateMismatch => Self::new(StatusCode::PRECONDITION_FAILED, "other_state", message),
-            E::Refused { why, tail, is_closed } => Self::refused(message, &why, tail, is_closed),
+            E::Refused {
+                why,
+                tail,
+                is_closed,
+            } => Self::refused(message, &why, tail, is_closed),
             E::TooLarge(_) => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message),
             E::Invalid(_) => Self::bad_request(message),
             E::Other(error) => Self::from_service(message, error),
@@ -169,9 +202,15 @@ impl From<BodyError> for Error {
     fn from(error: BodyError) -> Self {
         let message = error.to_string();
         match error {
-            BodyError::TooLarge(_) => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message),
-            BodyError::OutOfMemory(_) => Self::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message),
-            BodyError::TimedOut => Self::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message),
+            BodyError::TooLarge(_) => {
+                Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
+            }
+            BodyError::OutOfMemory(_) => {
+                Self::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message)
+            }
+            BodyError::TimedOut => {
+                Self::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message)
+            }
             BodyError::Truncated(_) | BodyError::UnknownEncoding(_) | BodyError::Corrupt { .. } => {
                 Self::bad_request(message)
             }
@@ -181,8 +220,16 @@ impl From<BodyError> for Error {
 
 impl From<HttpError> for Error {
     fn from(HttpError { code, message }: HttpError) -> Self {
-        let name = if code == Code::PermissionDenied { "permission_denied" } else { "bad_request" };
-        let status = if code == Code::Invalid { StatusCode::BAD_REQUEST } else { code.status() };
+        let name = if code == Code::PermissionDenied {
+            "permission_denied"
+        } else {
+            "bad_request"
+        };
+        let status = if code == Code::Invalid {
+            StatusCode::BAD_REQUEST
+        } else {
+            code.status()
+        };
         Self::new(status, name, message)
     }
 }
@@ -201,9 +248,16 @@ impl From<Invalid> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let Self { status, code, message, headers } = self;
+        let Self {
+            status,
+            code,
+            message,
+            headers,
+        } = self;
         let mut response = json_bytes(status, error_body(code, &message));
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         for (name, value) in headers {
             if let Ok(value) = HeaderValue::try_from(value) {
                 response.headers_mut().insert(name, value);
@@ -218,29 +272,75 @@ mod tests {
     use super::*;
 
     fn refused(why: Refusal, is_closed: bool) -> Error {
-        durable::Error::Refused { why, tail: 42, is_closed }.into()
+        durable::Error::Refused {
+            why,
+            tail: 42,
+            is_closed,
+        }
+        .into()
     }
 
     fn header<'a>(error: &'a Error, name: &HeaderName) -> Option<&'a str> {
-        error.headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
+        error
+            .headers
+            .iter()
+            .find(|(own, _)| own == name)
+            .map(|(_, value)| value.as_str())
     }
 
     #[test]
     fn a_rejected_append_has_its_status_and_headers() {
-        let gap = refused(Refusal::ProducerSeqGap { expected: 3, received: 5 }, false);
+        let gap = refused(
+            Refusal::ProducerSeqGap {
+                expected: 3,
+                received: 5,
+            },
+            false,
+        );
         assert_eq!(gap.status, 409);
-        assert_eq!(header(&gap, &header_names::PRODUCER_EXPECTED_SEQ), Some("3"));
-        assert_eq!(header(&gap, &header_names::PRODUCER_RECEIVED_SEQ), Some("5"));
+        assert_eq!(
+            header(&gap, &header_names::PRODUCER_EXPECTED_SEQ),
+            Some("3")
+        );
+        assert_eq!(
+            header(&gap, &header_names::PRODUCER_RECEIVED_SEQ),
+            Some("5")
+        );
         let stale = refused(Refusal::StaleEpoch { epoch: 7 }, false);
-        assert_eq!((stale.status.as_u16(), header(&stale, &header_names::PRODUCER_EPOCH)), (403, Some("7")));
+        assert_eq!(
+            (
+                stale.status.as_u16(),
+                header(&stale, &header_names::PRODUCER_EPOCH)
+            ),
+            (403, Some("7"))
+        );
         let closed = refused(Refusal::Closed, true);
-        assert_eq!((closed.status.as_u16(), header(&closed, &header_names::CLOSED)), (409, Some("true")));
-        assert_eq!(header(&closed, &header_names::NEXT_OFFSET), Some("000000000000002a"));
+        assert_eq!(
+            (
+                closed.status.as_u16(),
+                header(&closed, &header_names::CLOSED)
+            ),
+            (409, Some("true"))
+        );
+        assert_eq!(
+            header(&closed, &header_names::NEXT_OFFSET),
+            Some("000000000000002a")
+        );
         for (why, status) in [
             (Refusal::EpochStartsAboveZero { seq: 1 }, 400),
             (Refusal::Malformed("no".to_owned()), 400),
-            (Refusal::ContentTypeMismatch { current: "a/b".to_owned() }, 409),
-            (Refusal::WriterSeqNotIncreasing { last: "b".to_owned() }, 409),
+            (
+                Refusal::ContentTypeMismatch {
+                    current: "a/b".to_owned(),
+                },
+                409,
+            ),
+            (
+                Refusal::WriterSeqNotIncreasing {
+                    last: "b".to_owned(),
+                },
+                409,
+            ),
             (Refusal::StateMismatch, 412),
         ] {
             assert_eq!(refused(why.clone(), false).status, status, "{why:?}");
@@ -251,13 +351,31 @@ mod tests {
     fn a_producer_can_distinguish_a_conflict_from_a_gap() {
         let producer = Producer::new("p", 0, 9).expect("valid");
         let conflict = refused(Refusal::Closed, true).for_producer(Some(&producer));
-        assert_eq!(header(&conflict, &header_names::PRODUCER_EXPECTED_SEQ), Some("9"));
-        assert_eq!(header(&conflict, &header_names::PRODUCER_RECEIVED_SEQ), Some("9"));
-        let gap = refused(Refusal::ProducerSeqGap { expected: 3, received: 9 }, false)
-            .for_producer(Some(&producer));
-        assert_eq!(header(&gap, &header_names::PRODUCER_EXPECTED_SEQ), Some("3"));
         assert_eq!(
-            header(&refused(Refusal::Closed, true).for_producer(None), &header_names::PRODUCER_EXPECTED_SEQ),
+            header(&conflict, &header_names::PRODUCER_EXPECTED_SEQ),
+            Some("9")
+        );
+        assert_eq!(
+            header(&conflict, &header_names::PRODUCER_RECEIVED_SEQ),
+            Some("9")
+        );
+        let gap = refused(
+            Refusal::ProducerSeqGap {
+                expected: 3,
+                received: 9,
+            },
+            false,
+        )
+        .for_producer(Some(&producer));
+        assert_eq!(
+            header(&gap, &header_names::PRODUCER_EXPECTED_SEQ),
+            Some("3")
+        );
+        assert_eq!(
+            header(
+                &refused(Refusal::Closed, true).for_producer(None),
+                &header_names::PRODUCER_EXPECTED_SEQ
+            ),
             None
         );
     }

@@ -31,7 +31,11 @@ pub(crate) struct EventData {
 
 impl EventData {
     pub(crate) fn new(content_type: ContentType) -> Self {
-        Self { charset: charset(&content_type), content_type, unfinished: None }
+        Self {
+            charset: charset(&content_type),
+            content_type,
+            unfinished: None,
+        }
     }
 
     /// Whether messages are sent as text. All others are sent as base64.
@@ -58,7 +62,11 @@ impl EventData {
     pub(crate) fn advance(&mut self, bytes: &[u8]) {
         let mut end = self.unfinished.take().unwrap_or_default();
         end.extend_from_slice(last_bytes(bytes));
-        let kept = if self.is_text() && end.ends_with(b"\r") { 1 } else { self.incomplete_bytes(&end) };
+        let kept = if self.is_text() && end.ends_with(b"\r") {
+            1
+        } else {
+            self.incomplete_bytes(&end)
+        };
         end.drain(..end.len() - kept);
         self.unfinished = Some(end);
     }
@@ -86,10 +94,17 @@ impl EventData {
         if bytes.is_empty() {
             return String::new();
         }
-        let text = charset.decode_without_bom_handling(&bytes).0.replace("\r\n", "\n");
+        let text = charset
+            .decode_without_bom_handling(&bytes)
+            .0
+            .replace("\r\n", "\n");
         for line in text.split(['\n', '\r']) {
             // Clients remove one space after the colon.
-            event.push_str(if line.starts_with(' ') { "data: " } else { "data:" });
+            event.push_str(if line.starts_with(' ') {
+                "data: "
+            } else {
+                "data:"
+            });
             event.push_str(line);
             event.push('\n');
         }
@@ -98,14 +113,24 @@ impl EventData {
 
     /// Number of bytes at the end that begin a character without completing it.
     fn incomplete_bytes(&self, bytes: &[u8]) -> usize {
-        let end = last_bytes(bytes).utf8_chunks().last().map(|chunk| chunk.invalid()).unwrap_or_default();
+        let end = last_bytes(bytes)
+            .utf8_chunks()
+            .last()
+            .map(|chunk| chunk.invalid())
+            .unwrap_or_default();
         let is_incomplete = str::from_utf8(end).is_err_and(|error| error.error_len().is_none());
-        if is_incomplete && self.charset == Some(UTF_8) { end.len() } else { 0 }
+        if is_incomplete && self.charset == Some(UTF_8) {
+            end.len()
+        } else {
+            0
+        }
     }
 }
 
 fn last_bytes(bytes: &[u8]) -> &[u8] {
-    bytes.last_chunk::<CONTEXT_BYTES>().map_or(bytes, |last| last)
+    bytes
+        .last_chunk::<CONTEXT_BYTES>()
+        .map_or(bytes, |last| last)
 }
 
 /// The charset of a stream whose messages can be sent as text. In UTF-16 and in charsets like Shift JIS, only a reader of the
@@ -114,7 +139,10 @@ fn charset(content_type: &ContentType) -> Option<&'static Encoding> {
     if !content_type.is_text() {
         return content_type.is_json().then_some(UTF_8);
     }
-    let mut parameters = content_type.as_str().split(';').filter_map(|parameter| parameter.split_once('='));
+    let mut parameters = content_type
+        .as_str()
+        .split(';')
+        .filter_map(|parameter| parameter.split_once('='));
     let label = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
     let named = label.and_then(|(_, label)| {
         let label = label.trim().trim_matches('"');
@@ -136,13 +164,21 @@ mod tests {
     }
 
     fn message(body: &[u8]) -> SequencedRecord {
-        SequencedRecord { seq_num: 0, timestamp: 0, headers: vec![], body: body.to_vec().into() }
+        SequencedRecord {
+            seq_num: 0,
+            timestamp: 0,
+            headers: vec![],
+            body: body.to_vec().into(),
+        }
     }
 
     fn written(content_type: &str, bodies: &[&[u8]]) -> String {
         let messages: Vec<_> = bodies.iter().map(|body| message(body)).collect();
         let event = encoder(content_type).event("7", &messages, Then::More);
-        event.strip_prefix("id: 7\nevent: data\n").expect("an event").to_owned()
+        event
+            .strip_prefix("id: 7\nevent: data\n")
+            .expect("an event")
+            .to_owned()
     }
 
     #[test]
@@ -152,8 +188,14 @@ mod tests {
             written("text/plain", &[b"a\r\nb\rc\n\nevent: x\n d"]),
             "data:a\ndata:b\ndata:c\ndata:\ndata:event: x\ndata:  d\n\n"
         );
-        assert_eq!(written("application/json", &[b"1", b"{\"a\":\n2}"]), "data:[1,{\"a\":\ndata:2}]\n\n");
-        assert_eq!(written("application/octet-stream", &[&[0xff], b"ab"]), "data:/2Fi\n\n");
+        assert_eq!(
+            written("application/json", &[b"1", b"{\"a\":\n2}"]),
+            "data:[1,{\"a\":\ndata:2}]\n\n"
+        );
+        assert_eq!(
+            written("application/octet-stream", &[&[0xff], b"ab"]),
+            "data:/2Fi\n\n"
+        );
     }
 
     proptest! {

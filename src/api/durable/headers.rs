@@ -20,14 +20,18 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a He
     let mut values = headers.get_all(name).iter();
     let value = values.next();
     if values.next().is_some() {
-        return Err(Error::bad_request(format!("header `{name}` must be given at most once")));
+        return Err(Error::bad_request(format!(
+            "header `{name}` must be given at most once"
+        )));
     }
     Ok(value)
 }
 
 /// Returns the text of a header, which must not be repeated.
 pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>> {
-    let Some(value) = single(headers, name)? else { return Ok(None) };
+    let Some(value) = single(headers, name)? else {
+        return Ok(None);
+    };
     let text = value
         .to_str()
         .map_err(|_opaque| Error::bad_request(format!("header `{name}` must be visible ASCII")))?;
@@ -40,14 +44,21 @@ fn invalid(name: &HeaderName, why: &Invalid) -> Error {
 
 /// The error for a value that breaks a rule.
 fn rejected(name: &HeaderName, rule: &str, value: &str) -> Error {
-    Error::bad_request(format!("header `{name}` must {rule}, got `{}`", echo(value)))
+    Error::bad_request(format!(
+        "header `{name}` must {rule}, got `{}`",
+        echo(value)
+    ))
 }
 
 fn integer(headers: &HeaderMap, name: &HeaderName) -> Result<Option<u64>> {
-    let Some(text) = text(headers, name)? else { return Ok(None) };
+    let Some(text) = text(headers, name)? else {
+        return Ok(None);
+    };
     let number = decimal::<u64>(text).filter(|number| *number <= INTEGER_MAX);
     let rule = || format!("be an integer from 0 to {INTEGER_MAX}");
-    number.map(Some).ok_or_else(|| rejected(name, &rule(), text))
+    number
+        .map(Some)
+        .ok_or_else(|| rejected(name, &rule(), text))
 }
 
 /// Parses an integer that must not have leading zeros.
@@ -69,7 +80,9 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<ContentType>> {
 
 /// `stream-closed`. Every value except `true` is ignored.
 pub(crate) fn closing(headers: &HeaderMap) -> Closing {
-    let value = headers.get(CLOSED).map(|value| value.as_bytes().trim_ascii());
+    let value = headers
+        .get(CLOSED)
+        .map(|value| value.as_bytes().trim_ascii());
     if value.is_some_and(|value| value.eq_ignore_ascii_case(b"true")) {
         Closing::Close
     } else {
@@ -88,18 +101,24 @@ pub(crate) fn lifetime(headers: &HeaderMap) -> Result<Option<Lifetime>> {
         (Some(_), Some(_)) => Err(Error::bad_request(format!(
             "headers `{TTL}` and `{EXPIRES_AT}` exclude each other; send only one"
         ))),
-        (idle, until) => Ok(idle.map(Lifetime::IdleSecs).or(until.map(Lifetime::UntilMs))),
+        (idle, until) => Ok(idle
+            .map(Lifetime::IdleSecs)
+            .or(until.map(Lifetime::UntilMs))),
     }
 }
 
 /// `producer-id`, `producer-epoch` and `producer-seq`: all or none.
 pub(crate) fn producer(headers: &HeaderMap) -> Result<Option<Producer>> {
     let id = text(headers, &PRODUCER_ID)?;
-    match (id, integer(headers, &PRODUCER_EPOCH)?, integer(headers, &PRODUCER_SEQ)?) {
+    match (
+        id,
+        integer(headers, &PRODUCER_EPOCH)?,
+        integer(headers, &PRODUCER_SEQ)?,
+    ) {
         (None, None, None) => Ok(None),
-        (Some(id), Some(epoch), Some(seq)) => {
-            Producer::new(id, epoch, seq).map(Some).map_err(|e| invalid(&PRODUCER_ID, &e))
-        }
+        (Some(id), Some(epoch), Some(seq)) => Producer::new(id, epoch, seq)
+            .map(Some)
+            .map_err(|e| invalid(&PRODUCER_ID, &e)),
         _ => Err(Error::bad_request(format!(
             "headers `{PRODUCER_ID}`, `{PRODUCER_EPOCH}` and `{PRODUCER_SEQ}` belong together; send all or none"
         ))),
@@ -116,22 +135,31 @@ pub(crate) fn writer_seq(headers: &HeaderMap) -> Result<Option<WriterSeq>> {
 pub(crate) fn tags(headers: &HeaderMap, name: &HeaderName) -> Option<Tags> {
     let mut values = headers.get_all(name).iter().peekable();
     values.peek()?;
-    let values: Vec<_> = values.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect();
+    let values: Vec<_> = values
+        .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+        .collect();
     Some(Tags::parse(&values.join(",")))
 }
 
 /// `last-event-id`: where to continue, and whether the stream ends there. An unknown id is rejected, because starting from
 /// the beginning would repeat messages.
 pub(crate) fn last_event(headers: &HeaderMap) -> Result<Option<(u64, bool)>> {
-    let Some(text) = text(headers, &LAST_EVENT_ID)?.filter(|text| !text.is_empty()) else { return Ok(None) };
+    let Some(text) = text(headers, &LAST_EVENT_ID)?.filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
     let seen = position::parse_event_id(text);
-    seen.map(Some).ok_or_else(|| rejected(&LAST_EVENT_ID, "be the id of an event of this stream", text))
+    seen.map(Some)
+        .ok_or_else(|| rejected(&LAST_EVENT_ID, "be the id of an event of this stream", text))
 }
 
 /// `stream-fork-offset`.
 pub(crate) fn fork_offset(headers: &HeaderMap) -> Result<Option<u64>> {
-    let Some(text) = text(headers, &FORK_OFFSET)? else { return Ok(None) };
-    position::parse(text).map(Some).ok_or_else(|| rejected(&FORK_OFFSET, "be an offset", text))
+    let Some(text) = text(headers, &FORK_OFFSET)? else {
+        return Ok(None);
+    };
+    position::parse(text)
+        .map(Some)
+        .ok_or_else(|| rejected(&FORK_OFFSET, "be an offset", text))
 }
 
 #[cfg(test)]
@@ -141,15 +169,26 @@ mod tests {
     fn of(pairs: &[(&HeaderName, &str)]) -> HeaderMap {
         pairs
             .iter()
-            .map(|(name, value)| ((*name).clone(), HeaderValue::from_str(value).expect("valid")))
+            .map(|(name, value)| {
+                (
+                    (*name).clone(),
+                    HeaderValue::from_str(value).expect("valid"),
+                )
+            })
             .collect()
     }
 
     #[test]
     fn a_lifetime_is_a_ttl_or_an_expiry_time() {
         assert_eq!(lifetime(&of(&[])), Ok(None));
-        assert_eq!(lifetime(&of(&[(&TTL, "0")])), Ok(Some(Lifetime::IdleSecs(0))));
-        assert_eq!(lifetime(&of(&[(&TTL, "3600")])), Ok(Some(Lifetime::IdleSecs(3_600))));
+        assert_eq!(
+            lifetime(&of(&[(&TTL, "0")])),
+            Ok(Some(Lifetime::IdleSecs(0)))
+        );
+        assert_eq!(
+            lifetime(&of(&[(&TTL, "3600")])),
+            Ok(Some(Lifetime::IdleSecs(3_600)))
+        );
         let at = [(&EXPIRES_AT, "1970-01-01T00:00:01.5Z")];
         assert_eq!(lifetime(&of(&at)), Ok(Some(Lifetime::UntilMs(1_500))));
         for bad in ["00060", "+60", "60.5", "1e3", "abc", "-1", ""] {
@@ -168,11 +207,20 @@ mod tests {
         assert_eq!(producer(&of(&[])), Ok(None));
         let whole = Producer::new("p", 1, INTEGER_MAX).expect("valid");
         assert_eq!(producer(&of(&[id, epoch, seq])), Ok(Some(whole)));
-        for part in [&[id][..], &[epoch], &[id, epoch], &[epoch, seq], &[(&PRODUCER_ID, ""), epoch, seq]] {
+        for part in [
+            &[id][..],
+            &[epoch],
+            &[id, epoch],
+            &[epoch, seq],
+            &[(&PRODUCER_ID, ""), epoch, seq],
+        ] {
             assert!(producer(&of(part)).is_err(), "{part:?}");
         }
         for bad in ["-1", "1.0", "9007199254740992", "x", ""] {
-            assert!(producer(&of(&[id, epoch, (&PRODUCER_SEQ, bad)])).is_err(), "{bad}");
+            assert!(
+                producer(&of(&[id, epoch, (&PRODUCER_SEQ, bad)])).is_err(),
+                "{bad}"
+            );
         }
     }
 
@@ -186,7 +234,14 @@ mod tests {
         let seen = |id| last_event(&of(&[(&LAST_EVENT_ID, id)]));
         assert_eq!(seen("000000000000002a:c"), Ok(Some((42, true))));
         assert_eq!(seen(""), Ok(None));
-        for bad in ["abc", "-1", "now", "18446744073709551615", "5,1,1", "000000000000002a:o"] {
+        for bad in [
+            "abc",
+            "-1",
+            "now",
+            "18446744073709551615",
+            "5,1,1",
+            "000000000000002a:o",
+        ] {
             assert!(seen(bad).is_err(), "{bad}");
         }
     }

@@ -56,13 +56,20 @@ pub(crate) const EXPOSED_HEADERS: [HeaderName; 20] = [
 /// Routes of the Durable Streams API.
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
-        .route("/ds/{bucket}", put(buckets::create).get(buckets::info).delete(buckets::delete))
+        .route(
+            "/ds/{bucket}",
+            put(buckets::create)
+                .get(buckets::info)
+                .delete(buckets::delete),
+        )
         .route("/ds/{bucket}/streams", get(buckets::list))
         .route("/ds/{bucket}/{stream}", stream())
         .route("/ds/{bucket}/{stream}/snapshot", get(snapshots::latest))
         .route(
             "/ds/{bucket}/{stream}/snapshot/{offset}",
-            put(snapshots::put).get(snapshots::get).delete(snapshots::delete),
+            put(snapshots::put)
+                .get(snapshots::get)
+                .delete(snapshots::delete),
         )
         .route("/ds/{bucket}/{stream}/bootstrap", get(snapshots::bootstrap))
         .route("/v1/stream/{*path}", stream())
@@ -70,22 +77,33 @@ pub(crate) fn routes() -> Router<Api> {
 }
 
 fn stream() -> MethodRouter<Api> {
-    post(streams::append).put(streams::create).get(read::read).head(streams::describe).delete(streams::delete)
+    post(streams::append)
+        .put(streams::create)
+        .get(read::read)
+        .head(streams::describe)
+        .delete(streams::delete)
 }
 
 /// Middleware that adds the common headers to every response of this API, including errors of other middleware.
 /// Pages of other origins may use the response.
 pub(crate) fn add_headers(request: Request, next: impl Next) -> impl Future<Output = Response> {
     let path = request.uri().path();
-    let is_below =
-        |prefix| path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    let is_below = |prefix| {
+        path.strip_prefix(prefix)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
     let is_own = is_below("/ds") || is_below("/v1/stream");
     next.run(request).map(move |mut response| {
         if is_own {
             let status = response.status();
             let headers = response.headers_mut();
-            headers.insert(header_names::RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
-            if status == StatusCode::SERVICE_UNAVAILABLE && !headers.contains_key(header::RETRY_AFTER) {
+            headers.insert(
+                header_names::RESOURCE_POLICY,
+                HeaderValue::from_static("cross-origin"),
+            );
+            if status == StatusCode::SERVICE_UNAVAILABLE
+                && !headers.contains_key(header::RETRY_AFTER)
+            {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
             }
         }

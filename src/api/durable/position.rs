@@ -30,7 +30,11 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
         return Some(0);
     }
     let is_valid = text.len() == 16 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    if is_valid { u64::from_str_radix(text, 16).ok() } else { None }
+    if is_valid {
+        u64::from_str_radix(text, 16).ok()
+    } else {
+        None
+    }
 }
 
 /// Formats the id of an event.
@@ -40,14 +44,23 @@ pub(crate) fn event_id(next: u64, is_end: bool) -> String {
 
 /// Parses the id of an event: the offset after it, and whether the stream ends there.
 pub(crate) fn parse_event_id(text: &str) -> Option<(u64, bool)> {
-    let (offset, is_end) = text.strip_suffix(END).map_or((text, false), |offset| (offset, true));
+    let (offset, is_end) = text
+        .strip_suffix(END)
+        .map_or((text, false), |offset| (offset, true));
     Some((parse(offset)?, is_end))
 }
 
 /// ETag of the state of a stream.
 pub(crate) fn state_tag(tag: &StateTag) -> String {
-    let StateTag { incarnation, tail, is_closed } = tag;
-    format!("\"{incarnation}:{tail:x}:{}\"", if *is_closed { 'c' } else { 'o' })
+    let StateTag {
+        incarnation,
+        tail,
+        is_closed,
+    } = tag;
+    format!(
+        "\"{incarnation}:{tail:x}:{}\"",
+        if *is_closed { 'c' } else { 'o' }
+    )
 }
 
 /// Whether a range of messages reaches the end of the stream.
@@ -63,7 +76,12 @@ pub(crate) enum Reach {
 
 /// ETag of a range of messages. It depends on the reach, because the response says whether it is up to date, and a cache
 /// must not repeat that when it is no longer true. It depends on the collection epoch, which an erasure raises.
-pub(crate) fn range_tag(incarnation: Incarnation, epoch: u64, range: Range<u64>, reach: Reach) -> String {
+pub(crate) fn range_tag(
+    incarnation: Incarnation,
+    epoch: u64,
+    range: Range<u64>,
+    reach: Reach,
+) -> String {
     let reach = match reach {
         Reach::Part => "",
         Reach::Tail => ":t",
@@ -96,7 +114,9 @@ impl Tags {
     pub(crate) fn contains(&self, tag: &str) -> bool {
         match self {
             Self::Any => true,
-            Self::Listed(tags) => tags.iter().any(|listed| listed.trim_start_matches("W/") == tag),
+            Self::Listed(tags) => tags
+                .iter()
+                .any(|listed| listed.trim_start_matches("W/") == tag),
         }
     }
 
@@ -112,7 +132,10 @@ impl Tags {
 /// The state in the ETag of a stream, or of messages that reach its tail. Compression makes an ETag weak, but it still names
 /// exactly one state.
 fn parse_state(text: &str) -> Option<StateTag> {
-    let text = text.trim_start_matches("W/").strip_prefix('"')?.strip_suffix('"')?;
+    let text = text
+        .trim_start_matches("W/")
+        .strip_prefix('"')?
+        .strip_suffix('"')?;
     let (incarnation, tail, is_closed) = match *text.split(':').collect::<Vec<_>>() {
         [incarnation, tail, "o"] | [incarnation, _, tail, "t"] => (incarnation, tail, false),
         [incarnation, tail, "c"] | [incarnation, _, tail, "c"] => (incarnation, tail, true),
@@ -128,7 +151,9 @@ fn parse_state(text: &str) -> Option<StateTag> {
 /// Returns the cursor for this time. It is greater than the one that the client has sent.
 pub(crate) fn cursor(now_ms: u64, known: Option<&str>) -> u64 {
     let current = now_ms.saturating_sub(CURSOR_EPOCH_MS) / CURSOR_MS;
-    let known = known.and_then(decimal::<u64>).filter(|known| *known < CURSOR_MAX);
+    let known = known
+        .and_then(decimal::<u64>)
+        .filter(|known| *known < CURSOR_MAX);
     known.map_or(current, |known| current.max(known + 1))
 }
 
@@ -163,7 +188,13 @@ mod tests {
         for known in [(42, false), (0, true)] {
             assert_eq!(parse_event_id(&event_id(known.0, known.1)), Some(known));
         }
-        for bad in ["", ":c", "000000000000002a:", "000000000000002a:o", "000000000000002a:c:c"] {
+        for bad in [
+            "",
+            ":c",
+            "000000000000002a:",
+            "000000000000002a:o",
+            "000000000000002a:c:c",
+        ] {
             assert_eq!(parse_event_id(bad), None, "{bad}");
         }
     }
@@ -172,12 +203,23 @@ mod tests {
     fn a_state_round_trips_through_its_etag() {
         let incarnation = Incarnation::from_bytes([0xab; 16]);
         let hex = "ab".repeat(16);
-        let state = StateTag { incarnation, tail: 42, is_closed: true };
+        let state = StateTag {
+            incarnation,
+            tail: 42,
+            is_closed: true,
+        };
         assert_eq!(state_tag(&state), format!("\"{hex}:2a:c\""));
         let tags = Tags::parse(&format!("\"x\", {} , W/\"{hex}:2b:o\"", state_tag(&state)));
         assert_eq!(
             tags.states(),
-            Some(vec![state.clone(), StateTag { incarnation, tail: 43, is_closed: false }])
+            Some(vec![
+                state.clone(),
+                StateTag {
+                    incarnation,
+                    tail: 43,
+                    is_closed: false
+                }
+            ])
         );
         assert!(
             tags.contains(&state_tag(&state))
@@ -185,9 +227,12 @@ mod tests {
                 && !tags.contains("\"y\"")
         );
         assert_eq!(Tags::parse(" * ").states(), None);
-        let tags =
-            [Reach::Part, Reach::Tail, Reach::End].map(|reach| range_tag(incarnation, 2, 1..16, reach));
-        assert_eq!(tags, ["", ":t", ":c"].map(|reach| format!("\"{hex}:1.2:10{reach}\"")));
+        let tags = [Reach::Part, Reach::Tail, Reach::End]
+            .map(|reach| range_tag(incarnation, 2, 1..16, reach));
+        assert_eq!(
+            tags,
+            ["", ":t", ":c"].map(|reach| format!("\"{hex}:1.2:10{reach}\""))
+        );
     }
 
     #[test]
@@ -199,9 +244,12 @@ mod tests {
         assert_eq!(cursor(at, Some("9")), 10);
         assert_eq!(cursor(at, Some("x")), 5);
         assert_eq!(cursor(at, Some("9007199254740991")), 1 << 53);
-        for none in
-            ["9007199254740992", "18446744073709551614", "18446744073709551615", "18446744073709551616"]
-        {
+        for none in [
+            "9007199254740992",
+            "18446744073709551614",
+            "18446744073709551615",
+            "18446744073709551616",
+        ] {
             assert_eq!(cursor(at, Some(none)), 5, "{none}");
         }
     }

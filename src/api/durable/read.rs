@@ -44,32 +44,51 @@ impl Params {
             Some("long-poll") => Live::LongPoll,
             Some("sse") => Live::Events,
             Some(other) => {
-                let why =
-                    format!("query parameter `live` must be `long-poll` or `sse`, got `{}`", echo(other));
+                let why = format!(
+                    "query parameter `live` must be `long-poll` or `sse`, got `{}`",
+                    echo(other)
+                );
                 return Err(Error::bad_request(why));
             }
         };
         let offset = query.text("offset")?;
         // A browser that reconnects repeats its first query and adds the id of the last event.
-        let last_event = if live == Live::Events { headers::last_event(headers)? } else { None };
+        let last_event = if live == Live::Events {
+            headers::last_event(headers)?
+        } else {
+            None
+        };
         let from = match (last_event, offset.as_deref()) {
             (Some((next, _)), _) => ReadFrom::At(next),
             (None, None) if live == Live::No => ReadFrom::Start,
             (None, None) => {
-                return Err(Error::bad_request("query parameter `live` needs `offset`, which is missing"));
+                return Err(Error::bad_request(
+                    "query parameter `live` needs `offset`, which is missing",
+                ));
             }
             (None, Some("-1")) => ReadFrom::Start,
             (None, Some("now")) => ReadFrom::Tail,
             (None, Some(text)) => ReadFrom::At(position::parse(text).ok_or_else(|| {
                 let why = "must be `-1`, `now`, or an offset from an earlier response";
-                Error::bad_request(format!("query parameter `offset` {why}, got `{}`", echo(text)))
+                Error::bad_request(format!(
+                    "query parameter `offset` {why}, got `{}`",
+                    echo(text)
+                ))
             })?),
         };
         let cursor = query.text("cursor")?;
         let bytes_max = query.u64_with_aliases(&["max-bytes", "max_bytes"])?;
-        let bytes_max = bytes_max.unwrap_or(RESPONSE_BYTES_MAX).clamp(1, RESPONSE_BYTES_MAX);
+        let bytes_max = bytes_max
+            .unwrap_or(RESPONSE_BYTES_MAX)
+            .clamp(1, RESPONSE_BYTES_MAX);
         let has_seen_end = last_event.is_some_and(|(_, is_end)| is_end);
-        Ok(Self { from, live, cursor, bytes_max, has_seen_end })
+        Ok(Self {
+            from,
+            live,
+            cursor,
+            bytes_max,
+            has_seen_end,
+        })
     }
 }
 
@@ -78,7 +97,12 @@ pub(crate) async fn read(
     State(api): State<Api>,
     access: Access,
     StreamInPath(stream): StreamInPath,
-    Parts { uri, headers, extensions, .. }: Parts,
+    Parts {
+        uri,
+        headers,
+        extensions,
+        ..
+    }: Parts,
 ) -> Result<Response> {
     let (service, stream) = authorize_read(&access, Operation::Read, stream, &uri).await?;
     let gateway = GatewayLimits::of(&extensions);
@@ -99,7 +123,12 @@ pub(crate) async fn read(
         bytes_max: params.bytes_max,
         cursor,
     };
-    let reader = match events.service.durable().read_if(&stream, params.from, &events.condition).await {
+    let reader = match events
+        .service
+        .durable()
+        .read_if(&stream, params.from, &events.condition)
+        .await
+    {
         Err(error) if error.is_outage() && params.live == Live::Events => {
             return Ok(events.respond_in_outage(stream));
         }
@@ -116,7 +145,9 @@ pub(crate) async fn read(
             events.respond(reader)
         }
     };
-    Ok(ResponseBuilder::from(response?).incarnation(incarnation).build())
+    Ok(ResponseBuilder::from(response?)
+        .incarnation(incarnation)
+        .build())
 }
 
 fn is_at_end(reader: &StreamReader) -> Result<bool> {
@@ -144,7 +175,11 @@ fn with_messages(
     ResponseBuilder::with_body(&properties.content_type, body)
         .next_offset(reader.next())
         .header_if(is_at_tail, header_names::UP_TO_DATE, "true")
-        .header_if(is_at_tail && properties.is_closed, header_names::CLOSED, "true")
+        .header_if(
+            is_at_tail && properties.is_closed,
+            header_names::CLOSED,
+            "true",
+        )
 }
 
 /// ETag of the messages that were just read without a filter. `epoch` is the collection epoch from before the read, because an
@@ -155,7 +190,9 @@ fn range_tag(
     reader: &StreamReader,
     messages: &[SequencedRecord],
 ) -> String {
-    let from = messages.first().map_or(reader.next(), |first| first.seq_num);
+    let from = messages
+        .first()
+        .map_or(reader.next(), |first| first.seq_num);
     let reach = match (reader.is_at_tail(), properties.is_closed) {
         (false, _) => Reach::Part,
         (true, false) => Reach::Tail,
@@ -187,15 +224,23 @@ async fn catch_up(
         (false, Auth::Open) => "public, max-age=60, stale-while-revalidate=300",
         (false, Auth::Token(_)) => "private, max-age=60, stale-while-revalidate=300",
     };
-    let response = if headers::tags(headers, &header::IF_NONE_MATCH).is_some_and(|tags| tags.contains(&tag)) {
-        ResponseBuilder::empty(StatusCode::NOT_MODIFIED)
-            .next_offset(reader.next())
-            .header_if(is_at_tail, header_names::UP_TO_DATE, "true")
-            .header_if(is_at_tail && properties.is_closed, header_names::CLOSED, "true")
-    } else {
-        with_messages(&properties, &mut reader, &messages)
-    };
-    Ok(response.header(header::ETAG, tag).header(header::CACHE_CONTROL, caching).build())
+    let response =
+        if headers::tags(headers, &header::IF_NONE_MATCH).is_some_and(|tags| tags.contains(&tag)) {
+            ResponseBuilder::empty(StatusCode::NOT_MODIFIED)
+                .next_offset(reader.next())
+                .header_if(is_at_tail, header_names::UP_TO_DATE, "true")
+                .header_if(
+                    is_at_tail && properties.is_closed,
+                    header_names::CLOSED,
+                    "true",
+                )
+        } else {
+            with_messages(&properties, &mut reader, &messages)
+        };
+    Ok(response
+        .header(header::ETAG, tag)
+        .header(header::CACHE_CONTROL, caching)
+        .build())
 }
 
 async fn long_poll(
@@ -220,7 +265,8 @@ async fn long_poll(
         }
     };
     let properties = reader.properties()?;
-    let cursor = position::cursor(api.options.clock.local_ms(), params.cursor.as_deref()).to_string();
+    let cursor =
+        position::cursor(api.options.clock.local_ms(), params.cursor.as_deref()).to_string();
     if messages.is_empty() && reader.is_at_tail() {
         return Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT)
             .next_offset(reader.next())
@@ -231,8 +277,19 @@ async fn long_poll(
             .build());
     }
     Ok(with_messages(&properties, &mut reader, &messages)
-        .header_if(!reader.is_filtered(), header::ETAG, &range_tag(&properties, epoch, &reader, &messages))
-        .header(header::CACHE_CONTROL, if reader.is_filtered() { "no-store" } else { "no-cache" })
+        .header_if(
+            !reader.is_filtered(),
+            header::ETAG,
+            &range_tag(&properties, epoch, &reader, &messages),
+        )
+        .header(
+            header::CACHE_CONTROL,
+            if reader.is_filtered() {
+                "no-store"
+            } else {
+                "no-cache"
+            },
+        )
         .header(header_names::CURSOR, cursor)
         .build())
 }

@@ -40,7 +40,11 @@ impl ResponseBuilder {
 
     /// Sets a header if a condition holds.
     pub(crate) fn header_if(self, condition: bool, name: HeaderName, value: &str) -> Self {
-        if condition { self.header(name, value) } else { self }
+        if condition {
+            self.header(name, value)
+        } else {
+            self
+        }
     }
 
     /// `content-type`.
@@ -60,7 +64,9 @@ impl ResponseBuilder {
 
     /// Sets the last epoch and number that the producer has stored, if the request has a producer.
     pub(crate) fn producer(self, last: Option<(u64, u64)>) -> Self {
-        let Some((epoch, seq)) = last else { return self };
+        let Some((epoch, seq)) = last else {
+            return self;
+        };
         self.header(header_names::PRODUCER_EPOCH, epoch.to_string())
             .header(header_names::PRODUCER_SEQ, seq.to_string())
     }

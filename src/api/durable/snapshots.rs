@@ -9,8 +9,8 @@ use http::{StatusCode, Uri, header, request::Parts};
 
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{
-    header_names, headers, position, precondition, respond::ResponseBuilder, stream_path::SnapshotInPath,
-    stream_path::authorize, stream_path::authorize_read,
+    header_names, headers, position, precondition, respond::ResponseBuilder,
+    stream_path::SnapshotInPath, stream_path::authorize, stream_path::authorize_read,
 };
 use crate::api::http::{access::Access, audit::Audit, body, gateway::GatewayLimits, uri::Query};
 use crate::api::state::Api;
@@ -41,11 +41,27 @@ pub(crate) async fn put(
     let condition = precondition::of_deletion(&uri, &headers)?;
     let content_type = headers::content_type(&headers)?.unwrap_or_else(ContentType::octet_stream);
     let at = at.ok_or_else(no_snapshot)?;
-    let bytes = body::read(&headers, body, api.options.body_limits(DURABLE_APPEND_BYTES_MAX)).await?;
-    let snapshot = StreamSnapshot { at, content_type, bytes };
-    let audit = Audit::stream(&access, Operation::Trim, &stream.bucket, &stream.name).detail(at.to_string());
-    let tail =
-        audit.run(service.durable().snapshots().put_snapshot_if(&stream, &snapshot, &condition)).await?;
+    let bytes = body::read(
+        &headers,
+        body,
+        api.options.body_limits(DURABLE_APPEND_BYTES_MAX),
+    )
+    .await?;
+    let snapshot = StreamSnapshot {
+        at,
+        content_type,
+        bytes,
+    };
+    let audit = Audit::stream(&access, Operation::Trim, &stream.bucket, &stream.name)
+        .detail(at.to_string());
+    let tail = audit
+        .run(
+            service
+                .durable()
+                .snapshots()
+                .put_snapshot_if(&stream, &snapshot, &condition),
+        )
+        .await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT)
         .next_offset(tail)
         .header(header_names::SNAPSHOT_OFFSET, position::offset(at))
@@ -69,9 +85,15 @@ pub(crate) async fn latest(
         return Err(no_snapshot());
     };
     // A relative address is right behind every proxy. The query can contain the client's link.
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
     Ok(ResponseBuilder::empty(StatusCode::TEMPORARY_REDIRECT)
-        .header(header::LOCATION, format!("snapshot/{}{query}", position::offset(at)))
+        .header(
+            header::LOCATION,
+            format!("snapshot/{}{query}", position::offset(at)),
+        )
         .header(header::CACHE_CONTROL, "no-store")
         .build())
 }
@@ -86,18 +108,25 @@ pub(crate) async fn get(
     let condition = precondition::of_read(&uri)?;
     let (snapshot, reader) = service.snapshot(&stream).await?;
     condition.check(&reader.properties()?.tag())?;
-    let snapshot = snapshot.filter(|snapshot| Some(snapshot.at) == at).ok_or_else(no_snapshot)?;
-    Ok(ResponseBuilder::with_body(&snapshot.content_type, snapshot.bytes)
-        .next_offset(snapshot.at)
-        .incarnation(reader.incarnation())
-        .header(header_names::SNAPSHOT_OFFSET, position::offset(snapshot.at))
-        .header_if(reader.is_at_tail(), header_names::UP_TO_DATE, "true")
-        .header(header::CACHE_CONTROL, "no-cache")
-        .build())
+    let snapshot = snapshot
+        .filter(|snapshot| Some(snapshot.at) == at)
+        .ok_or_else(no_snapshot)?;
+    Ok(
+        ResponseBuilder::with_body(&snapshot.content_type, snapshot.bytes)
+            .next_offset(snapshot.at)
+            .incarnation(reader.incarnation())
+            .header(header_names::SNAPSHOT_OFFSET, position::offset(snapshot.at))
+            .header_if(reader.is_at_tail(), header_names::UP_TO_DATE, "true")
+            .header(header::CACHE_CONTROL, "no-cache")
+            .build(),
+    )
 }
 
 /// `DELETE …/snapshot/{offset}`. The current snapshot cannot be deleted, and older ones no longer exist.
-pub(crate) async fn delete(access: Access, SnapshotInPath(stream, at): SnapshotInPath) -> Result<Response> {
+pub(crate) async fn delete(
+    access: Access,
+    SnapshotInPath(stream, at): SnapshotInPath,
+) -> Result<Response> {
     let (service, stream) = authorize(&access, &[Operation::Trim], stream)?;
     if at.is_some() && service.snapshot_at(&stream).await? == at {
         let why = "the current snapshot replaces the beginning of the stream; it can only be replaced by a newer one";
@@ -110,9 +139,14 @@ pub(crate) async fn delete(access: Access, SnapshotInPath(stream, at): SnapshotI
 pub(crate) async fn bootstrap(
     access: Access,
     SnapshotInPath(stream, _): SnapshotInPath,
-    Parts { uri, extensions, .. }: Parts,
+    Parts {
+        uri, extensions, ..
+    }: Parts,
 ) -> Result<Response> {
-    if Query::new(uri.query().unwrap_or_default()).text("live")?.is_some() {
+    if Query::new(uri.query().unwrap_or_default())
+        .text("live")?
+        .is_some()
+    {
         return Err(Error::bad_request(
             "a bootstrap is a single response; continue with a live read from `stream-next-offset`",
         ));
@@ -128,14 +162,20 @@ pub(crate) async fn bootstrap(
     let at = snapshot.map_or_else(|| NONE.to_owned(), |snapshot| position::offset(snapshot.at));
     let content_type = ContentType::new(&format!("multipart/mixed; boundary={}", parts.boundary));
     let content_type = content_type.map_err(|e| Error::bad_request(e.to_string()))?;
-    Ok(ResponseBuilder::with_body(&content_type, parts.out.freeze())
-        .next_offset(reader.next())
-        .incarnation(reader.incarnation())
-        .header(header_names::SNAPSHOT_OFFSET, at)
-        .header_if(is_at_tail, header_names::UP_TO_DATE, "true")
-        .header_if(is_at_tail && properties.is_closed, header_names::CLOSED, "true")
-        .header(header::CACHE_CONTROL, "no-store")
-        .build())
+    Ok(
+        ResponseBuilder::with_body(&content_type, parts.out.freeze())
+            .next_offset(reader.next())
+            .incarnation(reader.incarnation())
+            .header(header_names::SNAPSHOT_OFFSET, at)
+            .header_if(is_at_tail, header_names::UP_TO_DATE, "true")
+            .header_if(
+                is_at_tail && properties.is_closed,
+                header_names::CLOSED,
+                "true",
+            )
+            .header(header::CACHE_CONTROL, "no-store")
+            .build(),
+    )
 }
 
 /// Encoder for a multipart body.
@@ -146,7 +186,13 @@ struct Multipart {
 
 impl Multipart {
     fn part(&mut self, content_type: &str, bytes: &[u8]) {
-        self.out.put_slice(format!("--{}\r\ncontent-type: {content_type}\r\n\r\n", self.boundary).as_bytes());
+        self.out.put_slice(
+            format!(
+                "--{}\r\ncontent-type: {content_type}\r\n\r\n",
+                self.boundary
+            )
+            .as_bytes(),
+        );
         self.out.put_slice(bytes);
         self.out.put_slice(b"\r\n");
     }
@@ -159,18 +205,28 @@ async fn parts(
     body_bytes_max: Option<usize>,
 ) -> Result<Multipart> {
     let empty = (ContentType::octet_stream(), Bytes::new());
-    let (content_type, first) = snapshot.map_or(empty, |s| (s.content_type.clone(), s.bytes.clone()));
+    let (content_type, first) =
+        snapshot.map_or(empty, |s| (s.content_type.clone(), s.bytes.clone()));
     // A gateway receives the body as base64.
-    let left = body_bytes_max.map_or(u64::MAX, |max| (max as u64 / 4 * 3).saturating_sub(first.len() as u64));
-    let messages = reader.messages(BOOTSTRAP_BYTES_MAX.min(left).max(1)).await?;
+    let left = body_bytes_max.map_or(u64::MAX, |max| {
+        (max as u64 / 4 * 3).saturating_sub(first.len() as u64)
+    });
+    let messages = reader
+        .messages(BOOTSTRAP_BYTES_MAX.min(left).max(1))
+        .await?;
     let message_type = reader.properties()?.content_type;
     let all = std::iter::once(&first).chain(messages.iter().map(|message| &message.body));
-    let mut parts = Multipart { boundary: boundary(all), out: BytesMut::new() };
+    let mut parts = Multipart {
+        boundary: boundary(all),
+        out: BytesMut::new(),
+    };
     parts.part(content_type.as_str(), &first);
     for message in &messages {
         parts.part(message_type.as_str(), &message.body);
     }
-    parts.out.put_slice(format!("--{}--\r\n", parts.boundary).as_bytes());
+    parts
+        .out
+        .put_slice(format!("--{}--\r\n", parts.boundary).as_bytes());
     Ok(parts)
 }
 
@@ -181,9 +237,13 @@ fn boundary<'a>(parts: impl Iterator<Item = &'a Bytes>) -> String {
         let digits = std::str::from_utf8(at.strip_prefix(BOUNDARY)?).ok()?;
         u64::from_str_radix(digits, 16).ok()
     };
-    let used: HashSet<u64> =
-        parts.flat_map(|part| part.windows(BOUNDARY.len() + 16)).filter_map(number).collect();
-    let free = (0..).find(|count| !used.contains(count)).unwrap_or_default();
+    let used: HashSet<u64> = parts
+        .flat_map(|part| part.windows(BOUNDARY.len() + 16))
+        .filter_map(number)
+        .collect();
+    let free = (0..)
+        .find(|count| !used.contains(count))
+        .unwrap_or_default();
     format!("{}{free:016x}", String::from_utf8_lossy(BOUNDARY))
 }
 
@@ -196,12 +256,21 @@ mod tests {
         let first = Bytes::from_static(b"a leat-part-0000000000000000 b");
         assert_eq!(boundary([&first].into_iter()), "leat-part-0000000000000001");
         let cut = Bytes::from_static(b"leat-part-00000000000000");
-        assert_eq!(boundary([&cut, &cut].into_iter()), "leat-part-0000000000000000");
+        assert_eq!(
+            boundary([&cut, &cut].into_iter()),
+            "leat-part-0000000000000000"
+        );
     }
 
     #[test]
     fn a_boundary_is_found_if_many_numbers_are_used() {
-        let used: String = (0..40_000).rev().map(|count| format!("leat-part-{count:016x}")).collect();
-        assert_eq!(boundary([&Bytes::from(used)].into_iter()), "leat-part-0000000000009c40");
+        let used: String = (0..40_000)
+            .rev()
+            .map(|count| format!("leat-part-{count:016x}"))
+            .collect();
+        assert_eq!(
+            boundary([&Bytes::from(used)].into_iter()),
+            "leat-part-0000000000009c40"
+        );
     }
 }

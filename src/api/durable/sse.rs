@@ -52,7 +52,10 @@ impl Control {
     /// Formats the event. A browser sends its id as `last-event-id` when it reconnects.
     fn event(&self, id: &str) -> String {
         let data = to_json(self);
-        format!("id: {id}\nevent: control\ndata:{}\n\n", String::from_utf8_lossy(&data))
+        format!(
+            "id: {id}\nevent: control\ndata:{}\n\n",
+            String::from_utf8_lossy(&data)
+        )
     }
 }
 
@@ -102,7 +105,10 @@ impl EventsRequest {
         let is_text = connection.encoder.is_text();
         let mut response = connection.respond("text/event-stream");
         if !is_text {
-            response.headers_mut().insert(header_names::SSE_ENCODING, HeaderValue::from_static("base64"));
+            response.headers_mut().insert(
+                header_names::SSE_ENCODING,
+                HeaderValue::from_static("base64"),
+            );
         }
         Ok(response)
     }
@@ -129,7 +135,12 @@ impl EventsRequest {
             let (request, stream, end) = (self.clone(), stream.clone(), end.clone());
             let memory = self.memory.clone();
             async move {
-                match request.service.durable().read_if(&stream, request.from, &request.condition).await {
+                match request
+                    .service
+                    .durable()
+                    .read_if(&stream, request.from, &request.condition)
+                    .await
+                {
                     Err(error) if error.is_outage() => Opened::Outage,
                     // The client reconnects, and gets the error, or the header for messages that are not text.
                     Err(_) => Opened::End(end),
@@ -143,15 +154,22 @@ impl EventsRequest {
     }
 
     fn connect(self, reader: StreamReader) -> Result<Connection> {
-        let Self { api, gateway, bytes_max, cursor, .. } = self;
+        let Self {
+            api,
+            gateway,
+            bytes_max,
+            cursor,
+            ..
+        } = self;
         let body_bytes_max = gateway.and_then(|gateway| gateway.body_bytes_max());
         Ok(Connection {
             api,
             gateway,
             encoder: EventData::new(reader.properties()?.content_type),
             reader,
-            bytes_max: body_bytes_max
-                .map_or(bytes_max, |body| bytes_max.min((body / BUFFERED_EVENTS) as u64)),
+            bytes_max: body_bytes_max.map_or(bytes_max, |body| {
+                bytes_max.min((body / BUFFERED_EVENTS) as u64)
+            }),
             cursor,
             ends_at: Deadline::after(if body_bytes_max.is_some() {
                 BUFFERED_DURATION
@@ -246,9 +264,19 @@ impl Connection {
     fn data(&mut self, messages: &[SequencedRecord]) -> Result<Bytes> {
         let (next, is_end) = (self.reader.next(), self.is_at_end()?);
         let then = if is_end { Then::End } else { Then::More };
-        let encode = || Bytes::from(self.encoder.event(&position::event_id(next, false), messages, then));
-        let held = self.reader.take_held().filter(|held| held.bytes() >= SHARED_BYTES_MIN);
-        let (Some(held), Some(first)) = (held, messages.first()) else { return Ok(encode()) };
+        let encode = || {
+            Bytes::from(
+                self.encoder
+                    .event(&position::event_id(next, false), messages, then),
+            )
+        };
+        let held = self
+            .reader
+            .take_held()
+            .filter(|held| held.bytes() >= SHARED_BYTES_MIN);
+        let (Some(held), Some(first)) = (held, messages.first()) else {
+            return Ok(encode());
+        };
         if self.reader.is_filtered() {
             return Ok(held.keep(encode()));
         }
@@ -258,7 +286,10 @@ impl Connection {
             records: (first.seq_num, next),
             count: messages.len(),
             tail: None,
-            encoding: Encoding::DurableEvent { context_bytes: self.encoder.unfinished().len(), is_end },
+            encoding: Encoding::DurableEvent {
+                context_bytes: self.encoder.unfinished().len(),
+                is_end,
+            },
         };
         Ok(self.api.events.get_or_encode(key, held, encode))
     }
@@ -271,13 +302,18 @@ impl Connection {
         let is_drained = *self.api.options.draining.borrow();
         self.ends_at.has_passed()
             || is_drained
-            || self.gateway.is_some_and(|gateway| gateway.wait_deadline.has_passed())
+            || self
+                .gateway
+                .is_some_and(|gateway| gateway.wait_deadline.has_passed())
     }
 
     /// Returns the last event of the connection.
     fn last(&mut self) -> Result<Bytes> {
         self.phase = Phase::Ended;
-        self.cursor = position::cursor(self.api.options.clock.local_ms(), Some(&self.cursor.to_string()));
+        self.cursor = position::cursor(
+            self.api.options.clock.local_ms(),
+            Some(&self.cursor.to_string()),
+        );
         let mut frame = String::new();
         self.write_control(&mut frame)?;
         Ok(frame.into())

@@ -44,7 +44,9 @@ pub(crate) async fn authorize_read<'a>(
     stream: DurableRef,
     uri: &Uri,
 ) -> Result<(Cow<'a, Service>, DurableRef)> {
-    let (service, name) = access.reader(operation, (&stream.bucket).into(), &stream.name, uri).await?;
+    let (service, name) = access
+        .reader(operation, (&stream.bucket).into(), &stream.name, uri)
+        .await?;
     Ok((service, DurableRef { name, ..stream }))
 }
 
@@ -100,7 +102,10 @@ pub(crate) fn parse(path: &str) -> Result<DurableRef> {
     match (path.strip_prefix(ANY_PATH), path.strip_prefix(BUCKETS)) {
         (Some(rest), _) => any_path(&percent_decode(rest).map_err(Error::bad_request)?),
         (None, Some(rest)) if rest.split('/').count() == 2 => with_bucket(path),
-        (None, _) => Err(Error::bad_request(format!("`{}` is not the path of a stream", echo(path)))),
+        (None, _) => Err(Error::bad_request(format!(
+            "`{}` is not the path of a stream",
+            echo(path)
+        ))),
     }
 }
 
@@ -108,15 +113,24 @@ pub(crate) fn parse(path: &str) -> Result<DurableRef> {
 /// path is a stream name in the default bucket.
 pub(super) fn any_path(path: &str) -> Result<DurableRef> {
     if path == RESERVED || path.starts_with(&format!("{RESERVED}/")) {
-        return Err(Error::bad_request(format!("paths under `{RESERVED}` are reserved for subscriptions")));
+        return Err(Error::bad_request(format!(
+            "paths under `{RESERVED}` are reserved for subscriptions"
+        )));
     }
     let split = path.split_once('/').filter(|(_, rest)| !rest.is_empty());
     let split = split.and_then(|(first, rest)| Some((BucketName::try_from(first).ok()?, rest)));
     let (bucket, name) = match split {
         Some((bucket, rest)) => (bucket, StreamName::try_from(rest)?),
-        None => (BucketName::try_from(DEFAULT_BUCKET)?, StreamName::try_from(path)?),
+        None => (
+            BucketName::try_from(DEFAULT_BUCKET)?,
+            StreamName::try_from(path)?,
+        ),
     };
-    Ok(DurableRef { bucket, name, missing_bucket: MissingBucket::Create })
+    Ok(DurableRef {
+        bucket,
+        name,
+        missing_bucket: MissingBucket::Create,
+    })
 }
 
 fn with_bucket(path: &str) -> Result<DurableRef> {
@@ -134,7 +148,11 @@ fn with_bucket(path: &str) -> Result<DurableRef> {
             "bucket and stream name must be at most {BUCKET_STREAM_NAME_BYTES_MAX} bytes long together, got {bytes}"
         )));
     }
-    Ok(DurableRef { bucket, name: StreamName::try_from(&*name)?, missing_bucket: MissingBucket::Refuse })
+    Ok(DurableRef {
+        bucket,
+        name: StreamName::try_from(&*name)?,
+        missing_bucket: MissingBucket::Refuse,
+    })
 }
 
 #[cfg(test)]
@@ -152,14 +170,21 @@ mod tests {
             ("/v1/stream/x", ("_default", "x")),
             ("/v1/stream/abcd/b/c", ("abcd", "b/c")),
             ("/v1/stream/abcd/b%2Fc", ("abcd", "b/c")),
-            ("/v1/stream/yjs/a/docs/.updates", ("_default", "yjs/a/docs/.updates")),
+            (
+                "/v1/stream/yjs/a/docs/.updates",
+                ("_default", "yjs/a/docs/.updates"),
+            ),
             ("/v1/stream/abcd/", ("_default", "abcd/")),
             ("/v1/stream/streams/a%20b", ("streams", "a b")),
             ("/ds/abcd/x", ("abcd", "x")),
             ("/ds/_default/%C3%A9", ("_default", "é")),
         ];
         for (path, (bucket, name)) in table {
-            assert_eq!(names(path), Some((bucket.to_owned(), name.to_owned())), "{path}");
+            assert_eq!(
+                names(path),
+                Some((bucket.to_owned(), name.to_owned())),
+                "{path}"
+            );
         }
         let long = format!("/ds/abcd/{}", "x".repeat(118));
         for bad in [

@@ -37,17 +37,34 @@ pub(crate) async fn create(
     };
     let writes = creation.closing == Closing::Close || body.size_hint().exact() != Some(0);
     let operations = [Operation::CreateStream, Operation::Append];
-    let operations = if writes { &operations[..] } else { &operations[..1] };
+    let operations = if writes {
+        &operations[..]
+    } else {
+        &operations[..1]
+    };
     let (service, stream) = authorize(&access, operations, stream)?;
     if let Some(fork) = &mut creation.fork {
         (_, fork.source) = authorize(&access, &[Operation::Read], fork.source.clone())?;
     }
-    creation.body = body::read(&headers, body, api.options.body_limits(DURABLE_APPEND_BYTES_MAX)).await?;
+    creation.body = body::read(
+        &headers,
+        body,
+        api.options.body_limits(DURABLE_APPEND_BYTES_MAX),
+    )
+    .await?;
     let created = service.create_durable(&stream, &creation).await;
     let (properties, provision) =
         created.map_err(|error| Error::from(error).for_producer(creation.producer.as_ref()))?;
-    let code = if provision == Provision::Created { StatusCode::CREATED } else { StatusCode::OK };
-    let location = format!("{}{}", origin(&uri, &headers, api.options.scheme), uri.path());
+    let code = if provision == Provision::Created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    let location = format!(
+        "{}{}",
+        origin(&uri, &headers, api.options.scheme),
+        uri.path()
+    );
     Ok(ResponseBuilder::empty(code)
         .content_type(&properties.content_type)
         .next_offset(properties.tail)
@@ -56,7 +73,11 @@ pub(crate) async fn create(
         .incarnation(properties.incarnation)
         .header(header::LOCATION, location)
         .header_if(properties.is_closed, header_names::CLOSED, "true")
-        .producer(creation.producer.map(|producer| (producer.epoch, producer.seq)))
+        .producer(
+            creation
+                .producer
+                .map(|producer| (producer.epoch, producer.seq)),
+        )
         .build())
 }
 
@@ -74,8 +95,10 @@ fn expected_state(headers: &HeaderMap) -> Expected {
 }
 
 fn fork(headers: &HeaderMap) -> Result<Option<ForkOf>> {
-    let (at, beyond) =
-        (headers::fork_offset(headers)?, headers::strict_integer(headers, &header_names::FORK_SUB_OFFSET)?);
+    let (at, beyond) = (
+        headers::fork_offset(headers)?,
+        headers::strict_integer(headers, &header_names::FORK_SUB_OFFSET)?,
+    );
     let Some(source) = headers::text(headers, &header_names::FORKED_FROM)? else {
         return match (at, beyond) {
             (None, None) => Ok(None),
@@ -95,7 +118,11 @@ fn fork(headers: &HeaderMap) -> Result<Option<ForkOf>> {
             header_names::FORK_OFFSET
         )));
     }
-    Ok(Some(ForkOf { source: stream_path::parse(source)?, at, beyond }))
+    Ok(Some(ForkOf {
+        source: stream_path::parse(source)?,
+        at,
+        beyond,
+    }))
 }
 
 /// `POST`: appends to a stream, closes it, or both.
@@ -106,8 +133,13 @@ pub(crate) async fn append(
     mut request: Request,
 ) -> Result<Response> {
     let transfer = Transfer::Complete(api.options.body_limits(DURABLE_APPEND_BYTES_MAX));
-    let (forwarder, names) = (api.options.forwarder.as_ref(), (&stream.bucket, &stream.name));
-    if let Some(response) = forward::forward(forwarder, &access, names, transfer, &mut request).await {
+    let (forwarder, names) = (
+        api.options.forwarder.as_ref(),
+        (&stream.bucket, &stream.name),
+    );
+    if let Some(response) =
+        forward::forward(forwarder, &access, names, transfer, &mut request).await
+    {
         return Ok(response);
     }
     let (Parts { headers, .. }, body) = request.into_parts();
@@ -116,9 +148,18 @@ pub(crate) async fn append(
     let closing = headers::closing(&headers);
     let writer_seq = headers::writer_seq(&headers)?;
     let expected = headers::tags(&headers, &header::IF_MATCH).and_then(|tags| tags.states());
-    let body = body::read(&headers, body, api.options.body_limits(DURABLE_APPEND_BYTES_MAX)).await?;
+    let body = body::read(
+        &headers,
+        body,
+        api.options.body_limits(DURABLE_APPEND_BYTES_MAX),
+    )
+    .await?;
     // Clients send a default content type even without a body.
-    let content_type = if body.is_empty() { None } else { headers::content_type(&headers)? };
+    let content_type = if body.is_empty() {
+        None
+    } else {
+        headers::content_type(&headers)?
+    };
     if body.is_empty() && closing == Closing::KeepOpen {
         return Err(Error::bad_request(format!(
             "the body must not be empty, unless `{}` is `true`",
@@ -129,9 +170,17 @@ pub(crate) async fn append(
         return Err(Error::bad_request("header `content-type` is missing"));
     }
     let only_closes = body.is_empty();
-    let append = Append { content_type, body, producer: producer.clone(), writer_seq, closing, expected };
+    let append = Append {
+        content_type,
+        body,
+        producer: producer.clone(),
+        writer_seq,
+        closing,
+        expected,
+    };
     let appended = service.append_durable(&stream, append).await;
-    let appended = appended.map_err(|error| Error::of_append(error).for_producer(producer.as_ref()))?;
+    let appended =
+        appended.map_err(|error| Error::of_append(error).for_producer(producer.as_ref()))?;
     let is_new = appended.outcome == Outcome::Appended;
     let code = match &producer {
         Some(_) if is_new && !only_closes => StatusCode::OK,
@@ -164,7 +213,11 @@ pub(crate) async fn describe(
     let tag = position::state_tag(&properties.tag());
     let is_unchanged =
         headers::tags(&headers, &header::IF_NONE_MATCH).is_some_and(|tags| tags.contains(&tag));
-    let code = if is_unchanged { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
+    let code = if is_unchanged {
+        StatusCode::NOT_MODIFIED
+    } else {
+        StatusCode::OK
+    };
     let response = ResponseBuilder::empty(code);
     let response = match properties.snapshot_at {
         Some(at) => response.header(header_names::SNAPSHOT_OFFSET, position::offset(at)),
@@ -189,8 +242,20 @@ pub(crate) async fn delete(
 ) -> Result<Response> {
     let (service, stream) = authorize(&access, &[Operation::DeleteStream], stream)?;
     deletion.check_no_body()?;
-    let audit = Audit::stream(&access, Operation::DeleteStream, &stream.bucket, &stream.name);
+    let audit = Audit::stream(
+        &access,
+        Operation::DeleteStream,
+        &stream.bucket,
+        &stream.name,
+    );
     let condition = precondition::of_deletion(&deletion.parts.uri, &deletion.parts.headers)?;
-    audit.run(service.durable().deletion().delete_durable_if(&stream, &condition)).await?;
+    audit
+        .run(
+            service
+                .durable()
+                .deletion()
+                .delete_durable_if(&stream, &condition),
+        )
+        .await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }

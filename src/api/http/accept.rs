@@ -11,12 +11,18 @@ pub(crate) fn accepted_values<'a>(
 ) -> impl Iterator<Item = Cow<'a, str>> + 'a {
     let values = headers.get_all(name).into_iter();
     let ranges = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    ranges.filter(|range| !is_excluded(range)).map(without_parameters)
+    ranges
+        .filter(|range| !is_excluded(range))
+        .map(without_parameters)
 }
 
 /// A header value in lower case, without its parameters.
 pub(crate) fn without_parameters(value: &[u8]) -> Cow<'_, str> {
-    let value = value.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+    let value = value
+        .split(|byte| *byte == b';')
+        .next()
+        .unwrap_or_default()
+        .trim_ascii();
     match str::from_utf8(value) {
         Ok(text) if !value.iter().any(u8::is_ascii_uppercase) => text.into(),
         _ => String::from_utf8_lossy(value).to_ascii_lowercase().into(),

@@ -32,8 +32,12 @@ pub(crate) struct Protected {
 
 impl Protected {
     pub(crate) fn new(service: Service) -> Self {
-        let without_feeds = service.with_view(View::Refused(Arc::new(service::Error::feed_denied())));
-        Self { all: Arc::new(service), without_feeds: Arc::new(without_feeds) }
+        let without_feeds =
+            service.with_view(View::Refused(Arc::new(service::Error::feed_denied())));
+        Self {
+            all: Arc::new(service),
+            without_feeds: Arc::new(without_feeds),
+        }
     }
 
     /// Memory budget for what clients make the process hold.
@@ -71,7 +75,11 @@ impl Protected {
         &self,
         name: &SubscriptionName,
     ) -> subscriptions::Result<Option<Subscription>> {
-        self.all.subscriptions().manage().durable_subscription(name).await
+        self.all
+            .subscriptions()
+            .manage()
+            .durable_subscription(name)
+            .await
     }
 
     /// Applies the report of a worker, which has its own token.
@@ -97,8 +105,13 @@ pub(crate) struct Client {
 impl Client {
     /// Whether neither the token nor the link leaves out any stream of its basins.
     fn has_all_streams(&self) -> bool {
-        self.token.as_ref().is_none_or(|issued| issued.token.scope.streams == Names::Prefix(String::new()))
-            && self.link.as_ref().is_none_or(|link| link.include_all(&link.basin, ""))
+        self.token
+            .as_ref()
+            .is_none_or(|issued| issued.token.scope.streams == Names::Prefix(String::new()))
+            && self
+                .link
+                .as_ref()
+                .is_none_or(|link| link.include_all(&link.basin, ""))
     }
 }
 
@@ -131,8 +144,17 @@ impl<S: Sync> FromRequestParts<S> for Access {
 
 impl Access {
     pub(super) fn new(service: &Protected, client: Client) -> Self {
-        let service = if client.has_all_streams() { &service.all } else { &service.without_feeds };
-        Self { service: service.clone(), client, called: Arc::default(), request_id: None }
+        let service = if client.has_all_streams() {
+            &service.all
+        } else {
+            &service.without_feeds
+        };
+        Self {
+            service: service.clone(),
+            client,
+            called: Arc::default(),
+            request_id: None,
+        }
     }
 
     /// The service, for an operation on the whole store.
@@ -142,7 +164,11 @@ impl Access {
     }
 
     /// The service, for an operation on a basin or bucket.
-    pub(crate) fn basin(&self, operation: Operation, name: impl Into<ContainerName>) -> Result<&Service> {
+    pub(crate) fn basin(
+        &self,
+        operation: Operation,
+        name: impl Into<ContainerName>,
+    ) -> Result<&Service> {
         let name = name.into();
         self.check(operation, Resource::Basin(name.as_str()))?;
         Ok(self.call(operation, Some(name)))
@@ -163,8 +189,15 @@ impl Access {
     ) -> Result<(&Service, StreamName)> {
         let container = container.into();
         let basin = container.as_str();
-        if self.client.link.as_ref().is_some_and(|link| !link.include(basin, name.as_str())) {
-            return Err(denied(format!("the link does not permit to read stream `{name}` of `{basin}`")));
+        if self
+            .client
+            .link
+            .as_ref()
+            .is_some_and(|link| !link.include(basin, name.as_str()))
+        {
+            return Err(denied(format!(
+                "the link does not permit to read stream `{name}` of `{basin}`"
+            )));
         }
         let prefix = self.stream_prefix();
         let stored = if prefix.is_empty() {
@@ -173,7 +206,10 @@ impl Access {
             StreamName::try_from(&*format!("{prefix}{name}"))
         };
         let stored = stored.map_err(|Invalid(why)| {
-            HttpError::new(Code::BadPath, format!("with the prefix `{prefix}` of the access token, {why}"))
+            HttpError::new(
+                Code::BadPath,
+                format!("with the prefix `{prefix}` of the access token, {why}"),
+            )
         })?;
         for operation in operations {
             self.check(*operation, Resource::Stream(basin, stored.as_str()))?;
@@ -189,10 +225,14 @@ impl Access {
         name: &StreamName,
     ) -> Result<(&Service, StreamName)> {
         if self.client.link.is_some() {
-            return Err(denied("a link only permits to read, not to erase".to_owned()));
+            return Err(denied(
+                "a link only permits to read, not to erase".to_owned(),
+            ));
         }
         let (service, stored) = self.stream(&[], container.clone(), name)?;
-        let Some(IssuedToken { token, .. }) = self.issuer() else { return Ok((service, stored)) };
+        let Some(IssuedToken { token, .. }) = self.issuer() else {
+            return Ok((service, stored));
+        };
         let why = if !token.scope.operations.may_erase {
             r#": its scope needs `"erase":true`"#.to_owned()
         } else if !token.scope.basins.contain(container.as_str())
@@ -202,7 +242,10 @@ impl Access {
         } else {
             return Ok((service, stored));
         };
-        Err(denied(format!("access token `{}` does not permit to erase{why}", token.id)))
+        Err(denied(format!(
+            "access token `{}` does not permit to erase{why}",
+            token.id
+        )))
     }
 
     /// Like [`Access::stream`], for a request that reads, and whose query may filter a feed. Other streams ignore the filter.
@@ -213,7 +256,13 @@ impl Access {
         name: &StreamName,
         uri: &Uri,
     ) -> Result<(Cow<'_, Service>, StreamName)> {
-        self.filtered_reader(operation, container, name, &Query::new(uri.query().unwrap_or_default())).await
+        self.filtered_reader(
+            operation,
+            container,
+            name,
+            &Query::new(uri.query().unwrap_or_default()),
+        )
+        .await
     }
 
     /// Like [`Access::reader`], with the parameters of the filter.
@@ -229,9 +278,11 @@ impl Access {
             && feed_filter::has_prefix(query)
             && Box::pin(self.may_be_feed(operation, &container, name)).await
         {
-            let filter = feed_filter::parse(query).map_err(|why| HttpError::new(Code::Invalid, why))?;
+            let filter =
+                feed_filter::parse(query).map_err(|why| HttpError::new(Code::Invalid, why))?;
             let (filter, hidden) = (filter.unwrap_or_default(), self.stream_prefix());
-            let service = self.check_feed(operation, &container, &format!("{hidden}{}", filter.prefix))?;
+            let service =
+                self.check_feed(operation, &container, &format!("{hidden}{}", filter.prefix))?;
             let view = View::OnlyFeed(Selection::new(filter, hidden));
             return Ok((Cow::Owned(service.with_view(view)), name.clone()));
         }
@@ -247,10 +298,19 @@ impl Access {
     }
 
     /// Whether a name is that of the feed. If the store does not say, the read finds out, and can wait for the store.
-    async fn may_be_feed(&self, operation: Operation, container: &ContainerName, name: &StreamName) -> bool {
+    async fn may_be_feed(
+        &self,
+        operation: Operation,
+        container: &ContainerName,
+        name: &StreamName,
+    ) -> bool {
         let basin = container.as_str();
         self.check(operation, Resource::Basin(basin)).is_ok()
-            && self.client.link.as_ref().is_none_or(|link| link.basin == basin)
+            && self
+                .client
+                .link
+                .as_ref()
+                .is_none_or(|link| link.basin == basin)
             && self
                 .service
                 .feeds()
@@ -270,15 +330,22 @@ impl Access {
         let wanted = Names::Prefix(prefix.to_owned());
         let shown = prefix.strip_prefix(self.stream_prefix()).unwrap_or(prefix);
         let holder = match &self.client {
-            Client { token: Some(issued), .. } if !wanted.are_within(&issued.token.scope.streams) => {
+            Client {
+                token: Some(issued),
+                ..
+            } if !wanted.are_within(&issued.token.scope.streams) => {
                 format!("access token `{}`", issued.token.id)
             }
-            Client { link: Some(link), .. } if !link.include_all(container.as_str(), shown) => {
-                "the link".to_owned()
-            }
+            Client {
+                link: Some(link), ..
+            } if !link.include_all(container.as_str(), shown) => "the link".to_owned(),
             _ => return Ok(service),
         };
-        let which = if shown.is_empty() { String::new() } else { format!(" with the prefix `{shown}`") };
+        let which = if shown.is_empty() {
+            String::new()
+        } else {
+            format!(" with the prefix `{shown}`")
+        };
         Err(denied(format!(
             "this request concerns all streams{which} of {container}, and {holder} does not cover them"
         )))
@@ -292,8 +359,13 @@ impl Access {
         name: &StreamName,
     ) -> Option<Writers> {
         // The server that handles the request counts it.
-        let uncounted = Self { called: Arc::default(), ..self.clone() };
-        let (service, name) = uncounted.stream(&[operation], container.clone(), name).ok()?;
+        let uncounted = Self {
+            called: Arc::default(),
+            ..self.clone()
+        };
+        let (service, name) = uncounted
+            .stream(&[operation], container.clone(), name)
+            .ok()?;
         Some(service.writers(operation, container, &name).await)
     }
 
@@ -318,7 +390,10 @@ impl Access {
 
     /// Text that is added to stream names in requests, and removed from those in responses.
     fn stream_prefix(&self) -> &str {
-        self.client.token.as_ref().map_or("", |issued| issued.token.stream_prefix())
+        self.client
+            .token
+            .as_ref()
+            .map_or("", |issued| issued.token.stream_prefix())
     }
 
     /// Names of basins and buckets that the client may see.
@@ -328,7 +403,10 @@ impl Access {
 
     /// Names of streams that the client may see.
     pub(crate) fn visible_streams(&self) -> Visible<'_> {
-        Visible { prefix: self.stream_prefix(), ..self.visible(|scope| &scope.streams) }
+        Visible {
+            prefix: self.stream_prefix(),
+            ..self.visible(|scope| &scope.streams)
+        }
     }
 
     /// Ids of access tokens that the client may see.
@@ -337,7 +415,14 @@ impl Access {
     }
 
     fn visible(&self, names: fn(&Scope) -> &Names) -> Visible<'_> {
-        Visible { names: self.client.token.as_ref().map(|issued| names(&issued.token.scope)), prefix: "" }
+        Visible {
+            names: self
+                .client
+                .token
+                .as_ref()
+                .map(|issued| names(&issued.token.scope)),
+            prefix: "",
+        }
     }
 
     /// Notes what the request does. The first of several operations counts.
@@ -351,30 +436,40 @@ impl Access {
         if let Some((operation, container)) = self.called.get()
             && let Some(counter) = Counter::of_operation(*operation, is_streamed)
         {
-            let container = container.as_ref().filter(|_| !counter.is_account_operation());
+            let container = container
+                .as_ref()
+                .filter(|_| !counter.is_account_operation());
             self.service.count_operation(counter, container);
         }
     }
 
     fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<()> {
-        if self.client.link.is_some() && !matches!(operation, Operation::Read | Operation::CheckTail) {
-            return Err(denied(format!("a link only permits to read, not `{}`", operation.as_str())));
+        if self.client.link.is_some()
+            && !matches!(operation, Operation::Read | Operation::CheckTail)
+        {
+            return Err(denied(format!(
+                "a link only permits to read, not `{}`",
+                operation.as_str()
+            )));
         }
         match &self.client.token {
-            Some(issued) if !issued.token.scope.allows(operation, resource) => Err(denied(format!(
-                "access token `{}` does not permit `{}`{}",
-                issued.token.id,
-                operation.as_str(),
-                match resource {
-                    Resource::Account => String::new(),
-                    Resource::Basin(basin) => format!(" for basin `{basin}`"),
-                    Resource::Stream(..) if issued.token.scope.streams == Names::None => {
-                        ": its scope has no `streams`".to_owned()
+            Some(issued) if !issued.token.scope.allows(operation, resource) => {
+                Err(denied(format!(
+                    "access token `{}` does not permit `{}`{}",
+                    issued.token.id,
+                    operation.as_str(),
+                    match resource {
+                        Resource::Account => String::new(),
+                        Resource::Basin(basin) => format!(" for basin `{basin}`"),
+                        Resource::Stream(..) if issued.token.scope.streams == Names::None => {
+                            ": its scope has no `streams`".to_owned()
+                        }
+                        Resource::Stream(basin, stream) =>
+                            format!(" for stream `{stream}` of basin `{basin}`"),
+                        Resource::Token(id) => format!(" for access token `{id}`"),
                     }
-                    Resource::Stream(basin, stream) => format!(" for stream `{stream}` of basin `{basin}`"),
-                    Resource::Token(id) => format!(" for access token `{id}`"),
-                }
-            ))),
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -405,12 +500,18 @@ impl Visible<'_> {
         F: Future<Output = service::Result<Page<T>>>,
     {
         let Some(request) = self.narrow(request) else {
-            return Ok(Page { items: Vec::new(), has_more: false });
+            return Ok(Page {
+                items: Vec::new(),
+                has_more: false,
+            });
         };
         let Page { items, has_more } = list(request).await?;
         let items = items.into_iter().filter_map(shown).collect();
         // The only name comes first.
-        Ok(Page { items, has_more: has_more && !matches!(self.names, Some(Names::Exact(_))) })
+        Ok(Page {
+            items,
+            has_more: has_more && !matches!(self.names, Some(Names::Exact(_))),
+        })
     }
 
     /// The stored names that a request asks for, without those that the client may not see.
@@ -425,7 +526,11 @@ impl Visible<'_> {
         if matches!(names, Some(Names::Exact(only)) if start_after.text() >= only.as_str()) {
             return None;
         }
-        Some(ListRequest { prefix: N::parse(first, "prefix").ok()?, start_after, ..request })
+        Some(ListRequest {
+            prefix: N::parse(first, "prefix").ok()?,
+            start_after,
+            ..request
+        })
     }
 
     /// The name under which the client knows a stored one; `None` if it may not see it.

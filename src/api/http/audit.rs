@@ -18,13 +18,21 @@ pub(crate) trait Failure {
 
 impl Failure for service::Error {
     fn outcome(&self) -> Option<&'static str> {
-        if self.is_protected() { Some("refused") } else { self.is_indefinite().then_some(UNKNOWN) }
+        if self.is_protected() {
+            Some("refused")
+        } else {
+            self.is_indefinite().then_some(UNKNOWN)
+        }
     }
 }
 
 impl Failure for durable::Error {
     fn outcome(&self) -> Option<&'static str> {
-        if let Self::Other(error) = self { error.outcome() } else { None }
+        if let Self::Other(error) = self {
+            error.outcome()
+        } else {
+            None
+        }
     }
 }
 
@@ -46,11 +54,23 @@ impl Audit {
     pub(crate) fn new(access: &Access, action: &'static str) -> Self {
         let token = access.issuer().map(|issued| issued.token.id.clone());
         let request_id = access.request_id.clone();
-        Self { action, token, request_id, container: None, stream: None, detail: None, outcome: None }
+        Self {
+            action,
+            token,
+            request_id,
+            container: None,
+            stream: None,
+            detail: None,
+            outcome: None,
+        }
     }
 
     /// A line about a basin or bucket.
-    pub(crate) fn container(access: &Access, action: &'static str, name: impl Into<ContainerName>) -> Self {
+    pub(crate) fn container(
+        access: &Access,
+        action: &'static str,
+        name: impl Into<ContainerName>,
+    ) -> Self {
         let mut audit = Self::new(access, action);
         audit.container = Some(name.into());
         audit
@@ -85,7 +105,9 @@ impl Audit {
 
     /// Logs the result of the call.
     pub(crate) fn end<T, E: Failure>(mut self, result: &Result<T, E>) {
-        self.outcome = result.as_ref().map_or_else(Failure::outcome, |_| Some("done"));
+        self.outcome = result
+            .as_ref()
+            .map_or_else(Failure::outcome, |_| Some("done"));
     }
 
     fn discard(mut self) {
@@ -119,8 +141,12 @@ impl Audit {
 impl Drop for Audit {
     fn drop(&mut self) {
         let Some(outcome) = self.outcome else { return };
-        let named =
-            |kind| self.container.as_ref().filter(|name| name.kind() == kind).map(ContainerName::as_str);
+        let named = |kind| {
+            self.container
+                .as_ref()
+                .filter(|name| name.kind() == kind)
+                .map(ContainerName::as_str)
+        };
         // Fields of type `str` are quoted and escaped, so that a name cannot forge a line.
         tracing::info!(
             target: AUDIT,

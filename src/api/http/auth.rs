@@ -48,7 +48,11 @@ impl Auth {
         let has_signed = |key: SigningKey| key.public_key().has_signed(message, signature);
         match self {
             Self::Open => has_signed(self.signing_key()),
-            Self::Token(root) => root.known().iter().map(TokenText::signing_key).any(has_signed),
+            Self::Token(root) => root
+                .known()
+                .iter()
+                .map(TokenText::signing_key)
+                .any(has_signed),
         }
     }
 }
@@ -101,7 +105,9 @@ pub(crate) fn authenticate(
     let root = match &own.auth {
         _ if (own.is_public)(&request) => return next.run(request).left_future(),
         Auth::Open => {
-            request.extensions_mut().insert(Access::new(&own.service, Client::default()));
+            request
+                .extensions_mut()
+                .insert(Access::new(&own.service, Client::default()));
             return next.run(request).left_future();
         }
         Auth::Token(root) => root,
@@ -118,7 +124,11 @@ pub(crate) fn authenticate(
             let watch = move |response| own.watch_body(root, response, credential, ends_at);
             response.map(watch).right_future().right_future()
         }
-        Err(error @ HttpError { code: Code::Authn, .. }) => answer(challenge(error)),
+        Err(
+            error @ HttpError {
+                code: Code::Authn, ..
+            },
+        ) => answer(challenge(error)),
         Err(error) => answer(error),
     };
     Box::pin(own.admit(root, request)).then(run).right_future()
@@ -127,7 +137,8 @@ pub(crate) fn authenticate(
 /// Whether a request changes nothing, so that it may be refused after it has begun.
 fn is_read(request: &Request) -> bool {
     let path = request.uri().path();
-    request.method().is_safe() || path.starts_with("/v1/streams/") && path.ends_with("/events/query")
+    request.method().is_safe()
+        || path.starts_with("/v1/streams/") && path.ends_with("/events/query")
 }
 
 impl Authentication {
@@ -161,7 +172,8 @@ impl Authentication {
         }
         let own = self.clone();
         let root = root.clone();
-        let ended = Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at).await });
+        let ended =
+            Box::pin(async move { own.wait_until_invalid(&root, credential, ends_at).await });
         response.map(|body| Body::new(Revocable { body, ended }))
     }
 
@@ -178,7 +190,9 @@ impl Authentication {
             Credential::Root(_) => None,
             Credential::Issued(token) => Some(token.clone()),
         };
-        parts.extensions.insert(Access::new(&self.service, Client { token, link }));
+        parts
+            .extensions
+            .insert(Access::new(&self.service, Client { token, link }));
         Ok((Request::from_parts(parts, body), credential, ends_at))
     }
 
@@ -189,17 +203,25 @@ impl Authentication {
         Parts { uri, headers, .. }: &Parts,
     ) -> Result<Identity, HttpError> {
         let query = Query::new(uri.query().unwrap_or_default());
-        let link = query.text(LINK).map_err(|error| HttpError::new(Code::BadQuery, error.to_string()))?;
+        let link = query
+            .text(LINK)
+            .map_err(|error| HttpError::new(Code::BadQuery, error.to_string()))?;
         match link {
             Some(text) if !headers.contains_key(header::AUTHORIZATION) => {
                 self.of_link(root, &text).await?.ok_or_else(|| {
-                    HttpError::new(Code::Authn, Link::explain_refusal(&text, self.clock.now_ms()))
+                    HttpError::new(
+                        Code::Authn,
+                        Link::explain_refusal(&text, self.clock.now_ms()),
+                    )
                 })
             }
             _ => {
-                let credential = self.of_token(root, bearer(headers).map_err(refused)?).await?;
+                let credential = self
+                    .of_token(root, bearer(headers).map_err(refused)?)
+                    .await?;
                 Ok((
-                    credential.ok_or_else(|| refused("the token is wrong, has expired or was revoked"))?,
+                    credential
+                        .ok_or_else(|| refused("the token is wrong, has expired or was revoked"))?,
                     None,
                 ))
             }
@@ -207,7 +229,11 @@ impl Authentication {
     }
 
     /// Finds a token by its text. Clients with an access token never wait for the source of the root token.
-    async fn of_token(&self, root: &RootToken, given: &[u8]) -> Result<Option<Credential>, HttpError> {
+    async fn of_token(
+        &self,
+        root: &RootToken,
+        given: &[u8],
+    ) -> Result<Option<Credential>, HttpError> {
         if let Some(id) = token_id(given)
             && let Some(issued) = self.look_up(&id).await?
             && issued.public_key == SigningKey::of_token(given).public_key()
@@ -219,28 +245,54 @@ impl Authentication {
 
     /// Finds the token that has signed a link.
     async fn of_link(&self, root: &RootToken, text: &str) -> Result<Option<Identity>, HttpError> {
-        let Ok(link) = Link::parse(text) else { return Ok(None) };
+        let Ok(link) = Link::parse(text) else {
+            return Ok(None);
+        };
         let signers: Vec<_> = match &link.signer {
-            None => root.current().await.iter().cloned().map(Credential::Root).collect(),
-            Some(id) => self.look_up(id).await?.into_iter().map(Credential::Issued).collect(),
+            None => root
+                .current()
+                .await
+                .iter()
+                .cloned()
+                .map(Credential::Root)
+                .collect(),
+            Some(id) => self
+                .look_up(id)
+                .await?
+                .into_iter()
+                .map(Credential::Issued)
+                .collect(),
         };
         Ok(signers.into_iter().find_map(|signer| {
-            let claims =
-                link.verify(signer.public_key()).filter(|claims| claims.exp > self.clock.now_ms() / 1_000)?;
+            let claims = link
+                .verify(signer.public_key())
+                .filter(|claims| claims.exp > self.clock.now_ms() / 1_000)?;
             Some((signer, Some(claims)))
         }))
     }
 
     async fn look_up(&self, id: &TokenId) -> Result<Option<Arc<IssuedToken>>, HttpError> {
-        self.service.tokens().access_token(id, self.token_age_max).await.map_err(|error| {
-            tracing::error!(error = &error as &dyn std::error::Error, "an access token cannot be checked");
-            let why = "the token cannot be checked, because the object store does not answer";
-            HttpError::new(Code::Unavailable, see_log(why))
-        })
+        self.service
+            .tokens()
+            .access_token(id, self.token_age_max)
+            .await
+            .map_err(|error| {
+                tracing::error!(
+                    error = &error as &dyn std::error::Error,
+                    "an access token cannot be checked"
+                );
+                let why = "the token cannot be checked, because the object store does not answer";
+                HttpError::new(Code::Unavailable, see_log(why))
+            })
     }
 
     /// Completes when a token was revoked or has expired, or at the end of a link, in seconds since 1970.
-    async fn wait_until_invalid(&self, root: &RootToken, credential: Credential, ends_at: Option<u64>) {
+    async fn wait_until_invalid(
+        &self,
+        root: &RootToken,
+        credential: Credential,
+        ends_at: Option<u64>,
+    ) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if ends_at.is_some_and(|at| at <= self.clock.now_ms() / 1_000) {
@@ -249,10 +301,11 @@ impl Authentication {
             let is_revoked = match &credential {
                 Credential::Root(token) => root.current().await.iter().all(|valid| valid != token),
                 // If the store does not answer, the next check decides.
-                Credential::Issued(token) => self
-                    .look_up(&token.token.id)
-                    .await
-                    .is_ok_and(|found| found.is_none_or(|found| found.public_key != token.public_key)),
+                Credential::Issued(token) => {
+                    self.look_up(&token.token.id).await.is_ok_and(|found| {
+                        found.is_none_or(|found| found.public_key != token.public_key)
+                    })
+                }
             };
             if is_revoked {
                 return;
@@ -263,7 +316,11 @@ impl Authentication {
 
 /// The response to a request without a valid token.
 fn challenge(error: HttpError) -> Response {
-    ([(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))], error).into_response()
+    (
+        [(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))],
+        error,
+    )
+        .into_response()
 }
 
 fn refused(why: &'static str) -> HttpError {
@@ -315,11 +372,17 @@ mod tests {
     fn only_the_complete_token_is_accepted() {
         let token = RootToken::new("0123456789abcdef").unwrap();
         let is_accepted = |value: &[u8]| {
-            let headers =
-                HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_bytes(value).unwrap())]);
+            let headers = HeaderMap::from_iter([(
+                header::AUTHORIZATION,
+                HeaderValue::from_bytes(value).unwrap(),
+            )]);
             bearer(&headers).is_ok_and(|given| token.known().find(given).is_some())
         };
-        for good in ["Bearer 0123456789abcdef", "bearer 0123456789abcdef", "BEARER  0123456789abcdef "] {
+        for good in [
+            "Bearer 0123456789abcdef",
+            "bearer 0123456789abcdef",
+            "BEARER  0123456789abcdef ",
+        ] {
             assert!(is_accepted(good.as_bytes()), "{good}");
         }
         for bad in [

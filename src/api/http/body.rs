@@ -50,12 +50,23 @@ pub(crate) struct BodyLimits {
 }
 
 /// Reads and decompresses a body.
-pub(crate) async fn read(headers: &HeaderMap, body: Body, limits: BodyLimits) -> Result<Bytes, BodyError> {
+pub(crate) async fn read(
+    headers: &HeaderMap,
+    body: Body,
+    limits: BodyLimits,
+) -> Result<Bytes, BodyError> {
     let coding = content_encoding(headers)?;
-    let sent = within(limits.total_timeout, collect(body, limits)).await.ok_or(BodyError::TimedOut)??;
-    let Some(coding) = coding.filter(|_| !sent.is_empty()) else { return Ok(sent) };
+    let sent = within(limits.total_timeout, collect(body, limits))
+        .await
+        .ok_or(BodyError::TimedOut)??;
+    let Some(coding) = coding.filter(|_| !sent.is_empty()) else {
+        return Ok(sent);
+    };
     let size = sent.len();
-    let plain = cpu::run(size, move || compression::decompress(coding, &sent, limits.bytes_max)).await;
+    let plain = cpu::run(size, move || {
+        compression::decompress(coding, &sent, limits.bytes_max)
+    })
+    .await;
     plain.map_err(|error| match error {
         DecompressError::TooLarge(bytes_max) => BodyError::TooLarge(bytes_max),
         DecompressError::Corrupt { coding, why } => BodyError::Corrupt { coding, why },
@@ -65,7 +76,9 @@ pub(crate) async fn read(headers: &HeaderMap, body: Body, limits: BodyLimits) ->
 fn content_encoding(headers: &HeaderMap) -> Result<Option<Coding>, BodyError> {
     let mut found = None;
     for (index, value) in headers.get_all(header::CONTENT_ENCODING).iter().enumerate() {
-        let text = String::from_utf8_lossy(value.as_bytes()).trim().to_ascii_lowercase();
+        let text = String::from_utf8_lossy(value.as_bytes())
+            .trim()
+            .to_ascii_lowercase();
         let known = match text.as_str() {
             "" | "identity" => Some(None),
             "gzip" | "x-gzip" => Some(Some(Coding::Gzip)),
@@ -81,15 +94,23 @@ fn content_encoding(headers: &HeaderMap) -> Result<Option<Coding>, BodyError> {
 
 /// Collects the pieces of a body. A body in one piece is not copied.
 async fn collect(mut body: Body, limits: BodyLimits) -> Result<Bytes, BodyError> {
-    let BodyLimits { idle_timeout, bytes_max, .. } = limits;
+    let BodyLimits {
+        idle_timeout,
+        bytes_max,
+        ..
+    } = limits;
     let mut first = Bytes::new();
     let mut joined = BytesMut::new();
     let mut received_bytes = 0_usize;
     loop {
-        let next = within(idle_timeout, body.frame()).await.ok_or(BodyError::TimedOut)?;
+        let next = within(idle_timeout, body.frame())
+            .await
+            .ok_or(BodyError::TimedOut)?;
         let Some(frame) = next else { break };
         let frame = frame.map_err(|error| body_error(&error))?;
-        let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) else { continue };
+        let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) else {
+            continue;
+        };
         received_bytes = received_bytes.saturating_add(data.len());
         if received_bytes > bytes_max {
             return Err(BodyError::TooLarge(bytes_max));
@@ -101,7 +122,11 @@ async fn collect(mut body: Body, limits: BodyLimits) -> Result<Bytes, BodyError>
             joined.extend_from_slice(&data);
         }
     }
-    Ok(if joined.is_empty() { first } else { joined.freeze() })
+    Ok(if joined.is_empty() {
+        first
+    } else {
+        joined.freeze()
+    })
 }
 
 /// Finds out why a body ended early. Each layer around the body has wrapped the error once more.
@@ -160,9 +185,18 @@ mod tests {
         }
         for len in [REQUEST_BODY_BYTES_MAX + 1, 64 * 1024 * 1024] {
             let plain = vec![7; len];
-            assert_eq!(read_as("gzip", gzip(&plain)).await, Err(BodyError::TooLarge(REQUEST_BODY_BYTES_MAX)));
-            assert_eq!(read_as("zstd", zstd(&plain)).await, Err(BodyError::TooLarge(REQUEST_BODY_BYTES_MAX)));
-            assert_eq!(read_as("identity", plain).await, Err(BodyError::TooLarge(REQUEST_BODY_BYTES_MAX)));
+            assert_eq!(
+                read_as("gzip", gzip(&plain)).await,
+                Err(BodyError::TooLarge(REQUEST_BODY_BYTES_MAX))
+            );
+            assert_eq!(
+                read_as("zstd", zstd(&plain)).await,
+                Err(BodyError::TooLarge(REQUEST_BODY_BYTES_MAX))
+            );
+            assert_eq!(
+                read_as("identity", plain).await,
+                Err(BodyError::TooLarge(REQUEST_BODY_BYTES_MAX))
+            );
         }
     }
 
@@ -172,7 +206,10 @@ mod tests {
         for (coding, sent) in [("gzip", gzip(&plain)), ("zstd", zstd(&plain))] {
             for cut in 1..sent.len() {
                 let got = read_as(coding, sent[..cut].to_vec()).await;
-                assert!(matches!(got, Err(BodyError::Corrupt { .. })), "{coding} {cut}: {got:?}");
+                assert!(
+                    matches!(got, Err(BodyError::Corrupt { .. })),
+                    "{coding} {cut}: {got:?}"
+                );
             }
             let got = read_as(coding, plain.clone()).await;
             assert!(matches!(got, Err(BodyError::Corrupt { .. })), "{got:?}");
@@ -182,13 +219,25 @@ mod tests {
     /// Each member needs a new decoder.
     #[tokio::test]
     async fn a_body_of_many_compressed_parts_is_rejected() {
-        for (coding, empty, part) in [("gzip", gzip(b""), gzip(b"x")), ("zstd", zstd(b""), zstd(b"x"))] {
-            assert_eq!(read_as(coding, part.repeat(1_000)).await.unwrap(), "x".repeat(1_000));
+        for (coding, empty, part) in [
+            ("gzip", gzip(b""), gzip(b"x")),
+            ("zstd", zstd(b""), zstd(b"x")),
+        ] {
+            assert_eq!(
+                read_as(coding, part.repeat(1_000)).await.unwrap(),
+                "x".repeat(1_000)
+            );
             assert_eq!(read_as(coding, empty.repeat(1_000)).await.unwrap(), "");
-            for many in [part.repeat(1_001), empty.repeat(REQUEST_BODY_BYTES_MAX / empty.len())] {
+            for many in [
+                part.repeat(1_001),
+                empty.repeat(REQUEST_BODY_BYTES_MAX / empty.len()),
+            ] {
                 let got = read_as(coding, many).await;
                 let expected = |why: &str| why.contains("more than 1000");
-                assert!(matches!(&got, Err(BodyError::Corrupt { why, .. }) if expected(why)), "{got:?}");
+                assert!(
+                    matches!(&got, Err(BodyError::Corrupt { why, .. }) if expected(why)),
+                    "{got:?}"
+                );
             }
         }
     }
@@ -196,16 +245,22 @@ mod tests {
     #[test]
     fn only_large_bodies_are_decompressed_on_another_thread() {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_all().max_blocking_threads(1).build().unwrap().block_on(async {
-            // The only other thread waits until the end of the test.
-            let (_end, is_over) = std::sync::mpsc::channel::<()>();
-            drop(tokio::task::spawn_blocking(move || is_over.recv()));
-            // It cannot be compressed.
-            let noise = random::<40_000>();
-            let is_done_at_once = |plain: &[u8]| read_as("zstd", zstd(plain)).now_or_never().is_some();
-            assert!(is_done_at_once(&noise[..1_000]));
-            assert!(!is_done_at_once(&noise));
-        });
+        runtime
+            .enable_all()
+            .max_blocking_threads(1)
+            .build()
+            .unwrap()
+            .block_on(async {
+                // The only other thread waits until the end of the test.
+                let (_end, is_over) = std::sync::mpsc::channel::<()>();
+                drop(tokio::task::spawn_blocking(move || is_over.recv()));
+                // It cannot be compressed.
+                let noise = random::<40_000>();
+                let is_done_at_once =
+                    |plain: &[u8]| read_as("zstd", zstd(plain)).now_or_never().is_some();
+                assert!(is_done_at_once(&noise[..1_000]));
+                assert!(!is_done_at_once(&noise));
+            });
     }
 
     #[tokio::test]
@@ -220,7 +275,13 @@ mod tests {
     #[tokio::test]
     async fn an_unknown_or_repeated_content_encoding_is_rejected_unless_the_body_is_empty() {
         for bad in ["br", "gzip, zstd", "deflate"] {
-            assert!(matches!(read_as(bad, vec![1]).await, Err(BodyError::UnknownEncoding(_))), "{bad}");
+            assert!(
+                matches!(
+                    read_as(bad, vec![1]).await,
+                    Err(BodyError::UnknownEncoding(_))
+                ),
+                "{bad}"
+            );
         }
         assert_eq!(read_as("gzip", vec![]).await, Ok(Bytes::new()));
     }
@@ -249,11 +310,16 @@ mod tests {
     async fn the_reason_why_a_body_ends_early_is_found_below_all_layers() {
         for expected in [BodyError::OutOfMemory(OutOfMemory), BodyError::TooLarge(7)] {
             let failed = match expected.clone() {
-                BodyError::OutOfMemory(error) => Body::from_stream(stream::iter([Err::<Bytes, _>(error)])),
+                BodyError::OutOfMemory(error) => {
+                    Body::from_stream(stream::iter([Err::<Bytes, _>(error)]))
+                }
                 error => Body::from_stream(stream::iter([Err::<Bytes, _>(error)])),
             };
             let wrapped = Body::new(http_body_util::BodyExt::map_err(failed, axum::Error::new));
-            assert_eq!(read(&HeaderMap::new(), wrapped, LIMITS).await, Err(expected));
+            assert_eq!(
+                read(&HeaderMap::new(), wrapped, LIMITS).await,
+                Err(expected)
+            );
         }
     }
 
@@ -261,12 +327,23 @@ mod tests {
     async fn a_body_in_one_piece_is_not_copied_and_several_pieces_are_joined() {
         let sent = Bytes::from(vec![7; 1_000]);
         let pieces = |pieces: Vec<Bytes>| {
-            Body::from_stream(stream::iter(pieces.into_iter().map(Ok::<_, std::io::Error>)))
+            Body::from_stream(stream::iter(
+                pieces.into_iter().map(Ok::<_, std::io::Error>),
+            ))
         };
-        let got =
-            read(&HeaderMap::new(), pieces(vec![Bytes::new(), sent.clone(), Bytes::new()]), LIMITS).await;
+        let got = read(
+            &HeaderMap::new(),
+            pieces(vec![Bytes::new(), sent.clone(), Bytes::new()]),
+            LIMITS,
+        )
+        .await;
         assert_eq!(got.unwrap().as_ptr(), sent.as_ptr());
-        let got = read(&HeaderMap::new(), pieces(vec!["a".into(), "b".into(), "c".into()]), LIMITS).await;
+        let got = read(
+            &HeaderMap::new(),
+            pieces(vec!["a".into(), "b".into(), "c".into()]),
+            LIMITS,
+        )
+        .await;
         assert_eq!(got.unwrap(), "abc");
     }
 }

@@ -37,14 +37,25 @@ pub struct BrowserAccess {
 impl BrowserAccess {
     /// Whether a page of this origin may send requests.
     pub(crate) fn allows_origin(&self, origin: &HeaderValue) -> bool {
-        let Allowed::LocalAnd(others) = &self.origins else { return true };
-        let Ok(origin) = origin.to_str() else { return false };
-        let is_local = origin.split_once("://").is_some_and(|(_, authority)| is_local(host_of(authority)));
-        is_local || others.iter().any(|other| other.eq_ignore_ascii_case(origin))
+        let Allowed::LocalAnd(others) = &self.origins else {
+            return true;
+        };
+        let Ok(origin) = origin.to_str() else {
+            return false;
+        };
+        let is_local = origin
+            .split_once("://")
+            .is_some_and(|(_, authority)| is_local(host_of(authority)));
+        is_local
+            || others
+                .iter()
+                .any(|other| other.eq_ignore_ascii_case(origin))
     }
 
     fn allows_host(&self, authority: &str) -> bool {
-        let Allowed::LocalAnd(others) = &self.hosts else { return true };
+        let Allowed::LocalAnd(others) = &self.hosts else {
+            return true;
+        };
         let host = host_of(authority);
         is_local(host) || others.iter().any(|other| other.eq_ignore_ascii_case(host))
     }
@@ -70,7 +81,10 @@ fn forbid_scripts(mut response: Response) -> Response {
     headers
         .entry(header::CONTENT_SECURITY_POLICY)
         .or_insert(const { HeaderValue::from_static("sandbox; default-src 'none'") });
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
     response
 }
 
@@ -112,7 +126,10 @@ fn wrong_origin(origin: &str) -> HttpError {
 
 /// Whether a page was loaded from the address to which it sends the request, for example through a proxy.
 fn is_same_origin(origin: &HeaderValue, authority: &str) -> bool {
-    let page = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+    let page = origin
+        .to_str()
+        .ok()
+        .and_then(|origin| origin.split_once("://"));
     page.is_some_and(|(_, page)| page.eq_ignore_ascii_case(authority))
 }
 
@@ -120,15 +137,23 @@ fn is_same_origin(origin: &HeaderValue, authority: &str) -> bool {
 fn host_of(authority: &str) -> &str {
     let host = match authority.strip_prefix('[') {
         Some(rest) => rest.split_once(']').map_or("", |(address, _)| address),
-        None => authority.split_once(':').map_or(authority, |(host, _)| host),
+        None => authority
+            .split_once(':')
+            .map_or(authority, |(host, _)| host),
     };
     host.strip_suffix('.').unwrap_or(host)
 }
 
 /// Whether a name always stands for the machine itself.
 fn is_local(host: &str) -> bool {
-    let is_name = host.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost"));
-    is_name || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    let is_name = host
+        .rsplit('.')
+        .next()
+        .is_some_and(|last| last.eq_ignore_ascii_case("localhost"));
+    is_name
+        || host
+            .parse::<IpAddr>()
+            .is_ok_and(|address| address.is_loopback())
 }
 
 #[cfg(test)]
@@ -180,14 +205,24 @@ mod tests {
 
     #[test]
     fn only_pages_of_the_machine_and_allowed_ones_may_send_requests() {
-        let allows = |origin: &'static str| access().allows_origin(&HeaderValue::from_static(origin));
-        for good in
-            ["http://localhost:3000", "https://127.0.0.1", "http://[::1]:8000", "https://app.example", "null"]
-        {
+        let allows =
+            |origin: &'static str| access().allows_origin(&HeaderValue::from_static(origin));
+        for good in [
+            "http://localhost:3000",
+            "https://127.0.0.1",
+            "http://[::1]:8000",
+            "https://app.example",
+            "null",
+        ] {
             assert!(allows(good), "{good}");
         }
-        for bad in ["", "http://app.example", "https://app.example:8443", "https://evil.example", "localhost"]
-        {
+        for bad in [
+            "",
+            "http://app.example",
+            "https://app.example:8443",
+            "https://evil.example",
+            "localhost",
+        ] {
             assert!(!allows(bad), "{bad}");
         }
     }

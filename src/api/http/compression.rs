@@ -53,14 +53,25 @@ pub(crate) enum DecompressError {
 }
 
 /// Decompresses data of limited size. Stops one byte after the limit, so that a small body cannot fill the memory.
-pub(crate) fn decompress(coding: Coding, sent: &[u8], bytes_max: usize) -> Result<Bytes, DecompressError> {
-    let corrupt = |e: io::Error| DecompressError::Corrupt { coding: coding.as_str(), why: e.to_string() };
+pub(crate) fn decompress(
+    coding: Coding,
+    sent: &[u8],
+    bytes_max: usize,
+) -> Result<Bytes, DecompressError> {
+    let corrupt = |e: io::Error| DecompressError::Corrupt {
+        coding: coding.as_str(),
+        why: e.to_string(),
+    };
     let plain = match coding {
         Coding::Gzip => gunzip(sent, bytes_max),
         Coding::Zstd => unzstd(sent, bytes_max),
     };
     let plain = plain.map_err(corrupt)?;
-    if plain.len() > bytes_max { Err(DecompressError::TooLarge(bytes_max)) } else { Ok(plain.into()) }
+    if plain.len() > bytes_max {
+        Err(DecompressError::TooLarge(bytes_max))
+    } else {
+        Ok(plain.into())
+    }
 }
 
 /// Decompresses all members, but at most one byte more than `bytes_max`.
@@ -105,7 +116,8 @@ pub(crate) fn compress(coding: Coding, plain: &[u8]) -> Vec<u8> {
     let compressed = match coding {
         Coding::Zstd => zstd::bulk::compress(plain, ZSTD_LEVEL),
         Coding::Gzip => {
-            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            let mut encoder =
+                flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
             encoder.write_all(plain).and_then(|()| encoder.finish())
         }
     };

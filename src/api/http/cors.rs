@@ -22,11 +22,18 @@ pub(crate) struct Cors {
 impl Cors {
     pub(crate) fn new(access: BrowserAccess, exposed: &[HeaderName]) -> Self {
         let names: Vec<_> = exposed.iter().map(HeaderName::as_str).collect();
-        Self { access, exposed: HeaderValue::try_from(names.join(",")).expect("names are valid in a value") }
+        Self {
+            access,
+            exposed: HeaderValue::try_from(names.join(",")).expect("names are valid in a value"),
+        }
     }
 
     /// Answers a preflight request, or adds the headers to the response of another one.
-    pub(crate) fn handle(&self, request: Request, next: impl Next) -> impl Future<Output = Response> {
+    pub(crate) fn handle(
+        &self,
+        request: Request,
+        next: impl Next,
+    ) -> impl Future<Output = Response> {
         let origin = match self.access.origins {
             // Also without `origin`, which a proxy may have removed.
             Allowed::All => Some(ANY),
@@ -42,7 +49,9 @@ impl Cors {
         let allow = move |mut response: Response| {
             // The list is longer than most responses, and of no use without an origin that may read them.
             if origin.is_some() {
-                response.headers_mut().insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.clone());
+                response
+                    .headers_mut()
+                    .insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.clone());
             }
             self.allow(origin, response.headers_mut());
             response

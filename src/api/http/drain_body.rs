@@ -37,7 +37,10 @@ pub(crate) fn drain_body(request: Request, next: impl Next) -> impl Future<Outpu
     }
     let (parts, body) = request.into_parts();
     let is_sent = !parts.headers.contains_key(header::EXPECT);
-    let body = Arc::new(Mutex::new(SharedBody { data: body.into_data_stream(), is_sent }));
+    let body = Arc::new(Mutex::new(SharedBody {
+        data: body.into_data_stream(),
+        is_sent,
+    }));
     let shared = body.clone();
     let shared = Body::from_stream(stream::poll_fn(move |context| {
         let mut body = shared.lock();
@@ -47,13 +50,21 @@ pub(crate) fn drain_body(request: Request, next: impl Next) -> impl Future<Outpu
     let drain_rest = move |response: Response| {
         let mut body = body.lock();
         // After a timeout, waiting for the same body again is pointless.
-        if !body.is_sent || body.data.is_end_stream() || response.status() == StatusCode::REQUEST_TIMEOUT {
+        if !body.is_sent
+            || body.data.is_end_stream()
+            || response.status() == StatusCode::REQUEST_TIMEOUT
+        {
             return answer(response);
         }
         let rest = std::mem::replace(&mut body.data, Body::empty().into_data_stream());
-        tokio::time::timeout(TOTAL_TIMEOUT, drain(rest)).map(|_| response).boxed().right_future()
+        tokio::time::timeout(TOTAL_TIMEOUT, drain(rest))
+            .map(|_| response)
+            .boxed()
+            .right_future()
     };
-    next.run(Request::from_parts(parts, shared)).then(drain_rest).right_future()
+    next.run(Request::from_parts(parts, shared))
+        .then(drain_rest)
+        .right_future()
 }
 
 async fn drain(mut body: BodyDataStream) {

@@ -14,7 +14,10 @@ pub(crate) const RETRY_AFTER_MS: HeaderName = HeaderName::from_static("retry-aft
 /// Enough for a queue to move on, or for a load balancer to notice that a server shuts down.
 const RETRY_DELAY_MS: HeaderValue = HeaderValue::from_static("200");
 /// Time after which a client may ask again whether the object store answers, in seconds and in milliseconds.
-const OUTAGE_DELAY: [HeaderValue; 2] = [HeaderValue::from_static("1"), HeaderValue::from_static("1000")];
+const OUTAGE_DELAY: [HeaderValue; 2] = [
+    HeaderValue::from_static("1"),
+    HeaderValue::from_static("1000"),
+];
 
 /// The code of an error. Client libraries decide by it whether to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -101,9 +104,9 @@ impl Code {
             | Self::NotFound => StatusCode::NOT_FOUND,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::RequestTimeout => StatusCode::REQUEST_TIMEOUT,
-            Self::BasinDeletionPending | Self::ResourceAlreadyExists | Self::TransactionConflict => {
-                StatusCode::CONFLICT
-            }
+            Self::BasinDeletionPending
+            | Self::ResourceAlreadyExists
+            | Self::TransactionConflict => StatusCode::CONFLICT,
             Self::MisdirectedRequest => StatusCode::MISDIRECTED_REQUEST,
             Self::Invalid => StatusCode::UNPROCESSABLE_ENTITY,
             Self::RateLimited => StatusCode::TOO_MANY_REQUESTS,
@@ -124,7 +127,10 @@ pub(crate) struct HttpError {
 
 impl HttpError {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self {
+            code,
+            message: message.into(),
+        }
     }
 
     /// The error for a handler that panicked. The panic message goes to the log only.
@@ -204,8 +210,10 @@ mod tests {
 
     #[test]
     fn every_code_has_its_name_and_status_and_is_documented() {
-        let (document, page) =
-            (include_str!("../../../docs/openapi.yaml"), include_str!("../../../docs/s2-api.md"));
+        let (document, page) = (
+            include_str!("../../../docs/openapi.yaml"),
+            include_str!("../../../docs/s2-api.md"),
+        );
         let table = [
             (Code::BadHeader, "bad_header", 400),
             (Code::BadPath, "bad_path", 400),
@@ -239,11 +247,22 @@ mod tests {
         for (code, name, status) in table {
             let error = HttpError::new(code, "why \"so\"");
             let body = String::from_utf8(error.body()).unwrap();
-            assert_eq!(body, format!(r#"{{"code":"{name}","message":"why \"so\""}}"#));
+            assert_eq!(
+                body,
+                format!(r#"{{"code":"{name}","message":"why \"so\""}}"#)
+            );
             assert_eq!(error.into_response().status().as_u16(), status, "{name}");
-            assert!(document.contains(&format!("| {status} | `{name}` |")), "docs/openapi.yaml lacks {name}");
-            let row = page.lines().find(|line| line.starts_with(&format!("| {status} | `")));
-            assert!(row.is_some_and(|row| row.contains(&format!("`{name}`"))), "docs/s2-api.md lacks {name}");
+            assert!(
+                document.contains(&format!("| {status} | `{name}` |")),
+                "docs/openapi.yaml lacks {name}"
+            );
+            let row = page
+                .lines()
+                .find(|line| line.starts_with(&format!("| {status} | `")));
+            assert!(
+                row.is_some_and(|row| row.contains(&format!("`{name}`"))),
+                "docs/s2-api.md lacks {name}"
+            );
         }
     }
 
@@ -256,7 +275,11 @@ mod tests {
             (Code::Storage, false),
         ] {
             let response = HttpError::new(code, "why").into_response();
-            assert_eq!(response.headers().contains_key("retry-after-ms"), expected, "{code:?}");
+            assert_eq!(
+                response.headers().contains_key("retry-after-ms"),
+                expected,
+                "{code:?}"
+            );
         }
     }
 }

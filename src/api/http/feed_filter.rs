@@ -20,7 +20,9 @@ pub(crate) fn parse(query: &Query) -> Result<Option<FeedFilter>, String> {
     StreamNamePart::parse(&prefix, "prefix").map_err(|why| why.to_string())?;
     let mut kinds = Vec::new();
     for name in types.iter().flat_map(|types| types.split(',')) {
-        let kind: EventKind = name.parse().map_err(|why| format!("query parameter `types`: {why}"))?;
+        let kind: EventKind = name
+            .parse()
+            .map_err(|why| format!("query parameter `types`: {why}"))?;
         if !kinds.contains(&kind) {
             kinds.push(kind);
         }

@@ -71,10 +71,12 @@ impl Advice {
     /// For a field or query parameter of an append of records.
     pub(crate) fn in_append(name: &str) -> Option<Self> {
         match name {
-            "events" => {
-                Some(Self::Content("use `records`, or append events at `/v1/streams/{stream}/events`"))
+            "events" => Some(Self::Content(
+                "use `records`, or append events at `/v1/streams/{stream}/events`",
+            )),
+            _ if is_one_of(name, &["dry_run"]) => {
+                Some(Self::Content("an append or trim has no dry run"))
             }
-            _ if is_one_of(name, &["dry_run"]) => Some(Self::Content("an append or trim has no dry run")),
             _ => is_one_of(name, &CONDITIONS).then_some(Self::Condition(Write::Records)),
         }
     }
@@ -86,23 +88,34 @@ impl Advice {
                 "use `body`, which is a string, or append events at `/v1/streams/{stream}/events`",
             ));
         }
-        let attribute = Write::Records.attributes().filter(|_| is_one_of(name, &ATTRIBUTES));
-        attribute.map(Self::Content).or_else(|| Self::in_append(name))
+        let attribute = Write::Records
+            .attributes()
+            .filter(|_| is_one_of(name, &ATTRIBUTES));
+        attribute
+            .map(Self::Content)
+            .or_else(|| Self::in_append(name))
     }
 
     /// Fails unless the value asks for nothing, so that it is right to ignore it. `kind` and `name` describe its place.
     pub(crate) fn check(self, kind: &str, name: &str, value: &str) -> Result<(), Invalid> {
         let advice = match self {
             _ if value == "null" => return Ok(()),
-            Self::Content(_) if matches!(value, "[]" | "{}" | "\"\"") && !is_one_of(name, &BODIES) => {
+            Self::Content(_)
+                if matches!(value, "[]" | "{}" | "\"\"") && !is_one_of(name, &BODIES) =>
+            {
                 return Ok(());
             }
             // KurrentDB has these for any version.
-            Self::Condition(_) if matches!(value.trim_matches('"'), "-2" | "any" | "Any") => return Ok(()),
+            Self::Condition(_) if matches!(value.trim_matches('"'), "-2" | "any" | "Any") => {
+                return Ok(());
+            }
             Self::Condition(write) => write.condition(),
             Self::Content(advice) => advice,
         };
-        Err(Invalid(format!("{kind} `{}` has no effect here: {advice}", echo(name))))
+        Err(Invalid(format!(
+            "{kind} `{}` has no effect here: {advice}",
+            echo(name)
+        )))
     }
 }
 

@@ -58,8 +58,12 @@ impl GatewayLimits {
 
     /// Number of list entries that always fit into a response.
     pub(crate) fn list_entries_max(&self) -> usize {
-        let fitting = self.body_bytes_max().map(|bytes| bytes / BYTES_PER_LIST_ENTRY);
-        fitting.unwrap_or(LIST_PAGE_NAMES_MAX).clamp(1, LIST_PAGE_NAMES_MAX)
+        let fitting = self
+            .body_bytes_max()
+            .map(|bytes| bytes / BYTES_PER_LIST_ENTRY);
+        fitting
+            .unwrap_or(LIST_PAGE_NAMES_MAX)
+            .clamp(1, LIST_PAGE_NAMES_MAX)
     }
 
     /// Largest body of a buffered response.
@@ -199,7 +203,11 @@ mod tests {
     fn batch_and_list_limits_follow_from_the_response_limit() {
         let of = |bytes_max| {
             let limits = limits(bytes_max);
-            (limits.json_batch_bytes_max(), limits.proto_batch_bytes_max(), limits.list_entries_max())
+            (
+                limits.json_batch_bytes_max(),
+                limits.proto_batch_bytes_max(),
+                limits.list_entries_max(),
+            )
         };
         assert_eq!(of(None), (None, None, 1_000));
         assert_eq!(of(Some(6 << 20)), (Some(753_664), Some(1_507_328), 1_000));
@@ -208,9 +216,15 @@ mod tests {
 
     #[test]
     fn json_string_bytes_equals_the_encoded_length() {
-        let every = (0..=0x10_ffff).step_by(97).chain(0..256).filter_map(char::from_u32);
+        let every = (0..=0x10_ffff)
+            .step_by(97)
+            .chain(0..256)
+            .filter_map(char::from_u32);
         let text: String = every.collect();
-        assert_eq!(json_string_bytes(text.as_bytes()) + 2, serde_json::to_string(&text).unwrap().len());
+        assert_eq!(
+            json_string_bytes(text.as_bytes()) + 2,
+            serde_json::to_string(&text).unwrap().len()
+        );
     }
 
     #[tokio::test]
@@ -223,10 +237,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_without_an_outcome_is_answered_at_the_response_deadline() {
-        let app = axum::Router::new().fallback(std::future::pending::<()>).layer(axum::middleware::from_fn(
-            |request: Request, next: axum::middleware::Next| enforce(request, |request| next.run(request)),
-        ));
-        let request = Request::builder().extension(limits(None)).body(axum::body::Body::empty()).unwrap();
+        let app = axum::Router::new()
+            .fallback(std::future::pending::<()>)
+            .layer(axum::middleware::from_fn(
+                |request: Request, next: axum::middleware::Next| {
+                    enforce(request, |request| next.run(request))
+                },
+            ));
+        let request = Request::builder()
+            .extension(limits(None))
+            .body(axum::body::Body::empty())
+            .unwrap();
         let began = monotonic();
         assert_eq!(app.oneshot(request).await.unwrap().status(), 500);
         assert_eq!(monotonic() - began, Duration::from_secs(60));

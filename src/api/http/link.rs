@@ -45,11 +45,17 @@ pub(crate) struct Claims {
 /// Reads a time as the clocks of programming languages give it: in seconds, also with a fraction, or in milliseconds,
 /// microseconds or nanoseconds. Read as seconds, those would make a link that never expires.
 fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    let number = f64::deserialize(deserializer).ok().filter(|number| *number >= 0.0);
-    let number = number.ok_or_else(|| D::Error::custom("`exp` must be a number of seconds since 1970"))?;
+    let number = f64::deserialize(deserializer)
+        .ok()
+        .filter(|number| *number >= 0.0);
+    let number =
+        number.ok_or_else(|| D::Error::custom("`exp` must be a number of seconds since 1970"))?;
     let whole = Duration::try_from_secs_f64(number).map_or(u64::MAX, |time| time.as_secs());
     let scaled = [1_000, 1_000_000, 1_000_000_000].map(|per_second| whole / per_second);
-    Ok(scaled.into_iter().find(|secs| PLAUSIBLE_SECS.contains(secs)).unwrap_or(whole))
+    Ok(scaled
+        .into_iter()
+        .find(|secs| PLAUSIBLE_SECS.contains(secs))
+        .unwrap_or(whole))
 }
 
 impl Claims {
@@ -91,7 +97,12 @@ impl<'a> Link<'a> {
         }
         let signer = header.kid.as_deref().map(TokenId::try_from).transpose();
         let signer = signer.map_err(|why| format!("`kid`: {why}"))?;
-        Ok(Self { signer, claims: decode(claims)?, signed, signature: decode_base64(signature)? })
+        Ok(Self {
+            signer,
+            claims: decode(claims)?,
+            signed,
+            signature: decode_base64(signature)?,
+        })
     }
 
     /// Says why a link was refused. It uses only the link itself, so it does not show which tokens exist.
@@ -108,13 +119,17 @@ impl<'a> Link<'a> {
 
     /// What the link permits, if the holder of this key has signed it.
     pub(crate) fn verify(&self, key: PublicKey) -> Option<Claims> {
-        key.has_signed(self.signed.as_bytes(), &self.signature).then(|| self.claims.clone())
+        key.has_signed(self.signed.as_bytes(), &self.signature)
+            .then(|| self.claims.clone())
     }
 }
 
 /// Creates a link.
 pub(crate) fn sign(key: &SigningKey, signer: Option<&TokenId>, claims: &Claims) -> String {
-    let header = Header { alg: ALGORITHM.to_owned(), kid: signer.map(ToString::to_string) };
+    let header = Header {
+        alg: ALGORITHM.to_owned(),
+        kid: signer.map(ToString::to_string),
+    };
     let encode = |json: Vec<u8>| BASE64_URL_SAFE_NO_PAD.encode(json);
     let signed = format!("{}.{}", encode(to_json(&header)), encode(to_json(claims)));
     let signature = BASE64_URL_SAFE_NO_PAD.encode(key.sign(signed.as_bytes()));
@@ -126,7 +141,9 @@ fn decode<T: DeserializeOwned>(part: &str) -> Result<T, String> {
 }
 
 fn decode_base64(part: &str) -> Result<Vec<u8>, &'static str> {
-    BASE64_URL_SAFE_NO_PAD.decode(part).or(Err("its parts must be base64url without padding"))
+    BASE64_URL_SAFE_NO_PAD
+        .decode(part)
+        .or(Err("its parts must be base64url without padding"))
 }
 
 #[cfg(test)]
@@ -135,12 +152,20 @@ mod tests {
 
     fn claims(stream: Option<&str>, prefix: Option<&str>) -> Claims {
         let text = |text: Option<&str>| text.map(str::to_owned);
-        Claims { basin: "orders-eu".to_owned(), stream: text(stream), prefix: text(prefix), exp: 9 }
+        Claims {
+            basin: "orders-eu".to_owned(),
+            stream: text(stream),
+            prefix: text(prefix),
+            exp: 9,
+        }
     }
 
     #[test]
     fn only_the_holder_of_the_token_can_make_a_link() {
-        let (key, other) = (SigningKey::of_token(b"secret"), SigningKey::of_token(b"other"));
+        let (key, other) = (
+            SigningKey::of_token(b"secret"),
+            SigningKey::of_token(b"other"),
+        );
         let id = TokenId::try_from("t").expect("valid");
         let claims = claims(Some("order/7"), None);
         let text = sign(&key, Some(&id), &claims);
@@ -152,7 +177,9 @@ mod tests {
             let mut changed = text.clone().into_bytes();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
             let changed = String::from_utf8(changed).expect("ASCII");
-            let accepted = Link::parse(&changed).ok().and_then(|link| link.verify(key.public_key()));
+            let accepted = Link::parse(&changed)
+                .ok()
+                .and_then(|link| link.verify(key.public_key()));
             assert_eq!(accepted, None, "byte {at}");
         }
     }
@@ -175,7 +202,11 @@ mod tests {
             (claims(None, None), "a/b", false),
             (claims(Some("a/b"), Some("a/")), "a/b", false),
         ] {
-            assert_eq!(claims.include("orders-eu", stream), expected, "{claims:?} {stream}");
+            assert_eq!(
+                claims.include("orders-eu", stream),
+                expected,
+                "{claims:?} {stream}"
+            );
             assert!(!claims.include("orders-us", stream));
         }
     }

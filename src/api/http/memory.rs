@@ -31,14 +31,30 @@ pub(crate) fn hold_body(
     if http_body::Body::is_end_stream(request.body()) {
         return next.run(request).left_future();
     }
-    let share = request.extensions().get::<Share>().cloned().unwrap_or_else(|| budget.share());
+    let share = request
+        .extensions()
+        .get::<Share>()
+        .cloned()
+        .unwrap_or_else(|| budget.share());
     let held = Arc::new(Mutex::new(share.try_take(0)));
-    let announced = request.headers().get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok());
-    let announced = announced.and_then(|length| length.parse().ok()).unwrap_or(0);
+    let announced = request
+        .headers()
+        .get(header::CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok());
+    let announced = announced
+        .and_then(|length| length.parse().ok())
+        .unwrap_or(0);
     // Handlers refuse larger bodies.
     let announced = DURABLE_APPEND_BYTES_MAX.min(announced);
     let request = request.map(|body| {
-        Body::new(HeldBody { body, share, held: held.clone(), waiting: None, announced, ahead: 0 })
+        Body::new(HeldBody {
+            body,
+            share,
+            held: held.clone(),
+            waiting: None,
+            announced,
+            ahead: 0,
+        })
     });
     next.run(request)
         .map(move |response| {
@@ -82,7 +98,9 @@ impl http_body::Body for HeldBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         if self.waiting.is_none() {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-            let Some(Ok(frame)) = frame else { return Poll::Ready(frame) };
+            let Some(Ok(frame)) = frame else {
+                return Poll::Ready(frame);
+            };
             let bytes = frame.data_ref().map_or(0, Bytes::len);
             // The first frame takes memory for the others, too. Otherwise large bodies could all stop halfway.
             let needed = std::mem::take(&mut self.announced).max(bytes.saturating_sub(self.ahead));
@@ -99,7 +117,9 @@ impl http_body::Body for HeldBody {
                 }
             }
         }
-        let Some((_, memory)) = &mut self.waiting else { return Poll::Pending };
+        let Some((_, memory)) = &mut self.waiting else {
+            return Poll::Pending;
+        };
         let held = ready!(memory.as_mut().poll(context));
         let frame = self.waiting.take().map(|(frame, _)| frame);
         Poll::Ready(match held {

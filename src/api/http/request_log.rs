@@ -31,7 +31,9 @@ const NO_ROUTE: &str = "none";
 /// Answers with an error if the handler panics.
 pub(crate) fn catch_panic(request: Request, next: impl Next) -> impl Future<Output = Response> {
     let outcome = AssertUnwindSafe(lazy(|_| next.run(request)).flatten()).catch_unwind();
-    outcome.map(|outcome| outcome.unwrap_or_else(|payload| HttpError::panicked(&*payload).into_response()))
+    outcome.map(|outcome| {
+        outcome.unwrap_or_else(|payload| HttpError::panicked(&*payload).into_response())
+    })
 }
 
 /// Logs and counts requests.
@@ -55,7 +57,12 @@ struct Series {
 
 impl RequestLog {
     pub(crate) fn new(is_public: IsPublic) -> Self {
-        Self { is_public, series: RwLock::default(), id_key: RandomState::new(), requests: AtomicU64::new(0) }
+        Self {
+            is_public,
+            series: RwLock::default(),
+            id_key: RandomState::new(),
+            requests: AtomicU64::new(0),
+        }
     }
 
     /// Returns the client's id if it is valid, otherwise a new one.
@@ -65,7 +72,9 @@ impl RequestLog {
                 && value.as_bytes().iter().all(u8::is_ascii_graphic)
         });
         given.cloned().unwrap_or_else(|| {
-            let id = self.id_key.hash_one(self.requests.fetch_add(1, Ordering::Relaxed));
+            let id = self
+                .id_key
+                .hash_one(self.requests.fetch_add(1, Ordering::Relaxed));
             HeaderValue::try_from(HEXLOWER.encode(&id.to_le_bytes()))
                 .expect("hexadecimal digits are valid in a header")
         })
@@ -74,7 +83,11 @@ impl RequestLog {
     /// Runs a request in a tracing span with its id, and logs and counts the response.
     ///
     /// Requests that anybody can send are only logged at level `debug`, because they could fill the disk.
-    pub(crate) fn handle(&self, mut request: Request, next: impl Next) -> impl Future<Output = Response> {
+    pub(crate) fn handle(
+        &self,
+        mut request: Request,
+        next: impl Next,
+    ) -> impl Future<Output = Response> {
         let started = monotonic();
         let id = self.request_id(request.headers());
         // A server to which the request is forwarded logs the same id.
@@ -84,26 +97,42 @@ impl RequestLog {
         let matched = request.extensions_mut().remove::<MatchedPath>();
         let route = route_label(matched.as_ref());
         let is_public = (self.is_public)(&request) || request.method() == Method::OPTIONS;
-        let trace =
-            if is_public { Span::none() } else { traces::request(method, route, parent(request.headers())) };
-        let span =
-            trace.in_scope(|| tracing::info_span!("request", request_id = id.to_str().unwrap_or_default()));
-        let span = if span.is_disabled() { trace.clone() } else { span };
+        let trace = if is_public {
+            Span::none()
+        } else {
+            traces::request(method, route, parent(request.headers()))
+        };
+        let span = trace.in_scope(|| {
+            tracing::info_span!("request", request_id = id.to_str().unwrap_or_default())
+        });
+        let span = if span.is_disabled() {
+            trace.clone()
+        } else {
+            span
+        };
 
-        next.run(request).instrument(span.clone()).map(move |mut response| {
-            response.headers_mut().insert(REQUEST_ID, id);
+        next.run(request)
+            .instrument(span.clone())
+            .map(move |mut response| {
+                response.headers_mut().insert(REQUEST_ID, id);
 
-            let (route, elapsed) = (route_label(matched.as_ref()), started.elapsed());
-            let code = response.status().as_u16();
-            let duration_ms = milliseconds(elapsed);
-            traces::record_status(&trace, code);
-            span.in_scope(|| match is_public || response.status() == StatusCode::UNAUTHORIZED {
-                true => tracing::debug!(method, route, code, duration_ms, "request finished"),
-                false => tracing::info!(method, route, code, duration_ms, "request finished"),
-            });
-            self.count(code, method, route, elapsed);
-            response
-        })
+                let (route, elapsed) = (route_label(matched.as_ref()), started.elapsed());
+                let code = response.status().as_u16();
+                let duration_ms = milliseconds(elapsed);
+                traces::record_status(&trace, code);
+                span.in_scope(|| {
+                    match is_public || response.status() == StatusCode::UNAUTHORIZED {
+                        true => {
+                            tracing::debug!(method, route, code, duration_ms, "request finished")
+                        }
+                        false => {
+                            tracing::info!(method, route, code, duration_ms, "request finished")
+                        }
+                    }
+                });
+                self.count(code, method, route, elapsed);
+                response
+            })
     }
 
     fn count(&self, code: u16, method: &'static str, route: &str, elapsed: Duration) {
@@ -111,15 +140,28 @@ impl RequestLog {
             series.requests.increment(1);
             series.durations.record(elapsed);
         };
-        if let Some(series) =
-            self.series.read().iter().find(|of| (of.code, of.method, &*of.route) == (code, method, route))
+        if let Some(series) = self
+            .series
+            .read()
+            .iter()
+            .find(|of| (of.code, of.method, &*of.route) == (code, method, route))
         {
             return count(series);
         }
-        let labels = [("route", route.to_owned()), ("method", method.to_owned()), ("code", code.to_string())];
+        let labels = [
+            ("route", route.to_owned()),
+            ("method", method.to_owned()),
+            ("code", code.to_string()),
+        ];
         let requests = metrics::counter!(HTTP_REQUESTS, &labels);
         let durations = metrics::histogram!(HTTP_REQUEST_DURATION, &labels);
-        let series = Series { code, method, route: route.to_owned(), requests, durations };
+        let series = Series {
+            code,
+            method,
+            route: route.to_owned(),
+            requests,
+            durations,
+        };
         count(&series);
         self.series.write().push(series);
     }
@@ -131,8 +173,15 @@ fn route_label(matched: Option<&MatchedPath>) -> &str {
 
 /// The span of the client, if it has one.
 fn parent(headers: &HeaderMap) -> Parent<'_> {
-    let text = |name: HeaderName| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    Parent { parent: text(TRACE_PARENT), state: text(TRACE_STATE) }
+    let text = |name: HeaderName| {
+        headers
+            .get(name)
+            .and_then(|value: &HeaderValue| value.to_str().ok())
+    };
+    Parent {
+        parent: text(TRACE_PARENT),
+        state: text(TRACE_STATE),
+    }
 }
 
 /// Rounded to microseconds.
@@ -162,7 +211,8 @@ mod tests {
     fn a_valid_request_id_is_kept_and_an_invalid_one_is_replaced() {
         let log = RequestLog::new(|_| false);
         let choose = |given: &[u8]| {
-            let headers = HeaderMap::from_iter([(REQUEST_ID, HeaderValue::from_bytes(given).unwrap())]);
+            let headers =
+                HeaderMap::from_iter([(REQUEST_ID, HeaderValue::from_bytes(given).unwrap())]);
             log.request_id(&headers)
         };
         for good in ["a", "3f2a-7", &"x".repeat(64)] {
@@ -176,9 +226,16 @@ mod tests {
 
     #[test]
     fn durations_are_logged_in_microseconds() {
-        for (nanos, expected) in [(0, "0"), (1_499, "0.001"), (1_234_567, "1.235"), (90_000_000_000, "90000")]
-        {
-            assert_eq!(milliseconds(Duration::from_nanos(nanos)).to_string(), expected);
+        for (nanos, expected) in [
+            (0, "0"),
+            (1_499, "0.001"),
+            (1_234_567, "1.235"),
+            (90_000_000_000, "90000"),
+        ] {
+            assert_eq!(
+                milliseconds(Duration::from_nanos(nanos)).to_string(),
+                expected
+            );
         }
     }
 }

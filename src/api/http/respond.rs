@@ -23,7 +23,8 @@ pub(crate) fn to_json<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Encodes a value as JSON at the end of a text.
 pub(crate) fn write_json<T: Serialize>(value: &T, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, value).expect("wire types have text keys only and cannot fail to serialize");
+    serde_json::to_writer(out, value)
+        .expect("wire types have text keys only and cannot fail to serialize");
 }
 
 /// A JSON response.
@@ -39,7 +40,11 @@ pub(crate) fn json_bytes(status: StatusCode, json: impl Into<Body>) -> Response 
 }
 
 /// A response with this content type, whose headers use the memory of `spare`.
-pub(crate) fn with_type(mut spare: HeaderMap, content_type: HeaderValue, body: impl Into<Body>) -> Response {
+pub(crate) fn with_type(
+    mut spare: HeaderMap,
+    content_type: HeaderValue,
+    body: impl Into<Body>,
+) -> Response {
     spare.clear();
     spare.reserve(USUAL_HEADERS);
     spare.insert(header::CONTENT_TYPE, content_type);

@@ -17,18 +17,29 @@ use crate::runtime::cpu;
 /// Smallest response that is compressed.
 const BYTES_MIN: u64 = 1024;
 /// Content types that are already compressed.
-const COMPRESSED_TYPES: [&str; 6] =
-    ["image/", "audio/", "video/", "application/zip", "application/gzip", "application/zstd"];
+const COMPRESSED_TYPES: [&str; 6] = [
+    "image/",
+    "audio/",
+    "video/",
+    "application/zip",
+    "application/gzip",
+    "application/zstd",
+];
 
 /// Compresses a suitable response with the coding that the client prefers.
-pub(crate) fn compress_response(request: Request, next: impl Next) -> impl Future<Output = Response> {
+pub(crate) fn compress_response(
+    request: Request,
+    next: impl Next,
+) -> impl Future<Output = Response> {
     let coding = accepted_coding(request.headers());
     let is_get = request.method() == Method::GET;
     next.run(request).then(move |mut response| {
         let is_suitable = is_suitable(&response);
         // The headers of a 304 replace those in a cache, so all responses with one `ETag` need the same `vary`.
         if is_suitable || (is_get && response.headers().contains_key(header::ETAG)) {
-            response.headers_mut().append(header::VARY, HeaderValue::from_static("accept-encoding"));
+            response
+                .headers_mut()
+                .append(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
         match coding.filter(|_| is_suitable) {
             Some(coding) => Box::pin(compressed(coding, response)).right_future(),
@@ -55,25 +66,38 @@ fn is_suitable(response: &Response) -> bool {
     let headers = response.headers();
     let is_compressed = |content_type: &HeaderValue| {
         let content_type = without_parameters(content_type.as_bytes());
-        COMPRESSED_TYPES.iter().any(|compressed| content_type.starts_with(compressed))
+        COMPRESSED_TYPES
+            .iter()
+            .any(|compressed| content_type.starts_with(compressed))
     };
     response.status() == StatusCode::OK
-        && response.body().size_hint().exact().is_some_and(|bytes| bytes >= BYTES_MIN)
+        && response
+            .body()
+            .size_hint()
+            .exact()
+            .is_some_and(|bytes| bytes >= BYTES_MIN)
         && !headers.contains_key(header::CONTENT_ENCODING)
         && !headers.get(header::CONTENT_TYPE).is_some_and(is_compressed)
 }
 
 async fn compress_body(coding: Coding, body: Body) -> Result<Body, axum::BoxError> {
     let plain = to_bytes(body, usize::MAX).await?;
-    Ok(Body::from(cpu::run(plain.len(), move || compress(coding, &plain)).await))
+    Ok(Body::from(
+        cpu::run(plain.len(), move || compress(coding, &plain)).await,
+    ))
 }
 
 /// Sets the coding and makes the `ETag` weak, because it now stands for other bytes with the same meaning.
 fn update_headers(headers: &mut HeaderMap, coding: Coding) {
-    headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding.as_str()));
+    headers.insert(
+        header::CONTENT_ENCODING,
+        HeaderValue::from_static(coding.as_str()),
+    );
     headers.remove(header::CONTENT_LENGTH);
     let tag = headers.get(header::ETAG).and_then(|tag| tag.to_str().ok());
-    let weak = tag.filter(|tag| tag.starts_with('"')).map(|tag| format!("W/{tag}"));
+    let weak = tag
+        .filter(|tag| tag.starts_with('"'))
+        .map(|tag| format!("W/{tag}"));
     if let Some(weak) = weak.and_then(|weak| HeaderValue::try_from(weak).ok()) {
         headers.insert(header::ETAG, weak);
     }

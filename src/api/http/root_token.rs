@@ -30,8 +30,13 @@ pub(crate) struct TokenText(Arc<[u8]>);
 
 impl TokenText {
     pub(crate) fn new(text: &str) -> Result<Self, InvalidToken> {
-        let is_valid = TOKEN_BYTES.contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic());
-        if is_valid { Ok(Self(text.as_bytes().into())) } else { Err(InvalidToken) }
+        let is_valid =
+            TOKEN_BYTES.contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic());
+        if is_valid {
+            Ok(Self(text.as_bytes().into()))
+        } else {
+            Err(InvalidToken)
+        }
     }
 
     pub(crate) fn signing_key(&self) -> SigningKey {
@@ -93,14 +98,28 @@ enum Kind {
 impl RootToken {
     /// Checks the length and the characters.
     pub fn new(text: &str) -> Result<Self, InvalidToken> {
-        Ok(Self(Kind::Fixed(Tokens { first: TokenText::new(text)?, second: None })))
+        Ok(Self(Kind::Fixed(Tokens {
+            first: TokenText::new(text)?,
+            second: None,
+        })))
     }
 
     /// Reads the tokens of a source, and follows its changes.
-    pub(crate) async fn load(source: impl TokenSource, clock: Clock) -> Result<Self, ErrorWithCause> {
+    pub(crate) async fn load(
+        source: impl TokenSource,
+        clock: Clock,
+    ) -> Result<Self, ErrorWithCause> {
         let age = Stopwatch::start(&clock);
-        let known = RwLock::new(Known { tokens: source.read().await?, age });
-        let cache = Cache { source: Box::new(source), clock, known, last_error: Mutex::default() };
+        let known = RwLock::new(Known {
+            tokens: source.read().await?,
+            age,
+        });
+        let cache = Cache {
+            source: Box::new(source),
+            clock,
+            known,
+            last_error: Mutex::default(),
+        };
         Ok(Self(Kind::Reloaded(Arc::new(cache))))
     }
 
@@ -178,7 +197,10 @@ impl Cache {
         };
         self.known.write().age = Stopwatch::start(&self.clock);
         if last_error.as_ref() != Some(&error) {
-            tracing::error!(error, "cannot reload the root token; the former one stays valid");
+            tracing::error!(
+                error,
+                "cannot reload the root token; the former one stays valid"
+            );
         }
         *last_error = Some(error);
     }
@@ -203,10 +225,18 @@ mod tests {
     impl TokenSource for Versions {
         async fn read(&self) -> Result<Tokens, ErrorWithCause> {
             let text = self.0[self.1.fetch_add(1, Ordering::SeqCst)];
-            tokio::time::sleep(Duration::from_millis(if text == NO_ANSWER { 3_600_000 } else { 50 })).await;
-            let first =
-                TokenText::new(text).map_err(|error| ErrorWithCause::new("invalid".to_owned(), error))?;
-            Ok(Tokens { first, second: None })
+            tokio::time::sleep(Duration::from_millis(if text == NO_ANSWER {
+                3_600_000
+            } else {
+                50
+            }))
+            .await;
+            let first = TokenText::new(text)
+                .map_err(|error| ErrorWithCause::new("invalid".to_owned(), error))?;
+            Ok(Tokens {
+                first,
+                second: None,
+            })
         }
 
         fn age_max(&self) -> Duration {
@@ -216,7 +246,13 @@ mod tests {
 
     async fn load(versions: &'static [&'static str]) -> (RootToken, Clock, Arc<AtomicUsize>) {
         let (clock, reads) = (Clock::manual(0), Arc::<AtomicUsize>::default());
-        (RootToken::load(Versions(versions, reads.clone()), clock.clone()).await.unwrap(), clock, reads)
+        (
+            RootToken::load(Versions(versions, reads.clone()), clock.clone())
+                .await
+                .unwrap(),
+            clock,
+            reads,
+        )
     }
 
     async fn accepts(root: &RootToken, text: &str) -> bool {
@@ -229,7 +265,10 @@ mod tests {
         clock.step_ms(59_000);
         assert!(accepts(&root, OLD).await && !accepts(&root, NEW).await);
         clock.step_ms(1_000);
-        assert_eq!(join_all([OLD, OLD, NEW].map(|text| accepts(&root, text))).await, [false, false, true]);
+        assert_eq!(
+            join_all([OLD, OLD, NEW].map(|text| accepts(&root, text))).await,
+            [false, false, true]
+        );
         assert_eq!(reads.load(Ordering::SeqCst), 2);
     }
 
@@ -255,7 +294,11 @@ mod tests {
 
     #[test]
     fn a_root_token_has_16_to_4096_visible_ascii_characters() {
-        for good in ["0123456789abcdef", "s3cr3t/+=-._~very-long", &"x".repeat(4_096)] {
+        for good in [
+            "0123456789abcdef",
+            "s3cr3t/+=-._~very-long",
+            &"x".repeat(4_096),
+        ] {
             assert!(RootToken::new(good).is_ok(), "{good}");
         }
         for bad in [

@@ -69,11 +69,20 @@ pub(crate) struct SharedEvents {
 
 impl SharedEvents {
     pub(crate) fn new(budget: &Budget) -> Self {
-        Self { recent: Mutex::default(), last: Mutex::default(), memory: budget.share() }
+        Self {
+            recent: Mutex::default(),
+            last: Mutex::default(),
+            memory: budget.share(),
+        }
     }
 
     /// Returns the event with this content, and encodes it if nobody has. `held` is the caller's memory for it.
-    pub(crate) fn get_or_encode(&self, key: EventKey, held: Held, encode: impl FnOnce() -> Bytes) -> Bytes {
+    pub(crate) fn get_or_encode(
+        &self,
+        key: EventKey,
+        held: Held,
+        encode: impl FnOnce() -> Bytes,
+    ) -> Bytes {
         let slot = self.slot(key);
         // Others that need it wait here.
         let mut known = slot.0.lock();
@@ -135,13 +144,23 @@ mod tests {
         let (first, second) = (get(key), get(key));
         assert_eq!(first.as_ptr(), second.as_ptr());
         assert_eq!((events.memory.held(), follower.held()), (100_000, 0));
-        let other = get(EventKey { encoding: Encoding::Frame, ..key });
+        let other = get(EventKey {
+            encoding: Encoding::Frame,
+            ..key
+        });
         assert_ne!(first.as_ptr(), other.as_ptr());
         drop((first, second));
         assert_eq!(events.memory.held(), 100_000, "the last one stays");
         drop(other);
         let held = follower.try_take(0).expect("free");
-        events.get_or_encode(EventKey { records: (7, 9), ..key }, held, Bytes::new);
+        events.get_or_encode(
+            EventKey {
+                records: (7, 9),
+                ..key
+            },
+            held,
+            Bytes::new,
+        );
         assert_eq!(events.memory.held(), 0);
     }
 }

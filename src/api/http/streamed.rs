@@ -27,8 +27,14 @@ pub(crate) trait StreamedBody: Send + Sized + 'static {
         // Proxies must neither buffer nor transform it.
         let headers = [
             (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
-            (header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform")),
-            (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
+            (
+                header::CACHE_CONTROL,
+                HeaderValue::from_static("no-cache, no-transform"),
+            ),
+            (
+                HeaderName::from_static("x-accel-buffering"),
+                HeaderValue::from_static("no"),
+            ),
         ];
         (Extension(Streamed), headers, Body::from_stream(parts)).into_response()
     }

@@ -26,8 +26,12 @@ pub(crate) fn authorize<'a>(
 
 /// Checks that the client may append to the wake stream, if there is one.
 pub(crate) fn authorize_wakes(access: &Access, settings: &Settings) -> Result<(), HttpError> {
-    let Some(stream) = wake_stream(settings) else { return Ok(()) };
-    access.stream(&[Operation::Append], &stream.bucket, &stream.name).map(drop)
+    let Some(stream) = wake_stream(settings) else {
+        return Ok(());
+    };
+    access
+        .stream(&[Operation::Append], &stream.bucket, &stream.name)
+        .map(drop)
 }
 
 /// A line of the audit log. It has no URL, which may contain a secret.
@@ -42,7 +46,11 @@ pub(crate) fn audit(
 
 impl Failure for Error {
     fn outcome(&self) -> Option<&'static str> {
-        if let Self::Other(error) = self { error.outcome() } else { None }
+        if let Self::Other(error) = self {
+            error.outcome()
+        } else {
+            None
+        }
     }
 }
 
@@ -51,13 +59,25 @@ pub(crate) fn within(field: &str, value: u64, allowed: RangeInclusive<u64>) -> R
     if allowed.contains(&value) {
         return Ok(value);
     }
-    Err(Error::invalid(format!("`{field}` must be {} to {}, got {value}", allowed.start(), allowed.end())))
+    Err(Error::invalid(format!(
+        "`{field}` must be {} to {}, got {value}",
+        allowed.start(),
+        allowed.end()
+    )))
 }
 
 /// A subscription in a response.
 pub(crate) fn describe(Status { doc, tail, lag_ms }: &Status) -> Map<String, Value> {
-    let Subscription { container, settings, progress, .. } = doc;
-    let retry = progress.wake.as_ref().filter(|wake| wake.has_failed && !progress.is_paused);
+    let Subscription {
+        container,
+        settings,
+        progress,
+        ..
+    } = doc;
+    let retry = progress
+        .wake
+        .as_ref()
+        .filter(|wake| wake.has_failed && !progress.is_paused);
     let common = json!({
         "name": doc.name.as_str(),
         "type": settings.delivery().as_str(),
@@ -104,6 +124,14 @@ pub(crate) fn describe(Status { doc, tail, lag_ms }: &Status) -> Map<String, Val
             "description": settings.description,
         }),
     };
-    let query = if settings.query.is_empty() { Value::Null } else { json!({"query": settings.to_query()}) };
-    [common, own, query].iter_mut().filter_map(Value::as_object_mut).flat_map(std::mem::take).collect()
+    let query = if settings.query.is_empty() {
+        Value::Null
+    } else {
+        json!({"query": settings.to_query()})
+    };
+    [common, own, query]
+        .iter_mut()
+        .filter_map(Value::as_object_mut)
+        .flat_map(std::mem::take)
+        .collect()
 }

@@ -25,7 +25,12 @@ impl BadQuery {
 
 /// Decodes one segment of a raw path: segment 2 of `/v1/basins/x` is `x`. A missing segment is empty.
 pub(crate) fn path_segment(path: &str, index: usize) -> Result<String, String> {
-    let raw = path.strip_prefix('/').unwrap_or(path).split('/').nth(index).unwrap_or_default();
+    let raw = path
+        .strip_prefix('/')
+        .unwrap_or(path)
+        .split('/')
+        .nth(index)
+        .unwrap_or_default();
     percent_decode(raw).map(Cow::into_owned)
 }
 
@@ -34,7 +39,9 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, str>, String> {
     for (at, _percent) in text.match_indices('%') {
         let digits = text.as_bytes().get(at + 1..at + 3);
         if !digits.is_some_and(|pair| pair.iter().all(u8::is_ascii_hexdigit)) {
-            return Err(format!("`%` at byte {at} must be followed by two hexadecimal digits"));
+            return Err(format!(
+                "`%` at byte {at} must be followed by two hexadecimal digits"
+            ));
         }
     }
     percent_encoding::percent_decode_str(text)
@@ -49,19 +56,33 @@ pub(crate) fn origin(uri: &Uri, headers: &HeaderMap, default_scheme: &str) -> St
     // If several proxies have added a value, the first one is that of the client.
     let first = |name: &str| Some(headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
     let forwarded = |name: &str| {
-        let mut pairs = first("forwarded")?.split(';').filter_map(|pair| pair.trim().split_once('='));
-        pairs.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim_matches('"'))
+        let mut pairs = first("forwarded")?
+            .split(';')
+            .filter_map(|pair| pair.trim().split_once('='));
+        pairs
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim_matches('"'))
     };
-    let has_only =
-        |text: &str, signs: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(c));
+    let has_only = |text: &str, signs: &str| {
+        text.chars()
+            .all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+    };
     let scheme = first("x-forwarded-proto").or_else(|| forwarded("proto"));
     let scheme = scheme.filter(|scheme| matches!(*scheme, "http" | "https"));
     let scheme = scheme.or(uri.scheme_str()).unwrap_or(default_scheme);
     let host = first("x-forwarded-host").or_else(|| forwarded("host"));
-    let host = host.filter(|host| !host.is_empty() && has_only(host, ".-_:[]")).or_else(|| first("host"));
-    let host = host.or(uri.authority().map(http::uri::Authority::as_str)).unwrap_or("localhost");
-    let prefix = first("x-forwarded-prefix").filter(|path| path.starts_with('/') && has_only(path, "/.-_~%"));
-    format!("{scheme}://{host}{}", prefix.unwrap_or_default().trim_end_matches('/'))
+    let host = host
+        .filter(|host| !host.is_empty() && has_only(host, ".-_:[]"))
+        .or_else(|| first("host"));
+    let host = host
+        .or(uri.authority().map(http::uri::Authority::as_str))
+        .unwrap_or("localhost");
+    let prefix = first("x-forwarded-prefix")
+        .filter(|path| path.starts_with('/') && has_only(path, "/.-_~%"));
+    format!(
+        "{scheme}://{host}{}",
+        prefix.unwrap_or_default().trim_end_matches('/')
+    )
 }
 
 /// Shortens a value for a message.
@@ -108,9 +129,10 @@ impl Query {
             None => Ok(None),
             Some("true") => Ok(Some(true)),
             Some("false") => Ok(Some(false)),
-            Some(other) => {
-                Err(BadQuery::new(name, format!("must be `true` or `false`, got `{}`", echo(other))))
-            }
+            Some(other) => Err(BadQuery::new(
+                name,
+                format!("must be `true` or `false`, got `{}`", echo(other)),
+            )),
         }
     }
 
@@ -119,43 +141,66 @@ impl Query {
         names: &[&'static str],
         max: T,
     ) -> Result<Option<T>, BadQuery> {
-        let Some(text) = self.find(names)? else { return Ok(None) };
+        let Some(text) = self.find(names)? else {
+            return Ok(None);
+        };
         let value = decimal(&text).ok_or_else(|| {
             let name = names.first().copied().unwrap_or_default();
-            BadQuery::new(name, format!("must be an integer from 0 to {max}, got `{}`", echo(&text)))
+            BadQuery::new(
+                name,
+                format!("must be an integer from 0 to {max}, got `{}`", echo(&text)),
+            )
         })?;
         Ok(Some(value))
     }
 
     /// Returns all decoded values of a parameter that may be repeated.
     pub(crate) fn texts(&self, name: &'static str) -> Result<Vec<String>, BadQuery> {
-        self.pairs().filter(|(key, _)| key == name).map(|(_, raw)| decode_value(name, raw)).collect()
+        self.pairs()
+            .filter(|(key, _)| key == name)
+            .map(|(_, raw)| decode_value(name, raw))
+            .collect()
     }
 
     /// Returns the part of the query with these parameters.
     pub(crate) fn only(&self, names: &[&str]) -> Self {
         let pairs = self.pairs().filter(|(key, _)| names.contains(&&**key));
-        Self(pairs.map(|(key, raw)| format!("{key}={raw}")).collect::<Vec<_>>().join("&"))
+        Self(
+            pairs
+                .map(|(key, raw)| format!("{key}={raw}"))
+                .collect::<Vec<_>>()
+                .join("&"),
+        )
     }
 
     /// Refuses all parameters but these.
     pub(crate) fn check_known(&self, known: &[&str]) -> Result<(), BadQuery> {
-        let Some((key, _)) = self.pairs().find(|(key, _)| !known.contains(&&**key)) else { return Ok(()) };
+        let Some((key, _)) = self.pairs().find(|(key, _)| !known.contains(&&**key)) else {
+            return Ok(());
+        };
         let advice = match correction(&key, known.iter().copied()) {
             Some(right) => format!("did you mean `{right}`?"),
             None => format!("this request takes `{}`", known.join("`, `")),
         };
-        Err(BadQuery(format!("unknown query parameter `{}`: {advice}", echo(&key))))
+        Err(BadQuery(format!(
+            "unknown query parameter `{}`: {advice}",
+            echo(&key)
+        )))
     }
 
     /// Decoded keys with their raw values. A key that cannot be decoded stays as it is, so it is unknown.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (String, &str)> {
-        self.0.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
-            let (raw_key, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
-            let key = raw_key.replace('+', " ");
-            let decoded = key.contains('%').then(|| percent_decode(&key).map(Cow::into_owned).ok());
-            (decoded.flatten().unwrap_or(key), raw_value)
-        })
+        self.0
+            .split('&')
+            .filter(|pair| !pair.is_empty())
+            .map(|pair| {
+                let (raw_key, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
+                let key = raw_key.replace('+', " ");
+                let decoded = key
+                    .contains('%')
+                    .then(|| percent_decode(&key).map(Cow::into_owned).ok());
+                (decoded.flatten().unwrap_or(key), raw_value)
+            })
     }
 
     /// Finds a parameter by any of its names.
@@ -164,7 +209,10 @@ impl Query {
         for (key, raw_value) in self.pairs() {
             if !names.contains(&&*key) {
                 if let Some(known) = correction(&key, names.iter().copied()) {
-                    let why = format!("unknown query parameter `{}`: did you mean `{known}`?", echo(&key));
+                    let why = format!(
+                        "unknown query parameter `{}`: did you mean `{known}`?",
+                        echo(&key)
+                    );
                     return Err(BadQuery(why));
                 }
                 continue;
@@ -186,7 +234,11 @@ fn decode_value(name: &str, raw: &str) -> Result<String, BadQuery> {
 
 /// Parses decimal digits. `FromStr` alone also accepts a leading `+`.
 pub(crate) fn decimal<T: FromStr>(text: &str) -> Option<T> {
-    if text.bytes().all(|b| b.is_ascii_digit()) { text.parse().ok() } else { None }
+    if text.bytes().all(|b| b.is_ascii_digit()) {
+        text.parse().ok()
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -220,14 +272,20 @@ mod tests {
 
     #[test]
     fn a_path_that_cannot_be_decoded_is_rejected() {
-        for bad in ["%", "%2", "%zz", "a%2", "%ff", "%C3", "%e9", "100%", "%%20", "%+1"] {
-            assert!(path_segment(&format!("/v1/streams/{bad}"), 2).is_err(), "{bad}");
+        for bad in [
+            "%", "%2", "%zz", "a%2", "%ff", "%C3", "%e9", "100%", "%%20", "%+1",
+        ] {
+            assert!(
+                path_segment(&format!("/v1/streams/{bad}"), 2).is_err(),
+                "{bad}"
+            );
         }
     }
 
     #[test]
     fn query_parameters_are_found_by_name() {
-        let query = Query::new("prefix=a%2Fb+c&limit=18446744073709551615&clamp=true&&x&%zz=1&wait=007");
+        let query =
+            Query::new("prefix=a%2Fb+c&limit=18446744073709551615&clamp=true&&x&%zz=1&wait=007");
         assert_eq!(query.text("prefix"), Ok(Some("a/b c".to_owned())));
         assert_eq!(query.u64("limit"), Ok(Some(u64::MAX)));
         assert_eq!(query.bool("clamp"), Ok(Some(true)));
@@ -238,13 +296,27 @@ mod tests {
 
     #[test]
     fn a_parameter_of_the_wrong_type_is_rejected() {
-        for bad in ["abc", "", "-1", "%2B1", "+1", "1.0", "18446744073709551616", "0x1", "%ff", "%"] {
+        for bad in [
+            "abc",
+            "",
+            "-1",
+            "%2B1",
+            "+1",
+            "1.0",
+            "18446744073709551616",
+            "0x1",
+            "%ff",
+            "%",
+        ] {
             let query = Query::new(&format!("limit={bad}"));
             let message = query.u64("limit").expect_err(bad).to_string();
             assert!(message.contains("`limit`"), "{message}");
         }
         for bad in ["1", "True", "", "yes"] {
-            assert!(Query::new(&format!("clamp={bad}")).bool("clamp").is_err(), "{bad}");
+            assert!(
+                Query::new(&format!("clamp={bad}")).bool("clamp").is_err(),
+                "{bad}"
+            );
         }
         assert!(Query::new("wait=4294967296").u32("wait").is_err());
         assert!(Query::new("limit=1&limit=1").u64("limit").is_err());
@@ -262,28 +334,50 @@ mod tests {
             ("seq_nums=0", "seq_num"),
             ("seqnüm=0", "seq_num"),
         ] {
-            let message = Query::new(query).u64("seq_num").expect_err(query).to_string();
-            assert!(message.ends_with(&format!("did you mean `{right}`?")), "{message}");
+            let message = Query::new(query)
+                .u64("seq_num")
+                .expect_err(query)
+                .to_string();
+            assert!(
+                message.ends_with(&format!("did you mean `{right}`?")),
+                "{message}"
+            );
         }
         for unknown in ["seq=0", "seq_end=0", "_=1", "=1"] {
             assert_eq!(Query::new(unknown).u64("seq_num"), Ok(None), "{unknown}");
         }
         let aliases = ["max-bytes", "max_bytes"];
-        assert_eq!(Query::new("max_bytes=7").u64_with_aliases(&aliases), Ok(Some(7)));
+        assert_eq!(
+            Query::new("max_bytes=7").u64_with_aliases(&aliases),
+            Ok(Some(7))
+        );
         assert!(Query::new("maxBytes=7").u64_with_aliases(&aliases).is_err());
     }
 
     #[test]
     fn the_origin_has_the_scheme_that_the_client_used() {
-        for (forwarded, scheme) in
-            [("https", "https"), ("https, http", "https"), ("", "http"), ("x y", "http")]
-        {
+        for (forwarded, scheme) in [
+            ("https", "https"),
+            ("https, http", "https"),
+            ("", "http"),
+            ("x y", "http"),
+        ] {
             let headers = HeaderMap::from_iter([
-                (http::header::HOST, http::HeaderValue::from_static("leat.example")),
-                (http::HeaderName::from_static("x-forwarded-proto"), forwarded.parse().unwrap()),
+                (
+                    http::header::HOST,
+                    http::HeaderValue::from_static("leat.example"),
+                ),
+                (
+                    http::HeaderName::from_static("x-forwarded-proto"),
+                    forwarded.parse().unwrap(),
+                ),
             ]);
             let uri = Uri::from_static("/ds/abcd/a%20b?x");
-            assert_eq!(origin(&uri, &headers, "http"), format!("{scheme}://leat.example"), "{forwarded}");
+            assert_eq!(
+                origin(&uri, &headers, "http"),
+                format!("{scheme}://leat.example"),
+                "{forwarded}"
+            );
         }
     }
 

@@ -20,7 +20,13 @@ pub(crate) async fn list(access: Access, Query(query): Query) -> Result<Response
     let visible = access.visible_tokens();
     let request = list_request::<TokenIdPart>(&query)?;
     let shown = |token: AccessToken| visible.shown(token.id.as_str()).is_some().then_some(token);
-    let page = visible.list(request, |request| service.list_access_tokens(request), shown).await?;
+    let page = visible
+        .list(
+            request,
+            |request| service.list_access_tokens(request),
+            shown,
+        )
+        .await?;
     Ok(json(StatusCode::OK, &ListAccessTokens::from(page)))
 }
 
@@ -34,10 +40,19 @@ pub(crate) async fn issue(
     let service = access.token(Operation::IssueAccessToken, &token.id)?;
     if let Some(issuer) = access.issuer().map(|issuer| &issuer.token) {
         token.expires_at_ns = token.expires_at_ns.or(issuer.expires_at_ns);
-        let is_longer = issuer.expires_at_ns.is_some_and(|at| token.expires_at_ns.is_none_or(|own| own > at));
+        let is_longer = issuer
+            .expires_at_ns
+            .is_some_and(|at| token.expires_at_ns.is_none_or(|own| own > at));
         if is_longer || !token.scope.is_within(&issuer.scope) {
-            let why = if is_longer { "expire later" } else { "permit more" };
-            let why = format!("a token must not {why} than the one that issues it, `{}`", issuer.id);
+            let why = if is_longer {
+                "expire later"
+            } else {
+                "permit more"
+            };
+            let why = format!(
+                "a token must not {why} than the one that issues it, `{}`",
+                issuer.id
+            );
             return Err(Error::new(Code::PermissionDenied, why));
         }
     }
@@ -46,9 +61,15 @@ pub(crate) async fn issue(
     }
     let access_token = new_token(&token.id);
     let public_key = SigningKey::of_token(access_token.as_bytes()).public_key();
-    let audit = Audit::new(&access, Operation::IssueAccessToken.as_str()).detail(token.id.to_string());
-    audit.run(service.issue_access_token(token, public_key)).await?;
-    Ok(json(StatusCode::CREATED, &IssuedAccessToken { access_token }))
+    let audit =
+        Audit::new(&access, Operation::IssueAccessToken.as_str()).detail(token.id.to_string());
+    audit
+        .run(service.issue_access_token(token, public_key))
+        .await?;
+    Ok(json(
+        StatusCode::CREATED,
+        &IssuedAccessToken { access_token },
+    ))
 }
 
 /// `DELETE /v1/access-tokens/{id}`
@@ -60,8 +81,16 @@ pub(crate) async fn revoke(
     let service = access.token(Operation::RevokeAccessToken, &id)?;
     deletion.check_is_bare()?;
     let audit = Audit::new(&access, Operation::RevokeAccessToken.as_str()).detail(id.to_string());
-    if audit.run_change(service.revoke_access_token(&id), |existed| existed.then(|| id.to_string())).await? {
+    if audit
+        .run_change(service.revoke_access_token(&id), |existed| {
+            existed.then(|| id.to_string())
+        })
+        .await?
+    {
         return Ok(respond::no_content());
     }
-    Err(Error::new(Code::AccessTokenNotFound, format!("access token `{id}` does not exist")))
+    Err(Error::new(
+        Code::AccessTokenNotFound,
+        format!("access token `{id}` does not exist"),
+    ))
 }

@@ -171,7 +171,10 @@ impl Exchange {
             && self.acks.len() < SESSION_INPUTS_MAX
     }
 
-    fn take_piece(&mut self, piece: Option<std::result::Result<http_body::Frame<Bytes>, axum::Error>>) {
+    fn take_piece(
+        &mut self,
+        piece: Option<std::result::Result<http_body::Frame<Bytes>, axum::Error>>,
+    ) {
         match piece {
             Some(Ok(piece)) => {
                 if let Ok(data) = piece.into_data() {
@@ -180,7 +183,10 @@ impl Exchange {
             }
             // The client is gone, so the error is only for the log.
             Some(Err(error)) => {
-                self.ending = Some(Ending::Failed(Error::new(Code::ClientHangup, error.to_string())));
+                self.ending = Some(Ending::Failed(Error::new(
+                    Code::ClientHangup,
+                    error.to_string(),
+                )));
             }
             None if self.decoder.is_between_frames() => self.ending = Some(Ending::Clean),
             None => {
@@ -213,7 +219,12 @@ impl Exchange {
         let (session, memory, bytes) = (self.session.clone(), self.memory.clone(), cost(&input));
         let mut waiting: Waiting = Box::pin(async move {
             let held = memory.take(bytes).await;
-            Prepared { trim_point: input.trim_point(), batch: session.prepare(input).await, held, bytes }
+            Prepared {
+                trim_point: input.trim_point(),
+                batch: session.prepare(input).await,
+                held,
+                bytes,
+            }
         });
         match (&mut waiting).now_or_never() {
             Some(prepared) => self.submit(prepared),
@@ -221,14 +232,26 @@ impl Exchange {
         }
     }
 
-    fn submit(&mut self, Prepared { batch, held, bytes, trim_point }: Prepared) {
+    fn submit(
+        &mut self,
+        Prepared {
+            batch,
+            held,
+            bytes,
+            trim_point,
+        }: Prepared,
+    ) {
         self.bytes_in_flight += bytes;
         let outcome = self.session.append(batch, Some(held));
         let with_bytes = move |outcome| (outcome, bytes);
         self.acks.push_back(match trim_point {
-            Some(seq_num) => {
-                self.trims.clone().detail(seq_num.to_string()).run(outcome).map(with_bytes).boxed()
-            }
+            Some(seq_num) => self
+                .trims
+                .clone()
+                .detail(seq_num.to_string())
+                .run(outcome)
+                .map(with_bytes)
+                .boxed(),
             None => outcome.map(with_bytes).boxed(),
         });
     }
@@ -250,10 +273,15 @@ impl Drop for Exchange {
 
 /// Memory that an input needs. Small records and headers need more than their bytes.
 fn cost(input: &AppendInput) -> usize {
-    let of_records: usize =
-        input.records().iter().map(|r| size_of::<Record>() + r.headers.len() * size_of::<Header>()).sum();
+    let of_records: usize = input
+        .records()
+        .iter()
+        .map(|r| size_of::<Record>() + r.headers.len() * size_of::<Header>())
+        .sum();
     let bytes = usize::try_from(input.metered_bytes()).unwrap_or(usize::MAX);
-    bytes.saturating_add(of_records).saturating_add(INPUT_OVERHEAD_BYTES)
+    bytes
+        .saturating_add(of_records)
+        .saturating_add(INPUT_OVERHEAD_BYTES)
 }
 
 /// Completes when the waiting input can be submitted; never if there is none.

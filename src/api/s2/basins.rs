@@ -17,13 +17,23 @@ use crate::types::name::{BasinName, BasinNamePart};
 use crate::types::stream;
 
 /// `GET /v1/basins`
-pub(crate) async fn list(State(api): State<Api>, access: Access, Query(query): Query) -> Result<Response> {
+pub(crate) async fn list(
+    State(api): State<Api>,
+    access: Access,
+    Query(query): Query,
+) -> Result<Response> {
     let service = access.account(Operation::ListBasins)?;
     let visible = access.visible_basins();
     let request = list_request::<BasinNamePart>(&query)?;
-    let shown = |info: stream::BasinInfo| visible.shown(info.name.as_str()).is_some().then_some(info);
-    let page = visible.list(request, |request| service.list_basins(request), shown).await?;
-    Ok(json(StatusCode::OK, &ListBasins::new(page, &api.options.location)))
+    let shown =
+        |info: stream::BasinInfo| visible.shown(info.name.as_str()).is_some().then_some(info);
+    let page = visible
+        .list(request, |request| service.list_basins(request), shown)
+        .await?;
+    Ok(json(
+        StatusCode::OK,
+        &ListBasins::new(page, &api.options.location),
+    ))
 }
 
 /// `POST /v1/basins`. A repeated request also answers 201.
@@ -33,16 +43,24 @@ pub(crate) async fn create(
     Token(token): Token,
     Json(body): Json<CreateBasin>,
 ) -> Result<Response> {
-    body.location.as_deref().map_or(Ok(()), |location| locations::check(&api, location))?;
+    body.location
+        .as_deref()
+        .map_or(Ok(()), |location| locations::check(&api, location))?;
     let (name, config) = body.try_into()?;
     let service = access.basin(Operation::CreateBasin, &name)?;
     let (info, result) = service.create_basin(&name, config, token.as_ref()).await?;
-    Ok(respond::created(result, &BasinInfo::new(info, &api.options.location)))
+    Ok(respond::created(
+        result,
+        &BasinInfo::new(info, &api.options.location),
+    ))
 }
 
 /// `GET /v1/basins/{basin}`
 pub(crate) async fn config(access: Access, InPath(name): InPath<BasinName>) -> Result<Response> {
-    let config = access.basin(Operation::GetBasinConfig, &name)?.basin_config(&name).await?;
+    let config = access
+        .basin(Operation::GetBasinConfig, &name)?
+        .basin_config(&name)
+        .await?;
     Ok(json(StatusCode::OK, &BasinConfig::from(config)))
 }
 
@@ -53,7 +71,9 @@ pub(crate) async fn ensure(
     InPath(name): InPath<BasinName>,
     OptionalJson(Strict(body)): OptionalJson<Strict<EnsureBasin>>,
 ) -> Result<Response> {
-    body.location.as_deref().map_or(Ok(()), |location| locations::check(&api, location))?;
+    body.location
+        .as_deref()
+        .map_or(Ok(()), |location| locations::check(&api, location))?;
     let service = access.basin(Operation::CreateBasin, &name)?;
     access.basin(Operation::ReconfigureBasin, &name)?;
     let config = body.try_into()?;
@@ -62,7 +82,10 @@ pub(crate) async fn ensure(
         (*result == stream::Provision::Updated).then(|| json_text(&BasinConfig::from(config)))
     });
     let (info, result) = ensured.await?;
-    Ok(respond::ensured(result, &BasinInfo::new(info, &api.options.location)))
+    Ok(respond::ensured(
+        result,
+        &BasinInfo::new(info, &api.options.location),
+    ))
 }
 
 /// `PATCH /v1/basins/{basin}`
@@ -74,7 +97,9 @@ pub(crate) async fn reconfigure(
     let service = access.basin(Operation::ReconfigureBasin, &name)?;
     let audit = Audit::container(&access, Operation::ReconfigureBasin.as_str(), &name);
     let call = service.reconfigure_basin(&name, body.try_into()?);
-    let config = audit.run_change(call, |config| Some(json_text(&BasinConfig::from(*config)))).await?;
+    let config = audit
+        .run_change(call, |config| Some(json_text(&BasinConfig::from(*config))))
+        .await?;
     Ok(json(StatusCode::OK, &BasinConfig::from(config)))
 }
 
@@ -89,8 +114,14 @@ pub(crate) async fn delete(
     deletion.check_is_bare()?;
     let audit = Audit::container(&access, Operation::DeleteBasin.as_str(), &name);
     match gateway {
-        Some(Extension(GatewayLimits { wait_deadline, keeps_running: false, .. })) => {
-            audit.run(service.delete_basin_within(&name, wait_deadline)).await?;
+        Some(Extension(GatewayLimits {
+            wait_deadline,
+            keeps_running: false,
+            ..
+        })) => {
+            audit
+                .run(service.delete_basin_within(&name, wait_deadline))
+                .await?;
         }
         _ => audit.run(service.delete_basin(&name)).await?,
     }

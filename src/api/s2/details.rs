@@ -25,11 +25,18 @@ use crate::types::stream::ListedBucket;
 const DESCRIBE: [Operation; 2] = [Operation::GetStreamConfig, Operation::CheckTail];
 
 /// `GET /v1/basins/{basin}/streams/{stream}`
-pub(crate) async fn stream(access: Access, InPath(basin): InPath<BasinName>, uri: Uri) -> Result<Response> {
+pub(crate) async fn stream(
+    access: Access,
+    InPath(basin): InPath<BasinName>,
+    uri: Uri,
+) -> Result<Response> {
     let name = stream_name(&uri)?;
     let (service, stored) = access.stream(&DESCRIBE, &basin, &name)?;
     let details = service.details().describe_stream(&basin, &stored).await?;
-    Ok(json(StatusCode::OK, &Details::new(&name, details, |_| None)))
+    Ok(json(
+        StatusCode::OK,
+        &Details::new(&name, details, |_| None),
+    ))
 }
 
 /// `GET /v1/buckets`
@@ -37,8 +44,15 @@ pub(crate) async fn buckets(access: Access, Query(query): Query) -> Result<Respo
     let service = access.account(Operation::ListBasins)?;
     let visible = access.visible_basins();
     let request = list_request::<StreamNamePart>(&query)?;
-    let shown = |bucket: ListedBucket| visible.shown(bucket.name.as_str()).is_some().then_some(bucket);
-    let page = visible.list(request, |request| service.list_buckets(request), shown).await?;
+    let shown = |bucket: ListedBucket| {
+        visible
+            .shown(bucket.name.as_str())
+            .is_some()
+            .then_some(bucket)
+    };
+    let page = visible
+        .list(request, |request| service.list_buckets(request), shown)
+        .await?;
     Ok(json(StatusCode::OK, &ListBuckets::from(page)))
 }
 
@@ -50,9 +64,16 @@ pub(crate) async fn durable_stream(
 ) -> Result<Response> {
     let name = stream_name(&uri)?;
     let (service, stored) = access.stream(&DESCRIBE, &bucket, &name)?;
-    let details = service.details().describe_durable(&target(bucket, stored)).await.map_err(from_durable)?;
+    let details = service
+        .details()
+        .describe_durable(&target(bucket, stored))
+        .await
+        .map_err(from_durable)?;
     let visible = access.visible_streams();
-    Ok(json(StatusCode::OK, &Details::new(&name, details, |other| visible.stream(other))))
+    Ok(json(
+        StatusCode::OK,
+        &Details::new(&name, details, |other| visible.stream(other)),
+    ))
 }
 
 /// `GET /v1/buckets/{bucket}/streams/{stream}/records`, with the parameters of a single read of an S2 stream.
@@ -61,18 +82,31 @@ pub(crate) async fn records(
     access: Access,
     InPath(bucket): InPath<BucketName>,
     Query(query): Query,
-    Parts { uri, headers, extensions, .. }: Parts,
+    Parts {
+        uri,
+        headers,
+        extensions,
+        ..
+    }: Parts,
 ) -> Result<Response> {
-    let (service, name) = access.reader(Operation::Read, (&bucket).into(), &stream_name(&uri)?, &uri).await?;
+    let (service, name) = access
+        .reader(Operation::Read, (&bucket).into(), &stream_name(&uri)?, &uri)
+        .await?;
     let target = target(bucket, name);
     let request = ReadParams::parse(&query)?.unary()?;
     let format = headers::format(&headers)?;
     let gateway = GatewayLimits::of(&extensions);
-    let session = service.durable_records(&target, request).await.map_err(from_durable)?;
+    let session = service
+        .durable_records(&target, request)
+        .await
+        .map_err(from_durable)?;
     let session = session.with_memory(extensions.get());
     let bytes_max = gateway.and_then(|gateway| gateway.json_batch_bytes_max());
     let (batch, held) = first_batch(&api, session, &request, gateway, bytes_max).await?;
-    let body = to_json(&ReadBatch { format, batch: &batch });
+    let body = to_json(&ReadBatch {
+        format,
+        batch: &batch,
+    });
     Ok(json_bytes(StatusCode::OK, keep_until_sent(held, body)))
 }
 
@@ -85,14 +119,20 @@ pub(super) fn stream_name(uri: &Uri) -> Result<StreamName> {
 }
 
 fn target(bucket: BucketName, name: StreamName) -> DurableRef {
-    DurableRef { bucket, name, missing_bucket: MissingBucket::Refuse }
+    DurableRef {
+        bucket,
+        name,
+        missing_bucket: MissingBucket::Refuse,
+    }
 }
 
 /// An error of a bucket or a Durable Stream, as the S2 API reports it.
 pub(super) fn from_durable(error: durable::Error) -> Error {
     let code = match &error {
         durable::Error::BucketNotFound(_) => Code::BasinNotFound,
-        durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_) => Code::StreamNotFound,
+        durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_) => {
+            Code::StreamNotFound
+        }
         _ => Code::Invalid,
     };
     match error {

@@ -37,20 +37,34 @@ pub(super) struct Content {
 
 impl Buffer {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: 0, content: Content::default() }
+        Self {
+            bytes_max,
+            bytes: 0,
+            content: Content::default(),
+        }
     }
 }
 
 impl EarlyEnd {
     pub(super) fn new(api: &Api, gateway: Option<GatewayLimits>) -> Self {
-        let buffer = gateway.and_then(|gateway| gateway.body_bytes_max()).map(Buffer::new);
-        Self { draining: api.options.draining.clone(), gateway, buffer }
+        let buffer = gateway
+            .and_then(|gateway| gateway.body_bytes_max())
+            .map(Buffer::new);
+        Self {
+            draining: api.options.draining.clone(),
+            gateway,
+            buffer,
+        }
     }
 
     /// Waits for the next part, unless the response must end first.
-    pub(super) async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> Result<T, HttpError> {
-        let may_pause =
-            self.buffer.is_some_and(|buffer| buffer.content.has_records && buffer.content.is_at_tail);
+    pub(super) async fn wait_for<T>(
+        &mut self,
+        next: impl Future<Output = T>,
+    ) -> Result<T, HttpError> {
+        let may_pause = self
+            .buffer
+            .is_some_and(|buffer| buffer.content.has_records && buffer.content.is_at_tail);
         // The ends come first, because a reader that is far behind always has a next part.
         tokio::select! {
             biased;
@@ -67,10 +81,20 @@ impl EarlyEnd {
         part: Content,
         buffered_bytes: impl FnOnce() -> usize,
     ) -> Result<(), HttpError> {
-        let Some(Buffer { bytes_max, bytes, content }) = &mut self.buffer else { return Ok(()) };
+        let Some(Buffer {
+            bytes_max,
+            bytes,
+            content,
+        }) = &mut self.buffer
+        else {
+            return Ok(());
+        };
         *bytes += buffered_bytes();
         if *bytes <= *bytes_max {
-            *content = Content { has_records: content.has_records || part.has_records, ..part };
+            *content = Content {
+                has_records: content.has_records || part.has_records,
+                ..part
+            };
             return Ok(());
         }
         match content.has_records {

@@ -60,7 +60,9 @@ struct DeclinedBody {
 impl From<Declined> for DeclinedBody {
     fn from(declined: Declined) -> Self {
         let (code, numbers) = match declined {
-            Declined::ConditionFailed { position } => ("condition_failed", [("position", position)].into()),
+            Declined::ConditionFailed { position } => {
+                ("condition_failed", [("position", position)].into())
+            }
             Declined::IdInUse { position } => ("id_in_use", [("position", position)].into()),
             Declined::BeyondEnd { after, events } => {
                 ("beyond_end", [("after", after), ("events", events)].into())
@@ -68,7 +70,11 @@ impl From<Declined> for DeclinedBody {
             Declined::OtherHistory => ("other_history", BTreeMap::new()),
             Declined::EventsGone { oldest } => ("events_gone", [("oldest", oldest)].into()),
         };
-        Self { code, message: declined.to_string(), numbers }
+        Self {
+            code,
+            message: declined.to_string(),
+            numbers,
+        }
     }
 }
 
@@ -117,7 +123,9 @@ impl Error {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Coded(error) => error.code.status(),
-            Self::FencingTokenMismatch(_) | Self::SeqNumMismatch(_) => StatusCode::PRECONDITION_FAILED,
+            Self::FencingTokenMismatch(_) | Self::SeqNumMismatch(_) => {
+                StatusCode::PRECONDITION_FAILED
+            }
             Self::BeyondTail(_) => StatusCode::RANGE_NOT_SATISFIABLE,
             Self::Declined(Declined::ConditionFailed { .. }) => StatusCode::PRECONDITION_FAILED,
             Self::Declined(_) => StatusCode::CONFLICT,
@@ -128,7 +136,9 @@ impl Error {
     pub(crate) fn body(&self) -> Vec<u8> {
         match self {
             Self::Coded(error) => error.body(),
-            Self::FencingTokenMismatch(current) => to_json(&ConditionBody::FencingTokenMismatch(current)),
+            Self::FencingTokenMismatch(current) => {
+                to_json(&ConditionBody::FencingTokenMismatch(current))
+            }
             Self::SeqNumMismatch(next) => to_json(&ConditionBody::SeqNumMismatch(*next)),
             Self::BeyondTail(tail) => to_json(&TailResponse { tail: *tail }),
             Self::Declined(declined) => to_json(&DeclinedBody::from(*declined)),
@@ -160,15 +170,18 @@ impl From<service::Error> for Error {
         let message = error.to_string();
         match error {
             E::BasinNotFound(_) => Self::new(Code::BasinNotFound, message),
-            E::StreamNotFound(name) => Self::new(Code::StreamNotFound, advise_feed(message, &name, "basin")),
+            E::StreamNotFound(name) => {
+                Self::new(Code::StreamNotFound, advise_feed(message, &name, "basin"))
+            }
             E::BasinDeletionPending(_) => Self::new(Code::BasinDeletionPending, message),
             E::AlreadyExists { .. } => Self::new(Code::ResourceAlreadyExists, message),
             E::TransactionConflict(_) => Self::new(Code::TransactionConflict, message),
             E::Invalid(_) if error.is_denied() => Self::new(Code::PermissionDenied, message),
             E::Invalid(_) => Self::new(Code::Invalid, message),
-            E::InvalidKey { .. } => {
-                Self::new(Code::BadHeader, format!("header `s2-encryption-key`: {message}"))
-            }
+            E::InvalidKey { .. } => Self::new(
+                Code::BadHeader,
+                format!("header `s2-encryption-key`: {message}"),
+            ),
             E::DecryptionFailed { .. } => Self::new(Code::DecryptionFailed, message),
             E::FencingTokenMismatch { current } => Self::FencingTokenMismatch(current),
             E::SeqNumMismatch { next } => Self::SeqNumMismatch(next),
@@ -202,31 +215,103 @@ mod tests {
     fn every_service_error_has_its_status_and_body() {
         use service::Error as E;
         let source = || -> service::Source { std::sync::Arc::new(std::io::Error::other("lost")) };
-        let tail = StreamPosition { seq_num: 3, timestamp: u64::MAX };
+        let tail = StreamPosition {
+            seq_num: 3,
+            timestamp: u64::MAX,
+        };
         let table = [
-            (E::BasinNotFound("b".into()), 404, r#""code":"basin_not_found""#),
-            (E::StreamNotFound("s".into()), 404, r#""code":"stream_not_found""#),
-            (E::BasinDeletionPending("b".into()), 409, r#""code":"basin_deletion_pending""#),
             (
-                E::AlreadyExists { kind: "stream", name: "s".into() },
+                E::BasinNotFound("b".into()),
+                404,
+                r#""code":"basin_not_found""#,
+            ),
+            (
+                E::StreamNotFound("s".into()),
+                404,
+                r#""code":"stream_not_found""#,
+            ),
+            (
+                E::BasinDeletionPending("b".into()),
+                409,
+                r#""code":"basin_deletion_pending""#,
+            ),
+            (
+                E::AlreadyExists {
+                    kind: "stream",
+                    name: "s".into(),
+                },
                 409,
                 r#""code":"resource_already_exists","message":"stream `s` already exists""#,
             ),
-            (E::TransactionConflict("b".into()), 409, r#""code":"transaction_conflict""#),
-            (E::Invalid("why".into()), 422, r#"{"code":"invalid","message":"why"}"#),
             (
-                E::InvalidKey { cipher: Cipher::Aegis256, why: "why".into() },
+                E::TransactionConflict("b".into()),
+                409,
+                r#""code":"transaction_conflict""#,
+            ),
+            (
+                E::Invalid("why".into()),
+                422,
+                r#"{"code":"invalid","message":"why"}"#,
+            ),
+            (
+                E::InvalidKey {
+                    cipher: Cipher::Aegis256,
+                    why: "why".into(),
+                },
                 400,
                 "header `s2-encryption-key`: the stream is encrypted with `aegis-256`, but why",
             ),
-            (E::DecryptionFailed { seq_num: 7 }, 400, r#""code":"decryption_failed""#),
-            (E::FencingTokenMismatch { current: "t".into() }, 412, r#"{"fencing_token_mismatch":"t"}"#),
-            (E::SeqNumMismatch { next: u64::MAX }, 412, r#"{"seq_num_mismatch":18446744073709551615}"#),
-            (E::BeyondTail { tail }, 416, r#"{"tail":{"seq_num":3,"timestamp":18446744073709551615}}"#),
-            (E::RateLimited("slow".into()), 429, r#""code":"rate_limited""#),
-            (E::Unavailable { message: "m".into(), source: source() }, 503, r#""code":"unavailable""#),
-            (E::Storage { message: "m".into(), source: source() }, 500, r#""code":"storage""#),
-            (E::Indefinite { message: "m".into(), source: source() }, 500, r#""code":"storage""#),
+            (
+                E::DecryptionFailed { seq_num: 7 },
+                400,
+                r#""code":"decryption_failed""#,
+            ),
+            (
+                E::FencingTokenMismatch {
+                    current: "t".into(),
+                },
+                412,
+                r#"{"fencing_token_mismatch":"t"}"#,
+            ),
+            (
+                E::SeqNumMismatch { next: u64::MAX },
+                412,
+                r#"{"seq_num_mismatch":18446744073709551615}"#,
+            ),
+            (
+                E::BeyondTail { tail },
+                416,
+                r#"{"tail":{"seq_num":3,"timestamp":18446744073709551615}}"#,
+            ),
+            (
+                E::RateLimited("slow".into()),
+                429,
+                r#""code":"rate_limited""#,
+            ),
+            (
+                E::Unavailable {
+                    message: "m".into(),
+                    source: source(),
+                },
+                503,
+                r#""code":"unavailable""#,
+            ),
+            (
+                E::Storage {
+                    message: "m".into(),
+                    source: source(),
+                },
+                500,
+                r#""code":"storage""#,
+            ),
+            (
+                E::Indefinite {
+                    message: "m".into(),
+                    source: source(),
+                },
+                500,
+                r#""code":"storage""#,
+            ),
         ];
         for (error, status, part) in table {
             let response = Error::from(error);

@@ -47,9 +47,11 @@ impl FromRequestParts<Api> for BasinHeader {
             false => query.text("basin")?,
         };
         match name {
-            Some(name) => BasinName::try_from(&*name).map(Self).map_err(|Invalid(why)| {
-                Error::new(Code::BadQuery, format!("query parameter `basin`: {why}"))
-            }),
+            Some(name) => BasinName::try_from(&*name)
+                .map(Self)
+                .map_err(|Invalid(why)| {
+                    Error::new(Code::BadQuery, format!("query parameter `basin`: {why}"))
+                }),
             None => headers::basin(&parts.headers).map(Self),
         }
     }
@@ -66,7 +68,9 @@ where
         let bad = |why: String| Error::new(Code::BadPath, why);
         let name = uri::path_segment(parts.uri.path(), NAME_SEGMENT)
             .map_err(|why| bad(format!("the name in the path cannot be decoded: {why}")))?;
-        T::try_from(name.as_str()).map(Self).map_err(|Invalid(why)| bad(why))
+        T::try_from(name.as_str())
+            .map(Self)
+            .map_err(|Invalid(why)| bad(why))
     }
 }
 
@@ -88,9 +92,16 @@ impl FromRequestParts<Api> for Query {
 }
 
 /// Reads a body. `malformed` is the code for a corrupt one.
-pub(crate) async fn body_bytes(api: &Api, headers: &HeaderMap, body: Body, malformed: Code) -> Result<Bytes> {
+pub(crate) async fn body_bytes(
+    api: &Api,
+    headers: &HeaderMap,
+    body: Body,
+    malformed: Code,
+) -> Result<Bytes> {
     let limits = api.options.body_limits(REQUEST_BODY_BYTES_MAX);
-    body::read(headers, body, limits).await.map_err(|e| Error::from_body(&e, malformed))
+    body::read(headers, body, limits)
+        .await
+        .map_err(|e| Error::from_body(&e, malformed))
 }
 
 impl<T: DeserializeOwned> FromRequest<Api> for Json<T> {
@@ -128,11 +139,15 @@ fn name_part<N: NamePart>(query: &uri::Query, name: &'static str) -> Result<N> {
 
 /// Parses the query of a list of basins or streams.
 pub(crate) fn list_request<N: NamePart>(query: &uri::Query) -> Result<ListRequest<N>> {
-    let asked = query.u64("limit")?.and_then(|limit| usize::try_from(limit).ok());
+    let asked = query
+        .u64("limit")?
+        .and_then(|limit| usize::try_from(limit).ok());
     Ok(ListRequest {
         prefix: name_part(query, "prefix")?,
         start_after: name_part(query, "start_after")?,
-        limit: asked.filter(|limit| (1..=LIST_PAGE_NAMES_MAX).contains(limit)).unwrap_or(LIST_PAGE_NAMES_MAX),
+        limit: asked
+            .filter(|limit| (1..=LIST_PAGE_NAMES_MAX).contains(limit))
+            .unwrap_or(LIST_PAGE_NAMES_MAX),
     })
 }
 
@@ -163,7 +178,10 @@ mod tests {
     #[test]
     fn the_prefix_and_start_of_a_list_are_checked() {
         let request = stream_list("prefix=a%2F&start_after=a%2Fb+c&other=1").unwrap();
-        assert_eq!((request.prefix.as_str(), request.start_after.as_str()), ("a/", "a/b c"));
+        assert_eq!(
+            (request.prefix.as_str(), request.start_after.as_str()),
+            ("a/", "a/b c")
+        );
         for (query, part) in [
             ("prefix=A", "`prefix`"),
             ("start_after=-a", "`start_after`"),
@@ -171,8 +189,10 @@ mod tests {
             ("limit=x", "`limit`"),
             ("limit=-1", "`limit`"),
         ] {
-            let Err(Error::Coded(HttpError { code: Code::BadQuery, message })) =
-                list_request::<BasinNamePart>(&uri::Query::new(query))
+            let Err(Error::Coded(HttpError {
+                code: Code::BadQuery,
+                message,
+            })) = list_request::<BasinNamePart>(&uri::Query::new(query))
             else {
                 panic!("{query}")
             };

@@ -35,7 +35,11 @@ where
 /// `GET`
 async fn show(access: Access, name: ContainerName) -> Result<Response> {
     let service = access.basin(Operation::GetBasinConfig, name.clone())?;
-    let info = service.feed(&name).await.map_err(from_durable)?.ok_or_else(|| not_found(&name))?;
+    let info = service
+        .feed(&name)
+        .await
+        .map_err(from_durable)?
+        .ok_or_else(|| not_found(&name))?;
     Ok(json(StatusCode::OK, &Feed::from(&info)))
 }
 
@@ -50,19 +54,28 @@ async fn enable(
     let service = access.check_feed(Operation::ReconfigureBasin, &name, "")?;
     check_query(&parts.uri, &[])?;
     let current = service.feed(&name).await.map_err(from_durable)?;
-    let kept = current.clone().filter(|info| info.state != FeedState::Removing);
+    let kept = current
+        .clone()
+        .filter(|info| info.state != FeedState::Removing);
     let kept = kept.map(|info| info.config);
     let config = settings.over(kept.clone().unwrap_or_default())?;
-    if let Some(kept) =
-        kept.filter(|kept| *kept != FeedConfig { retention_policy: kept.retention_policy, ..config.clone() })
-    {
+    if let Some(kept) = kept.filter(|kept| {
+        *kept
+            != FeedConfig {
+                retention_policy: kept.retention_policy,
+                ..config.clone()
+            }
+    }) {
         return Err(other_settings(&kept));
     }
     let audit = Audit::container(&access, "configure-feed", name.clone());
     let call = audit.run_change(Box::pin(service.enable_feed(&name, &config)), |info| {
         (current.as_ref() != Some(info)).then(|| json_text(&Feed::from(info)))
     });
-    Ok(json(StatusCode::OK, &Feed::from(&in_time(&api, &parts, call).await?)))
+    Ok(json(
+        StatusCode::OK,
+        &Feed::from(&in_time(&api, &parts, call).await?),
+    ))
 }
 
 /// `DELETE`
@@ -74,14 +87,28 @@ async fn remove(
 ) -> Result<Response> {
     let service = access.check_feed(Operation::ReconfigureBasin, &name, "")?;
     deletion.check_is_bare()?;
-    let info = service.feed(&name).await.map_err(from_durable)?.ok_or_else(|| not_found(&name))?;
-    let audit = Audit::container(&access, "remove-feed", name.clone()).detail(info.config.name.to_string());
-    in_time(&api, &deletion.parts, audit.run(Box::pin(service.remove_feed(&name)))).await?;
+    let info = service
+        .feed(&name)
+        .await
+        .map_err(from_durable)?
+        .ok_or_else(|| not_found(&name))?;
+    let audit =
+        Audit::container(&access, "remove-feed", name.clone()).detail(info.config.name.to_string());
+    in_time(
+        &api,
+        &deletion.parts,
+        audit.run(Box::pin(service.remove_feed(&name))),
+    )
+    .await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Runs a call that goes through all streams, until a function runs out of time or the server shuts down.
-async fn in_time<T>(api: &Api, request: &Parts, call: impl Future<Output = durable::Result<T>>) -> Result<T> {
+async fn in_time<T>(
+    api: &Api,
+    request: &Parts,
+    call: impl Future<Output = durable::Result<T>>,
+) -> Result<T> {
     tokio::select! {
         biased;
         result = call => result.map_err(from_durable),
@@ -91,7 +118,14 @@ async fn in_time<T>(api: &Api, request: &Parts, call: impl Future<Output = durab
     }
 }
 
-fn other_settings(FeedConfig { name, bodies, history, .. }: &FeedConfig) -> Error {
+fn other_settings(
+    FeedConfig {
+        name,
+        bodies,
+        history,
+        ..
+    }: &FeedConfig,
+) -> Error {
     let message = format!(
         "the feed `{name}` already exists with `bodies` {bodies} and `history` {history}, and only its retention can change: \
          `DELETE` on this path removes it with its events and subscriptions, and you can then enable it again"
@@ -100,5 +134,8 @@ fn other_settings(FeedConfig { name, bodies, history, .. }: &FeedConfig) -> Erro
 }
 
 fn not_found(name: &ContainerName) -> Error {
-    Error::new(Code::FeedNotFound, format!("{name} has no feed; `PUT` on this path enables one"))
+    Error::new(
+        Code::FeedNotFound,
+        format!("{name} has no feed; `PUT` on this path enables one"),
+    )
 }

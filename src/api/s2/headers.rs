@@ -64,21 +64,33 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a He
 
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>> {
     single(headers, name)?
-        .map(|value| value.to_str().map_err(|_opaque| bad(name, "must be printable ASCII")))
+        .map(|value| {
+            value
+                .to_str()
+                .map_err(|_opaque| bad(name, "must be printable ASCII"))
+        })
         .transpose()
         .map(|text| text.map(str::trim))
 }
 
 /// Refuses a header whose name is almost one of this API.
 pub(crate) fn check_spelling(headers: &HeaderMap) -> Result<()> {
-    static KNOWN: [HeaderName; 6] =
-        [BASIN, REQUEST_TOKEN, FORMAT, STREAM_CONFIG, ENCRYPTION_KEY, LAST_EVENT_ID];
-    header_spelling::check(headers, &KNOWN).map_err(|why| Error::new(Code::BadHeader, why.to_string()))
+    static KNOWN: [HeaderName; 6] = [
+        BASIN,
+        REQUEST_TOKEN,
+        FORMAT,
+        STREAM_CONFIG,
+        ENCRYPTION_KEY,
+        LAST_EVENT_ID,
+    ];
+    header_spelling::check(headers, &KNOWN)
+        .map_err(|why| Error::new(Code::BadHeader, why.to_string()))
 }
 
 /// Refuses a header by which other event stores take a condition or a type.
 pub(crate) fn check_foreign(headers: &HeaderMap, write: Write) -> Result<()> {
-    foreign_names::check_headers(headers, write).map_err(|why| Error::new(Code::BadHeader, why.to_string()))
+    foreign_names::check_headers(headers, write)
+        .map_err(|why| Error::new(Code::BadHeader, why.to_string()))
 }
 
 /// `s2-basin`, which every request for streams and records needs.
@@ -98,18 +110,30 @@ pub(crate) fn request_token(headers: &HeaderMap) -> Result<Option<RequestToken>>
 
 /// `s2-format`.
 pub(crate) fn format(headers: &HeaderMap) -> Result<Format> {
-    let Some(text) = text(headers, &FORMAT)? else { return Ok(Format::default()) };
-    Format::parse(text)
-        .ok_or_else(|| bad(&FORMAT, format!("must be `raw` or `base64`, got `{}`", echo(text))))
+    let Some(text) = text(headers, &FORMAT)? else {
+        return Ok(Format::default());
+    };
+    Format::parse(text).ok_or_else(|| {
+        bad(
+            &FORMAT,
+            format!("must be `raw` or `base64`, got `{}`", echo(text)),
+        )
+    })
 }
 
 /// `s2-stream-config`: the configuration if the request creates the stream. It is checked even if the stream exists.
 pub(crate) fn stream_config(headers: &HeaderMap) -> Result<StreamConfigLayer> {
-    let Some(value) = single(headers, &STREAM_CONFIG)? else { return Ok(StreamConfigLayer::default()) };
-    parse::<StreamConfig>(value.as_bytes()).and_then(TryInto::try_into).map_err(|error| match error {
-        Error::Coded(HttpError { message, .. }) => bad(&STREAM_CONFIG, format!("is invalid: {message}")),
-        other => other,
-    })
+    let Some(value) = single(headers, &STREAM_CONFIG)? else {
+        return Ok(StreamConfigLayer::default());
+    };
+    parse::<StreamConfig>(value.as_bytes())
+        .and_then(TryInto::try_into)
+        .map_err(|error| match error {
+            Error::Coded(HttpError { message, .. }) => {
+                bad(&STREAM_CONFIG, format!("is invalid: {message}"))
+            }
+            other => other,
+        })
 }
 
 /// `s2-encryption-key`. It must not appear in messages or logs.
@@ -122,7 +146,9 @@ pub(crate) fn encryption_key(headers: &HeaderMap) -> Result<Option<EncryptionKey
 
 /// `last-event-id`.
 pub(crate) fn last_event_id(headers: &HeaderMap) -> Result<Option<EventId>> {
-    let Some(text) = text(headers, &LAST_EVENT_ID)? else { return Ok(None) };
+    let Some(text) = text(headers, &LAST_EVENT_ID)? else {
+        return Ok(None);
+    };
     EventId::parse(text).map(Some).ok_or_else(|| {
         let why = "must be `<seq_num>,<count>,<bytes>`, each from 0 to 18446744073709551614, got";
         bad(&LAST_EVENT_ID, format!("{why} `{}`", echo(text)))
@@ -131,17 +157,26 @@ pub(crate) fn last_event_id(headers: &HeaderMap) -> Result<Option<EventId>> {
 
 /// `last-event-id` in a read of events: a position, and its history unless an earlier release has sent the id.
 pub(crate) fn last_position(headers: &HeaderMap) -> Result<Option<(u64, Option<History>)>> {
-    let Some(id) = text(headers, &LAST_EVENT_ID)?.filter(|id| !id.is_empty()) else { return Ok(None) };
+    let Some(id) = text(headers, &LAST_EVENT_ID)?.filter(|id| !id.is_empty()) else {
+        return Ok(None);
+    };
     let parsed = match id.split_once(':') {
         Some((position, history)) => decimal(position).zip(history.parse().ok().map(Some)),
         None => decimal(id).map(|position| (position, None)),
     };
-    let why = || format!("must be the id of a server-sent event, or a position, got `{}`", echo(id));
+    let why = || {
+        format!(
+            "must be the id of a server-sent event, or a position, got `{}`",
+            echo(id)
+        )
+    };
     parsed.map(Some).ok_or_else(|| bad(&LAST_EVENT_ID, why()))
 }
 
 fn content_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
-    headers.get(header::CONTENT_TYPE).map(|value| without_parameters(value.as_bytes()))
+    headers
+        .get(header::CONTENT_TYPE)
+        .map(|value| without_parameters(value.as_bytes()))
 }
 
 fn is_proto(mime: &str) -> bool {
@@ -164,7 +199,11 @@ pub(crate) fn check_json_content_type(headers: &HeaderMap) -> Result<()> {
     if subtype == "json" || subtype.ends_with("+json") {
         return Ok(());
     }
-    let got = if mime.is_empty() { "none".to_owned() } else { format!("`{}`", echo(&mime)) };
+    let got = if mime.is_empty() {
+        "none".to_owned()
+    } else {
+        format!("`{}`", echo(&mime))
+    };
     Err(Error::new(
         Code::BadJson,
         format!("a JSON body needs the header `content-type: application/json`, got {got}"),
@@ -194,7 +233,11 @@ mod tests {
     }
 
     fn is_bad_header<T: std::fmt::Debug>(result: Result<T>, part: &str) {
-        let Err(Error::Coded(HttpError { code: Code::BadHeader, message })) = result else {
+        let Err(Error::Coded(HttpError {
+            code: Code::BadHeader,
+            message,
+        })) = result
+        else {
             panic!("{part}: {result:?}")
         };
         assert!(message.contains(part), "{part}: {message}");
@@ -202,7 +245,10 @@ mod tests {
 
     #[test]
     fn the_basin_header_must_be_valid_and_not_repeated() {
-        assert_eq!(basin(&of(BASIN, " orders-eu ")).unwrap().as_str(), "orders-eu");
+        assert_eq!(
+            basin(&of(BASIN, " orders-eu ")).unwrap().as_str(),
+            "orders-eu"
+        );
         is_bad_header(basin(&HeaderMap::new()), "`s2-basin` is missing");
         for bad in ["", "short", "Orders-eu", "orders-eü"] {
             is_bad_header(basin(&of(BASIN, bad)), "s2-basin");
@@ -215,7 +261,11 @@ mod tests {
     #[test]
     fn request_tokens_formats_and_encryption_keys_are_checked() {
         assert_eq!(request_token(&HeaderMap::new()), Ok(None));
-        assert!(request_token(&of(REQUEST_TOKEN, &"t".repeat(36))).unwrap().is_some());
+        assert!(
+            request_token(&of(REQUEST_TOKEN, &"t".repeat(36)))
+                .unwrap()
+                .is_some()
+        );
         for bad in ["", &"t".repeat(37)] {
             is_bad_header(request_token(&of(REQUEST_TOKEN, bad)), "s2-request-token");
         }
@@ -246,10 +296,20 @@ mod tests {
 
     #[test]
     fn the_stream_config_header_is_any_valid_json() {
-        assert_eq!(stream_config(&HeaderMap::new()), Ok(StreamConfigLayer::default()));
-        let spaced = stream_config(&of(STREAM_CONFIG, r#"{ "retention_policy": {"age": 5} }"#)).unwrap();
+        assert_eq!(
+            stream_config(&HeaderMap::new()),
+            Ok(StreamConfigLayer::default())
+        );
+        let spaced =
+            stream_config(&of(STREAM_CONFIG, r#"{ "retention_policy": {"age": 5} }"#)).unwrap();
         assert_eq!(spaced.retention_policy, Some(RetentionPolicy::Age(5)));
-        for bad in ["", "{", "[]", r#"{"retention_policy":{"age":0}}"#, r#"{"storage_class":"é"}"#] {
+        for bad in [
+            "",
+            "{",
+            "[]",
+            r#"{"retention_policy":{"age":0}}"#,
+            r#"{"storage_class":"é"}"#,
+        ] {
             is_bad_header(stream_config(&of(STREAM_CONFIG, bad)), "s2-stream-config");
         }
     }
@@ -269,19 +329,45 @@ mod tests {
             ("", ResponseKind::Json),
             ("*/*", ResponseKind::Json),
             ("text/event-stream", ResponseKind::Events),
-            ("text/html, text/event-stream;q=0.9, application/protobuf", ResponseKind::Events),
+            (
+                "text/html, text/event-stream;q=0.9, application/protobuf",
+                ResponseKind::Events,
+            ),
             ("application/x-protobuf", ResponseKind::Proto),
             ("application/json, application/protobuf", ResponseKind::Json),
-            ("text/event-stream; q=0.0, application/protobuf;q=0.1", ResponseKind::Proto),
+            (
+                "text/event-stream; q=0.0, application/protobuf;q=0.1",
+                ResponseKind::Proto,
+            ),
         ] {
             assert_eq!(response_kind(&of(header::ACCEPT, accept)), kind, "{accept}");
         }
-        for good in ["application/json", "application/json; charset=utf-8", "application/problem+json"] {
-            assert_eq!(check_json_content_type(&of(header::CONTENT_TYPE, good)), Ok(()), "{good}");
+        for good in [
+            "application/json",
+            "application/json; charset=utf-8",
+            "application/problem+json",
+        ] {
+            assert_eq!(
+                check_json_content_type(&of(header::CONTENT_TYPE, good)),
+                Ok(()),
+                "{good}"
+            );
         }
-        for bad in ["", "text/plain", "text/json", "application/x-www-form-urlencoded", "json"] {
+        for bad in [
+            "",
+            "text/plain",
+            "text/json",
+            "application/x-www-form-urlencoded",
+            "json",
+        ] {
             let error = check_json_content_type(&of(header::CONTENT_TYPE, bad)).expect_err(bad);
-            assert!(matches!(error, Error::Coded(HttpError { code: Code::BadJson, .. })));
+            assert!(matches!(
+                error,
+                Error::Coded(HttpError {
+                    code: Code::BadJson,
+                    ..
+                })
+            ));
         }
     }
 }

@@ -34,7 +34,10 @@ pub(crate) async fn set_default(
     headers::check_json_content_type(&headers)?;
     let json_name = body_bytes(&api, &headers, body, Code::BadJson).await?;
     let name: String = parse_json(&json_name).map_err(|e| {
-        Error::new(Code::BadJson, format!("the body must be the name of a location as a JSON string: {e}"))
+        Error::new(
+            Code::BadJson,
+            format!("the body must be the name of a location as a JSON string: {e}"),
+        )
     })?;
     check(&api, &name)?;
     Ok(json(StatusCode::OK, &info(&api)))
@@ -46,12 +49,21 @@ pub(crate) fn check(api: &Api, name: &str) -> Result<()> {
     if name == own {
         return Ok(());
     }
-    Err(Error::invalid(format!("location must be `{own}`, the only one of this server, got `{name}`")))
+    Err(Error::invalid(format!(
+        "location must be `{own}`, the only one of this server, got `{name}`"
+    )))
 }
 
 fn info(api: &Api) -> LocationInfo<'_> {
     // Without an express store, express streams are like all others.
-    let classes =
-        if api.service.has_express_store() { &StorageClass::ALL[..] } else { &[StorageClass::Standard] };
-    LocationInfo::new(&api.options.location, classes, api.service.default_storage_class())
+    let classes = if api.service.has_express_store() {
+        &StorageClass::ALL[..]
+    } else {
+        &[StorageClass::Standard]
+    };
+    LocationInfo::new(
+        &api.options.location,
+        classes,
+        api.service.default_storage_class(),
+    )
 }

@@ -54,7 +54,11 @@ const COSTS: Set = Set {
 };
 
 const OF_ACCOUNT: &[Set] = &[
-    Set { name: "active-basins", shows: Shows::Active, intervals: HOURS },
+    Set {
+        name: "active-basins",
+        shows: Shows::Active,
+        intervals: HOURS,
+    },
     Set {
         name: "account-ops",
         shows: Shows::Sums(Counter::is_account_operation, Unit::Operations),
@@ -64,10 +68,26 @@ const OF_ACCOUNT: &[Set] = &[
 ];
 
 const OF_BASIN: &[Set] = &[
-    Set { name: "storage", shows: Shows::Storage, intervals: &[Interval::Hour] },
-    Set { name: "append-ops", shows: Shows::Sums(is_append, Unit::Operations), intervals: MINUTES },
-    Set { name: "read-ops", shows: Shows::Sums(is_read, Unit::Operations), intervals: MINUTES },
-    Set { name: "append-throughput", shows: Shows::Sums(is_appended, Unit::Bytes), intervals: MINUTES },
+    Set {
+        name: "storage",
+        shows: Shows::Storage,
+        intervals: &[Interval::Hour],
+    },
+    Set {
+        name: "append-ops",
+        shows: Shows::Sums(is_append, Unit::Operations),
+        intervals: MINUTES,
+    },
+    Set {
+        name: "read-ops",
+        shows: Shows::Sums(is_read, Unit::Operations),
+        intervals: MINUTES,
+    },
+    Set {
+        name: "append-throughput",
+        shows: Shows::Sums(is_appended, Unit::Bytes),
+        intervals: MINUTES,
+    },
     Set {
         name: "read-throughput",
         shows: Shows::Sums(|counter| counter == Counter::ReadBytes, Unit::Bytes),
@@ -82,7 +102,11 @@ const OF_BASIN: &[Set] = &[
     COSTS,
 ];
 
-const OF_STREAM: &[Set] = &[Set { name: "storage", shows: Shows::Storage, intervals: &[Interval::Minute] }];
+const OF_STREAM: &[Set] = &[Set {
+    name: "storage",
+    shows: Shows::Storage,
+    intervals: &[Interval::Minute],
+}];
 
 fn is_append(counter: Counter) -> bool {
     matches!(counter, Counter::StandardAppends | Counter::ExpressAppends)
@@ -107,46 +131,80 @@ struct Request {
 impl Request {
     /// Parses the query. `now_secs` is the time of the store.
     fn parse(query: &uri::Query, sets: &'static [Set], now_secs: u64) -> Result<Self> {
-        let known =
-            |names: Vec<&str>| names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+        let known = |names: Vec<&str>| {
+            names
+                .iter()
+                .map(|name| format!("`{name}`"))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let sets_known = || known(sets.iter().map(|set| set.name).collect());
         let bad_query = |why: String| Error::new(Code::BadQuery, why);
         let name = query.text("set")?.ok_or_else(|| {
-            bad_query(format!("query parameter `set` is missing; it must be one of {}", sets_known()))
+            bad_query(format!(
+                "query parameter `set` is missing; it must be one of {}",
+                sets_known()
+            ))
         })?;
         let set = sets.iter().find(|set| set.name == name).ok_or_else(|| {
-            bad_query(format!("query parameter `set` must be one of {}, got `{}`", sets_known(), echo(&name)))
+            bad_query(format!(
+                "query parameter `set` must be one of {}, got `{}`",
+                sets_known(),
+                echo(&name)
+            ))
         })?;
         let interval = query.text("interval")?.map(|name| {
-            let interval = Interval::ALL.into_iter().find(|interval| interval.as_str() == name);
+            let interval = Interval::ALL
+                .into_iter()
+                .find(|interval| interval.as_str() == name);
             interval.ok_or_else(|| {
                 let all = known(Interval::ALL.map(Interval::as_str).to_vec());
-                bad_query(format!("query parameter `interval` must be one of {all}, got `{}`", echo(&name)))
+                bad_query(format!(
+                    "query parameter `interval` must be one of {all}, got `{}`",
+                    echo(&name)
+                ))
             })
         });
-        let (start, end, interval) = (query.u32("start")?, query.u32("end")?, interval.transpose()?);
+        let (start, end, interval) = (
+            query.u32("start")?,
+            query.u32("end")?,
+            interval.transpose()?,
+        );
         let (Some(start), Some(end)) = (start, end) else {
             return Err(Error::invalid(format!(
                 "query parameters `start` and `end` are required for the set `{name}`, in seconds since 1970"
             )));
         };
         let period = check_period(start.into()..end.into(), now_secs)?;
-        let interval = interval.or(set.intervals.first().copied()).unwrap_or(Interval::Hour);
+        let interval = interval
+            .or(set.intervals.first().copied())
+            .unwrap_or(Interval::Hour);
         if !set.intervals.contains(&interval) {
-            let supported = known(set.intervals.iter().map(|interval| interval.as_str()).collect());
+            let supported = known(
+                set.intervals
+                    .iter()
+                    .map(|interval| interval.as_str())
+                    .collect(),
+            );
             return Err(Error::invalid(format!(
                 "`interval` must be one of {supported} for the set `{name}`, got `{}`",
                 interval.as_str()
             )));
         }
-        Ok(Self { shows: set.shows, period, interval })
+        Ok(Self {
+            shows: set.shows,
+            period,
+            interval,
+        })
     }
 }
 
 fn check_period(period: Range<u64>, now_secs: u64) -> Result<Range<u64>> {
     let Range { start, end } = period;
     if end < start {
-        return Err(Error::invalid(format!("`end` must not be before `start`, got {end} and {start}")));
+        return Err(Error::invalid(format!(
+            "`end` must not be before `start`, got {end} and {start}"
+        )));
     }
     if end > now_secs + FUTURE_SECS_MAX {
         return Err(Error::invalid(format!(
@@ -163,7 +221,11 @@ fn check_period(period: Range<u64>, now_secs: u64) -> Result<Range<u64>> {
 }
 
 /// `GET /v1/metrics`
-pub(crate) async fn account(State(api): State<Api>, access: Access, Query(query): Query) -> Result<Response> {
+pub(crate) async fn account(
+    State(api): State<Api>,
+    access: Access,
+    Query(query): Query,
+) -> Result<Response> {
     let service = access.account(Operation::AccountMetrics)?;
     let request = Request::parse(&query, OF_ACCOUNT, now_secs(&api))?;
     usage((&access, service), Scope::Store, request, now_secs(&api)).await
@@ -179,7 +241,13 @@ pub(crate) async fn basin(
     let name = container(&uri)?;
     let service = access.basin(Operation::BasinMetrics, name.clone())?;
     let request = Request::parse(&query, OF_BASIN, now_secs(&api))?;
-    usage((&access, service), Scope::Container(name.as_str().to_owned()), request, now_secs(&api)).await
+    usage(
+        (&access, service),
+        Scope::Container(name.as_str().to_owned()),
+        request,
+        now_secs(&api),
+    )
+    .await
 }
 
 /// `GET /v1/metrics/{basin}/{stream}`
@@ -206,8 +274,12 @@ fn bad_path(Invalid(why): Invalid) -> Error {
 }
 
 fn segment(uri: &Uri, index: usize) -> Result<String> {
-    uri::path_segment(uri.path(), index)
-        .map_err(|why| Error::new(Code::BadPath, format!("the name in the path cannot be decoded: {why}")))
+    uri::path_segment(uri.path(), index).map_err(|why| {
+        Error::new(
+            Code::BadPath,
+            format!("the name in the path cannot be decoded: {why}"),
+        )
+    })
 }
 
 /// The name of a basin or bucket in the path.
@@ -221,22 +293,32 @@ async fn usage(
     request: Request,
     now_secs: u64,
 ) -> Result<Response> {
-    let Request { shows, period, interval } = request;
+    let Request {
+        shows,
+        period,
+        interval,
+    } = request;
     let history = service.usage(scope, period, interval).await?;
     Ok(respond(match shows {
         Shows::Active => {
             let visible = access.visible_basins();
-            let active = history.active().into_iter().filter(|name| visible.shown(name).is_some());
+            let active = history
+                .active()
+                .into_iter()
+                .filter(|name| visible.shown(name).is_some());
             let values = active.map(ToOwned::to_owned).collect();
-            vec![Metric::Label { name: "active_basins", values }]
+            vec![Metric::Label {
+                name: "active_basins",
+                values,
+            }]
         }
         Shows::Sums(selects, unit) => sums(&history, selects, unit),
         Shows::Storage => storage(history.sizes()).into_iter().collect(),
         Shows::Costs => {
             let costs = service.prices().costs(&history, now_secs);
-            let series = costs
-                .into_iter()
-                .map(|(name, points)| Metric::sums(name, Unit::Usd, interval, points.into_iter().collect()));
+            let series = costs.into_iter().map(|(name, points)| {
+                Metric::sums(name, Unit::Usd, interval, points.into_iter().collect())
+            });
             series.collect()
         }
     }))
@@ -244,18 +326,29 @@ async fn usage(
 
 /// One series for each selected counter with an amount above 0.
 fn sums(history: &History, selects: fn(Counter) -> bool, unit: Unit) -> Vec<Metric> {
-    let series = Counter::ALL.iter().copied().filter(|counter| selects(*counter)).map(|counter| {
-        let amounts = history.amounts().iter();
-        let points = amounts.filter_map(|(start_secs, of)| Some((*start_secs, *of.get(&counter)? as f64)));
-        let points: Points = points.filter(|(_, amount)| *amount > 0.0).collect();
-        Metric::sums(counter.as_str(), unit, history.interval(), points)
-    });
+    let series = Counter::ALL
+        .iter()
+        .copied()
+        .filter(|counter| selects(*counter))
+        .map(|counter| {
+            let amounts = history.amounts().iter();
+            let points = amounts
+                .filter_map(|(start_secs, of)| Some((*start_secs, *of.get(&counter)? as f64)));
+            let points: Points = points.filter(|(_, amount)| *amount > 0.0).collect();
+            Metric::sums(counter.as_str(), unit, history.interval(), points)
+        });
     series.filter(|metric| !metric.is_empty()).collect()
 }
 
 fn storage(sizes: impl Iterator<Item = (u64, u64)>) -> Option<Metric> {
-    let values: Points = sizes.map(|(start_secs, bytes)| (start_secs, bytes as f64)).collect();
-    (!values.is_empty()).then_some(Metric::Gauge { name: "storage", unit: Unit::Bytes, values })
+    let values: Points = sizes
+        .map(|(start_secs, bytes)| (start_secs, bytes as f64))
+        .collect();
+    (!values.is_empty()).then_some(Metric::Gauge {
+        name: "storage",
+        unit: Unit::Bytes,
+        values,
+    })
 }
 
 fn respond(values: Vec<Metric>) -> Response {

@@ -41,34 +41,70 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/basins", get(basins::list).post(basins::create))
         .route(
             "/v1/basins/{basin}",
-            get(basins::config).put(basins::ensure).patch(basins::reconfigure).delete(basins::delete),
+            get(basins::config)
+                .put(basins::ensure)
+                .patch(basins::reconfigure)
+                .delete(basins::delete),
         )
-        .route("/v1/access-tokens", get(access_tokens::list).post(access_tokens::issue))
+        .route(
+            "/v1/access-tokens",
+            get(access_tokens::list).post(access_tokens::issue),
+        )
         .route("/v1/access-tokens/{id}", delete(access_tokens::revoke))
         .route("/v1/locations", get(locations::list))
-        .route("/v1/locations/default", get(locations::default).put(locations::set_default))
+        .route(
+            "/v1/locations/default",
+            get(locations::default).put(locations::set_default),
+        )
         .route("/v1/metrics", get(metrics::account))
         .route("/v1/metrics/{basin}", get(metrics::basin))
         .route("/v1/metrics/{basin}/{stream}", get(metrics::stream))
         .route("/v1/streams", get(streams::list).post(streams::create))
         .route(
             "/v1/streams/{stream}",
-            get(streams::config).put(streams::ensure).patch(streams::reconfigure).delete(streams::delete),
+            get(streams::config)
+                .put(streams::ensure)
+                .patch(streams::reconfigure)
+                .delete(streams::delete),
         )
         .route("/v1/basins/{basin}/streams/{stream}", get(details::stream))
-        .route("/v1/basins/{basin}/protection", get(protection::of_basin).put(protection::set_for_basin))
-        .route("/v1/buckets/{bucket}/protection", get(protection::of_bucket).put(protection::set_for_bucket))
+        .route(
+            "/v1/basins/{basin}/protection",
+            get(protection::of_basin).put(protection::set_for_basin),
+        )
+        .route(
+            "/v1/buckets/{bucket}/protection",
+            get(protection::of_bucket).put(protection::set_for_bucket),
+        )
         .route("/v1/basins/{basin}/feed", feed::methods::<BasinName>())
         .route("/v1/buckets/{bucket}/feed", feed::methods::<BucketName>())
         .route("/v1/buckets", get(details::buckets))
-        .route("/v1/buckets/{bucket}/streams/{stream}", get(details::durable_stream))
-        .route("/v1/buckets/{bucket}/streams/{stream}/records", get(details::records))
-        .route("/v1/streams/{stream}/records", get(records::read).post(records::append))
-        .route("/v1/streams/{stream}/records/tail", get(records::check_tail))
-        .route("/v1/streams/{stream}/events", get(events::read).post(events::append))
+        .route(
+            "/v1/buckets/{bucket}/streams/{stream}",
+            get(details::durable_stream),
+        )
+        .route(
+            "/v1/buckets/{bucket}/streams/{stream}/records",
+            get(details::records),
+        )
+        .route(
+            "/v1/streams/{stream}/records",
+            get(records::read).post(records::append),
+        )
+        .route(
+            "/v1/streams/{stream}/records/tail",
+            get(records::check_tail),
+        )
+        .route(
+            "/v1/streams/{stream}/events",
+            get(events::read).post(events::append),
+        )
         .route("/v1/streams/{stream}/events/query", post(events::query))
         .route("/v1/streams/{stream}/index", put(events::index))
         .route("/v1/streams/{stream}/erase", post(events::erase::in_basin))
-        .route("/v1/buckets/{bucket}/streams/{stream}/erase", post(events::erase::in_bucket))
+        .route(
+            "/v1/buckets/{bucket}/streams/{stream}/erase",
+            post(events::erase::in_bucket),
+        )
         .merge(subscriptions::routes())
 }

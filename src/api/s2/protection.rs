@@ -16,15 +16,26 @@ use crate::types::{access::Operation, config::Protection, display::duration};
 /// `GET /v1/basins/{basin}/protection`
 pub(crate) async fn of_basin(access: Access, InPath(name): InPath<BasinName>) -> Result<Response> {
     let service = access.basin(Operation::GetBasinConfig, &name)?;
-    Ok(json(StatusCode::OK, &service.basins().basin_protection(&name).await?))
+    Ok(json(
+        StatusCode::OK,
+        &service.basins().basin_protection(&name).await?,
+    ))
 }
 
 /// `GET /v1/buckets/{bucket}/protection`
-pub(crate) async fn of_bucket(access: Access, InPath(name): InPath<BucketName>) -> Result<Response> {
+pub(crate) async fn of_bucket(
+    access: Access,
+    InPath(name): InPath<BucketName>,
+) -> Result<Response> {
     let service = access.basin(Operation::GetBasinConfig, &name)?;
     Ok(json(
         StatusCode::OK,
-        &service.durable().buckets().bucket_protection(&name).await.map_err(from_durable)?,
+        &service
+            .durable()
+            .buckets()
+            .bucket_protection(&name)
+            .await
+            .map_err(from_durable)?,
     ))
 }
 
@@ -35,7 +46,9 @@ pub(crate) async fn set_for_basin(
     Json(wanted): Json<Protection>,
 ) -> Result<Response> {
     let (service, audit) = authorize(&access, (&name).into(), wanted)?;
-    audit.run(service.basins().set_basin_protection(&name, wanted)).await?;
+    audit
+        .run(service.basins().set_basin_protection(&name, wanted))
+        .await?;
     Ok(answer(service, (&name).into(), wanted).await)
 }
 
@@ -47,7 +60,12 @@ pub(crate) async fn set_for_bucket(
 ) -> Result<Response> {
     let (service, audit) = authorize(&access, (&name).into(), wanted)?;
     audit
-        .run(service.durable().buckets().set_bucket_protection(&name, wanted))
+        .run(
+            service
+                .durable()
+                .buckets()
+                .set_bucket_protection(&name, wanted),
+        )
         .await
         .map_err(from_durable)?;
     Ok(answer(service, (&name).into(), wanted).await)
@@ -62,14 +80,23 @@ async fn answer(service: &Service, name: ContainerName, protection: Protection) 
         #[serde(skip_serializing_if = "Option::is_none")]
         warning: Option<String>,
     }
-    let unknown =
-        |_| Some("a protection does not stop a retention, and that could not be checked".to_owned());
+    let unknown = |_| {
+        Some("a protection does not stop a retention, and that could not be checked".to_owned())
+    };
     let warning = if protection.protected {
-        Box::pin(warning(service, &name)).await.unwrap_or_else(unknown)
+        Box::pin(warning(service, &name))
+            .await
+            .unwrap_or_else(unknown)
     } else {
         None
     };
-    json(StatusCode::OK, &Body { protection, warning })
+    json(
+        StatusCode::OK,
+        &Body {
+            protection,
+            warning,
+        },
+    )
 }
 
 /// Says what the default retention and that of the feed delete in spite of a protection.
@@ -77,29 +104,61 @@ async fn warning(service: &Service, name: &ContainerName) -> Result<Option<Strin
     let (streams, remedy) = match name {
         ContainerName::Basin(basin) => {
             let default = service.basin_config(basin).await?.default_stream_config;
-            let retention = default.resolve(service.default_storage_class()).retention_policy;
-            (Some(retention), format!("run `leat retention {basin} infinite`"))
+            let retention = default
+                .resolve(service.default_storage_class())
+                .retention_policy;
+            (
+                Some(retention),
+                format!("run `leat retention {basin} infinite`"),
+            )
         }
         ContainerName::Bucket(_) => (None, "give the feed an infinite retention".to_owned()),
     };
-    let feed = service.feed(name).await.map_err(from_durable)?.and_then(|feed| feed.config.retention_policy);
-    let losses =
-        [("streams delete their records by default", streams), ("the feed deletes its events", feed)];
+    let feed = service
+        .feed(name)
+        .await
+        .map_err(from_durable)?
+        .and_then(|feed| feed.config.retention_policy);
+    let losses = [
+        ("streams delete their records by default", streams),
+        ("the feed deletes its events", feed),
+    ];
     let losses: Vec<_> = losses
         .into_iter()
-        .filter_map(|(what, retention)| Some(format!("{what} after {}", duration(retention?.age_secs()?))))
+        .filter_map(|(what, retention)| {
+            Some(format!("{what} after {}", duration(retention?.age_secs()?)))
+        })
         .collect();
-    Ok((!losses.is_empty())
-        .then(|| format!("in spite of the protection, {}: to keep them, {remedy}", losses.join(", and "))))
+    Ok((!losses.is_empty()).then(|| {
+        format!(
+            "in spite of the protection, {}: to keep them, {remedy}",
+            losses.join(", and ")
+        )
+    }))
 }
 
 /// Only a client that may delete a container may lift its protection, or allow erasures.
-fn authorize(access: &Access, name: ContainerName, wanted: Protection) -> Result<(&Service, Audit)> {
+fn authorize(
+    access: &Access,
+    name: ContainerName,
+    wanted: Protection,
+) -> Result<(&Service, Audit)> {
     let service = access.basin(Operation::ReconfigureBasin, name.clone())?;
     if !wanted.protected || wanted.allows_erasure {
         access.basin(Operation::DeleteBasin, name.clone())?;
     }
-    let action = if wanted.protected { "protect" } else { "lift-protection" };
+    let action = if wanted.protected {
+        "protect"
+    } else {
+        "lift-protection"
+    };
     let audit = Audit::container(access, action, name);
-    Ok((service, if wanted.allows_erasure { audit.detail("allows erasure".to_owned()) } else { audit }))
+    Ok((
+        service,
+        if wanted.allows_erasure {
+            audit.detail("allows erasure".to_owned())
+        } else {
+            audit
+        },
+    ))
 }

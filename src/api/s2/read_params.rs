@@ -25,7 +25,9 @@ pub(crate) struct ReadParams {
 
 /// Parses `max_age_ms`. A longer age than an hour would save nothing more.
 pub(crate) fn max_age(query: &Query) -> Result<Duration> {
-    Ok(Duration::from_millis(query.u64("max_age_ms")?.unwrap_or(0).min(60 * 60 * 1_000)))
+    Ok(Duration::from_millis(
+        query.u64("max_age_ms")?.unwrap_or(0).min(60 * 60 * 1_000),
+    ))
 }
 
 impl ReadParams {
@@ -57,7 +59,11 @@ impl ReadParams {
     /// Returns a read with a single response. Records, bytes and time always have a limit.
     pub(crate) fn unary(self) -> Result<ReadRequest> {
         let start = self.start()?;
-        let ReadLimits { count, bytes, until } = self.limits;
+        let ReadLimits {
+            count,
+            bytes,
+            until,
+        } = self.limits;
         let capped = |asked: Option<u64>, max: u64| Some(asked.unwrap_or(max).min(max));
         Ok(ReadRequest {
             start,
@@ -74,13 +80,23 @@ impl ReadParams {
     /// Returns a read with a streamed response. It continues after the records that `resumed` has delivered.
     pub(crate) fn session(self, resumed: Option<EventId>) -> Result<ReadRequest> {
         let (mut start, mut limits) = (self.start()?, self.limits);
-        if let Some(EventId { seq_num, count, bytes }) = resumed {
+        if let Some(EventId {
+            seq_num,
+            count,
+            bytes,
+        }) = resumed
+        {
             // [`EventId::parse`] guarantees that this does not overflow.
             start = ReadStart::SeqNum(seq_num.saturating_add(1));
             limits.count = limits.count.map(|limit| limit.saturating_sub(count));
             limits.bytes = limits.bytes.map(|limit| limit.saturating_sub(bytes));
         }
-        Ok(ReadRequest { start, beyond_tail: self.beyond_tail, limits, wait_secs: self.wait_secs })
+        Ok(ReadRequest {
+            start,
+            beyond_tail: self.beyond_tail,
+            limits,
+            wait_secs: self.wait_secs,
+        })
     }
 
     fn start(&self) -> Result<ReadStart> {
@@ -115,19 +131,41 @@ mod tests {
     fn a_read_with_a_single_response_is_always_limited() {
         let request = params("").unary().unwrap();
         assert_eq!(request.start, ReadStart::TailOffset(0));
-        assert_eq!(request.limits, ReadLimits { count: Some(1000), bytes: Some(1 << 20), until: None });
+        assert_eq!(
+            request.limits,
+            ReadLimits {
+                count: Some(1000),
+                bytes: Some(1 << 20),
+                until: None
+            }
+        );
         assert!(!request.may_follow());
         let big = u64::MAX;
-        let request =
-            params(&format!("seq_num={big}&count={big}&bytes={big}&until={big}&wait=4294967295&clamp=true"))
-                .unary()
-                .unwrap();
+        let request = params(&format!(
+            "seq_num={big}&count={big}&bytes={big}&until={big}&wait=4294967295&clamp=true"
+        ))
+        .unary()
+        .unwrap();
         assert_eq!(request.start, ReadStart::SeqNum(big));
         assert_eq!(request.beyond_tail, BeyondTail::Clamp);
-        assert_eq!(request.limits, ReadLimits { count: Some(1000), bytes: Some(1 << 20), until: Some(big) });
+        assert_eq!(
+            request.limits,
+            ReadLimits {
+                count: Some(1000),
+                bytes: Some(1 << 20),
+                until: Some(big)
+            }
+        );
         assert_eq!(request.wait_secs, Some(60));
         let request = params("count=0&bytes=5&wait=0").unary().unwrap();
-        assert_eq!(request.limits, ReadLimits { count: Some(0), bytes: Some(5), until: None });
+        assert_eq!(
+            request.limits,
+            ReadLimits {
+                count: Some(0),
+                bytes: Some(5),
+                until: None
+            }
+        );
     }
 
     #[test]
@@ -136,23 +174,49 @@ mod tests {
         assert_eq!(request.start, ReadStart::TailOffset(7));
         assert!(request.limits.is_unbounded() && request.may_follow());
         let request = params("count=5000&wait=4294967295").session(None).unwrap();
-        assert_eq!((request.limits.count, request.wait_secs), (Some(5000), Some(u32::MAX)));
-        for (query, may_follow) in
-            [("wait=0", true), ("count=1", false), ("count=1&wait=0", false), ("until=1&wait=1", true)]
-        {
-            assert_eq!(params(query).session(None).unwrap().may_follow(), may_follow, "{query}");
+        assert_eq!(
+            (request.limits.count, request.wait_secs),
+            (Some(5000), Some(u32::MAX))
+        );
+        for (query, may_follow) in [
+            ("wait=0", true),
+            ("count=1", false),
+            ("count=1&wait=0", false),
+            ("until=1&wait=1", true),
+        ] {
+            assert_eq!(
+                params(query).session(None).unwrap().may_follow(),
+                may_follow,
+                "{query}"
+            );
         }
     }
 
     #[test]
     fn a_resumed_read_starts_after_the_last_event_with_the_remaining_limits() {
-        let id = |seq_num, count, bytes| Some(EventId { seq_num, count, bytes });
+        let id = |seq_num, count, bytes| {
+            Some(EventId {
+                seq_num,
+                count,
+                bytes,
+            })
+        };
         let request = params("timestamp=1&count=10&bytes=100&until=9&clamp=true&wait=3")
             .session(id(41, 4, 30))
             .unwrap();
         assert_eq!(request.start, ReadStart::SeqNum(42));
-        assert_eq!(request.limits, ReadLimits { count: Some(6), bytes: Some(70), until: Some(9) });
-        assert_eq!((request.beyond_tail, request.wait_secs), (BeyondTail::Clamp, Some(3)));
+        assert_eq!(
+            request.limits,
+            ReadLimits {
+                count: Some(6),
+                bytes: Some(70),
+                until: Some(9)
+            }
+        );
+        assert_eq!(
+            (request.beyond_tail, request.wait_secs),
+            (BeyondTail::Clamp, Some(3))
+        );
         let request = params("count=10").session(id(0, 11, 0)).unwrap();
         assert!(request.limits.is_zero());
         let request = params("").session(id(u64::MAX - 1, 1, 1)).unwrap();

@@ -46,31 +46,53 @@ pub(crate) struct EventsRequest {
 impl EventsRequest {
     /// Reads a stream and responds with its events.
     pub(crate) async fn respond(self, stream: &StreamRef, read: ReadRequest) -> Result<Response> {
-        match self.service.records().read_session_within(stream, read, self.max_age).await {
+        match self
+            .service
+            .records()
+            .read_session_within(stream, read, self.max_age)
+            .await
+        {
             Ok(session) => Ok(self.body(session).respond("text/event-stream")),
-            Err(error) if error.is_outage() => Ok(self.respond_in_outage(error, stream.clone(), read)),
+            Err(error) if error.is_outage() => {
+                Ok(self.respond_in_outage(error, stream.clone(), read))
+            }
             Err(error) => Err(error.into()),
         }
     }
 
     /// Responds while the object store does not answer, and begins with the events when it does.
-    fn respond_in_outage(self, error: service::Error, stream: StreamRef, read: ReadRequest) -> Response {
+    fn respond_in_outage(
+        self,
+        error: service::Error,
+        stream: StreamRef,
+        read: ReadRequest,
+    ) -> Response {
         let (api, gateway) = (self.api.clone(), self.gateway);
-        outage::respond(&api, gateway, EventWriter::error(&error.into()), move || {
-            let (request, stream) = (self.clone(), stream.clone());
-            async move {
-                match request.service.read_session(&stream, read).await {
-                    Ok(session) => Opened::Body(request.body(session)),
-                    Err(error) if error.is_outage() => Opened::Outage,
-                    Err(error) => Opened::End(EventWriter::error(&error.into())),
+        outage::respond(
+            &api,
+            gateway,
+            EventWriter::error(&error.into()),
+            move || {
+                let (request, stream) = (self.clone(), stream.clone());
+                async move {
+                    match request.service.read_session(&stream, read).await {
+                        Ok(session) => Opened::Body(request.body(session)),
+                        Err(error) if error.is_outage() => Opened::Outage,
+                        Err(error) => Opened::End(EventWriter::error(&error.into())),
+                    }
                 }
-            }
-        })
+            },
+        )
     }
 
     fn body(&self, session: ReadSession) -> Frames {
         let writer = Writer::Events(EventWriter::new(self.format, self.resumed));
-        Frames::new(&self.api, self.gateway, session.with_memory(self.memory.as_ref()), writer)
+        Frames::new(
+            &self.api,
+            self.gateway,
+            session.with_memory(self.memory.as_ref()),
+            writer,
+        )
     }
 }
 
@@ -103,7 +125,9 @@ impl Writer {
     fn data(&self, batch: &ReadBatch) -> Bytes {
         match self {
             Self::Events(events) => events.data(batch),
-            Self::Frames(coding) => frame::encode_with(*coding, |out| proto::encode_batch_into(batch, out)),
+            Self::Frames(coding) => {
+                frame::encode_with(*coding, |out| proto::encode_batch_into(batch, out))
+            }
         }
     }
 
@@ -121,7 +145,10 @@ impl Writer {
         match self {
             Self::Events(_) => EventWriter::ping(now_ms, tail),
             Self::Frames(_) => {
-                let empty = ReadBatch { records: Vec::new(), tail: Some(tail) };
+                let empty = ReadBatch {
+                    records: Vec::new(),
+                    tail: Some(tail),
+                };
                 frame::encode_with(None, |out| proto::encode_batch_into(&empty, out))
             }
         }
@@ -180,7 +207,12 @@ impl StreamedBody for Frames {
 }
 
 impl Frames {
-    fn new(api: &Api, gateway: Option<GatewayLimits>, session: ReadSession, writer: Writer) -> Self {
+    fn new(
+        api: &Api,
+        gateway: Option<GatewayLimits>,
+        session: ReadSession,
+        writer: Writer,
+    ) -> Self {
         let batch_bytes_max = gateway.and_then(|gateway| match &writer {
             Writer::Events(_) => gateway.json_batch_bytes_max(),
             Writer::Frames(_) => gateway.proto_batch_bytes_max(),
@@ -193,7 +225,10 @@ impl Frames {
         let is_filtered = session.is_filtered();
         let events = stream::unfold(session, |mut session| async move {
             let event = session.next().await?;
-            Some(((event, session.take_held(), session.collection_epoch()), session))
+            Some((
+                (event, session.take_held(), session.collection_epoch()),
+                session,
+            ))
         });
         Self {
             events: events.boxed(),
@@ -218,16 +253,24 @@ impl Frames {
                 let is_at_tail = batch.tail.is_some();
                 (self.batch(&batch, held, epoch), true, is_at_tail)
             }
-            Some((Ok(ReadEvent::Heartbeat(tail)), ..)) => {
-                (self.writer.heartbeat(self.clock.now_ms(), tail), false, true)
-            }
+            Some((Ok(ReadEvent::Heartbeat(tail)), ..)) => (
+                self.writer.heartbeat(self.clock.now_ms(), tail),
+                false,
+                true,
+            ),
             Some((Err(error), ..)) => return Some(self.fail(&error.into())),
             None => {
                 self.is_over = true;
                 return self.writer.done();
             }
         };
-        match self.end.add(Content { has_records, is_at_tail }, || self.writer.buffered_bytes(&frame)) {
+        match self.end.add(
+            Content {
+                has_records,
+                is_at_tail,
+            },
+            || self.writer.buffered_bytes(&frame),
+        ) {
             Ok(()) => Some(frame),
             Err(end) => Some(self.fail(&end.into())),
         }
@@ -235,7 +278,11 @@ impl Frames {
 
     /// Encodes a batch. If it is large, all clients that read it at the same time share its memory.
     fn batch(&mut self, batch: &ReadBatch, held: Option<Held>, epoch: u64) -> Bytes {
-        let counted = if self.is_filtered { Notice::strip(&batch.records) } else { &batch.records };
+        let counted = if self.is_filtered {
+            Notice::strip(&batch.records)
+        } else {
+            &batch.records
+        };
         let begin = self.writer.begin(batch, counted);
         let (Some(held), Some(first), Some(last)) = (
             held.filter(|held| held.bytes() >= SHARED_BYTES_MIN && self.end.buffer.is_none()),
@@ -288,7 +335,11 @@ mod tests {
             is_filtered: false,
             incarnation: Incarnation::fresh(),
             rest: None,
-            end: EarlyEnd { draining, gateway: None, buffer: None },
+            end: EarlyEnd {
+                draining,
+                gateway: None,
+                buffer: None,
+            },
             clock: Clock::manual(99),
             is_over: false,
         };
@@ -296,19 +347,32 @@ mod tests {
     }
 
     fn batch(seq_num: u64) -> service::Result<ReadEvent> {
-        let record = SequencedRecord { seq_num, timestamp: 1, headers: vec![], body: "x".into() };
-        Ok(ReadEvent::Batch(ReadBatch { records: vec![record], tail: None }))
+        let record = SequencedRecord {
+            seq_num,
+            timestamp: 1,
+            headers: vec![],
+            body: "x".into(),
+        };
+        Ok(ReadEvent::Batch(ReadBatch {
+            records: vec![record],
+            tail: None,
+        }))
     }
 
     async fn text(frames: Frames) -> String {
         let body =
-            axum::body::to_bytes(frames.respond("text/event-stream").into_body(), usize::MAX).await.unwrap();
+            axum::body::to_bytes(frames.respond("text/event-stream").into_body(), usize::MAX)
+                .await
+                .unwrap();
         String::from_utf8(body.into()).unwrap()
     }
 
     #[tokio::test]
     async fn a_finished_read_ends_with_done() {
-        let tail = StreamPosition { seq_num: 2, timestamp: 1 };
+        let tail = StreamPosition {
+            seq_num: 2,
+            timestamp: 1,
+        };
         let events = stream::iter([batch(0), batch(1), Ok(ReadEvent::Heartbeat(tail))]);
         let (_sender, frames) = running(events.boxed());
         assert_eq!(
@@ -326,7 +390,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_read_ends_with_an_error_and_without_done() {
-        let events = stream::iter([batch(0), Err(service::Error::StreamNotFound("s".into())), batch(1)]);
+        let events = stream::iter([
+            batch(0),
+            Err(service::Error::StreamNotFound("s".into())),
+            batch(1),
+        ]);
         let (_sender, frames) = running(events.boxed());
         let text = text(frames).await;
         assert!(
@@ -339,23 +407,35 @@ mod tests {
     async fn a_panic_ends_the_read_with_an_error() {
         let (_sender, frames) = running(stream::iter([()]).map(|()| panic!("a defect")).boxed());
         let text = text(frames).await;
-        assert!(text.starts_with("event: error\ndata: {\"code\":\"other\""), "{text}");
+        assert!(
+            text.starts_with("event: error\ndata: {\"code\":\"other\""),
+            "{text}"
+        );
         assert!(!text.contains("a defect"), "{text}");
     }
 
     #[tokio::test]
     async fn a_shutdown_ends_idle_and_busy_reads_with_an_error() {
-        for events in [stream::pending().boxed(), stream::repeat(()).map(|()| batch(0)).boxed()] {
+        for events in [
+            stream::pending().boxed(),
+            stream::repeat(()).map(|()| batch(0)).boxed(),
+        ] {
             let (sender, frames) = running(events);
             sender.send(true).unwrap();
             let text = text(frames).await;
-            assert!(text.starts_with("event: error\ndata: {\"code\":\"server_draining\""), "{text}");
+            assert!(
+                text.starts_with("event: error\ndata: {\"code\":\"server_draining\""),
+                "{text}"
+            );
         }
     }
 
     #[tokio::test]
     async fn a_gateway_deadline_ends_a_read_with_an_error() {
-        for events in [stream::pending().boxed(), stream::repeat(()).map(|()| batch(0)).boxed()] {
+        for events in [
+            stream::pending().boxed(),
+            stream::repeat(()).map(|()| batch(0)).boxed(),
+        ] {
             let (_sender, mut frames) = running(events);
             let soon = Deadline::after(Duration::from_millis(20));
             frames.end.gateway = Some(GatewayLimits {
@@ -365,14 +445,20 @@ mod tests {
                 keeps_running: false,
             });
             let text = text(frames).await;
-            assert!(text.contains("event: error\ndata: {\"code\":\"server_draining\""), "{text}");
+            assert!(
+                text.contains("event: error\ndata: {\"code\":\"server_draining\""),
+                "{text}"
+            );
             assert!(!text.contains("DONE"), "{text}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_buffered_response_with_records_ends_at_the_tail() {
-        let tail = StreamPosition { seq_num: 2, timestamp: 1 };
+        let tail = StreamPosition {
+            seq_num: 2,
+            timestamp: 1,
+        };
         let late = |event| {
             stream::once(async move {
                 tokio::time::sleep(Duration::from_secs(9)).await;
@@ -380,15 +466,23 @@ mod tests {
             })
         };
         let last = batch(1).map(|event| match event {
-            ReadEvent::Batch(batch) => ReadEvent::Batch(ReadBatch { tail: Some(tail), ..batch }),
+            ReadEvent::Batch(batch) => ReadEvent::Batch(ReadBatch {
+                tail: Some(tail),
+                ..batch
+            }),
             other => other,
         });
         // Neither a heartbeat without records nor a slow object store ends the response.
-        let events = stream::iter([Ok(ReadEvent::Heartbeat(tail))]).chain(late(batch(0))).chain(late(last));
+        let events = stream::iter([Ok(ReadEvent::Heartbeat(tail))])
+            .chain(late(batch(0)))
+            .chain(late(last));
         let (_sender, mut frames) = running(events.chain(stream::pending()).boxed());
         frames.end.buffer = Some(Buffer::new(1_000));
         let text = text(frames).await;
-        let order: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("event: ")).collect();
+        let order: Vec<_> = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("event: "))
+            .collect();
         assert_eq!(order, ["ping", "batch", "batch", "error"]);
         assert!(text.contains("server_draining"), "{text}");
     }
@@ -400,11 +494,17 @@ mod tests {
         let all = text(frames).await;
         let (records, end) = all.split_once("event: error").expect("an end");
         assert!(json_string_bytes(records.as_bytes()) <= 400, "{all}");
-        assert!(records.contains("\"seq_num\":3") && end.contains("server_draining"), "{all}");
+        assert!(
+            records.contains("\"seq_num\":3") && end.contains("server_draining"),
+            "{all}"
+        );
         let (_sender, mut frames) = running(stream::iter([batch(0)]).boxed());
         frames.end.buffer = Some(Buffer::new(20));
         let all = text(frames).await;
-        assert!(all.starts_with("event: error\ndata: {\"code\":\"invalid\""), "{all}");
+        assert!(
+            all.starts_with("event: error\ndata: {\"code\":\"invalid\""),
+            "{all}"
+        );
     }
 
     #[tokio::test]

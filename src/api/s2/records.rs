@@ -51,13 +51,23 @@ async fn forward(
         BodyKind::Session if request.version() < Version::HTTP_2 => return None,
         BodyKind::Session => {
             let last = frame::encode_terminal(&HttpError::draining().into());
-            Transfer::Session { draining: api.options.draining.clone(), last }
+            Transfer::Session {
+                draining: api.options.draining.clone(),
+                last,
+            }
         }
         BodyKind::Proto | BodyKind::Json => {
             Transfer::Complete(api.options.body_limits(REQUEST_BODY_BYTES_MAX))
         }
     };
-    forward::forward(api.options.forwarder.as_ref(), access, stream, transfer, request).await
+    forward::forward(
+        api.options.forwarder.as_ref(),
+        access,
+        stream,
+        transfer,
+        request,
+    )
+    .await
 }
 
 /// `GET /v1/streams/{stream}/records/tail`
@@ -71,7 +81,9 @@ pub(crate) async fn check_tail(
     if let Some(response) = forward(&api, &access, (&basin, &name), &mut request).await {
         return Ok(response);
     }
-    let (service, name) = access.reader(Operation::CheckTail, (&basin).into(), &name, request.uri()).await?;
+    let (service, name) = access
+        .reader(Operation::CheckTail, (&basin).into(), &name, request.uri())
+        .await?;
     let tail = service.check_tail(&StreamRef::new(basin, name)).await?;
     Ok(json(StatusCode::OK, &TailResponse { tail }))
 }
@@ -87,7 +99,16 @@ pub(crate) async fn append(
     if let Some(response) = forward(&api, &access, (&basin, &name), &mut request).await {
         return Ok(response);
     }
-    let (Parts { version, uri, mut headers, extensions, .. }, body) = request.into_parts();
+    let (
+        Parts {
+            version,
+            uri,
+            mut headers,
+            extensions,
+            ..
+        },
+        body,
+    ) = request.into_parts();
     let (service, name) = access.stream(&[Operation::Append], &basin, &name)?;
     let stream = stream_ref(basin, name, &headers)?;
     headers::check_foreign(&headers, Write::Records)?;
@@ -97,10 +118,18 @@ pub(crate) async fn append(
         BodyKind::Session if GatewayLimits::of(&extensions).is_some() => return Err(needs_server()),
         BodyKind::Session if version < Version::HTTP_2 => return Err(needs_http_2()),
         BodyKind::Session => {
-            let session = Box::pin(service.append_session(&stream)).await.map_err(Error::of_append)?;
+            let session = Box::pin(service.append_session(&stream))
+                .await
+                .map_err(Error::of_append)?;
             let coding = compression::accepted_coding(&headers);
             let trims = trims();
-            return Ok(append_session::respond(&api, (session, access), trims, body, coding));
+            return Ok(append_session::respond(
+                &api,
+                (session, access),
+                trims,
+                body,
+                coding,
+            ));
         }
         BodyKind::Proto => {
             let body = body_bytes(&api, &headers, body, Code::BadProto).await?;
@@ -121,7 +150,9 @@ pub(crate) async fn append(
     drop((uri, extensions));
     headers.clear();
     access.check_commands(&input)?;
-    let audit = input.trim_point().map(|seq_num| trims().detail(seq_num.to_string()).begin());
+    let audit = input
+        .trim_point()
+        .map(|seq_num| trims().detail(seq_num.to_string()).begin());
     let appended = service.append(&stream, input).await;
     if let Some(audit) = audit {
         audit.end(&appended);
@@ -140,7 +171,9 @@ fn check_no_condition(query: &str) -> Result<()> {
         let checked = own
             .or_else(|| Advice::in_append(&name))
             .map(|advice| advice.check("query parameter", &name, value));
-        checked.unwrap_or(Ok(())).map_err(|why| Error::new(Code::BadQuery, why.to_string()))
+        checked
+            .unwrap_or(Ok(()))
+            .map_err(|why| Error::new(Code::BadQuery, why.to_string()))
     })
 }
 
@@ -152,7 +185,9 @@ pub(crate) async fn read(
     InPath(name): InPath<StreamName>,
     parts: Parts,
 ) -> Result<Response> {
-    let (service, name) = access.reader(Operation::Read, (&basin).into(), &name, &parts.uri).await?;
+    let (service, name) = access
+        .reader(Operation::Read, (&basin).into(), &name, &parts.uri)
+        .await?;
     let stream = stream_ref(basin, name, &parts.headers)?;
     let params = ReadParams::parse(&Query::new(parts.uri.query().unwrap_or_default()))?;
     match read_stream((&api, &service), &stream, params, &parts).await {
@@ -168,35 +203,65 @@ async fn read_stream(
     (api, service): (&Api, &Service),
     stream: &StreamRef,
     params: ReadParams,
-    Parts { headers, extensions, .. }: &Parts,
+    Parts {
+        headers,
+        extensions,
+        ..
+    }: &Parts,
 ) -> Result<Response> {
     let (gateway, memory) = (GatewayLimits::of(extensions), extensions.get());
     if headers::body_kind(headers) == BodyKind::Session {
-        let session = service.records().read_session_within(stream, params.session(None)?, params.max_age);
+        let session =
+            service
+                .records()
+                .read_session_within(stream, params.session(None)?, params.max_age);
         let session = session.await?.with_memory(memory);
-        return Ok(read_session::frames(api, gateway, session, compression::accepted_coding(headers)));
+        return Ok(read_session::frames(
+            api,
+            gateway,
+            session,
+            compression::accepted_coding(headers),
+        ));
     }
     match headers::response_kind(headers) {
         ResponseKind::Events => {
             let format = headers::format(headers)?;
             let resumed = headers::last_event_id(headers)?;
             let (api, service, memory) = (api.clone(), service.clone(), memory.cloned());
-            let events =
-                EventsRequest { api, service, gateway, memory, format, resumed, max_age: params.max_age };
+            let events = EventsRequest {
+                api,
+                service,
+                gateway,
+                memory,
+                format,
+                resumed,
+                max_age: params.max_age,
+            };
             events.respond(stream, params.session(resumed)?).await
         }
         ResponseKind::Proto => {
             let bytes_max = gateway.and_then(|gateway| gateway.proto_batch_bytes_max());
-            let (batch, held) = read_once((api, service, memory), gateway, stream, params, bytes_max).await?;
-            Ok(respond::proto(keep_until_sent(held, proto::encode_batch(&batch))))
+            let (batch, held) =
+                read_once((api, service, memory), gateway, stream, params, bytes_max).await?;
+            Ok(respond::proto(keep_until_sent(
+                held,
+                proto::encode_batch(&batch),
+            )))
         }
         ResponseKind::Json => {
             let format = headers::format(headers)?;
             let bytes_max = gateway.and_then(|gateway| gateway.json_batch_bytes_max());
-            let (batch, held) = read_once((api, service, memory), gateway, stream, params, bytes_max).await?;
+            let (batch, held) =
+                read_once((api, service, memory), gateway, stream, params, bytes_max).await?;
             Ok(json_bytes(
                 StatusCode::OK,
-                keep_until_sent(held, to_json(&ReadBatch { format, batch: &batch })),
+                keep_until_sent(
+                    held,
+                    to_json(&ReadBatch {
+                        format,
+                        batch: &batch,
+                    }),
+                ),
             ))
         }
     }
@@ -211,8 +276,11 @@ async fn read_once(
     batch_bytes_max: Option<u64>,
 ) -> Result<(record::ReadBatch, Option<Held>)> {
     let request = params.unary()?;
-    let session =
-        service.records().read_session_within(stream, request, params.max_age).await?.with_memory(memory);
+    let session = service
+        .records()
+        .read_session_within(stream, request, params.max_age)
+        .await?
+        .with_memory(memory);
     first_batch(api, session, &request, gateway, batch_bytes_max).await
 }
 
@@ -243,9 +311,18 @@ pub(crate) async fn first_batch(
 }
 
 /// The stream of a request, with the configuration and the key in its headers.
-pub(super) fn stream_ref(basin: BasinName, name: StreamName, headers: &HeaderMap) -> Result<StreamRef> {
+pub(super) fn stream_ref(
+    basin: BasinName,
+    name: StreamName,
+    headers: &HeaderMap,
+) -> Result<StreamRef> {
     let key = headers::encryption_key(headers)?;
-    Ok(StreamRef { basin, name, config: headers::stream_config(headers)?, key })
+    Ok(StreamRef {
+        basin,
+        name,
+        config: headers::stream_config(headers)?,
+        key,
+    })
 }
 
 fn needs_server() -> Error {

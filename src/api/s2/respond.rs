@@ -38,13 +38,19 @@ pub(crate) fn ensured<T: Serialize>(result: Provision, value: &T) -> Response {
 
 fn provisioned<T: Serialize>(status: StatusCode, result: Provision, value: &T) -> Response {
     let mut response = json(status, value);
-    response.headers_mut().insert(PROVISION_RESULT, HeaderValue::from_static(result.as_str()));
+    response
+        .headers_mut()
+        .insert(PROVISION_RESULT, HeaderValue::from_static(result.as_str()));
     response
 }
 
 /// The response to a `DELETE`. It has a length of 0 and no content type, otherwise clients try to parse JSON.
 pub(crate) fn accepted() -> Response {
-    (StatusCode::ACCEPTED, [(header::CONTENT_LENGTH, HeaderValue::from_static("0"))], Body::empty())
+    (
+        StatusCode::ACCEPTED,
+        [(header::CONTENT_LENGTH, HeaderValue::from_static("0"))],
+        Body::empty(),
+    )
         .into_response()
 }
 
@@ -67,8 +73,11 @@ mod tests {
 
     #[test]
     fn a_put_answers_201_only_if_it_created_something() {
-        for (result, status) in [(Provision::Created, 201), (Provision::Updated, 200), (Provision::Noop, 200)]
-        {
+        for (result, status) in [
+            (Provision::Created, 201),
+            (Provision::Updated, 200),
+            (Provision::Noop, 200),
+        ] {
             let response = ensured(result, &"x");
             assert_eq!(response.status(), status);
             assert_eq!(response.headers()[PROVISION_RESULT], result.as_str());

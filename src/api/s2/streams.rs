@@ -8,7 +8,9 @@ use crate::api::http::foreign_names::Write;
 use crate::api::http::respond::{json, json_text};
 use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
 use crate::api::s2::events::erase;
-use crate::api::s2::extract::{BasinHeader, InPath, Json, OptionalJson, Query, Token, list_request};
+use crate::api::s2::extract::{
+    BasinHeader, InPath, Json, OptionalJson, Query, Token, list_request,
+};
 use crate::api::s2::headers::check_foreign;
 use crate::api::s2::wire::config::{StreamConfig, StreamReconfiguration};
 use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
@@ -26,11 +28,23 @@ pub(crate) async fn list(
 ) -> Result<Response> {
     let service = access.basin(Operation::ListStreams, &basin)?;
     let mut request = list_request::<StreamNamePart>(&query)?;
-    request.limit = gateway.map_or(request.limit, |gateway| request.limit.min(gateway.list_entries_max()));
+    request.limit = gateway.map_or(request.limit, |gateway| {
+        request.limit.min(gateway.list_entries_max())
+    });
     let visible = access.visible_streams();
-    let shown =
-        |info: stream::StreamInfo| Some(stream::StreamInfo { name: visible.stream(&info.name)?, ..info });
-    let page = visible.list(request, |request| service.list_streams(&basin, request), shown).await?;
+    let shown = |info: stream::StreamInfo| {
+        Some(stream::StreamInfo {
+            name: visible.stream(&info.name)?,
+            ..info
+        })
+    };
+    let page = visible
+        .list(
+            request,
+            |request| service.list_streams(&basin, request),
+            shown,
+        )
+        .await?;
     Ok(json(StatusCode::OK, &ListStreams::from(page)))
 }
 
@@ -43,8 +57,13 @@ pub(crate) async fn create(
 ) -> Result<Response> {
     let (name, config) = body.try_into()?;
     let (service, stored) = access.stream(&[Operation::CreateStream], &basin, &name)?;
-    let (info, result) = service.create_stream(&basin, &stored, config, token.as_ref()).await?;
-    Ok(respond::created(result, &StreamInfo::from(stream::StreamInfo { name, ..info })))
+    let (info, result) = service
+        .create_stream(&basin, &stored, config, token.as_ref())
+        .await?;
+    Ok(respond::created(
+        result,
+        &StreamInfo::from(stream::StreamInfo { name, ..info }),
+    ))
 }
 
 /// `GET /v1/streams/{stream}`
@@ -70,12 +89,17 @@ pub(crate) async fn ensure(
     let (service, stored) = access.stream(&operations, &basin, &name)?;
     check_query_in(&basin, &uri, &[])?;
     let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &stored);
-    let call = service.streams().ensure_config(&basin, &stored, body.try_into()?);
+    let call = service
+        .streams()
+        .ensure_config(&basin, &stored, body.try_into()?);
     let ensured = audit.run_change(call, |(_, result, config)| {
         (*result == stream::Provision::Updated).then(|| json_text(&StreamConfig::from(*config)))
     });
     let (info, result, _) = ensured.await?;
-    Ok(respond::ensured(result, &StreamInfo::from(stream::StreamInfo { name, ..info })))
+    Ok(respond::ensured(
+        result,
+        &StreamInfo::from(stream::StreamInfo { name, ..info }),
+    ))
 }
 
 /// `PATCH /v1/streams/{stream}`
@@ -90,7 +114,9 @@ pub(crate) async fn reconfigure(
     check_query_in(&basin, &uri, &[])?;
     let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &name);
     let call = service.reconfigure_stream(&basin, &name, body.try_into()?);
-    let config = audit.run_change(call, |config| Some(json_text(&StreamConfig::from(*config)))).await?;
+    let config = audit
+        .run_change(call, |config| Some(json_text(&StreamConfig::from(*config))))
+        .await?;
     Ok(json(StatusCode::OK, &StreamConfig::from(config)))
 }
 

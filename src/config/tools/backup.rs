@@ -48,7 +48,12 @@ struct SharedArgs {
     backup_profile: Option<String>,
 
     /// Format of the report on stdout: text or json
-    #[arg(long, env = "LEAT_FORMAT", value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        long,
+        env = "LEAT_FORMAT",
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     format: String,
 
     #[command(flatten)]
@@ -225,7 +230,15 @@ impl SharedArgs {
             checker.aws();
         }
         let format = checker.format("--format", &self.format);
-        (super::Tool::Backup(BackupConfig { url, profile: self.backup_profile, format, action }), self.common)
+        (
+            super::Tool::Backup(BackupConfig {
+                url,
+                profile: self.backup_profile,
+                format,
+                action,
+            }),
+            self.common,
+        )
     }
 }
 
@@ -233,7 +246,11 @@ impl BackupArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> Checked {
         let action = Action::Save {
             scope: checker.container(self.container.as_deref(), self.bucket),
-            copies: if self.full { Copies::Everything } else { Copies::Changes },
+            copies: if self.full {
+                Copies::Everything
+            } else {
+                Copies::Changes
+            },
             keep_ms: keep_ms(checker, "--keep-days", self.keep_days),
             accepts_losses: self.accept_losses,
             has_moved: self.moved,
@@ -244,19 +261,33 @@ impl BackupArgs {
 
 impl FunctionArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> Checked {
-        let hours = number(checker, "LEAT_BACKUP_INTERVAL_HOURS", &self.interval_hours, INTERVAL_HOURS);
+        let hours = number(
+            checker,
+            "LEAT_BACKUP_INTERVAL_HOURS",
+            &self.interval_hours,
+            INTERVAL_HOURS,
+        );
         let keep_ms = keep_ms(checker, "LEAT_BACKUP_KEEP_DAYS", self.keep_days);
-        let schedule = Schedule { interval: Duration::from_millis(hours * HOUR_MS), keep_ms };
-        self.shared.check(checker, "--to", &self.to, Action::Function(schedule))
+        let schedule = Schedule {
+            interval: Duration::from_millis(hours * HOUR_MS),
+            keep_ms,
+        };
+        self.shared
+            .check(checker, "--to", &self.to, Action::Function(schedule))
     }
 }
 
 impl GenerationsArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> Checked {
         let action = match keep_ms(checker, "--keep-days", self.keep_days) {
-            Some(keep_ms) => {
-                Action::Prune { keep_ms, mode: if self.dry_run { Mode::DryRun } else { Mode::Apply } }
-            }
+            Some(keep_ms) => Action::Prune {
+                keep_ms,
+                mode: if self.dry_run {
+                    Mode::DryRun
+                } else {
+                    Mode::Apply
+                },
+            },
             None if self.verify => Action::Verify,
             None => Action::List,
         };
@@ -278,7 +309,11 @@ impl RestoreArgs {
                 "--at is `{text}`; it must be a day such as 2026-11-30, or a time with a zone such as 2026-11-30T12:00:00Z"
             ));
         }
-        let expired = if self.keep_expired { Expired::Keep } else { Expired::Remove };
+        let expired = if self.keep_expired {
+            Expired::Keep
+        } else {
+            Expired::Remove
+        };
         let config = RestoreConfig {
             selection,
             at_ms,
@@ -287,7 +322,8 @@ impl RestoreArgs {
             dry_run: self.dry_run,
             yes: self.yes,
         };
-        self.shared.check(checker, "--from", &self.from, Action::Restore(config))
+        self.shared
+            .check(checker, "--from", &self.from, Action::Restore(config))
     }
 }
 
@@ -301,9 +337,14 @@ fn keep_ms(checker: &mut Checker<'_>, name: &str, days: Option<String>) -> Optio
 }
 
 fn number(checker: &mut Checker<'_>, name: &str, text: &str, range: RangeInclusive<u64>) -> u64 {
-    text.parse().ok().filter(|number| range.contains(number)).unwrap_or_else(|| {
-        let (min, max) = range.into_inner();
-        checker.problem(format!("{name} is `{text}`; it must be a number from {min} to {max}"));
-        max
-    })
+    text.parse()
+        .ok()
+        .filter(|number| range.contains(number))
+        .unwrap_or_else(|| {
+            let (min, max) = range.into_inner();
+            checker.problem(format!(
+                "{name} is `{text}`; it must be a number from {min} to {max}"
+            ));
+            max
+        })
 }

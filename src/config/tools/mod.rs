@@ -68,7 +68,10 @@ impl ToolArgs {
 
 /// Names the command for a word that people try. The parser only knows spellings, and would suggest `repair` for `read`.
 pub(crate) fn advice(error: &clap::Error) -> Option<String> {
-    let word = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg))?.to_string();
+    let word = error
+        .get(ContextKind::InvalidSubcommand)
+        .or(error.get(ContextKind::InvalidArg))?
+        .to_string();
     let advice = match word.as_str() {
         "read" | "get" | "cat" | "query" => "`leat export BASIN STREAM` prints records",
         "tail" | "follow" => "`leat export BASIN STREAM --follow` prints records as they arrive",

@@ -51,6 +51,14 @@ impl RepairArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
         let container = checker.container(self.container.as_deref(), self.bucket);
         let stream = checker.stream(self.stream.as_deref());
-        (Tool::Repair(RepairConfig { container, stream, dry_run: self.dry_run, yes: self.yes }), self.common)
+        (
+            Tool::Repair(RepairConfig {
+                container,
+                stream,
+                dry_run: self.dry_run,
+                yes: self.yes,
+            }),
+            self.common,
+        )
     }
 }

@@ -52,11 +52,20 @@ fn parse(text: &str) -> Result<RetentionPolicy, Invalid> {
     if text == "infinite" {
         return Ok(RetentionPolicy::Infinite);
     }
-    let secs = |(unit, secs)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(secs);
-    let age = [('s', 1), ('h', 3_600), ('d', 86_400)].into_iter().find_map(secs).filter(|secs| *secs > 0);
+    let secs = |(unit, secs)| {
+        text.strip_suffix(unit)?
+            .parse::<u64>()
+            .ok()?
+            .checked_mul(secs)
+    };
+    let age = [('s', 1), ('h', 3_600), ('d', 86_400)]
+        .into_iter()
+        .find_map(secs)
+        .filter(|secs| *secs > 0);
     age.map(RetentionPolicy::Age).ok_or_else(|| {
         Invalid(
-            "it must be `infinite`, or a number above 0 with the unit s, h or d, such as `30d`".to_owned(),
+            "it must be `infinite`, or a number above 0 with the unit s, h or d, such as `30d`"
+                .to_owned(),
         )
     })
 }

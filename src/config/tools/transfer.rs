@@ -169,11 +169,15 @@ impl ScopeArgs {
     fn check(self, checker: &mut Checker<'_>) -> Scope {
         let any = || ContainerName::try_from("any-basin").expect("the name is valid");
         Scope {
-            container: checker.container(Some(&self.container), self.bucket).unwrap_or_else(any),
+            container: checker
+                .container(Some(&self.container), self.bucket)
+                .unwrap_or_else(any),
             stream: checker.stream(self.stream.as_deref()),
             // The error does not repeat the value, which may be the key itself.
             key: self.key_file.and_then(|path| {
-                read_key(&path).map_err(|why| checker.problem(format!("--key-file: {why}"))).ok()
+                read_key(&path)
+                    .map_err(|why| checker.problem(format!("--key-file: {why}")))
+                    .ok()
             }),
         }
     }
@@ -182,9 +186,15 @@ impl ScopeArgs {
 impl ExportArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
         let prefix = self.prefix.and_then(|text| {
-            StreamNamePart::parse(&text, "--prefix").map_err(|Invalid(why)| checker.problem(why)).ok()
+            StreamNamePart::parse(&text, "--prefix")
+                .map_err(|Invalid(why)| checker.problem(why))
+                .ok()
         });
-        let item = QueryItem { types: self.types, tags: self.tags, stream: None };
+        let item = QueryItem {
+            types: self.types,
+            tags: self.tags,
+            stream: None,
+        };
         let query = Some(Query::from(item)).filter(|query| !query.is_unrestricted());
         if let Some(Err(Invalid(why))) = query.as_ref().map(Query::check) {
             checker.problem(format!("--tag and --type: {why}"));
@@ -219,8 +229,10 @@ impl ExportArgs {
 impl ImportArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
         let (scope, input) = (self.scope.check(checker), file(self.input));
-        if let Some(name) =
-            scope.stream.as_ref().filter(|name| input.is_none() && Path::new(name.as_str()).is_file())
+        if let Some(name) = scope
+            .stream
+            .as_ref()
+            .filter(|name| input.is_none() && Path::new(name.as_str()).is_file())
         {
             checker.problem(format!(
                 "`{name}` is a file: import it with --input. If it is the stream, add `--input /dev/stdin`"
@@ -244,7 +256,8 @@ fn file(path: PathBuf) -> Option<PathBuf> {
 
 fn read_key(path: &Path) -> Result<EncryptionKey, Invalid> {
     let mut text = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut text));
+    let read =
+        File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut text));
     read.map_err(|error| Invalid(format!("cannot read the file: {error}")))?;
     let key = EncryptionKey::new(String::from_utf8_lossy(without_bom(&text)?).trim())?;
     key.decode().map(|_| key)

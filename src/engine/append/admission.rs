@@ -47,7 +47,12 @@ pub struct Admission {
 impl Admission {
     /// An admission to this state of a stream, for batches that arrive now.
     #[must_use]
-    pub fn new(mut log: LogState, incarnation: Incarnation, timestamping: Timestamping, now_ms: u64) -> Self {
+    pub fn new(
+        mut log: LogState,
+        incarnation: Incarnation,
+        timestamping: Timestamping,
+        now_ms: u64,
+    ) -> Self {
         log.settle_trims(now_ms);
         let (outcomes, failed_sessions) = (Vec::new(), HashSet::new());
         Self {
@@ -70,7 +75,10 @@ impl Admission {
 
     /// Keeps later arrival times from ending a stream. They can be far ahead after the clock was set back.
     pub(super) fn with_lifetimes_until(self, lifetime_ms_max: u64) -> Self {
-        Self { lifetime_ms_max, ..self }
+        Self {
+            lifetime_ms_max,
+            ..self
+        }
     }
 
     /// Whether any batch was accepted.
@@ -81,11 +89,18 @@ impl Admission {
 
     /// Accepted batches with their index.
     pub fn accepted(&self) -> impl Iterator<Item = (usize, &Admitted)> {
-        self.outcomes.iter().enumerate().filter_map(|(index, outcome)| Some((index, outcome.as_ref().ok()?)))
+        self.outcomes
+            .iter()
+            .enumerate()
+            .filter_map(|(index, outcome)| Some((index, outcome.as_ref().ok()?)))
     }
 
     /// Decides about the next batch. After the first failure of a session, all its later batches are rejected.
-    pub fn admit(&mut self, batch: &AppendInput, session: Option<(SessionId, Result<(), Rejection>)>) {
+    pub fn admit(
+        &mut self,
+        batch: &AppendInput,
+        session: Option<(SessionId, Result<(), Rejection>)>,
+    ) {
         let outcome = match &session {
             Some((_, Err(rejection))) => Err(rejection.clone()),
             Some((id, Ok(()))) if self.failed_sessions.contains(id) => Err(Rejection::SessionEnded),
@@ -106,18 +121,23 @@ impl Admission {
         if let Some(token) = &batch.fencing_token
             && *token != log.fencing_token
         {
-            return Err(Rejection::FencingTokenMismatch { current: log.fencing_token.as_str().to_owned() });
+            return Err(Rejection::FencingTokenMismatch {
+                current: log.fencing_token.as_str().to_owned(),
+            });
         }
         if let Some(expected) = batch.match_seq_num
             && expected != log.next_seq_num
         {
-            return Err(Rejection::SeqNumMismatch { next: log.next_seq_num });
+            return Err(Rejection::SeqNumMismatch {
+                next: log.next_seq_num,
+            });
         }
         let max = self.cipher.map_or(u64::MAX, Cipher::records_max);
         if batch.records().len() as u64 > max.saturating_sub(log.next_seq_num) {
             return Err(Rejection::TooManyRecords { max });
         }
-        let timestamps = assign_timestamps(log.last_timestamp, self.timestamping, batch, self.now_ms)?;
+        let timestamps =
+            assign_timestamps(log.last_timestamp, self.timestamping, batch, self.now_ms)?;
         let first = timestamps.first().copied().unwrap_or(log.last_timestamp);
         let last = timestamps.last().copied().unwrap_or(log.last_timestamp);
         let start = log.next_seq_num;
@@ -127,8 +147,14 @@ impl Admission {
         log.durable = durable;
         execute_commands(log, batch, start);
         Ok(Admitted {
-            start: StreamPosition { seq_num: start, timestamp: first },
-            end: StreamPosition { seq_num: log.next_seq_num, timestamp: last },
+            start: StreamPosition {
+                seq_num: start,
+                timestamp: first,
+            },
+            end: StreamPosition {
+                seq_num: log.next_seq_num,
+                timestamp: last,
+            },
             timestamps,
         })
     }
@@ -141,22 +167,34 @@ impl Admission {
             (None, Some(_)) | (Some(_), None) => return Err(Rejection::OtherKind),
         };
         let (incarnation, tail) = (self.incarnation, self.log.next_seq_num);
-        let is_for_another = |tags: &Vec<StateTag>| tags.iter().all(|tag| tag.incarnation != incarnation);
+        let is_for_another =
+            |tags: &Vec<StateTag>| tags.iter().all(|tag| tag.incarnation != incarnation);
         let checked = if conditions.expected.as_ref().is_some_and(is_for_another) {
             Err(Refusal::StateMismatch)
         } else {
-            let context = Context { incarnation, tail, has_records: !batch.records().is_empty() };
+            let context = Context {
+                incarnation,
+                tail,
+                has_records: !batch.records().is_empty(),
+            };
             conditions::check(
                 state,
                 conditions,
                 context,
-                self.now_ms.max(self.log.last_arrival_ms).min(self.lifetime_ms_max),
+                self.now_ms
+                    .max(self.log.last_arrival_ms)
+                    .min(self.lifetime_ms_max),
             )
         };
         let is_closed = state.is_closed;
-        checked
-            .map(|next| Some(Box::new(next)))
-            .map_err(|why| Rejection::Refused(Refused { why, incarnation, tail, is_closed }))
+        checked.map(|next| Some(Box::new(next))).map_err(|why| {
+            Rejection::Refused(Refused {
+                why,
+                incarnation,
+                tail,
+                is_closed,
+            })
+        })
     }
 }
 
@@ -168,13 +206,26 @@ pub fn assign_timestamps(
     now_ms: u64,
 ) -> Result<Vec<u64>, Rejection> {
     let mut timestamps = Vec::with_capacity(batch.records().len());
-    for (record, given) in batch.records().iter().map(|record| record.timestamp).enumerate() {
+    for (record, given) in batch
+        .records()
+        .iter()
+        .map(|record| record.timestamp)
+        .enumerate()
+    {
         let wanted = match (timestamping.mode, given) {
             (TimestampingMode::Arrival, _) | (TimestampingMode::ClientPrefer, None) => now_ms,
-            (TimestampingMode::ClientPrefer | TimestampingMode::ClientRequire, Some(given)) => given,
-            (TimestampingMode::ClientRequire, None) => return Err(Rejection::TimestampMissing { record }),
+            (TimestampingMode::ClientPrefer | TimestampingMode::ClientRequire, Some(given)) => {
+                given
+            }
+            (TimestampingMode::ClientRequire, None) => {
+                return Err(Rejection::TimestampMissing { record });
+            }
         };
-        let capped = if timestamping.uncapped { wanted } else { wanted.min(now_ms) };
+        let capped = if timestamping.uncapped {
+            wanted
+        } else {
+            wanted.min(now_ms)
+        };
         last = last.max(capped);
         timestamps.push(last);
     }
@@ -204,12 +255,22 @@ mod tests {
     const NOW: u64 = 1_000;
 
     fn at(timestamp: Option<u64>) -> Record {
-        Record { timestamp, ..Record::default() }
+        Record {
+            timestamp,
+            ..Record::default()
+        }
     }
 
     fn command(name: &'static str, body: &[u8]) -> Record {
-        let header = Header { name: Bytes::new(), value: Bytes::from_static(name.as_bytes()) };
-        Record { timestamp: None, headers: vec![header], body: Bytes::copy_from_slice(body) }
+        let header = Header {
+            name: Bytes::new(),
+            value: Bytes::from_static(name.as_bytes()),
+        };
+        Record {
+            timestamp: None,
+            headers: vec![header],
+            body: Bytes::copy_from_slice(body),
+        }
     }
 
     fn batch(records: Vec<Record>) -> AppendInput {
@@ -227,81 +288,159 @@ mod tests {
         now_ms: u64,
     ) -> Admission {
         let mut admission = Admission::new(log.clone(), Incarnation::fresh(), timestamping, now_ms);
-        batches.into_iter().for_each(|batch| admission.admit(batch, None));
+        batches
+            .into_iter()
+            .for_each(|batch| admission.admit(batch, None));
         admission
     }
 
-    fn stamps(mode: TimestampingMode, uncapped: bool, last: u64, given: &[Option<u64>]) -> Option<Vec<u64>> {
-        let log = LogState { last_timestamp: last, ..LogState::default() };
+    fn stamps(
+        mode: TimestampingMode,
+        uncapped: bool,
+        last: u64,
+        given: &[Option<u64>],
+    ) -> Option<Vec<u64>> {
+        let log = LogState {
+            last_timestamp: last,
+            ..LogState::default()
+        };
         let input = batch(given.iter().map(|t| at(*t)).collect());
         let admission = admit_all(&log, Timestamping { mode, uncapped }, [&input], NOW);
-        admission.outcomes.into_iter().next()?.ok().map(|a| a.timestamps)
+        admission
+            .outcomes
+            .into_iter()
+            .next()?
+            .ok()
+            .map(|a| a.timestamps)
     }
 
     #[test]
     fn timestamps_follow_their_mode() {
         use TimestampingMode::{Arrival, ClientPrefer, ClientRequire};
         let given = [Some(5), None, Some(7), Some(2_000)];
-        assert_eq!(stamps(ClientPrefer, false, 0, &given), Some(vec![5, NOW, NOW, NOW]));
-        assert_eq!(stamps(ClientPrefer, true, 0, &given), Some(vec![5, NOW, NOW, 2_000]));
+        assert_eq!(
+            stamps(ClientPrefer, false, 0, &given),
+            Some(vec![5, NOW, NOW, NOW])
+        );
+        assert_eq!(
+            stamps(ClientPrefer, true, 0, &given),
+            Some(vec![5, NOW, NOW, 2_000])
+        );
         assert_eq!(stamps(Arrival, true, 0, &given), Some(vec![NOW; 4]));
         assert_eq!(stamps(ClientRequire, false, 0, &given), None);
-        assert_eq!(stamps(ClientRequire, false, 6, &[Some(5), Some(9)]), Some(vec![6, 9]));
-        assert_eq!(stamps(ClientPrefer, false, 5_000, &[None, Some(1)]), Some(vec![5_000, 5_000]));
-        assert_eq!(stamps(ClientPrefer, true, 0, &[Some(u64::MAX), None]), Some(vec![u64::MAX, u64::MAX]));
+        assert_eq!(
+            stamps(ClientRequire, false, 6, &[Some(5), Some(9)]),
+            Some(vec![6, 9])
+        );
+        assert_eq!(
+            stamps(ClientPrefer, false, 5_000, &[None, Some(1)]),
+            Some(vec![5_000, 5_000])
+        );
+        assert_eq!(
+            stamps(ClientPrefer, true, 0, &[Some(u64::MAX), None]),
+            Some(vec![u64::MAX, u64::MAX])
+        );
     }
 
     #[test]
     fn the_fencing_token_is_checked_before_the_sequence_number() {
-        let log = LogState { fencing_token: token("a"), next_seq_num: 3, ..LogState::default() };
+        let log = LogState {
+            fencing_token: token("a"),
+            next_seq_num: 3,
+            ..LogState::default()
+        };
         let rejection = |seq, fence: Option<&str>| {
             let input = AppendInput::new(vec![at(None)], seq, fence.map(token)).expect("valid");
-            admit_all(&log, Timestamping::default(), [&input], NOW).outcomes.remove(0).err()
+            admit_all(&log, Timestamping::default(), [&input], NOW)
+                .outcomes
+                .remove(0)
+                .err()
         };
-        let fenced = Some(Rejection::FencingTokenMismatch { current: "a".to_owned() });
+        let fenced = Some(Rejection::FencingTokenMismatch {
+            current: "a".to_owned(),
+        });
         assert_eq!(rejection(Some(9), Some("b")), fenced);
         assert_eq!(rejection(None, Some("")), fenced);
-        assert_eq!(rejection(Some(9), Some("a")), Some(Rejection::SeqNumMismatch { next: 3 }));
+        assert_eq!(
+            rejection(Some(9), Some("a")),
+            Some(Rejection::SeqNumMismatch { next: 3 })
+        );
         assert_eq!(rejection(Some(3), Some("a")), None);
         assert_eq!(rejection(None, None), None);
     }
 
     #[test]
     fn a_fence_applies_to_later_batches_of_the_same_commit() {
-        let fence =
-            AppendInput::new(vec![command("fence", b"x"), at(None)], None, Some(token(""))).expect("valid");
+        let fence = AppendInput::new(
+            vec![command("fence", b"x"), at(None)],
+            None,
+            Some(token("")),
+        )
+        .expect("valid");
         let stale = AppendInput::new(vec![at(None)], None, Some(token(""))).expect("valid");
-        let admission = admit_all(&LogState::default(), Timestamping::default(), [&fence, &stale], NOW);
+        let admission = admit_all(
+            &LogState::default(),
+            Timestamping::default(),
+            [&fence, &stale],
+            NOW,
+        );
         assert!(admission.outcomes[0].is_ok());
-        assert_eq!(admission.outcomes[1], Err(Rejection::FencingTokenMismatch { current: "x".to_owned() }));
+        assert_eq!(
+            admission.outcomes[1],
+            Err(Rejection::FencingTokenMismatch {
+                current: "x".to_owned()
+            })
+        );
         assert_eq!(admission.log.next_seq_num, 2);
     }
 
     #[test]
     fn a_stream_with_a_cipher_takes_encrypted_batches_up_to_its_limit() {
         let admit = |cipher: Option<Cipher>, batches: &[AppendInput]| {
-            let log = LogState { next_seq_num: (1 << 32) - 3, ..LogState::default() };
+            let log = LogState {
+                next_seq_num: (1 << 32) - 3,
+                ..LogState::default()
+            };
             let admission = Admission::new(log, Incarnation::fresh(), Timestamping::default(), NOW);
             let mut admission = admission.with_cipher(cipher);
-            batches.iter().for_each(|batch| admission.admit(batch, None));
-            admission.outcomes.into_iter().map(Result::err).collect::<Vec<_>>()
+            batches
+                .iter()
+                .for_each(|batch| admission.admit(batch, None));
+            admission
+                .outcomes
+                .into_iter()
+                .map(Result::err)
+                .collect::<Vec<_>>()
         };
         let encrypted = |records| AppendInput::encrypted(vec![at(None); records], 8, None, None);
         let full = Some(Rejection::TooManyRecords { max: 1 << 32 });
         let batches = [4, 3, 1].map(encrypted);
-        assert_eq!(admit(Some(Cipher::Aes256Gcm), &batches), [full.clone(), None, full]);
+        assert_eq!(
+            admit(Some(Cipher::Aes256Gcm), &batches),
+            [full.clone(), None, full]
+        );
         assert_eq!(admit(Some(Cipher::Aegis256), &batches), [None, None, None]);
         let other = Some(Rejection::OtherEncryption);
-        assert_eq!(admit(None, &batches), [other.clone(), other.clone(), other.clone()]);
-        assert_eq!(admit(Some(Cipher::Aegis256), &[batch(vec![at(None)])]), [other]);
+        assert_eq!(
+            admit(None, &batches),
+            [other.clone(), other.clone(), other.clone()]
+        );
+        assert_eq!(
+            admit(Some(Cipher::Aegis256), &[batch(vec![at(None)])]),
+            [other]
+        );
     }
 
     #[test]
     fn after_a_failure_the_rest_of_its_session_is_rejected() {
         let at_zero = AppendInput::new(vec![at(None)], Some(0), None).expect("valid");
         let any = batch(vec![at(None)]);
-        let mut admission =
-            Admission::new(LogState::default(), Incarnation::fresh(), Timestamping::default(), NOW);
+        let mut admission = Admission::new(
+            LogState::default(),
+            Incarnation::fresh(),
+            Timestamping::default(),
+            NOW,
+        );
         admission.admit(&any, Some((SessionId(1), Ok(()))));
         admission.admit(&at_zero, Some((SessionId(1), Ok(()))));
         admission.admit(&any, Some((SessionId(1), Ok(()))));
@@ -318,11 +457,17 @@ mod tests {
     #[test]
     fn a_trim_reaches_at_most_its_own_record_and_never_goes_back() {
         let trim = |to: u64| command("trim", &to.to_be_bytes());
-        let log = LogState { next_seq_num: 10, trim_point: 4, ..LogState::default() };
+        let log = LogState {
+            next_seq_num: 10,
+            trim_point: 4,
+            ..LogState::default()
+        };
         for (to, expected) in [(0, 4), (7, 7), (10, 10), (11, 11), (u64::MAX, 11)] {
             let input = batch(vec![trim(to)]);
             assert_eq!(
-                admit_all(&log, Timestamping::default(), [&input], NOW).log.last_trim(),
+                admit_all(&log, Timestamping::default(), [&input], NOW)
+                    .log
+                    .last_trim(),
                 expected,
                 "{to}"
             );

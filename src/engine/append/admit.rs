@@ -31,11 +31,18 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    pub(super) async fn load(versions: &Versions, base: &Manifest, group: &BatchGroup) -> Result<Self> {
+    pub(super) async fn load(
+        versions: &Versions,
+        base: &Manifest,
+        group: &BatchGroup,
+    ) -> Result<Self> {
         let log = log_with_producers(versions, base, group.conditions()).await?;
         let index = base.header.event_index().map(|index| index.id);
-        let searched_to =
-            group.guards().filter(|guard| Some(guard.index) == index).map(|guard| guard.searched_to).min();
+        let searched_to = group
+            .guards()
+            .filter(|guard| Some(guard.index) == index)
+            .map(|guard| guard.searched_to)
+            .min();
         let newest = match searched_to.filter(|from| *from < base.log.next_seq_num) {
             Some(from) => Box::pin(load_newest(&versions.shared, base, from)).await,
             None => Vec::new(),
@@ -45,7 +52,10 @@ impl Facts {
 
     /// The facts of a stream that is being created. It has no other objects.
     pub(super) fn of_new_stream(first: &Manifest) -> Self {
-        Self { log: first.log.clone(), newest: Vec::new() }
+        Self {
+            log: first.log.clone(),
+            newest: Vec::new(),
+        }
     }
 }
 
@@ -53,13 +63,23 @@ impl Facts {
 /// need them are then searched again, and all others are not affected.
 async fn load_newest(shared: &Shared, manifest: &Manifest, from: u64) -> Vec<Runs> {
     // The other batches of the stream wait meanwhile, and may hold the memory.
-    let loader =
-        RunLoader { memory_wait: Duration::ZERO, ..RunLoader::new(shared, manifest, Direction::Backwards) };
+    let loader = RunLoader {
+        memory_wait: Duration::ZERO,
+        ..RunLoader::new(shared, manifest, Direction::Backwards)
+    };
     let deadline = Deadline::after(shared.options.write_timeout / 4);
-    let (mut rest, mut all) = (from.max(manifest.first_held())..manifest.log.next_seq_num, Vec::new());
+    let (mut rest, mut all) = (
+        from.max(manifest.first_held())..manifest.log.next_seq_num,
+        Vec::new(),
+    );
     while !rest.is_empty() && all.len() < NEWEST_LOADS_MAX {
-        let Ok(loaded) = in_time(deadline, loader.load(std::slice::from_ref(&rest))).await else { break };
-        rest.end = loaded.runs.last().map_or(rest.start, |oldest| oldest.positions.start);
+        let Ok(loaded) = in_time(deadline, loader.load(std::slice::from_ref(&rest))).await else {
+            break;
+        };
+        rest.end = loaded
+            .runs
+            .last()
+            .map_or(rest.start, |oldest| oldest.positions.start);
         all.push(loaded);
     }
     all
@@ -67,9 +87,14 @@ async fn load_newest(shared: &Shared, manifest: &Manifest, from: u64) -> Vec<Run
 
 /// The events of these records, which end at the tail.
 fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> NewestEvents<'a> {
-    let (index, tail) = (base.header.event_index().map(|index| index.id), base.log.next_seq_num);
+    let (index, tail) = (
+        base.header.event_index().map(|index| index.id),
+        base.log.next_seq_num,
+    );
     let runs = || newest.iter().flat_map(|loaded| &loaded.runs);
-    let from = runs().last().map_or(tail, |oldest| oldest.positions.start.max(wanted_from));
+    let from = runs()
+        .last()
+        .map_or(tail, |oldest| oldest.positions.start.max(wanted_from));
     let mut events = NewestEvents::new(index, from, base.first_held()..tail);
     let added = runs().rev().try_for_each(|run| {
         run.for_each(base, &(from..tail), |position, record| {
@@ -78,15 +103,29 @@ fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> N
                 .for_each(|terms| events.push(position, terms));
         })
     });
-    if added.is_ok() { events } else { NewestEvents::new(index, tail, base.first_held()..tail) }
+    if added.is_ok() {
+        events
+    } else {
+        NewestEvents::new(index, tail, base.first_held()..tail)
+    }
 }
 
 /// Decides which batches this version of the stream accepts.
-pub(super) fn admit(shared: &Shared, base: &Manifest, facts: Facts, group: &BatchGroup) -> Admission {
+pub(super) fn admit(
+    shared: &Shared,
+    base: &Manifest,
+    facts: Facts,
+    group: &BatchGroup,
+) -> Admission {
     let incarnation = base.header.incarnation;
-    let mut admission = Admission::new(facts.log, incarnation, base.config.timestamping, group.arrival_ms)
-        .with_cipher(base.cipher)
-        .with_lifetimes_until(shared.clock.now_ms() + UNCERTAIN_MS_MAX);
+    let mut admission = Admission::new(
+        facts.log,
+        incarnation,
+        base.config.timestamping,
+        group.arrival_ms,
+    )
+    .with_cipher(base.cipher)
+    .with_lifetimes_until(shared.clock.now_ms() + UNCERTAIN_MS_MAX);
     let searched_to = group.guards().map(|guard| guard.searched_to).min();
     let mut events = searched_to.map(|from| newest_events(base, &facts.newest, from));
     for batch in &group.batches {
@@ -101,13 +140,16 @@ pub(super) fn admit(shared: &Shared, base: &Manifest, facts: Facts, group: &Batc
             .is_some_and(|(guard, events)| !events.permit(guard))
         {
             // Its caller searches again, and finds the reason among the committed events.
-            admission.outcomes.push(Err(Rejection::SeqNumMismatch { next }));
+            admission
+                .outcomes
+                .push(Err(Rejection::SeqNumMismatch { next }));
         } else {
             admission.admit(&batch.input, batch.session(incarnation));
         }
         if let Some(events) = &mut events {
             // Plain appends count, too.
-            for (position, record) in (next..admission.log.next_seq_num).zip(batch.input.records()) {
+            for (position, record) in (next..admission.log.next_seq_num).zip(batch.input.records())
+            {
                 Header::terms(&record.headers, base.source())
                     .into_iter()
                     .for_each(|terms| events.push(position, terms));
@@ -118,13 +160,24 @@ pub(super) fn admit(shared: &Shared, base: &Manifest, facts: Facts, group: &Batc
 }
 
 /// Outcomes for the callers. `committed` is the manifest that contains the accepted batches.
-pub(super) fn outcomes(admission: Admission, committed: Option<&Manifest>) -> Vec<Result<AppendAck>> {
+pub(super) fn outcomes(
+    admission: Admission,
+    committed: Option<&Manifest>,
+) -> Vec<Result<AppendAck>> {
     let outcome = |outcome| match (outcome, committed) {
         (Ok(Admitted { start, end, .. }), Some(manifest)) => {
             let (tail, incarnation) = (manifest.tail_position(), manifest.header.incarnation);
-            Ok(AppendAck { start, end, tail, incarnation })
+            Ok(AppendAck {
+                start,
+                end,
+                tail,
+                incarnation,
+            })
         }
-        (Ok(_), None) => Err(Error::Indefinite { why: "accepted, but not committed", source: None }),
+        (Ok(_), None) => Err(Error::Indefinite {
+            why: "accepted, but not committed",
+            source: None,
+        }),
         (Err(rejection), _) => Err(Error::Rejected(rejection)),
     };
     admission.outcomes.into_iter().map(outcome).collect()

@@ -37,7 +37,11 @@ pub(super) struct Committer<'a> {
 
 impl Committer<'_> {
     /// Tries once to commit a group, and answers its callers if that succeeds.
-    pub(super) async fn try_commit(&mut self, group: &mut BatchGroup, route: &Route) -> Result<Attempt> {
+    pub(super) async fn try_commit(
+        &mut self,
+        group: &mut BatchGroup,
+        route: &Route,
+    ) -> Result<Attempt> {
         let (versions, shared) = (self.versions, &self.versions.shared);
         let deadline = group.deadline();
         let lock = versions.lock(deadline).await?;
@@ -47,7 +51,12 @@ impl Committer<'_> {
             if !group.keep_open(shared, &base.doc) {
                 return Ok(Attempt::Conflict);
             }
-            match in_time(deadline, unless_late(deadline, Box::pin(self.prepare(&base.doc, group)))).await {
+            match in_time(
+                deadline,
+                unless_late(deadline, Box::pin(self.prepare(&base.doc, group))),
+            )
+            .await
+            {
                 Ok((admission, Some(next))) => break (base, is_current, admission, next),
                 Ok((admission, None)) if is_current => {
                     group.answer(outcomes(admission, None));
@@ -68,9 +77,19 @@ impl Committer<'_> {
             let may_fill = base.doc.place == Place::Main && matches!(route, Route::Owned(_));
             self.memory.roller.start_ahead(versions, &next, may_fill);
         }
-        let indexed = next.header.event_index().map(|_| Stopwatch::start(&shared.clock));
-        let change = Change { purpose: Purpose::Append, base: Some(&base), next: &mut next, deadline };
-        let attempt = self.prepare_next_during(pin!(lock.commit(change)), &base.doc).await;
+        let indexed = next
+            .header
+            .event_index()
+            .map(|_| Stopwatch::start(&shared.clock));
+        let change = Change {
+            purpose: Purpose::Append,
+            base: Some(&base),
+            next: &mut next,
+            deadline,
+        };
+        let attempt = self
+            .prepare_next_during(pin!(lock.commit(change)), &base.doc)
+            .await;
         self.memory.has_failed = attempt.is_err();
         if let (Ok(attempt), false) = (&attempt, is_current) {
             self.note_stale(*attempt == Attempt::Conflict);
@@ -79,9 +98,12 @@ impl Committer<'_> {
             Ok(Attempt::Committed) => {
                 let records = next.log.next_seq_num - base.doc.log.next_seq_num;
                 count_commit(shared, &next, admission.accepted().count(), records);
-                self.memory.committed(shared, &base.doc, &next, group.taken.len());
+                self.memory
+                    .committed(shared, &base.doc, &next, group.taken.len());
                 group.chunk.discard(shared, Some(&next));
-                if let Some((age, committed)) = indexed.and_then(|age| Some((age, versions.known()?))) {
+                if let Some((age, committed)) =
+                    indexed.and_then(|age| Some((age, versions.known()?)))
+                {
                     Indexer::committed(shared, base.doc.log.next_seq_num, committed, age);
                 }
                 // The commit proves that its base was current, so rejections by that base are valid, too.
@@ -107,11 +129,16 @@ impl Committer<'_> {
 
     /// The version to replace, and whether it is known to be current since the group was taken. Only then may batches be
     /// rejected by it.
-    async fn base(&mut self, group: &BatchGroup, start: Start) -> Result<(Arc<ManifestVersion>, bool)> {
+    async fn base(
+        &mut self,
+        group: &BatchGroup,
+        start: Start,
+    ) -> Result<(Arc<ManifestVersion>, bool)> {
         let is_current = self.versions.is_known_since(group.ticket);
         let known = self.versions.known_live().ok();
         if let Some(known) = &known
-            && (is_current || start == Start::Known && !self.needs_upload_after_idleness(&known.doc, group))
+            && (is_current
+                || start == Start::Known && !self.needs_upload_after_idleness(&known.doc, group))
             && !self.memory.has_failed
         {
             return Ok((known.clone(), is_current));
@@ -127,14 +154,23 @@ impl Committer<'_> {
     /// upload for it.
     fn was_idle(&self, known: &Manifest) -> bool {
         let written_ms = known.log.last_arrival_ms.max(known.created_at_ms);
-        self.versions.shared.clock.now_ms().saturating_sub(written_ms) > UPLOAD_AGE_MS_MAX
+        self.versions
+            .shared
+            .clock
+            .now_ms()
+            .saturating_sub(written_ms)
+            > UPLOAD_AGE_MS_MAX
     }
 
     /// Whether a group may need an upload for a stream that was idle.
     fn needs_upload_after_idleness(&self, known: &Manifest, group: &BatchGroup) -> bool {
         let limits = &self.versions.shared.options.manifest_limits;
         let has_many_producers = || {
-            known.log.durable.as_ref().is_some_and(|of| of.producers.overflow(limits.producer_bytes_max / 2))
+            known
+                .log
+                .durable
+                .as_ref()
+                .is_some_and(|of| of.producers.overflow(limits.producer_bytes_max / 2))
         };
         self.was_idle(known)
             && (known.tail.bytes() + group.bytes() > limits.inline_bytes_max / 2
@@ -145,7 +181,10 @@ impl Committer<'_> {
     /// Remembers whether the known version was outdated.
     fn note_stale(&mut self, was_stale: bool) {
         let usual = &self.versions.shared.stale_share;
-        let share = self.memory.contention.observe(was_stale, usual.load(Ordering::Relaxed));
+        let share = self
+            .memory
+            .contention
+            .observe(was_stale, usual.load(Ordering::Relaxed));
         usual.store(share, Ordering::Relaxed);
     }
 
@@ -161,16 +200,31 @@ impl Committer<'_> {
         group: &mut BatchGroup,
     ) -> Result<(Admission, Option<Draft>)> {
         let versions = self.versions;
-        let admission = admit(&versions.shared, base, Facts::load(versions, base, group).await?, group);
+        let admission = admit(
+            &versions.shared,
+            base,
+            Facts::load(versions, base, group).await?,
+            group,
+        );
         let decided = group.decided(&admission);
         if !admission.accepts_any() && decided.is_empty() {
             return Ok((admission, None));
         }
         let roller = &mut self.memory.roller;
-        let mut next = NextVersion { versions, roller, base, admission: &admission, group }.build().await?;
+        let mut next = NextVersion {
+            versions,
+            roller,
+            base,
+            admission: &admission,
+            group,
+        }
+        .build()
+        .await?;
         let now_ms = versions.shared.clock.now_ms();
         if !decided.is_empty() {
-            next.edit().inbox.close(now_ms, self.has_several(group), decided);
+            next.edit()
+                .inbox
+                .close(now_ms, self.has_several(group), decided);
         } else if next.inbox.has_old_outcomes(now_ms) {
             next.edit().inbox.drop_old_outcomes(now_ms);
         }
@@ -185,7 +239,12 @@ impl Committer<'_> {
         base: &Manifest,
     ) -> T {
         let queue = self.queue;
-        let inline_max = self.versions.shared.options.manifest_limits.inline_bytes_max;
+        let inline_max = self
+            .versions
+            .shared
+            .options
+            .manifest_limits
+            .inline_bytes_max;
         loop {
             if self.prepared.is_none()
                 && queue.bytes() > 2 * inline_max
@@ -215,16 +274,23 @@ impl Committer<'_> {
         let mut last = 0;
         let mut assigned = Vec::with_capacity(group.len());
         for batch in group.own() {
-            let assign = |()| assign_timestamps(last, base.config.timestamping, &batch.input, now_ms);
+            let assign =
+                |()| assign_timestamps(last, base.config.timestamping, &batch.input, now_ms);
             let timestamps = batch.check(base).and_then(assign).ok();
-            last = timestamps.as_ref().and_then(|all| all.last().copied()).unwrap_or(last);
+            last = timestamps
+                .as_ref()
+                .and_then(|all| all.last().copied())
+                .unwrap_or(last);
             assigned.push(timestamps);
         }
         group.chunk.start(
             shared,
             base,
             now_ms,
-            group.batches.iter().zip(assigned.iter().map(Option::as_deref)),
+            group
+                .batches
+                .iter()
+                .zip(assigned.iter().map(Option::as_deref)),
         );
         *self.prepared = Some(Box::new(group));
     }
@@ -234,5 +300,8 @@ impl Committer<'_> {
 pub(super) fn count_commit(shared: &Shared, committed: &Manifest, batches: usize, records: u64) {
     BATCHES_OF_COMMITS.with(|histogram| histogram.record(batches as f64));
     RECORDS_OF_COMMITS.with(|histogram| histogram.record(records as f64));
-    shared.meter.count(&[(Counter::appends(committed.config.storage_class), batches as i64)]);
+    shared.meter.count(&[(
+        Counter::appends(committed.config.storage_class),
+        batches as i64,
+    )]);
 }

@@ -22,7 +22,11 @@ pub(crate) struct Context {
 pub(crate) fn check(
     state: &DurableState,
     conditions: &AppendConditions,
-    Context { incarnation, tail, has_records }: Context,
+    Context {
+        incarnation,
+        tail,
+        has_records,
+    }: Context,
     now_ms: u64,
 ) -> Result<DurableState, Refusal> {
     match (state.check_usable(now_ms), conditions.creation_part) {
@@ -31,7 +35,9 @@ pub(crate) fn check(
             if own == incarnation => {}
         (Err(why), CreationPart::None) => return Err(Refusal::Unusable(why)),
         // The creation seemed to be interrupted, and another one has replaced it.
-        (_, CreationPart::Partial(_) | CreationPart::Final(_)) => return Err(Refusal::StateMismatch),
+        (_, CreationPart::Partial(_) | CreationPart::Final(_)) => {
+            return Err(Refusal::StateMismatch);
+        }
     }
     let producer = conditions.producer.as_ref();
     if let Some(producer) = producer {
@@ -41,12 +47,18 @@ pub(crate) fn check(
         let only_closes =
             !has_records && conditions.malformed.is_none() && conditions.closing == Closing::Close;
         let is_repeat = only_closes && producer.is_none();
-        return Err(if is_repeat { Refusal::AlreadyClosed } else { Refusal::Closed });
+        return Err(if is_repeat {
+            Refusal::AlreadyClosed
+        } else {
+            Refusal::Closed
+        });
     }
     if let Some(content_type) = &conditions.content_type
         && !content_type.matches(&state.content_type)
     {
-        return Err(Refusal::ContentTypeMismatch { current: state.content_type.as_str().to_owned() });
+        return Err(Refusal::ContentTypeMismatch {
+            current: state.content_type.as_str().to_owned(),
+        });
     }
     if let Some(why) = &conditions.malformed {
         return Err(Refusal::Malformed(why.clone()));
@@ -60,7 +72,11 @@ pub(crate) fn check(
         let last = String::from_utf8_lossy(last.as_bytes()).into_owned();
         return Err(Refusal::WriterSeqNotIncreasing { last });
     }
-    if conditions.expected.as_ref().is_some_and(|tags| !state.matches_any(incarnation, tail, tags)) {
+    if conditions
+        .expected
+        .as_ref()
+        .is_some_and(|tags| !state.matches_any(incarnation, tail, tags))
+    {
         return Err(Refusal::StateMismatch);
     }
     next_state(state, conditions, now_ms)
@@ -71,7 +87,10 @@ fn check_repeat(state: &DurableState, producer: &Producer) -> Result<(), Refusal
     match state.producers.get(producer.id()).map(|known| &known.last) {
         Some(last) if producer.epoch < last.epoch => Err(Refusal::StaleEpoch { epoch: last.epoch }),
         Some(last) if producer.epoch == last.epoch && producer.seq <= last.seq => {
-            Err(Refusal::Duplicate { epoch: last.epoch, seq: last.seq })
+            Err(Refusal::Duplicate {
+                epoch: last.epoch,
+                seq: last.seq,
+            })
         }
         Some(_) | None => Ok(()),
     }
@@ -85,9 +104,15 @@ fn check_order(state: &DurableState, producer: &Producer) -> Result<(), Refusal>
             Err(Refusal::EpochStartsAboveZero { seq: received })
         }
         Some(last) if producer.epoch == last.epoch && received > last.seq + 1 => {
-            Err(Refusal::ProducerSeqGap { expected: last.seq + 1, received })
+            Err(Refusal::ProducerSeqGap {
+                expected: last.seq + 1,
+                received,
+            })
         }
-        None if received > 0 => Err(Refusal::ProducerSeqGap { expected: 0, received }),
+        None if received > 0 => Err(Refusal::ProducerSeqGap {
+            expected: 0,
+            received,
+        }),
         Some(_) | None => Ok(()),
     }
 }
@@ -112,11 +137,22 @@ mod tests {
     use crate::types::durable::{ContentType, Lifetime, StateTag, WriterSeq};
 
     const NOW: u64 = 1_000;
-    const AT: Context = Context { incarnation: Incarnation::from_bytes([0; 16]), tail: 7, has_records: true };
-    const EMPTY: Context = Context { has_records: false, ..AT };
+    const AT: Context = Context {
+        incarnation: Incarnation::from_bytes([0; 16]),
+        tail: 7,
+        has_records: true,
+    };
+    const EMPTY: Context = Context {
+        has_records: false,
+        ..AT
+    };
 
     fn durable_state() -> DurableState {
-        DurableState::new(ContentType::new("text/plain").expect("valid"), Lifetime::Unlimited, 0)
+        DurableState::new(
+            ContentType::new("text/plain").expect("valid"),
+            Lifetime::Unlimited,
+            0,
+        )
     }
 
     fn by(id: &str, epoch: u64, seq: u64) -> AppendConditions {
@@ -126,7 +162,10 @@ mod tests {
         }
     }
 
-    fn append(durable: &DurableState, conditions: &AppendConditions) -> Result<DurableState, Refusal> {
+    fn append(
+        durable: &DurableState,
+        conditions: &AppendConditions,
+    ) -> Result<DurableState, Refusal> {
         check(durable, conditions, AT, NOW)
     }
 
@@ -135,24 +174,51 @@ mod tests {
         let start = durable_state();
         assert_eq!(
             append(&start, &by("a", 4, 1)).err(),
-            Some(Refusal::ProducerSeqGap { expected: 0, received: 1 })
+            Some(Refusal::ProducerSeqGap {
+                expected: 0,
+                received: 1
+            })
         );
         let one = append(&start, &by("a", 4, 0)).expect("the first of any epoch");
         let two = append(&one, &by("a", 4, 1)).expect("the next");
         let refused = |conditions| append(&two, &conditions).err();
-        assert_eq!(refused(by("a", 4, 0)), Some(Refusal::Duplicate { epoch: 4, seq: 1 }));
-        assert_eq!(refused(by("a", 4, 1)), Some(Refusal::Duplicate { epoch: 4, seq: 1 }));
-        assert_eq!(refused(by("a", 4, 3)), Some(Refusal::ProducerSeqGap { expected: 2, received: 3 }));
-        assert_eq!(refused(by("a", 3, 9)), Some(Refusal::StaleEpoch { epoch: 4 }));
-        assert_eq!(refused(by("a", 5, 1)), Some(Refusal::EpochStartsAboveZero { seq: 1 }));
+        assert_eq!(
+            refused(by("a", 4, 0)),
+            Some(Refusal::Duplicate { epoch: 4, seq: 1 })
+        );
+        assert_eq!(
+            refused(by("a", 4, 1)),
+            Some(Refusal::Duplicate { epoch: 4, seq: 1 })
+        );
+        assert_eq!(
+            refused(by("a", 4, 3)),
+            Some(Refusal::ProducerSeqGap {
+                expected: 2,
+                received: 3
+            })
+        );
+        assert_eq!(
+            refused(by("a", 3, 9)),
+            Some(Refusal::StaleEpoch { epoch: 4 })
+        );
+        assert_eq!(
+            refused(by("a", 5, 1)),
+            Some(Refusal::EpochStartsAboveZero { seq: 1 })
+        );
         let newer = append(&two, &by("a", 5, 0)).expect("a new epoch");
-        assert_eq!(append(&newer, &by("a", 4, 2)).err(), Some(Refusal::StaleEpoch { epoch: 5 }));
+        assert_eq!(
+            append(&newer, &by("a", 4, 2)).err(),
+            Some(Refusal::StaleEpoch { epoch: 5 })
+        );
         assert!(append(&two, &by("b", 0, 0)).is_ok());
     }
 
     #[test]
     fn a_repeat_is_recognised_before_all_other_checks() {
-        let closing = AppendConditions { closing: Closing::Close, ..by("a", 0, 0) };
+        let closing = AppendConditions {
+            closing: Closing::Close,
+            ..by("a", 0, 0)
+        };
         let closed = append(&durable_state(), &closing).expect("open");
         let repeat = AppendConditions {
             content_type: Some(ContentType::octet_stream()),
@@ -160,26 +226,44 @@ mod tests {
             expected: Some(vec![]),
             ..closing
         };
-        assert_eq!(append(&closed, &repeat).err(), Some(Refusal::Duplicate { epoch: 0, seq: 0 }));
+        assert_eq!(
+            append(&closed, &repeat).err(),
+            Some(Refusal::Duplicate { epoch: 0, seq: 0 })
+        );
         assert_eq!(append(&closed, &by("a", 0, 1)).err(), Some(Refusal::Closed));
     }
 
     #[test]
     fn a_closed_stream_accepts_only_another_close() {
-        let close = AppendConditions { closing: Closing::Close, ..AppendConditions::default() };
+        let close = AppendConditions {
+            closing: Closing::Close,
+            ..AppendConditions::default()
+        };
         let closed = check(&durable_state(), &close, EMPTY, NOW).expect("open");
         assert!(closed.is_closed);
-        assert_eq!(check(&closed, &close, EMPTY, NOW), Err(Refusal::AlreadyClosed));
+        assert_eq!(
+            check(&closed, &close, EMPTY, NOW),
+            Err(Refusal::AlreadyClosed)
+        );
         assert_eq!(append(&closed, &close), Err(Refusal::Closed));
-        assert_eq!(append(&closed, &AppendConditions::default()), Err(Refusal::Closed));
-        let late = AppendConditions { closing: Closing::Close, ..by("a", 0, 0) };
+        assert_eq!(
+            append(&closed, &AppendConditions::default()),
+            Err(Refusal::Closed)
+        );
+        let late = AppendConditions {
+            closing: Closing::Close,
+            ..by("a", 0, 0)
+        };
         assert_eq!(check(&closed, &late, EMPTY, NOW), Err(Refusal::Closed));
     }
 
     #[test]
     fn conditions_are_checked_in_order() {
         let seq = |text: &str| Some(WriterSeq::new(text.as_bytes()).expect("valid"));
-        let before = DurableState { writer_seq: seq("b"), ..durable_state() };
+        let before = DurableState {
+            writer_seq: seq("b"),
+            ..durable_state()
+        };
         let mut conditions = AppendConditions {
             content_type: Some(ContentType::octet_stream()),
             malformed: Some("not so".to_owned()),
@@ -191,20 +275,35 @@ mod tests {
             }]),
             ..by("a", 0, 1)
         };
-        assert!(matches!(append(&before, &conditions), Err(Refusal::ContentTypeMismatch { .. })));
-        conditions.content_type = Some(ContentType::new("TEXT/plain; charset=utf-8").expect("valid"));
-        assert!(matches!(append(&before, &conditions), Err(Refusal::Malformed(_))));
+        assert!(matches!(
+            append(&before, &conditions),
+            Err(Refusal::ContentTypeMismatch { .. })
+        ));
+        conditions.content_type =
+            Some(ContentType::new("TEXT/plain; charset=utf-8").expect("valid"));
+        assert!(matches!(
+            append(&before, &conditions),
+            Err(Refusal::Malformed(_))
+        ));
         conditions.malformed = None;
-        assert!(matches!(append(&before, &conditions), Err(Refusal::ProducerSeqGap { .. })));
+        assert!(matches!(
+            append(&before, &conditions),
+            Err(Refusal::ProducerSeqGap { .. })
+        ));
         conditions.producer = by("a", 0, 0).producer;
         assert_eq!(
             append(&before, &conditions),
-            Err(Refusal::WriterSeqNotIncreasing { last: "b".to_owned() })
+            Err(Refusal::WriterSeqNotIncreasing {
+                last: "b".to_owned()
+            })
         );
         conditions.writer_seq = seq("ba");
         assert_eq!(append(&before, &conditions), Err(Refusal::StateMismatch));
-        conditions.expected =
-            Some(vec![StateTag { incarnation: Incarnation::from_bytes([0; 16]), tail: 7, is_closed: false }]);
+        conditions.expected = Some(vec![StateTag {
+            incarnation: Incarnation::from_bytes([0; 16]),
+            tail: 7,
+            is_closed: false,
+        }]);
         let after = append(&before, &conditions).expect("all is well");
         assert_eq!((after.writer_seq, after.last_used_ms), (seq("ba"), NOW));
         assert_eq!(after.producers.newest.len(), 1);
@@ -214,43 +313,79 @@ mod tests {
     fn an_expected_state_belongs_to_one_incarnation() {
         let (incarnation, other) = (Incarnation::fresh(), Incarnation::fresh());
         let context = Context { incarnation, ..AT };
-        let tag = |incarnation: Incarnation, tail| StateTag { incarnation, tail, is_closed: false };
+        let tag = |incarnation: Incarnation, tail| StateTag {
+            incarnation,
+            tail,
+            is_closed: false,
+        };
         let expecting = |tags: &[StateTag]| AppendConditions {
             expected: Some(tags.to_vec()),
             ..AppendConditions::default()
         };
         assert!(
-            check(&durable_state(), &expecting(&[tag(other, 7), tag(incarnation, 7)]), context, NOW).is_ok()
+            check(
+                &durable_state(),
+                &expecting(&[tag(other, 7), tag(incarnation, 7)]),
+                context,
+                NOW
+            )
+            .is_ok()
         );
-        let refused =
-            check(&durable_state(), &expecting(&[tag(other, 7), tag(incarnation, 6)]), context, NOW);
+        let refused = check(
+            &durable_state(),
+            &expecting(&[tag(other, 7), tag(incarnation, 6)]),
+            context,
+            NOW,
+        );
         assert_eq!(refused, Err(Refusal::StateMismatch));
     }
 
     #[test]
     fn an_unusable_stream_refuses_every_append() {
-        let unusable =
-            |durable: DurableState, conditions: &AppendConditions| match append(&durable, conditions) {
-                Err(Refusal::Unusable(why)) => Some(why),
-                _ => None,
-            };
+        let unusable = |durable: DurableState, conditions: &AppendConditions| match append(
+            &durable, conditions,
+        ) {
+            Err(Refusal::Unusable(why)) => Some(why),
+            _ => None,
+        };
         let conditions = AppendConditions::default();
-        let expired = DurableState { lifetime: Lifetime::UntilMs(NOW), ..durable_state() };
+        let expired = DurableState {
+            lifetime: Lifetime::UntilMs(NOW),
+            ..durable_state()
+        };
         assert_eq!(unusable(expired, &conditions), Some(Unusable::Expired));
         assert_eq!(
-            unusable(DurableState { stage: Stage::DeletedWithForks, ..durable_state() }, &conditions),
+            unusable(
+                DurableState {
+                    stage: Stage::DeletedWithForks,
+                    ..durable_state()
+                },
+                &conditions
+            ),
             Some(Unusable::Deleted)
         );
-        let creation_part = DurableState { stage: Stage::Creating, ..durable_state() };
-        assert_eq!(unusable(creation_part.clone(), &conditions), Some(Unusable::BeingCreated));
+        let creation_part = DurableState {
+            stage: Stage::Creating,
+            ..durable_state()
+        };
+        assert_eq!(
+            unusable(creation_part.clone(), &conditions),
+            Some(Unusable::BeingCreated)
+        );
         let last_of = |incarnation| AppendConditions {
             creation_part: CreationPart::Final(incarnation),
             ..AppendConditions::default()
         };
         let last = last_of(AT.incarnation);
-        assert_eq!(append(&creation_part, &last).map(|durable| durable.stage), Ok(Stage::Ready));
+        assert_eq!(
+            append(&creation_part, &last).map(|durable| durable.stage),
+            Ok(Stage::Ready)
+        );
         assert_eq!(append(&durable_state(), &last), Err(Refusal::StateMismatch));
         let replaced = last_of(Incarnation::fresh());
-        assert_eq!(append(&creation_part, &replaced), Err(Refusal::StateMismatch));
+        assert_eq!(
+            append(&creation_part, &replaced),
+            Err(Refusal::StateMismatch)
+        );
     }
 }

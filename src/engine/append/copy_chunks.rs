@@ -45,7 +45,11 @@ pub(crate) struct ChunkCopier<'v> {
 impl ChunkCopier<'_> {
     /// Copies the whole chunks of a version of the source that lie before `end`. Yields the sequence number after the last copied
     /// record, or `None` if the creation has ended.
-    pub(crate) async fn copy(&self, version: &Arc<ManifestVersion>, end: u64) -> Result<Option<u64>> {
+    pub(crate) async fn copy(
+        &self,
+        version: &Arc<ManifestVersion>,
+        end: u64,
+    ) -> Result<Option<u64>> {
         let mut version = version.clone();
         let incarnation = version.doc.header.incarnation;
         let mut next = version.doc.log.trim_point;
@@ -53,7 +57,9 @@ impl ChunkCopier<'_> {
         loop {
             let refs = self.copyable_refs(&version.doc, next..end).await?;
             let group = self.refs_per_commit(&refs);
-            let Some(last) = group.last() else { return Ok(Some(next)) };
+            let Some(last) = group.last() else {
+                return Ok(Some(next));
+            };
             match self.copy_group(&version.doc, group).await {
                 Ok(Copied::Committed) => next = last.end_seq(),
                 Ok(Copied::Invalidated) => {}
@@ -77,11 +83,19 @@ impl ChunkCopier<'_> {
 
     /// Chunks within `records`, up to the last one that is large enough for a copy. The first may be a part of a chunk.
     async fn copyable_refs(&self, manifest: &Manifest, records: Range<u64>) -> Result<Vec<Ref>> {
-        let mut refs = Records::of(self.source).refs_from(manifest, records.start).await?;
-        let whole = refs.iter().take_while(|r| r.end_seq() <= records.end).count();
+        let mut refs = Records::of(self.source)
+            .refs_from(manifest, records.start)
+            .await?;
+        let whole = refs
+            .iter()
+            .take_while(|r| r.end_seq() <= records.end)
+            .count();
         refs.truncate(whole);
         let bytes_min = self.target.shared.options.manifest_limits.copied_bytes_min;
-        let large = refs.iter().rposition(|r| r.chunk_bytes() >= bytes_min).map_or(0, |last| last + 1);
+        let large = refs
+            .iter()
+            .rposition(|r| r.chunk_bytes() >= bytes_min)
+            .map_or(0, |last| last + 1);
         refs.truncate(large);
         if let Some(first) = refs.first_mut() {
             skip_records_before(first, records.start);
@@ -92,8 +106,10 @@ impl ChunkCopier<'_> {
     /// The first refs, as many as one commit takes.
     fn refs_per_commit<'a>(&self, refs: &'a [Ref]) -> &'a [Ref] {
         let mut bytes = 0;
-        let fitting =
-            refs.iter().take(refs_per_roll(&self.target.shared.options.manifest_limits)).take_while(|r| {
+        let fitting = refs
+            .iter()
+            .take(refs_per_roll(&self.target.shared.options.manifest_limits))
+            .take_while(|r| {
                 let fits = bytes < COMMIT_BYTES;
                 bytes += r.chunk_bytes();
                 fits
@@ -103,10 +119,18 @@ impl ChunkCopier<'_> {
 
     /// Copies some chunks and commits them.
     async fn copy_group(&self, from: &Manifest, group: &[Ref]) -> Result<Copied> {
-        let Some(mut base) = self.target.refresh().await? else { return Ok(Copied::Ended) };
+        let Some(mut base) = self.target.refresh().await? else {
+            return Ok(Copied::Ended);
+        };
         let context = UploadContext::new(&base.doc, self.target.shared.clock.now_ms());
-        let copies: Vec<_> = group.iter().map(|r| self.copy_chunk(from, *r, context)).collect();
-        let copies: Vec<Ref> = futures::stream::iter(copies).buffered(COPIES_AT_ONCE).try_collect().await?;
+        let copies: Vec<_> = group
+            .iter()
+            .map(|r| self.copy_chunk(from, *r, context))
+            .collect();
+        let copies: Vec<Ref> = futures::stream::iter(copies)
+            .buffered(COPIES_AT_ONCE)
+            .try_collect()
+            .await?;
         let deadline = self.target.shared.deadline();
         let lock = self.target.lock(deadline).await?;
         let mut roller = Roller::default();
@@ -121,16 +145,28 @@ impl ChunkCopier<'_> {
             if !context.permits(&base.doc, now_ms) {
                 return Ok(Copied::Invalidated);
             }
-            let mut next = self.with_copies(&base.doc, &copies, now_ms, &mut roller).await?.into();
-            let change = Change { purpose: Purpose::Other, base: Some(&base), next: &mut next, deadline };
+            let mut next = self
+                .with_copies(&base.doc, &copies, now_ms, &mut roller)
+                .await?
+                .into();
+            let change = Change {
+                purpose: Purpose::Other,
+                base: Some(&base),
+                next: &mut next,
+                deadline,
+            };
             match lock.commit(change).await? {
                 Attempt::Committed => return Ok(Copied::Committed),
                 Attempt::Conflict if deadline.has_passed() => {
-                    return Err(Error::Overloaded("other writers came first until the deadline"));
+                    return Err(Error::Overloaded(
+                        "other writers came first until the deadline",
+                    ));
                 }
                 Attempt::Conflict => {
                     roller.keep_applied(&self.target.shared, &base.doc);
-                    let Some(newer) = self.target.known() else { return Ok(Copied::Ended) };
+                    let Some(newer) = self.target.known() else {
+                        return Ok(Copied::Ended);
+                    };
                     base = newer;
                 }
             }
@@ -145,7 +181,9 @@ impl ChunkCopier<'_> {
         roller: &mut Roller,
     ) -> Result<Manifest> {
         let mut next = base.next();
-        roller.make_room(&self.target.shared, &mut next, 0, copies.len()).await?;
+        roller
+            .make_room(&self.target.shared, &mut next, 0, copies.len())
+            .await?;
         for copy in copies {
             next.push_chunk(*copy);
             next.log.next_seq_num = copy.end_seq();
@@ -159,7 +197,14 @@ impl ChunkCopier<'_> {
     }
 
     async fn copy_chunk(&self, from: &Manifest, r: Ref, context: UploadContext) -> Result<Ref> {
-        let Target::Chunk { first, footer_at, footer_crc, bytes, .. } = r.target else {
+        let Target::Chunk {
+            first,
+            footer_at,
+            footer_crc,
+            bytes,
+            ..
+        } = r.target
+        else {
             return Err(Error::invariant("index", "level 0 names a page"));
         };
         let id = ObjectId::fresh();
@@ -170,10 +215,19 @@ impl ChunkCopier<'_> {
             Ok(Ok(true)) => {}
             Ok(Ok(false)) => return Err(Error::Missing(r.id)),
             Ok(Err(error)) => return Err(error.into()),
-            Err(_elapsed) => return Err(Error::Overloaded("the store did not copy a chunk in time")),
+            Err(_elapsed) => {
+                return Err(Error::Overloaded("the store did not copy a chunk in time"));
+            }
         }
         let writer = Some(r.target.written_by(from.header.incarnation));
-        let target = Target::Chunk { class: context.class, first, footer_at, footer_crc, bytes, writer };
+        let target = Target::Chunk {
+            class: context.class,
+            first,
+            footer_at,
+            footer_crc,
+            bytes,
+            writer,
+        };
         Ok(Ref { id, target, ..r })
     }
 }

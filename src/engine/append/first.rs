@@ -20,8 +20,11 @@ pub(crate) fn add_first_batch(
     first: &mut Manifest,
     input: Arc<AppendInput>,
 ) -> Option<AppendAck> {
-    let group =
-        BatchGroup::new(vec![QueuedBatch::without_caller(input, None)], first.created_at_ms, Ticket::take());
+    let group = BatchGroup::new(
+        vec![QueuedBatch::without_caller(input, None)],
+        first.created_at_ms,
+        Ticket::take(),
+    );
     let admission = admit(shared, first, Facts::of_new_stream(first), &group);
     let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max);
     first.tail.0.push(commit.filter(|commit| commit.count > 0)?);
@@ -37,8 +40,17 @@ pub(crate) async fn commit_first(
     deadline: Deadline,
 ) -> Result<Attempt, storage::Error> {
     let has_batch = first.log.durable.is_none() && !first.tail.0.is_empty();
-    let purpose = if has_batch { Purpose::Append } else { Purpose::Other };
-    let change = Change { purpose, base: tombstone, next: &mut Draft::from(first.clone()), deadline };
+    let purpose = if has_batch {
+        Purpose::Append
+    } else {
+        Purpose::Other
+    };
+    let change = Change {
+        purpose,
+        base: tombstone,
+        next: &mut Draft::from(first.clone()),
+        deadline,
+    };
     let attempt = versions.lock(deadline).await?.commit(change).await?;
     if has_batch && attempt == Attempt::Committed {
         count_commit(&versions.shared, first, 1, first.tail.count());

@@ -88,17 +88,25 @@ impl BatchGroup {
 
     /// Conditions of the batches for Durable Streams.
     pub(crate) fn conditions(&self) -> impl Iterator<Item = &AppendConditions> {
-        self.batches.iter().filter_map(|batch| batch.input.conditions.as_deref())
+        self.batches
+            .iter()
+            .filter_map(|batch| batch.input.conditions.as_deref())
     }
 
     /// Conditions of the batches on events.
     pub(crate) fn guards(&self) -> impl Iterator<Item = &Guard> {
-        self.batches.iter().filter_map(|batch| batch.input.guard.as_deref())
+        self.batches
+            .iter()
+            .filter_map(|batch| batch.input.guard.as_deref())
     }
 
     /// Latest deadline of its batches.
     pub(crate) fn deadline(&self) -> Deadline {
-        let latest = self.batches.iter().map(|batch| batch.deadline).reduce(Deadline::max);
+        let latest = self
+            .batches
+            .iter()
+            .map(|batch| batch.deadline)
+            .reduce(Deadline::max);
         latest.unwrap_or_else(|| Deadline::after(Duration::ZERO))
     }
 
@@ -112,8 +120,14 @@ impl BatchGroup {
 
     /// The accepted records as one inline commit, if they take at most `bytes_max`.
     pub(crate) fn inline(&self, admission: &Admission, bytes_max: usize) -> Option<InlineCommit> {
-        let accepted = || admission.accepted().filter_map(|(index, a)| Some((self.batches.get(index)?, a)));
-        let timestamps = admission.accepted().flat_map(|(_, admitted)| &admitted.timestamps);
+        let accepted = || {
+            admission
+                .accepted()
+                .filter_map(|(index, a)| Some((self.batches.get(index)?, a)))
+        };
+        let timestamps = admission
+            .accepted()
+            .flat_map(|(_, admitted)| &admitted.timestamps);
         let records_len: usize = accepted().map(|(batch, _)| batch.encoded_bytes).sum();
         let run_len = records_len + timestamps_len(timestamps);
         if run_len > bytes_max {
@@ -129,7 +143,9 @@ impl BatchGroup {
             arrival_ms: admission.log.last_arrival_ms,
             last_timestamp: admission.log.last_timestamp,
             count: run.count(),
-            metered_bytes: accepted().map(|(batch, _)| batch.input.metered_bytes()).sum(),
+            metered_bytes: accepted()
+                .map(|(batch, _)| batch.input.metered_bytes())
+                .sum(),
             run: run.finish(),
         };
         (commit.bytes_max() <= bytes_max).then_some(commit)
@@ -147,8 +163,18 @@ impl BatchGroup {
             bytes += batch.encoded_bytes;
             bytes <= SUBMISSION_BYTES_MAX
         };
-        let kept = self.batches.iter().take(SUBMISSION_BATCHES_MAX).take_while(fits).count().max(1);
-        if self.batches.len() > kept { self.batches.split_off(kept) } else { Vec::new() }
+        let kept = self
+            .batches
+            .iter()
+            .take(SUBMISSION_BATCHES_MAX)
+            .take_while(fits)
+            .count()
+            .max(1);
+        if self.batches.len() > kept {
+            self.batches.split_off(kept)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Adds batches that came after those of a submission. If nobody knows what became of it, they must not be committed.
@@ -157,7 +183,9 @@ impl BatchGroup {
             if is_decided {
                 self.batches.push(batch);
             } else {
-                batch.answer(Err(Error::Overloaded("the outcome of an earlier append is not known yet")));
+                batch.answer(Err(Error::Overloaded(
+                    "the outcome of an earlier append is not known yet",
+                )));
             }
         }
     }
@@ -178,8 +206,13 @@ impl BatchGroup {
         let mut sessions = HashMap::new();
         let batches = self.own().iter().map(|batch| {
             let next = u32::try_from(sessions.len()).unwrap_or(u32::MAX);
-            let session = batch.session(incarnation).map(|(id, _)| *sessions.entry(id).or_insert(next));
-            SubmittedBatch { input: &*batch.input, session }
+            let session = batch
+                .session(incarnation)
+                .map(|(id, _)| *sessions.entry(id).or_insert(next));
+            SubmittedBatch {
+                input: &*batch.input,
+                session,
+            }
         });
         submission::encode(incarnation, batches)
     }
@@ -193,9 +226,13 @@ impl BatchGroup {
         self.chunk.discard(shared, None);
         self.taken = taken
             .iter()
-            .map(|loaded| TakenSubmission { of: loaded.id, batches: loaded.batches.len() })
+            .map(|loaded| TakenSubmission {
+                of: loaded.id,
+                batches: loaded.batches.len(),
+            })
             .collect();
-        self.batches.splice(..0, taken.into_iter().flat_map(as_queued));
+        self.batches
+            .splice(..0, taken.into_iter().flat_map(as_queued));
         self.arrival_ms = shared.arrivals.take(None);
     }
 
@@ -226,19 +263,30 @@ impl BatchGroup {
     /// Leaves out submissions that a commit on this version must not contain. Returns whether the group itself may be
     /// committed: not if it lies in the inbox and does not count any more.
     pub(super) fn keep_open(&mut self, shared: &Arc<Shared>, base: &Manifest) -> bool {
-        let is_open =
-            |of: Incarnation, epoch, id| of == base.header.incarnation && base.inbox.accepts(epoch, id);
-        self.retain_taken(shared, |taken| is_open(taken.of.incarnation, taken.of.epoch, taken.of.id));
-        self.pending.is_none_or(|own| is_open(own.incarnation, own.epoch, own.id))
+        let is_open = |of: Incarnation, epoch, id| {
+            of == base.header.incarnation && base.inbox.accepts(epoch, id)
+        };
+        self.retain_taken(shared, |taken| {
+            is_open(taken.of.incarnation, taken.of.epoch, taken.of.id)
+        });
+        self.pending
+            .is_none_or(|own| is_open(own.incarnation, own.epoch, own.id))
     }
 
     /// Outcomes of all submissions in this group, for the manifest.
     pub(super) fn decided(&self, admission: &Admission) -> Vec<(ObjectId, Vec<BatchOutcome>)> {
         let own = self.pending.map(|pending| (pending.id, self.own().len()));
-        let submissions = self.taken.iter().map(|taken| (taken.of.id, taken.batches)).chain(own);
+        let submissions = self
+            .taken
+            .iter()
+            .map(|taken| (taken.of.id, taken.batches))
+            .chain(own);
         let mut outcomes = admission.outcomes.iter();
         let position = |outcome: &std::result::Result<Admitted, _>| {
-            outcome.as_ref().ok().map(|admitted| (admitted.start, admitted.end))
+            outcome
+                .as_ref()
+                .ok()
+                .map(|admitted| (admitted.start, admitted.end))
         };
         submissions
             .map(|(id, batches)| (id, outcomes.by_ref().take(batches).map(position).collect()))
@@ -251,7 +299,12 @@ impl BatchGroup {
         let own = self.batches.split_off(self.taken_batches());
         for (batch, outcome) in own.into_iter().zip(outcomes) {
             match outcome {
-                Some((start, end)) => batch.answer(Ok(AppendAck { start, end, tail, incarnation })),
+                Some((start, end)) => batch.answer(Ok(AppendAck {
+                    start,
+                    end,
+                    tail,
+                    incarnation,
+                })),
                 None => self.batches.push(batch),
             }
         }
@@ -263,8 +316,9 @@ fn as_queued(LoadedSubmission { id, batches }: LoadedSubmission) -> Vec<QueuedBa
     let mut sessions = HashMap::new();
     let batch = |SubmittedBatch { input, session }| {
         let session = session.map(|n: u32| {
-            let session: &mut Arc<Session> =
-                sessions.entry(n).or_insert_with(|| Session::begin(id.incarnation));
+            let session: &mut Arc<Session> = sessions
+                .entry(n)
+                .or_insert_with(|| Session::begin(id.incarnation));
             session.clone()
         });
         QueuedBatch::without_caller(Arc::new(input), session)
@@ -285,7 +339,15 @@ mod tests {
     use crate::types::time::Clock;
 
     fn input(body: &'static str) -> AppendInput {
-        AppendInput::new(vec![Record { body: body.into(), ..Record::default() }], None, None).expect("valid")
+        AppendInput::new(
+            vec![Record {
+                body: body.into(),
+                ..Record::default()
+            }],
+            None,
+            None,
+        )
+        .expect("valid")
     }
 
     /// The submissions were listed before another process committed some of them.
@@ -294,30 +356,61 @@ mod tests {
         let engine = Engine::new(memory(), Clock::system(), Options::default());
         let (container, incarnation) = (Incarnation::fresh(), Incarnation::fresh());
         let name = StreamName::try_from("s").expect("valid");
-        let identity = Identity { kind: StreamKind::S2, container, name: name.clone() };
-        let entry = CatalogEntry { name, created_at_ms: 0, incarnation, cipher: None };
+        let identity = Identity {
+            kind: StreamKind::S2,
+            container,
+            name: name.clone(),
+        };
+        let entry = CatalogEntry {
+            name,
+            created_at_ms: 0,
+            incarnation,
+            cipher: None,
+        };
         let mut manifest = Manifest::new(&identity, None, &entry, "due".to_owned());
         let loaded = |incarnation, bodies: &[&'static str]| LoadedSubmission {
-            id: SubmissionId { id: ObjectId::fresh(), epoch: 0, incarnation },
-            batches: bodies.iter().map(|body| SubmittedBatch { input: input(body), session: None }).collect(),
+            id: SubmissionId {
+                id: ObjectId::fresh(),
+                epoch: 0,
+                incarnation,
+            },
+            batches: bodies
+                .iter()
+                .map(|body| SubmittedBatch {
+                    input: input(body),
+                    session: None,
+                })
+                .collect(),
         };
         let decided = loaded(incarnation, &["b", "c"]);
-        manifest.inbox.close(0, false, vec![(decided.id.id, vec![None, None])]);
+        manifest
+            .inbox
+            .close(0, false, vec![(decided.id.id, vec![None, None])]);
         let own = QueuedBatch::without_caller(input("own").into(), None);
         let mut group = BatchGroup::new(vec![own], 0, Ticket::take());
         let of_other_incarnation = loaded(Incarnation::fresh(), &["d"]);
-        let submissions =
-            vec![loaded(incarnation, &["a"]), decided, of_other_incarnation, loaded(incarnation, &["e"])];
+        let submissions = vec![
+            loaded(incarnation, &["a"]),
+            decided,
+            of_other_incarnation,
+            loaded(incarnation, &["e"]),
+        ];
         group.add_taken(&engine.shared, submissions);
         assert!(group.keep_open(&engine.shared, &manifest));
-        let bodies = group.batches.iter().map(|batch| batch.input.records()[0].body.clone());
+        let bodies = group
+            .batches
+            .iter()
+            .map(|batch| batch.input.records()[0].body.clone());
         assert_eq!(bodies.collect::<Vec<_>>(), ["a", "e", "own"]);
         group.pending = Some(PendingSubmission::new(incarnation, &manifest.inbox));
         assert!(group.keep_open(&engine.shared, &manifest));
         for _ in 0..SUBMISSION_EPOCHS {
             manifest.inbox.close(0, false, vec![]);
         }
-        assert!(!group.keep_open(&engine.shared, &manifest), "its epochs have passed");
+        assert!(
+            !group.keep_open(&engine.shared, &manifest),
+            "its epochs have passed"
+        );
         assert_eq!(group.batches.len(), 1);
     }
 }

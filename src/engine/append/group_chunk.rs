@@ -49,7 +49,12 @@ impl GroupChunk {
         let (mut all, mut first_records) = (Vec::new(), Vec::new());
         for (batch, timestamps) in batches {
             first_records.push(timestamps.is_some().then_some(all.len()));
-            for (record, timestamp) in batch.input.records().iter().zip(timestamps.unwrap_or_default()) {
+            for (record, timestamp) in batch
+                .input
+                .records()
+                .iter()
+                .zip(timestamps.unwrap_or_default())
+            {
                 writer.push(*timestamp, &record.headers, &record.body);
                 all.push(*timestamp);
             }
@@ -57,7 +62,15 @@ impl GroupChunk {
         let (own, encoded) = (shared.clone(), writer.finish());
         let uploading = start(shared, async move {
             let (id, target) = put_chunk(&own, &hash, context, &encoded).await?;
-            Ok(Arc::new(Uploaded { hash, context, id, target, first_records, timestamps: all, arrival_ms }))
+            Ok(Arc::new(Uploaded {
+                hash,
+                context,
+                id,
+                target,
+                first_records,
+                timestamps: all,
+                arrival_ms,
+            }))
         });
         self.0 = Some(finish(uploading).boxed().shared());
     }
@@ -66,14 +79,24 @@ impl GroupChunk {
     /// way.
     pub(super) fn discard(&mut self, shared: &Arc<Shared>, committed: Option<&Manifest>) {
         let Some(chunk) = self.0.take() else { return };
-        let newest = committed.and_then(|manifest| manifest.levels.first()?.last()).map(|chunk| chunk.id);
-        if newest.is_some() && chunk.peek().and_then(|chunk| Some(chunk.as_ref().ok()?.id)) == newest {
+        let newest = committed
+            .and_then(|manifest| manifest.levels.first()?.last())
+            .map(|chunk| chunk.id);
+        if newest.is_some()
+            && chunk.peek().and_then(|chunk| Some(chunk.as_ref().ok()?.id)) == newest
+        {
             return;
         }
         let own = shared.clone();
         shared.tasks.spawn(async move {
-            if let Ok(Uploaded { hash, context, id, .. }) = chunk.await.as_deref() {
-                discard(&own, key::chunk(context.class, hash, context.incarnation, *id));
+            if let Ok(Uploaded {
+                hash, context, id, ..
+            }) = chunk.await.as_deref()
+            {
+                discard(
+                    &own,
+                    key::chunk(context.class, hash, context.incarnation, *id),
+                );
             }
         });
     }
@@ -92,12 +115,19 @@ impl GroupChunk {
         admission: &Admission,
         now_ms: u64,
     ) -> Result<Option<Ref>> {
-        let Some(chunk) = self.0.clone() else { return Ok(None) };
+        let Some(chunk) = self.0.clone() else {
+            return Ok(None);
+        };
         let chunk = chunk.await?;
-        let metered =
-            |(index, _): (usize, _)| batches.get(index).map_or(0, |batch| batch.input.metered_bytes());
+        let metered = |(index, _): (usize, _)| {
+            batches
+                .get(index)
+                .map_or(0, |batch| batch.input.metered_bytes())
+        };
         let metered_bytes = admission.accepted().map(metered).sum();
-        Ok(chunk.reference(base, admission, now_ms).map(|r| Ref { metered_bytes, ..r }))
+        Ok(chunk
+            .reference(base, admission, now_ms)
+            .map(|r| Ref { metered_bytes, ..r }))
     }
 }
 
@@ -114,19 +144,35 @@ impl Uploaded {
                 return None;
             }
             let stored = self.timestamps.get(at..at + admitted.timestamps.len())?;
-            let is_same = |(stored, wanted): (&u64, &u64)| (*stored).max(timestamp_floor) == *wanted;
+            let is_same =
+                |(stored, wanted): (&u64, &u64)| (*stored).max(timestamp_floor) == *wanted;
             if !stored.iter().zip(&admitted.timestamps).all(is_same) {
                 return None;
             }
             count += admitted.timestamps.len();
         }
-        let Target::Chunk { class, footer_at, footer_crc, bytes, writer, .. } = self.target else {
+        let Target::Chunk {
+            class,
+            footer_at,
+            footer_crc,
+            bytes,
+            writer,
+            ..
+        } = self.target
+        else {
             return None;
         };
         let arrival_ms = self.arrival_ms.max(base.log.last_arrival_ms);
         Some(Ref {
             id: self.id,
-            target: Target::Chunk { class, first: first? as u64, footer_at, footer_crc, bytes, writer },
+            target: Target::Chunk {
+                class,
+                first: first? as u64,
+                footer_at,
+                footer_crc,
+                bytes,
+                writer,
+            },
             base_seq: base.log.next_seq_num,
             count: count as u64,
             timestamp_floor,

@@ -38,17 +38,30 @@ impl<'a> NewestEvents<'a> {
 
     /// Adds the next event.
     pub(super) fn push(&mut self, position: u64, terms: Terms<'a>) {
-        terms.tags.iter().for_each(|tag| self.by_tag.entry(tag).or_default().push(self.events.len()));
+        terms
+            .tags
+            .iter()
+            .for_each(|tag| self.by_tag.entry(tag).or_default().push(self.events.len()));
         self.ids.extend(terms.id.map(|id| (id, position)));
         self.last_lost = terms.is_lost.then_some(position).or(self.last_lost);
         self.events.push((position, terms));
     }
 
     /// Whether it is certain that no event since the search of a guard matches it or has its id (I-36).
-    pub(super) fn permit(&self, Guard { index, searched_from, searched_to, query, id }: &Guard) -> bool {
+    pub(super) fn permit(
+        &self,
+        Guard {
+            index,
+            searched_from,
+            searched_to,
+            query,
+            id,
+        }: &Guard,
+    ) -> bool {
         let is_new = |position: &u64| position >= searched_to;
         let has_match = |item: &QueryItem| {
-            let matches = |(position, terms): &(u64, Terms<'_>)| is_new(position) && item.matches(terms);
+            let matches =
+                |(position, terms): &(u64, Terms<'_>)| is_new(position) && item.matches(terms);
             match item.tags.first() {
                 Some(tag) => self
                     .by_tag
@@ -57,14 +70,21 @@ impl<'a> NewestEvents<'a> {
                     .flatten()
                     .filter_map(|at| self.events.get(*at))
                     .any(matches),
-                None => self.events.iter().rev().take_while(|(position, _)| is_new(position)).any(matches),
+                None => self
+                    .events
+                    .iter()
+                    .rev()
+                    .take_while(|(position, _)| is_new(position))
+                    .any(matches),
             }
         };
         let is_matched = query.as_ref().is_some_and(|query| match query.items() {
             [] => has_match(&QueryItem::default()),
             items => self.last_lost.as_ref().is_some_and(is_new) || items.iter().any(has_match),
         });
-        let is_repeat = id.as_ref().is_some_and(|id| self.ids.get(id.as_bytes()).is_some_and(is_new));
+        let is_repeat = id
+            .as_ref()
+            .is_some_and(|id| self.ids.get(id.as_bytes()).is_some_and(is_new));
         // A search in an older version may have used segments that were built after its first records had been removed.
         let has_range = query.is_none() || *searched_from >= self.held.start;
         self.index == Some(*index)

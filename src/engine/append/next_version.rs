@@ -35,7 +35,9 @@ impl NextVersion<'_> {
         }
         let inline_max = shared.options.manifest_limits.inline_bytes_max;
         let inline = self.group.inline(self.admission, inline_max);
-        let tail_bytes = inline.as_ref().map(|commit| versions.tail_bytes(&next.tail) + commit.bytes_max());
+        let tail_bytes = inline
+            .as_ref()
+            .map(|commit| versions.tail_bytes(&next.tail) + commit.bytes_max());
         if tail_bytes.is_none_or(|bytes| is_worth_a_chunk(shared, bytes)) {
             mark_for_upload(shared, &versions.identity, &mut next).await?;
         }
@@ -66,7 +68,12 @@ impl NextVersion<'_> {
     /// Uploads the accepted batches as one chunk, and the inline tail before them at the same time.
     async fn upload_beside_tail(&mut self, next: &mut Manifest) -> Result<Ref> {
         let (shared, base, admission) = (&self.versions.shared, self.base, self.admission);
-        let BatchGroup { batches, chunk, arrival_ms, .. } = &mut *self.group;
+        let BatchGroup {
+            batches,
+            chunk,
+            arrival_ms,
+            ..
+        } = &mut *self.group;
         let now_ms = shared.clock.now_ms();
         self.roller.start_tail(shared, next);
         let uploaded = match chunk.reference(batches, base, admission, now_ms).await? {
@@ -78,8 +85,9 @@ impl NextVersion<'_> {
                     .map(|outcome| Some(outcome.as_ref().ok()?.timestamps.as_slice()));
                 chunk.start(shared, base, *arrival_ms, batches.iter().zip(timestamps));
                 let uploaded = chunk.reference(batches, base, admission, now_ms).await?;
-                uploaded
-                    .ok_or_else(|| Error::invariant("chunk", "it lacks records that were just uploaded"))?
+                uploaded.ok_or_else(|| {
+                    Error::invariant("chunk", "it lacks records that were just uploaded")
+                })?
             }
         };
         if !next.tail.0.is_empty() {

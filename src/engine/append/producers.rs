@@ -24,14 +24,25 @@ pub(crate) async fn log_with_producers(
     appends: impl Iterator<Item = &AppendConditions>,
 ) -> Result<LogState> {
     let mut log = manifest.log.clone();
-    let Some(durable) = log.durable.as_deref_mut().filter(|durable| durable.producers.page.is_some()) else {
+    let Some(durable) = log
+        .durable
+        .as_deref_mut()
+        .filter(|durable| durable.producers.page.is_some())
+    else {
         return Ok(log);
     };
-    let ids = appends.filter_map(|append| append.producer.as_ref()).map(Producer::id);
-    let missing: Vec<_> = ids.filter(|id| durable.producers.get(id).is_none()).collect();
+    let ids = appends
+        .filter_map(|append| append.producer.as_ref())
+        .map(Producer::id);
+    let missing: Vec<_> = ids
+        .filter(|id| durable.producers.get(id).is_none())
+        .collect();
     if !missing.is_empty() {
         let page = Box::pin(load_producers(versions, manifest, durable)).await?;
-        for producer in page.into_iter().filter(|producer| missing.contains(&producer.last.id())) {
+        for producer in page
+            .into_iter()
+            .filter(|producer| missing.contains(&producer.last.id()))
+        {
             durable.producers.recall(producer);
         }
     }
@@ -39,13 +50,24 @@ pub(crate) async fn log_with_producers(
 }
 
 /// Moves older producers of the next manifest into a page, if there are too many.
-pub(crate) async fn spill_producers(versions: &Versions, base: &Manifest, next: &mut Draft) -> Result<()> {
+pub(crate) async fn spill_producers(
+    versions: &Versions,
+    base: &Manifest,
+    next: &mut Draft,
+) -> Result<()> {
     let bytes_max = versions.shared.options.manifest_limits.producer_bytes_max;
-    if !next.log.durable.as_ref().is_some_and(|durable| durable.producers.overflow(bytes_max)) {
+    if !next
+        .log
+        .durable
+        .as_ref()
+        .is_some_and(|durable| durable.producers.overflow(bytes_max))
+    {
         return Ok(());
     }
     let next = next.edit();
-    let Some(durable) = next.log.durable.as_deref_mut() else { return Ok(()) };
+    let Some(durable) = next.log.durable.as_deref_mut() else {
+        return Ok(());
+    };
     let now_ms = versions.shared.clock.now_ms();
     let page = Box::pin(load_producers(versions, base, durable)).await?;
     let older = durable.producers.spill(page, bytes_max, now_ms);
@@ -67,8 +89,12 @@ async fn load_producers(
     manifest: &Manifest,
     durable: &DurableState,
 ) -> Result<Vec<ProducerState>> {
-    let Some(page) = durable.producers.page else { return Ok(Vec::new()) };
-    let bytes = Records::of(versions).load_side_object(manifest, page.object).await?;
+    let Some(page) = durable.producers.page else {
+        return Ok(Vec::new());
+    };
+    let bytes = Records::of(versions)
+        .load_side_object(manifest, page.object)
+        .await?;
     producers::decode(bytes)
         .map_err(|why| Error::from(storage::Error::damaged(key::manifest(&manifest.hash), why)))
 }

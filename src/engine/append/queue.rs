@@ -34,7 +34,11 @@ pub struct Submitted {
 impl Submitted {
     /// Outcome of the batch.
     pub async fn outcome(self) -> Result<AppendAck> {
-        let Self { outcome, deadline, session } = self;
+        let Self {
+            outcome,
+            deadline,
+            session,
+        } = self;
         let why = match tokio::time::timeout(deadline.remaining() + OUTCOME_GRACE, outcome).await {
             Ok(Ok(outcome)) => return outcome,
             Ok(Err(_)) => "the writer ended without an answer",
@@ -67,7 +71,12 @@ impl Session {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let id = SessionId(NEXT_ID.fetch_add(1, Ordering::Relaxed));
         let (is_closed, has_ended) = (AtomicBool::new(false), AtomicBool::new(false));
-        Arc::new(Self { id, incarnation, is_closed, has_ended })
+        Arc::new(Self {
+            id,
+            incarnation,
+            is_closed,
+            has_ended,
+        })
     }
 
     /// Rejects all further batches, queued ones included. A batch whose commit is under way may still be committed.
@@ -116,7 +125,14 @@ impl QueuedBatch {
     pub(crate) fn without_caller(input: Arc<AppendInput>, session: Option<Arc<Session>>) -> Self {
         let encoded_bytes = input.records().iter().map(encoded_len).sum();
         let deadline = Deadline::after(Duration::ZERO);
-        Self { input, encoded_bytes, deadline, session, _memory: None, reply: None }
+        Self {
+            input,
+            encoded_bytes,
+            deadline,
+            session,
+            _memory: None,
+            reply: None,
+        }
     }
 
     /// The session of the batch, and whether it may append to this incarnation of the stream.
@@ -124,7 +140,9 @@ impl QueuedBatch {
         &self,
         incarnation: Incarnation,
     ) -> Option<(SessionId, std::result::Result<(), Rejection>)> {
-        self.session.as_ref().map(|session| (session.id, session.check(incarnation)))
+        self.session
+            .as_ref()
+            .map(|session| (session.id, session.check(incarnation)))
     }
 
     /// Checks that the batch may be uploaded for this stream: its session goes on, and it is encrypted if the stream is.
@@ -132,7 +150,8 @@ impl QueuedBatch {
         if self.input.is_encrypted() != manifest.cipher.is_some() {
             return Err(Rejection::OtherEncryption);
         }
-        self.session(manifest.header.incarnation).map_or(Ok(()), |(_, session)| session)
+        self.session(manifest.header.incarnation)
+            .map_or(Ok(()), |(_, session)| session)
     }
 
     /// Answers the caller, if it still waits. A failure ends the session.
@@ -200,7 +219,8 @@ impl WriterMemory {
         next: &Manifest,
         submissions: usize,
     ) {
-        self.alternation.committed(&shared.clock, base, next, submissions);
+        self.alternation
+            .committed(&shared.clock, base, next, submissions);
         self.roller.committed();
         // Other processes can take a stream from its journal at any time, and need no hint for that.
         if next.journal.is_none() {
@@ -233,7 +253,9 @@ impl Queue {
             if let Some(session) = session {
                 session.close();
             }
-            return Err(Error::Overloaded("too many appends to this stream are queued in this process"));
+            return Err(Error::Overloaded(
+                "too many appends to this stream are queued in this process",
+            ));
         }
         state.bytes += encoded_bytes;
         state.batches.push_back(QueuedBatch {
@@ -246,13 +268,18 @@ impl Queue {
         });
         drop(state);
         self.arrived.notify_one();
-        Ok(Submitted { outcome, deadline, session })
+        Ok(Submitted {
+            outcome,
+            deadline,
+            session,
+        })
     }
 
     /// Makes the caller the writer of the queue, unless it has one. Returns what the last writer has left.
     pub(crate) fn claim(&self) -> Option<Box<WriterMemory>> {
         let mut state = self.lock();
-        (!std::mem::replace(&mut state.has_writer, true)).then(|| state.memory.take().unwrap_or_default())
+        (!std::mem::replace(&mut state.has_writer, true))
+            .then(|| state.memory.take().unwrap_or_default())
     }
 
     /// Ends the claim of a writer if the queue is empty, and keeps its memory for the next one. Otherwise returns the memory.

@@ -95,30 +95,53 @@ impl Roller {
         let shared = &versions.shared;
         (self.is_tail_ahead, self.is_page_ahead) = (self.tail.is_none(), self.page.is_none());
         let limits = shared.options.manifest_limits;
-        let (bytes, commits) = (versions.tail_bytes(&manifest.tail), manifest.tail.0.len().max(1));
+        let (bytes, commits) = (
+            versions.tail_bytes(&manifest.tail),
+            manifest.tail.0.len().max(1),
+        );
         let room = (bytes / commits * COMMITS_DURING_UPLOAD).max(limits.inline_bytes_max / 8);
         let fits = |room| bytes + room < limits.inline_bytes_max;
-        let is_quick = || shared.options.journal.as_ref().is_some_and(|journal| journal.interval.is_zero());
-        let may_grow =
-            may_fill && (fits(room) || is_quick() && fits(bytes / commits * COMMITS_DURING_QUICK_UPLOAD));
+        let is_quick = || {
+            shared
+                .options
+                .journal
+                .as_ref()
+                .is_some_and(|journal| journal.interval.is_zero())
+        };
+        let may_grow = may_fill
+            && (fits(room) || is_quick() && fits(bytes / commits * COMMITS_DURING_QUICK_UPLOAD));
         if is_worth_a_chunk(shared, bytes) && manifest.has_marker() && !may_grow {
             self.start_tail(shared, manifest);
         }
         if self.page.is_none() {
-            let full = manifest.levels.iter().position(|refs| refs.len() >= refs_per_roll(&limits));
-            let start = |level| Some((level, Prepared::Uploading(PageRoll::start(shared, manifest, level)?)));
+            let full = manifest
+                .levels
+                .iter()
+                .position(|refs| refs.len() >= refs_per_roll(&limits));
+            let start = |level| {
+                Some((
+                    level,
+                    Prepared::Uploading(PageRoll::start(shared, manifest, level)?),
+                ))
+            };
             self.page = full.and_then(start);
         }
     }
 
     /// Whether an upload has finished.
     pub(crate) fn has_finished(&self) -> bool {
-        self.page.as_ref().is_some_and(|(_, page)| page.is_finished())
+        self.page
+            .as_ref()
+            .is_some_and(|(_, page)| page.is_finished())
             || self.tail.as_ref().is_some_and(Prepared::is_finished)
     }
 
     /// Swaps in the uploads that have finished. One that failed or does not fit any more is dropped.
-    pub(crate) async fn apply_finished(&mut self, shared: &Arc<Shared>, next: &mut Manifest) -> Result<()> {
+    pub(crate) async fn apply_finished(
+        &mut self,
+        shared: &Arc<Shared>,
+        next: &mut Manifest,
+    ) -> Result<()> {
         if let Some((_, page)) = self.page.take_if(|(_, page)| page.is_finished()) {
             match page.finish().await {
                 Ok(roll) => {
@@ -146,7 +169,11 @@ impl Roller {
     }
 
     /// Moves the whole inline tail of `next` into chunks. It must be committed already.
-    pub(crate) async fn roll_tail(&mut self, shared: &Arc<Shared>, next: &mut Manifest) -> Result<()> {
+    pub(crate) async fn roll_tail(
+        &mut self,
+        shared: &Arc<Shared>,
+        next: &mut Manifest,
+    ) -> Result<()> {
         // An upload that began earlier may hold only a part of the tail, or may not fit any more.
         for _ in 0..TAIL_ROLLS_MAX {
             self.start_tail(shared, next);
@@ -171,7 +198,9 @@ impl Roller {
         let limits = shared.options.manifest_limits;
         // Each round moves at least one ref of some level, or drops an upload that began earlier.
         for _ in 0..4 * limits.refs_max {
-            let Some(full) = highest_full_level(next, &limits, level, adding) else { return Ok(()) };
+            let Some(full) = highest_full_level(next, &limits, level, adding) else {
+                return Ok(());
+            };
             let page = match self.page.take_if(|(level, _)| *level == full) {
                 Some((_, page)) => page,
                 None => match PageRoll::start(shared, next, full) {
@@ -189,7 +218,12 @@ impl Roller {
         Ok(())
     }
 
-    async fn apply_tail(&mut self, shared: &Arc<Shared>, next: &mut Manifest, roll: TailRoll) -> Result<()> {
+    async fn apply_tail(
+        &mut self,
+        shared: &Arc<Shared>,
+        next: &mut Manifest,
+        roll: TailRoll,
+    ) -> Result<()> {
         if roll.can_apply(next, shared.clock.now_ms()) {
             self.make_room(shared, next, 0, 1).await?;
         }
@@ -248,7 +282,9 @@ impl Roller {
         self.discard_ahead(shared, manifest);
         for roll in std::mem::take(&mut self.applied) {
             match roll {
-                Roll::Tail(roll) if self.tail.is_none() => self.tail = Some(Prepared::Uploaded(roll)),
+                Roll::Tail(roll) if self.tail.is_none() => {
+                    self.tail = Some(Prepared::Uploaded(roll))
+                }
                 Roll::Page(roll) if self.page.is_none() => {
                     self.page = Some((roll.level, Prepared::Uploaded(roll)));
                 }
@@ -291,7 +327,9 @@ fn highest_full_level(
 /// The newest page above an index level, if more refs fit into it, and how many.
 fn open_page(manifest: &Manifest, limits: &ManifestLimits, level: usize) -> Option<(Ref, usize)> {
     let page = manifest.levels.get(level + 1)?.last()?;
-    let Target::Page { refs, .. } = page.target else { return None };
+    let Target::Page { refs, .. } = page.target else {
+        return None;
+    };
     let room = limits.page_refs_max.saturating_sub(refs as usize);
     (room > 0).then_some((*page, room))
 }
@@ -339,7 +377,11 @@ impl TailRoll {
                 last_arrival_ms: last.arrival_ms,
                 metered_bytes: tail.0.iter().map(|commit| commit.metered_bytes).sum(),
             };
-            Ok(Self { context, commits: tail.0.len(), chunk })
+            Ok(Self {
+                context,
+                commits: tail.0.len(),
+                chunk,
+            })
         })
     }
 
@@ -377,7 +419,13 @@ impl PageRoll {
         let limits = shared.options.manifest_limits;
         let open = open_page(manifest, &limits, level);
         let count = refs_per_roll(&limits).min(open.map_or(limits.page_refs_max, |(_, room)| room));
-        let moved: Vec<Ref> = manifest.levels.get(level)?.iter().take(count).copied().collect();
+        let moved: Vec<Ref> = manifest
+            .levels
+            .get(level)?
+            .iter()
+            .take(count)
+            .copied()
+            .collect();
         if moved.is_empty() {
             return None;
         }
@@ -397,17 +445,38 @@ impl PageRoll {
             }
             refs.extend_from_slice(&moved);
             let page_level = u8::try_from(level).unwrap_or(u8::MAX);
-            let page = put_page(&own, &hash, Page { incarnation, level: page_level, refs }).await?;
-            Ok(Self { context, level, moved, replaced, page })
+            let page = put_page(
+                &own,
+                &hash,
+                Page {
+                    incarnation,
+                    level: page_level,
+                    refs,
+                },
+            )
+            .await?;
+            Ok(Self {
+                context,
+                level,
+                moved,
+                replaced,
+                page,
+            })
         }))
     }
 
     /// Whether the page may replace the oldest refs of its level in this manifest.
     fn can_apply(&self, manifest: &Manifest, now_ms: u64) -> bool {
-        let newest_above = manifest.levels.get(self.level + 1).and_then(|refs| refs.last());
+        let newest_above = manifest
+            .levels
+            .get(self.level + 1)
+            .and_then(|refs| refs.last());
         let refs = manifest.levels.get(self.level);
         self.context.permits(manifest, now_ms)
-            && self.replaced.as_ref().is_none_or(|replaced| newest_above == Some(replaced))
+            && self
+                .replaced
+                .as_ref()
+                .is_none_or(|replaced| newest_above == Some(replaced))
             && refs.is_some_and(|refs| refs.starts_with(&self.moved))
     }
 

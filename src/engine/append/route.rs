@@ -27,8 +27,10 @@ impl Route {
     pub(super) fn choose(versions: &Versions, contention: &Contention, conflicts: u32) -> Self {
         let Shared { clock, options, .. } = &*versions.shared;
         // Of several appends to a feed only one can succeed, so there is nothing to combine.
-        let inbox_use =
-            versions.known().filter(|known| !known.doc.is_feed()).map_or(InboxUse::None, |known| {
+        let inbox_use = versions
+            .known()
+            .filter(|known| !known.doc.is_feed())
+            .map_or(InboxUse::None, |known| {
                 contention.inbox_use(
                     &known.doc.inbox,
                     conflicts,
@@ -45,7 +47,11 @@ impl Route {
         // An owner learns from its next commit whether another process has taken the stream.
         let is_outdated_often = own_journal.is_none()
             && contention.refreshes_first(versions.shared.stale_share.load(Ordering::Relaxed));
-        let start = if is_outdated_often { Start::Current } else { Start::Known };
+        let start = if is_outdated_often {
+            Start::Current
+        } else {
+            Start::Known
+        };
         match inbox_use {
             InboxUse::None => own_journal.map_or(Self::Direct(start), Self::Owned),
             InboxUse::Combine => Self::Combine(start),

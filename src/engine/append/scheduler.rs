@@ -56,7 +56,9 @@ impl PolledByCaller<'_> {
     fn finish(&mut self) -> impl Future<Output = ()> {
         poll_fn(|context| {
             // A writer that panics is not put back.
-            let Some(mut writer) = self.unfinished.take() else { return Poll::Ready(()) };
+            let Some(mut writer) = self.unfinished.take() else {
+                return Poll::Ready(());
+            };
             let polled = writer.as_mut().poll(context);
             self.unfinished = polled.is_pending().then_some(writer);
             polled
@@ -82,7 +84,10 @@ impl std::fmt::Debug for Scheduler {
 
 impl Scheduler {
     pub(crate) fn new(tasks: TaskTracker) -> Self {
-        Self { tasks, waiting: Mutex::default() }
+        Self {
+            tasks,
+            waiting: Mutex::default(),
+        }
     }
 
     /// Makes sure that the queued batches of a stream are written, and waits for the outcome of one.
@@ -94,8 +99,10 @@ impl Scheduler {
         let mut outcome = pin!(outcome);
         match Writer::claim(stream) {
             Some(Ready::Now(writer)) => {
-                let mut writer =
-                    PolledByCaller { unfinished: Some(self.clone().run(writer)), tasks: &self.tasks };
+                let mut writer = PolledByCaller {
+                    unfinished: Some(self.clone().run(writer)),
+                    tasks: &self.tasks,
+                };
                 tokio::select! {
                     biased;
                     () = writer.finish() => {}
@@ -142,17 +149,21 @@ impl Scheduler {
             let task = self.clone().run_with_entries(journal, arrived.clone());
             drop(all);
             self.tasks.spawn(task);
-        } else if writers.len() == 1 || writers.len() == EARLY_WRITERS && journal.has_no_interval() {
+        } else if writers.len() == 1 || writers.len() == EARLY_WRITERS && journal.has_no_interval()
+        {
             arrived.notify_one();
         }
     }
 
     /// Writes the entries of a journal. Before each, it runs the writers that wait for it. Ends when none is left.
     async fn run_with_entries(self: Arc<Self>, journal: Arc<JournalWriter>, arrived: Arc<Notify>) {
-        let (id, entries, mut committing) = (journal.log.id, journal.entries(), FuturesUnordered::new());
+        let (id, entries, mut committing) =
+            (journal.log.id, journal.entries(), FuturesUnordered::new());
         let start = |committing: &mut FuturesUnordered<_>| {
             committing.extend(
-                self.take_waiting(id).into_iter().map(|writer| Some(self.commit_once(writer)).into()),
+                self.take_waiting(id)
+                    .into_iter()
+                    .map(|writer| Some(self.commit_once(writer)).into()),
             );
         };
         loop {
@@ -203,7 +214,11 @@ impl Scheduler {
     async fn commit_once(self: &Arc<Self>, writer: Writer) {
         let commit = async {
             // The other streams should not wait while a chunk is encoded.
-            if writer.has_large_group() { Some(Ready::Now(writer)) } else { writer.commit_next().await }
+            if writer.has_large_group() {
+                Some(Ready::Now(writer))
+            } else {
+                writer.commit_next().await
+            }
         };
         // Many writers would use up the budget of the task. A panic ends one writer only.
         let ready = AssertUnwindSafe(unconstrained(commit)).catch_unwind().await;
@@ -211,7 +226,10 @@ impl Scheduler {
     }
 
     fn count_waiting(&self, journal: Incarnation) -> usize {
-        self.waiting.lock().get(&journal).map_or(0, |waiting| waiting.writers.len())
+        self.waiting
+            .lock()
+            .get(&journal)
+            .map_or(0, |waiting| waiting.writers.len())
     }
 
     fn take_waiting(&self, journal: Incarnation) -> Vec<Writer> {
@@ -225,7 +243,9 @@ impl Scheduler {
     /// Forgets a journal, unless a writer waits for it. Returns whether it does.
     fn remove_if_empty(&self, journal: Incarnation) -> bool {
         let mut all = self.waiting.lock();
-        all.get(&journal).is_some_and(|waiting| waiting.writers.is_empty()) && all.remove(&journal).is_some()
+        all.get(&journal)
+            .is_some_and(|waiting| waiting.writers.is_empty())
+            && all.remove(&journal).is_some()
     }
 }
 
@@ -268,7 +288,10 @@ mod tests {
 
     impl Writable for Panicking {
         fn versions(&self) -> &Versions {
-            assert!(!self.1.load(Ordering::SeqCst), "the writer fails on purpose");
+            assert!(
+                !self.1.load(Ordering::SeqCst),
+                "the writer fails on purpose"
+            );
             self.0.versions()
         }
 
@@ -278,16 +301,30 @@ mod tests {
     }
 
     fn batch() -> Arc<AppendInput> {
-        AppendInput::new(vec![Record::new("r")], None, None).unwrap().into()
+        AppendInput::new(vec![Record::new("r")], None, None)
+            .unwrap()
+            .into()
     }
 
     async fn stream_in_journal(engine: &Engine, name: &str) -> Arc<Stream> {
         let name = StreamName::try_from(name).unwrap();
-        let identity = Identity { kind: StreamKind::S2, container: Incarnation::fresh(), name: name.clone() };
-        let entry = CatalogEntry { name, created_at_ms: 0, incarnation: Incarnation::fresh(), cipher: None };
+        let identity = Identity {
+            kind: StreamKind::S2,
+            container: Incarnation::fresh(),
+            name: name.clone(),
+        };
+        let entry = CatalogEntry {
+            name,
+            created_at_ms: 0,
+            incarnation: Incarnation::fresh(),
+            cipher: None,
+        };
         let stream = engine.stream(&identity);
         let first = Manifest::new(&identity, None, &entry, "due".to_owned());
-        stream.commit(None, &first, engine.shared.deadline()).await.unwrap();
+        stream
+            .commit(None, &first, engine.shared.deadline())
+            .await
+            .unwrap();
         for _ in 0..4 {
             stream.append(batch(), None).await.unwrap();
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -312,20 +349,41 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_panic_of_one_writer_leaves_the_others_and_their_journal_at_work() {
-        let journal = Some(JournalOptions { appends_min: 0, ..JournalOptions::default() });
-        let engine =
-            Engine::new(crate::store::memory(), Clock::system(), Options { journal, ..Options::default() });
-        let (failing, other) = (stream_in_journal(&engine, "a").await, stream_in_journal(&engine, "b").await);
+        let journal = Some(JournalOptions {
+            appends_min: 0,
+            ..JournalOptions::default()
+        });
+        let engine = Engine::new(
+            crate::store::memory(),
+            Clock::system(),
+            Options {
+                journal,
+                ..Options::default()
+            },
+        );
+        let (failing, other) = (
+            stream_in_journal(&engine, "a").await,
+            stream_in_journal(&engine, "b").await,
+        );
         let journal = other.versions().own_journal().unwrap();
 
-        let lost = failing.queue().push(batch(), None, None, engine.shared.deadline()).unwrap();
+        let lost = failing
+            .queue()
+            .push(batch(), None, None, engine.shared.deadline())
+            .unwrap();
         let panicking = Arc::new(Panicking(failing.clone(), AtomicBool::new(false)));
         engine.shared.scheduler.write_in_background(&panicking);
         panicking.1.store(true, Ordering::SeqCst);
 
         assert_eq!(other.append(batch(), None).await.unwrap().start.seq_num, 4);
-        assert!(matches!(lost.outcome().await, Err(Error::Indefinite { .. })));
+        assert!(matches!(
+            lost.outcome().await,
+            Err(Error::Indefinite { .. })
+        ));
         assert!(journal.is_open());
-        assert_eq!(failing.append(batch(), None).await.unwrap().start.seq_num, 4);
+        assert_eq!(
+            failing.append(batch(), None).await.unwrap().start.seq_num,
+            4
+        );
     }
 }

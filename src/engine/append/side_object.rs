@@ -34,7 +34,11 @@ pub(crate) async fn commit_side_object(
         let mut is_invalid = false;
         let updated = versions.update(Purpose::Other, Start::Current, |manifest| {
             is_invalid = !context.permits(manifest, clock.now_ms());
-            let mut next = if is_invalid { None } else { change(manifest, object) }?;
+            let mut next = if is_invalid {
+                None
+            } else {
+                change(manifest, object)
+            }?;
             next.classes_used |= context.class.bit();
             Some(next)
         });
@@ -43,7 +47,9 @@ pub(crate) async fn commit_side_object(
             return Ok(updated);
         }
     }
-    Err(Error::Overloaded("the stream is being rewritten faster than an object can be added to it"))
+    Err(Error::Overloaded(
+        "the stream is being rewritten faster than an object can be added to it",
+    ))
 }
 
 pub(crate) async fn put_side_object(
@@ -59,7 +65,9 @@ pub(crate) async fn put_side_object(
     let put = put_chunk(&versions.shared, &versions.hash, context, &encoded);
     let (id, target) = tokio::time::timeout(versions.shared.options.write_timeout, put)
         .await
-        .unwrap_or(Err(Error::Overloaded("the store did not accept an upload in time")))?;
+        .unwrap_or(Err(Error::Overloaded(
+            "the store did not accept an upload in time",
+        )))?;
     Ok(Ref {
         id,
         target,

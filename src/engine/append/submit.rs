@@ -16,7 +16,9 @@ use crate::types::limits::COMBINED_BATCHES_MAX;
 pub(super) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup) -> Result<()> {
     let (versions, shared) = (committer.versions, &committer.versions.shared);
     if group.deadline().has_passed() {
-        return Err(Error::Overloaded("other writers came first until the deadline"));
+        return Err(Error::Overloaded(
+            "other writers came first until the deadline",
+        ));
     }
     committer.memory.contention.submitted();
     group.leave_taken(shared);
@@ -47,8 +49,13 @@ pub(super) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup
     }
     let later = group.split_for_submission();
     let batches = group.encode_submission(base.doc.header.incarnation);
-    let mut submission =
-        Submission::upload(versions, &committer.memory.contention, &base.doc, batches, group.deadline());
+    let mut submission = Submission::upload(
+        versions,
+        &committer.memory.contention,
+        &base.doc,
+        batches,
+        group.deadline(),
+    );
     group.pending = Some(submission.pending);
     let decided = wait_or_commit(committer, group, &mut submission).await;
     group.pending = None;
@@ -109,34 +116,60 @@ pub(super) async fn combine(committer: &mut Committer<'_>, group: &mut BatchGrou
 }
 
 fn has_listed(versions: &Versions, group: &BatchGroup) -> bool {
-    group.listed_in.is_some_and(|epoch| is_open(versions, epoch))
+    group
+        .listed_in
+        .is_some_and(|epoch| is_open(versions, epoch))
 }
 
 /// Whether this epoch of the inbox is open in the known version.
 fn is_open(versions: &Versions, epoch: u64) -> bool {
-    versions.known().is_some_and(|known| known.doc.inbox.epoch == epoch)
+    versions
+        .known()
+        .is_some_and(|known| known.doc.inbox.epoch == epoch)
 }
 
 /// Lists the submissions that a group may take along.
 async fn list(committer: &mut Committer<'_>, group: &BatchGroup) -> Vec<ListedSubmission> {
     let versions = committer.versions;
-    let Ok(known) = versions.known_live() else { return Vec::new() };
+    let Ok(known) = versions.known_live() else {
+        return Vec::new();
+    };
     // The tail is uploaded beside the listing if it will be too long. The submissions are about as large as the last commit.
-    let (tail, inline_max) = (&known.doc.tail, versions.shared.options.manifest_limits.inline_bytes_max);
-    let expected = tail.0.last().map_or(0, |last| last.run.len()).max(inline_max / 4);
+    let (tail, inline_max) = (
+        &known.doc.tail,
+        versions.shared.options.manifest_limits.inline_bytes_max,
+    );
+    let expected = tail
+        .0
+        .last()
+        .map_or(0, |last| last.run.len())
+        .max(inline_max / 4);
     if tail.bytes() + expected > inline_max {
-        committer.memory.roller.start_tail(&versions.shared, &known.doc);
+        committer
+            .memory
+            .roller
+            .start_tail(&versions.shared, &known.doc);
     }
-    let inbox = InboxReader { versions, deadline: group.deadline() };
-    inbox.list(&known.doc, group.pending.map(|own| own.id)).await
+    let inbox = InboxReader {
+        versions,
+        deadline: group.deadline(),
+    };
+    inbox
+        .list(&known.doc, group.pending.map(|own| own.id))
+        .await
 }
 
 /// Adds as many of these submissions to a group as fit.
 async fn take_along(versions: &Versions, group: &mut BatchGroup, listed: Vec<ListedSubmission>) {
-    let Ok(known) = versions.known_live() else { return };
+    let Ok(known) = versions.known_live() else {
+        return;
+    };
     // Only the outcomes of submissions need room in the manifest.
     let room = COMBINED_BATCHES_MAX.saturating_sub(group.pending.map_or(0, |_| group.own().len()));
-    let inbox = InboxReader { versions, deadline: group.deadline() };
+    let inbox = InboxReader {
+        versions,
+        deadline: group.deadline(),
+    };
     let mut taken = inbox.load(known.doc.header.incarnation, listed, room).await;
     // They would need a new arrival time.
     if versions.shared.clock.is_in_doubt() {

@@ -64,7 +64,11 @@ impl Writer {
         let memory = stream.queue().claim()?;
         let _counted = stream.versions().shared.journals.count_writer();
         let writer = Self {
-            lease: QueueLease { stream: stream.clone(), is_returned: false, _counted },
+            lease: QueueLease {
+                stream: stream.clone(),
+                is_returned: false,
+                _counted,
+            },
             memory,
             prepared: None,
         };
@@ -74,12 +78,16 @@ impl Writer {
 
     /// Commits one group of batches, and answers their callers. Returns `None` if the queue is empty afterwards.
     pub(super) async fn commit_next(mut self) -> Option<Ready> {
-        let Some(mut group) = self.next_group().await else { return self.end_if_idle().map(Ready::Now) };
+        let Some(mut group) = self.next_group().await else {
+            return self.end_if_idle().map(Ready::Now);
+        };
         let (batches, bytes, began) = (group.len(), group.bytes(), monotonic());
         if let Err(error) = self.commit(&mut group).await {
             group.answer(std::iter::repeat(Err(error)));
         }
-        group.chunk.discard(&self.lease.stream.versions().shared, None);
+        group
+            .chunk
+            .discard(&self.lease.stream.versions().shared, None);
         drop(group);
         if self.prepared.is_some() {
             return Some(Ready::Now(self));
@@ -98,7 +106,13 @@ impl Writer {
     /// Whether the next group needs a chunk, which takes time to encode.
     pub(super) fn has_large_group(&self) -> bool {
         let stream = &self.lease.stream;
-        stream.queue().bytes() > stream.versions().shared.options.manifest_limits.inline_bytes_max
+        stream.queue().bytes()
+            > stream
+                .versions()
+                .shared
+                .options
+                .manifest_limits
+                .inline_bytes_max
     }
 
     /// The journal that is likely to get the next group, if that has at least this size.
@@ -117,10 +131,18 @@ impl Writer {
 
     /// Ends the writer if the queue is empty.
     fn end_if_idle(self) -> Option<Self> {
-        let Self { mut lease, memory, prepared } = self;
+        let Self {
+            mut lease,
+            memory,
+            prepared,
+        } = self;
         let memory = lease.stream.queue().release_if_empty(memory);
         lease.is_returned = memory.is_none();
-        Some(Self { lease, memory: memory?, prepared })
+        Some(Self {
+            lease,
+            memory: memory?,
+            prepared,
+        })
     }
 
     /// The group that was prepared, or else what is queued.
@@ -129,9 +151,14 @@ impl Writer {
             return Some(*group);
         }
         let versions = self.lease.stream.versions();
-        let batches = Some(self.lease.stream.queue().take()).filter(|batches| !batches.is_empty())?;
+        let batches =
+            Some(self.lease.stream.queue().take()).filter(|batches| !batches.is_empty())?;
         let mut group = BatchGroup::new(batches, 0, Ticket::take());
-        match versions.shared.arrival_ms(&versions.hash, group.deadline()).await {
+        match versions
+            .shared
+            .arrival_ms(&versions.hash, group.deadline())
+            .await
+        {
             Ok(at_ms) => group.arrival_ms = at_ms,
             Err(error) => group.answer(std::iter::repeat(Err(Error::from(error)))),
         }
@@ -140,9 +167,18 @@ impl Writer {
 
     /// Commits a group, and starts over while other writers come first. After an error, its callers are not answered yet.
     async fn commit(&mut self, group: &mut BatchGroup) -> Result<()> {
-        let Self { lease, memory, prepared } = self;
+        let Self {
+            lease,
+            memory,
+            prepared,
+        } = self;
         let (versions, queue) = (lease.stream.versions(), lease.stream.queue());
-        let mut committer = Committer { versions, queue, memory, prepared };
+        let mut committer = Committer {
+            versions,
+            queue,
+            memory,
+            prepared,
+        };
         let (mut route, mut conflicts) = (yield_to_others(&mut committer, group).await, 0);
         loop {
             if let Route::Combine(_) = route {
@@ -164,8 +200,15 @@ impl Writer {
     /// Waits until as many batches are queued as the commit had that has just ended, at most the flush interval or the duration of
     /// that commit.
     async fn wait_for_more(&mut self, batches: usize, began: Instant) {
-        let (versions, queue, ended) = (self.lease.stream.versions(), self.lease.stream.queue(), monotonic());
-        let class = versions.known().map(|known| known.doc.config.storage_class).unwrap_or_default();
+        let (versions, queue, ended) = (
+            self.lease.stream.versions(),
+            self.lease.stream.queue(),
+            monotonic(),
+        );
+        let class = versions
+            .known()
+            .map(|known| known.doc.config.storage_class)
+            .unwrap_or_default();
         let took = ended.saturating_duration_since(began);
         let deadline = ended + versions.shared.options.flush_interval(class).min(took);
         while queue.len() < batches {
@@ -185,10 +228,19 @@ async fn yield_to_others(committer: &mut Committer<'_>, group: &BatchGroup) -> R
         None => {}
     }
     let (versions, has_several) = (committer.versions, committer.has_several(group));
-    let WriterMemory { contention, alternation, .. } = &mut *committer.memory;
+    let WriterMemory {
+        contention,
+        alternation,
+        ..
+    } = &mut *committer.memory;
     // A batch for a certain position would be rejected after the turn of another writer.
-    let is_at_position = group.own().iter().any(|batch| batch.input.match_seq_num.is_some())
-        || group.conditions().any(|conditions| conditions.expected.is_some());
+    let is_at_position = group
+        .own()
+        .iter()
+        .any(|batch| batch.input.match_seq_num.is_some())
+        || group
+            .conditions()
+            .any(|conditions| conditions.expected.is_some());
     match Route::choose(versions, contention, 0) {
         Route::Direct(_) if !is_at_position && !has_several => {
             alternation.wait(versions).await;

@@ -45,10 +45,18 @@ impl Alternation {
     }
 
     /// Remembers a commit of this process, with so many submissions of others.
-    pub(crate) fn committed(&mut self, clock: &Clock, base: &Manifest, next: &Manifest, submissions: usize) {
+    pub(crate) fn committed(
+        &mut self,
+        clock: &Clock,
+        base: &Manifest,
+        next: &Manifest,
+        submissions: usize,
+    ) {
         self.committed = Some((Stopwatch::start(clock), next.revision()));
-        let has_other_closed =
-            self.epoch.replace(next.inbox.epoch).is_some_and(|last| last + 1 == base.inbox.epoch);
+        let has_other_closed = self
+            .epoch
+            .replace(next.inbox.epoch)
+            .is_some_and(|last| last + 1 == base.inbox.epoch);
         self.expects_other = (submissions == 1 || has_other_closed) && !self.was_expectation_wrong;
         if next.inbox.epoch == base.inbox.epoch + 1 {
             // It has the submission of a process that has lost its races.
@@ -58,12 +66,17 @@ impl Alternation {
 
     /// Forgets the other process.
     pub(crate) fn end(&mut self) {
-        *self = Self { was_expectation_wrong: self.was_expectation_wrong, ..Self::default() };
+        *self = Self {
+            was_expectation_wrong: self.was_expectation_wrong,
+            ..Self::default()
+        };
     }
 
     /// Waits for a commit of the other process, if it is its turn.
     pub(crate) async fn wait(&mut self, versions: &Versions) {
-        let Some((committed, revision)) = self.committed.take() else { return };
+        let Some((committed, revision)) = self.committed.take() else {
+            return;
+        };
         let put = versions.latency().estimate();
         let is_within = |at, time| monotonic().saturating_duration_since(at) < time;
         let pause = committed.elapsed();
@@ -74,24 +87,39 @@ impl Alternation {
             self.races = [None; 2];
             return;
         }
-        if self.races.iter().all(|race| race.is_some_and(|at| is_within(at, put * RACES_WITHIN_PUTS))) {
+        if self
+            .races
+            .iter()
+            .all(|race| race.is_some_and(|at| is_within(at, put * RACES_WITHIN_PUTS)))
+        {
             (self.races, self.misses_left) = ([None; 2], self.misses_left.max(1));
         }
         if self.misses_left == 0 && !self.expects_other {
             return;
         }
         let other_commit = async {
-            while versions.refresh_live().await.is_ok_and(|now| now.doc.revision() == revision) {
+            while versions
+                .refresh_live()
+                .await
+                .is_ok_and(|now| now.doc.revision() == revision)
+            {
                 tokio::time::sleep(Duration::from_millis(1).max(put / 16)).await;
             }
         };
-        let puts = if self.expects_other { WAIT_AFTER_SUBMISSION_PUTS } else { WAIT_PUTS };
+        let puts = if self.expects_other {
+            WAIT_AFTER_SUBMISSION_PUTS
+        } else {
+            WAIT_PUTS
+        };
         let longest = (put * puts).min(versions.shared.options.write_timeout / 8);
-        let has_missed = tokio::time::timeout(longest, Box::pin(other_commit)).await.is_err();
+        let has_missed = tokio::time::timeout(longest, Box::pin(other_commit))
+            .await
+            .is_err();
         self.misses_left = match has_missed {
             true => self.misses_left.saturating_sub(1),
             false => (self.misses_left + 1).clamp(MISSES_MIN, MISSES_MAX),
         };
-        self.was_expectation_wrong = has_missed && (self.expects_other || self.was_expectation_wrong);
+        self.was_expectation_wrong =
+            has_missed && (self.expects_other || self.was_expectation_wrong);
     }
 }

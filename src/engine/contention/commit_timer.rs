@@ -32,8 +32,9 @@ impl<'a> CommitTimer<'a> {
         epoch: u64,
         deadline: Deadline,
     ) -> Self {
-        let writers =
-            versions.known().map_or(0, |known| writers(&known.doc.inbox, versions.shared.clock.now_ms()));
+        let writers = versions.known().map_or(0, |known| {
+            writers(&known.doc.inbox, versions.shared.clock.now_ms())
+        });
         let now = monotonic();
         let mut timer = Self {
             versions,
@@ -57,7 +58,8 @@ impl<'a> CommitTimer<'a> {
         let now = monotonic();
         if epoch != self.epoch {
             (self.epoch, self.quiet_since) = (epoch, now);
-        } else if now.saturating_duration_since(self.quiet_since) > self.commit_time() * COMMITS_PER_EPOCH_MAX
+        } else if now.saturating_duration_since(self.quiet_since)
+            > self.commit_time() * COMMITS_PER_EPOCH_MAX
         {
             // Nobody commits the inbox, so there are fewer writers than it seemed.
             (self.writers, self.quiet_since) = (self.writers / 16, now);
@@ -67,7 +69,11 @@ impl<'a> CommitTimer<'a> {
     }
 
     /// Postpones the commit if the inbox has far more or far fewer submissions than expected. Returns whether it does.
-    pub(super) fn postpone_if_unexpected(&mut self, contention: &Contention, submissions: u64) -> bool {
+    pub(super) fn postpone_if_unexpected(
+        &mut self,
+        contention: &Contention,
+        submissions: u64,
+    ) -> bool {
         if submissions > 2 * (self.writers + 1) {
             // So many processes wait that most of them must leave it to others.
             self.writers = submissions;
@@ -99,9 +105,15 @@ impl<'a> CommitTimer<'a> {
     /// The shortest time to wait for others, and a random time on top. Both shrink as the deadline comes near.
     fn draw(&self, contention: &Contention) -> (Duration, Duration) {
         let Shared { clock, options, .. } = &*self.versions.shared;
-        let Some(known) = self.versions.known() else { return Default::default() };
-        let (shortest, spread) =
-            contention.patience(&known.doc.inbox, self.writers, clock.now_ms(), self.commit_time() * 2);
+        let Some(known) = self.versions.known() else {
+            return Default::default();
+        };
+        let (shortest, spread) = contention.patience(
+            &known.doc.inbox,
+            self.writers,
+            clock.now_ms(),
+            self.commit_time() * 2,
+        );
         let micros = u64::try_from(spread.as_micros()).unwrap_or(u64::MAX);
         let random = Duration::from_micros(random_below(micros.max(1)));
         let left = self.deadline.remaining().as_secs_f64() / options.write_timeout.as_secs_f64();

@@ -29,11 +29,16 @@ async fn read(shared: &Shared, key: &str, last: Option<ETag>) -> Option<(ETag, O
         },
         None => {
             let object = shared.store.get(key).await.ok()??;
-            let age_ms = shared.clock.now_ms().saturating_sub(object.last_modified_ms);
+            let age_ms = shared
+                .clock
+                .now_ms()
+                .saturating_sub(object.last_modified_ms);
             (object, age_ms < IGNORED_AFTER_MS)
         }
     };
-    let hint = std::str::from_utf8(&object.bytes).ok().and_then(Hint::parse);
+    let hint = std::str::from_utf8(&object.bytes)
+        .ok()
+        .and_then(Hint::parse);
     Some((object.etag, hint.filter(|_| is_new)))
 }
 
@@ -55,8 +60,9 @@ impl HintReader {
     /// Remembers a commit of this process. While the writer is busy, reads new hints now and then.
     pub(crate) fn committed(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
         let now = monotonic();
-        let is_older =
-            |at: Option<Instant>, than| at.is_none_or(|at| now.saturating_duration_since(at) >= than);
+        let is_older = |at: Option<Instant>, than| {
+            at.is_none_or(|at| now.saturating_duration_since(at) >= than)
+        };
         if is_older(self.committed_at.replace(now), BUSY) {
             self.read_at = Some(now);
         }
@@ -64,14 +70,25 @@ impl HintReader {
             self.read_at = Some(now);
             let (own, last) = (shared.clone(), self.seen.clone());
             let key = key::hint(&shared.places.inbox(manifest));
-            self.reading = Some(shared.tasks.spawn(async move { read(&own, &key, last).await }));
+            self.reading = Some(
+                shared
+                    .tasks
+                    .spawn(async move { read(&own, &key, last).await }),
+            );
         }
     }
 
     /// The hint, if there is a new one.
     pub(crate) async fn hint(&mut self) -> Option<Hint> {
-        let (seen, hint) = self.reading.take_if(|reading| reading.is_finished())?.await.ok()??;
+        let (seen, hint) = self
+            .reading
+            .take_if(|reading| reading.is_finished())?
+            .await
+            .ok()??;
         self.seen = Some(seen);
-        hint.filter(|_| self.read_at.is_some_and(|at| monotonic().saturating_duration_since(at) < BUSY))
+        hint.filter(|_| {
+            self.read_at
+                .is_some_and(|at| monotonic().saturating_duration_since(at) < BUSY)
+        })
     }
 }

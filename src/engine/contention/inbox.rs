@@ -57,9 +57,15 @@ pub(crate) struct InboxReader<'a> {
 
 impl InboxReader<'_> {
     /// Lists the open submissions, apart from `own`. Loads the manifest beside it.
-    pub(crate) async fn list(&self, known: &Manifest, own: Option<ObjectId>) -> Vec<ListedSubmission> {
+    pub(crate) async fn list(
+        &self,
+        known: &Manifest,
+        own: Option<ObjectId>,
+    ) -> Vec<ListedSubmission> {
         let (listed, ()) = tokio::join!(self.list_objects(known), self.try_refresh());
-        let Ok(known) = self.versions.known_live() else { return Vec::new() };
+        let Ok(known) = self.versions.known_live() else {
+            return Vec::new();
+        };
         let now_ms = self.versions.shared.clock.now_ms();
         let open = |object: Listed| {
             let (epoch, id) = key::parse_submission(&object.key)?;
@@ -89,7 +95,10 @@ impl InboxReader<'_> {
         };
         let list = async { Ok(shared.store.list(query).await?) };
         in_time(self.deadline, list).await.unwrap_or_else(|error| {
-            tracing::warn!(error = describe(&error), "listing the submissions of other processes failed");
+            tracing::warn!(
+                error = describe(&error),
+                "listing the submissions of other processes failed"
+            );
             Vec::new()
         })
     }
@@ -113,9 +122,17 @@ impl InboxReader<'_> {
             let patience = (self.versions.latency().estimate() * 6 / 5).max(GET_PATIENCE_MIN);
             let found = tokio::time::timeout(patience, get).await;
             let batches = submission::decode(&found.ok()?.ok()??.bytes, incarnation);
-            let batches = batches
-                .inspect_err(|error| tracing::warn!(%error, key = object.key, "a submission cannot be read"));
-            Some(LoadedSubmission { id: SubmissionId { id, epoch, incarnation }, batches: batches.ok()? })
+            let batches = batches.inspect_err(
+                |error| tracing::warn!(%error, key = object.key, "a submission cannot be read"),
+            );
+            Some(LoadedSubmission {
+                id: SubmissionId {
+                    id,
+                    epoch,
+                    incarnation,
+                },
+                batches: batches.ok()?,
+            })
         };
         let loaded = join_all(wanted.take(COMBINED_BATCHES_MAX).map(load)).await;
         let fits = |loaded: &LoadedSubmission| {

@@ -124,7 +124,10 @@ impl Contention {
 }
 
 fn last_recent(inbox: &Inbox, now_ms: u64) -> Option<&ClosedEpoch> {
-    inbox.closed.last().filter(|last| now_ms.saturating_sub(last.closed_at_ms) < RECENT_MS)
+    inbox
+        .closed
+        .last()
+        .filter(|last| now_ms.saturating_sub(last.closed_at_ms) < RECENT_MS)
 }
 
 /// About how many processes write through the inbox.
@@ -134,7 +137,9 @@ pub(crate) fn writers(inbox: &Inbox, now_ms: u64) -> u64 {
 
 /// The last epoch, if the process that has closed it will take submissions again.
 fn leader(inbox: &Inbox, now_ms: u64) -> Option<u64> {
-    last_recent(inbox, now_ms).filter(|last| last.continues).map(|last| last.epoch)
+    last_recent(inbox, now_ms)
+        .filter(|last| last.continues)
+        .map(|last| last.epoch)
 }
 
 #[cfg(test)]
@@ -147,7 +152,13 @@ mod tests {
     /// An inbox whose last epoch had this many submissions.
     fn inbox(submissions: usize, continues: bool) -> Inbox {
         let mut inbox = Inbox::default();
-        inbox.close(NOW, continues, (0..submissions).map(|_| (ObjectId::fresh(), vec![None])).collect());
+        inbox.close(
+            NOW,
+            continues,
+            (0..submissions)
+                .map(|_| (ObjectId::fresh(), vec![None]))
+                .collect(),
+        );
         inbox
     }
 
@@ -159,7 +170,11 @@ mod tests {
         assert_eq!(of(&Inbox::default(), 2), InboxUse::Submit);
         assert_eq!(of(&inbox(1, false), 0), InboxUse::None);
         assert_eq!(of(&inbox(2, false), 0), InboxUse::Submit);
-        assert_eq!(contention.inbox_use(&inbox(9, true), 0, 2, NOW + RECENT_MS), InboxUse::None, "long ago");
+        assert_eq!(
+            contention.inbox_use(&inbox(9, true), 0, 2, NOW + RECENT_MS),
+            InboxUse::None,
+            "long ago"
+        );
     }
 
     #[test]
@@ -167,7 +182,8 @@ mod tests {
         let (mut leader, other) = (Contention::default(), Contention::default());
         let after = inbox(1, true);
         leader.committed(&Inbox::default(), &after);
-        let of = |contention: &Contention, conflicts| contention.inbox_use(&after, conflicts, 2, NOW);
+        let of =
+            |contention: &Contention, conflicts| contention.inbox_use(&after, conflicts, 2, NOW);
         assert_eq!(of(&leader, 1), InboxUse::Combine);
         assert_eq!(of(&leader, 2), InboxUse::Submit, "others are faster");
         assert_eq!(of(&other, 0), InboxUse::Submit);
@@ -178,8 +194,15 @@ mod tests {
         let mut contention = Contention::default();
         assert!(!contention.refreshes_first(0) && contention.refreshes_first(SHARE_ONE));
         let usual = contention.observe(true, 0);
-        assert!(contention.refreshes_first(0), "also if other streams are never outdated");
-        assert_eq!(contention.observe(true, usual), usual, "other streams do not suffer");
+        assert!(
+            contention.refreshes_first(0),
+            "also if other streams are never outdated"
+        );
+        assert_eq!(
+            contention.observe(true, usual),
+            usual,
+            "other streams do not suffer"
+        );
         for _ in 0..9 {
             contention.observe(false, usual);
         }

@@ -54,17 +54,35 @@ impl<'a> Submission<'a> {
         deadline: Deadline,
     ) -> Self {
         let pending = PendingSubmission::new(base.header.incarnation, &base.inbox);
-        let key = key::submission(&versions.shared.places.inbox(base), pending.epoch, pending.id);
+        let key = key::submission(
+            &versions.shared.places.inbox(base),
+            pending.epoch,
+            pending.id,
+        );
         let (store, own_key) = (versions.shared.store.clone(), key.clone());
         let upload = start(&versions.shared, async move {
-            in_time(deadline, async { Ok(store.put(&own_key, batches).await?) }).await.map(drop)
+            in_time(deadline, async { Ok(store.put(&own_key, batches).await?) })
+                .await
+                .map(drop)
         });
         let timer = CommitTimer::start(versions, contention, pending.epoch, deadline);
         // Unless several processes use the inbox, a busy writer does not look into it. Such a writer soon reaches this version.
-        let hint_at =
-            versions.known().filter(|_| timer.writers <= 1).map(|known| known.doc.header.version + 2);
+        let hint_at = versions
+            .known()
+            .filter(|_| timer.writers <= 1)
+            .map(|known| known.doc.header.version + 2);
         let poll_interval = versions.latency().estimate();
-        Self { versions, pending, key, upload, deadline, timer, poll_interval, conflicts: 0, hint_at }
+        Self {
+            versions,
+            pending,
+            key,
+            upload,
+            deadline,
+            timer,
+            poll_interval,
+            conflicts: 0,
+            hint_at,
+        }
     }
 
     /// Polls the manifest until it has the outcome, or until this process should commit. Every error is indefinite.
@@ -75,15 +93,19 @@ impl<'a> Submission<'a> {
             let Some(version) =
                 known.filter(|version| version.doc.header.incarnation == self.pending.incarnation)
             else {
-                return Err(unknown("the stream was deleted before the append was seen to be committed"));
+                return Err(unknown(
+                    "the stream was deleted before the append was seen to be committed",
+                ));
             };
             let inbox = &version.doc.inbox;
             match self.pending.check(inbox) {
                 SubmissionState::Open => {}
                 SubmissionState::Decided(outcomes) => {
                     let is_own = |(id, _): &(_, _)| *id == self.pending.id;
-                    if let Some(last) =
-                        inbox.closed.last().filter(|last| last.submissions.first().is_some_and(is_own))
+                    if let Some(last) = inbox
+                        .closed
+                        .last()
+                        .filter(|last| last.submissions.first().is_some_and(is_own))
                     {
                         contention.was_first_in(last.epoch);
                     }
@@ -97,10 +119,15 @@ impl<'a> Submission<'a> {
                 }
             }
             if deadline.has_passed() {
-                return Err(unknown("no process has committed the append before the deadline"));
+                return Err(unknown(
+                    "no process has committed the append before the deadline",
+                ));
             }
             if inbox.epoch == self.pending.epoch
-                && self.hint_at.take_if(|at| version.doc.header.version >= *at).is_some()
+                && self
+                    .hint_at
+                    .take_if(|at| version.doc.header.version >= *at)
+                    .is_some()
             {
                 send_hint(&versions.shared, &version.doc, Hint::Combine);
             }
@@ -114,8 +141,13 @@ impl<'a> Submission<'a> {
     }
 
     /// Postpones the commit if the inbox has far more or far fewer other submissions than expected. Returns whether it does.
-    pub(crate) fn postpone_if_unexpected(&mut self, contention: &Contention, others: usize) -> bool {
-        self.timer.postpone_if_unexpected(contention, others as u64 + 1)
+    pub(crate) fn postpone_if_unexpected(
+        &mut self,
+        contention: &Contention,
+        others: usize,
+    ) -> bool {
+        self.timer
+            .postpone_if_unexpected(contention, others as u64 + 1)
     }
 
     /// Remembers that a direct commit came first. After several, asks the busy writer to commit the inbox.
@@ -133,7 +165,12 @@ impl<'a> Submission<'a> {
 
     /// Removes the submission from the inbox, in the background.
     pub(crate) fn remove(self) {
-        let Self { versions, key, upload, .. } = self;
+        let Self {
+            versions,
+            key,
+            upload,
+            ..
+        } = self;
         let shared = versions.shared.clone();
         versions.shared.tasks.spawn(async move {
             let _ = finish(upload).await;

@@ -35,15 +35,30 @@ impl JournalChanges {
         log.catch_up_for_read(from, Ticket::take()).await?;
         // Before the streams, because the journal may grow meanwhile.
         let (has_ended, end) = (log.has_ended(), log.next());
-        Ok(Self { id, streams: log.newest_from(from), end, has_ended })
+        Ok(Self {
+            id,
+            streams: log.newest_from(from),
+            end,
+            has_ended,
+        })
     }
 
     /// Finds out when the first records of the streams have arrived in the entries from `from` on. It stops at an entry that
     /// cannot be read, and once loading the streams would have been faster. So streams may be missing.
-    pub(crate) async fn first_arrivals(&self, engine: &Engine, mut from: u64) -> HashMap<StreamHash, u64> {
-        let (log, streams) = (engine.shared.journals.log(self.id), self.streams.len() as u64);
-        let (mut arrivals, mut at_once, mut bytes_left) =
-            (HashMap::new(), *ENTRIES_AT_ONCE.start(), streams * BYTES_PER_STREAM);
+    pub(crate) async fn first_arrivals(
+        &self,
+        engine: &Engine,
+        mut from: u64,
+    ) -> HashMap<StreamHash, u64> {
+        let (log, streams) = (
+            engine.shared.journals.log(self.id),
+            self.streams.len() as u64,
+        );
+        let (mut arrivals, mut at_once, mut bytes_left) = (
+            HashMap::new(),
+            *ENTRIES_AT_ONCE.start(),
+            streams * BYTES_PER_STREAM,
+        );
         if self.end.saturating_sub(from) > (2 * streams).max(at_once) {
             return arrivals;
         }
@@ -51,8 +66,12 @@ impl JournalChanges {
             let (numbers, mut bytes) = (from..self.end.min(from + at_once), 0);
             from = numbers.end;
             for entry in join_all(numbers.map(|number| log.entry(number))).await {
-                let Ok(Some(Entry { content, .. })) = entry else { return arrivals };
-                let Content::Append(portions) = content else { continue };
+                let Ok(Some(Entry { content, .. })) = entry else {
+                    return arrivals;
+                };
+                let Content::Append(portions) = content else {
+                    continue;
+                };
                 for portion in portions {
                     bytes += portion.commits.bytes() as u64;
                     // The commits before the last one repeat those of earlier entries.

@@ -51,12 +51,20 @@ impl Demand {
         if elapsed_ms >= PERIOD_MS {
             let appends = self.appends * PERIOD_MS / elapsed_ms;
             let is_crowded = appends > appends_min.saturating_mul(CROWDED_FACTOR);
-            self.crowded = if is_crowded { self.crowded.saturating_add(1) } else { 0 };
+            self.crowded = if is_crowded {
+                self.crowded.saturating_add(1)
+            } else {
+                0
+            };
             if self.crowded >= CROWDED_PERIODS {
                 self.crowded_until_ms = now_ms + CROWDED_FOR_MS;
             }
             // A server that is busy already must become much quieter to count as quiet.
-            let appends_min = if self.is_high { appends_min / 2 } else { appends_min };
+            let appends_min = if self.is_high {
+                appends_min / 2
+            } else {
+                appends_min
+            };
             self.is_high = appends >= appends_min && self.streams.len() >= streams_min;
             (self.since_ms, self.appends) = (now_ms, 0);
             self.streams.clear();
@@ -65,8 +73,8 @@ impl Demand {
         if self.streams.len() < streams_min {
             self.streams.insert(*hash);
         }
-        self.is_high |=
-            self.appends > appends_min.saturating_mul(BURST_FACTOR) && self.streams.len() >= streams_min;
+        self.is_high |= self.appends > appends_min.saturating_mul(BURST_FACTOR)
+            && self.streams.len() >= streams_min;
         self.is_high || appends_min == 0
     }
 
@@ -100,7 +108,12 @@ mod tests {
     fn a_server_without_appends_is_quiet_after_some_seconds() {
         let mut demand = Demand::default();
         for now_ms in (1_000_000..1_002_500).step_by(20) {
-            demand.count(&StreamHash::from_bytes([(now_ms % 7) as u8; 20]), now_ms, 10, 4);
+            demand.count(
+                &StreamHash::from_bytes([(now_ms % 7) as u8; 20]),
+                now_ms,
+                10,
+                4,
+            );
         }
         assert!(demand.is_high(1_005_000) && !demand.is_high(1_015_000));
     }

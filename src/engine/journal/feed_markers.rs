@@ -24,12 +24,20 @@ impl MarkedFeeds {
         journal: Incarnation,
         stream: &Manifest,
     ) -> Result<(), Error> {
-        let unmarked = || stream.header.membership().filter(|of| !self.ids.lock().contains(&of.feed.id));
+        let unmarked = || {
+            stream
+                .header
+                .membership()
+                .filter(|of| !self.ids.lock().contains(&of.feed.id))
+        };
         if unmarked().is_some() {
             let _one_at_a_time = self.writing.lock().await;
             if let Some(Membership { feed, .. }) = unmarked() {
                 let key = Marked::Journal(journal).key(feed.id);
-                store.put(&key, FeedMarker::encode(feed, None)).await.map_err(Error::Store)?;
+                store
+                    .put(&key, FeedMarker::encode(feed, None))
+                    .await
+                    .map_err(Error::Store)?;
                 self.ids.lock().insert(feed.id);
             }
         }

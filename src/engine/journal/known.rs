@@ -64,10 +64,12 @@ impl Known {
         self.written_ms = entry.written_ms;
         match &entry.content {
             Content::Append(portions) => {
-                self.newest.extend(portions.iter().map(|portion| (portion.hash, entry.number)));
+                self.newest
+                    .extend(portions.iter().map(|portion| (portion.hash, entry.number)));
             }
             Content::Release(streams) => {
-                self.released.extend(streams.iter().map(|hash| (*hash, entry.number)));
+                self.released
+                    .extend(streams.iter().map(|hash| (*hash, entry.number)));
             }
             Content::End => self.ended = Some(Ticket::take()),
         }
@@ -98,7 +100,8 @@ impl Known {
     }
 
     pub(super) fn is_checked_since(&self, since_ms: u64) -> bool {
-        self.checked.is_some_and(|(next, at_ms)| next == self.next && at_ms >= since_ms)
+        self.checked
+            .is_some_and(|(next, at_ms)| next == self.next && at_ms >= since_ms)
     }
 
     pub(super) fn is_quiet(&self, now_ms: u64) -> bool {

@@ -20,11 +20,20 @@ pub(super) struct Lanes {
 
 impl Lanes {
     pub(super) fn slot(&mut self, lane: Lane) -> &mut Slot {
-        if lane.is_second { &mut self.second } else { &mut self.first }
+        if lane.is_second {
+            &mut self.second
+        } else {
+            &mut self.first
+        }
     }
 
     pub(super) fn writer_of(&self, id: Incarnation) -> Option<Arc<JournalWriter>> {
-        self.first.writer.iter().chain(&self.second.writer).find(|writer| writer.log.id == id).cloned()
+        self.first
+            .writer
+            .iter()
+            .chain(&self.second.writer)
+            .find(|writer| writer.log.id == id)
+            .cloned()
     }
 }
 

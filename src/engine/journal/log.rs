@@ -83,8 +83,18 @@ impl Drop for Wanted<'_> {
 impl Log {
     pub(crate) fn new(id: Incarnation, shared: Resources) -> Self {
         let (freshness, reading, releasing, known, index) = Default::default();
-        let object_id = ObjectId::from_slice(id.as_bytes()).expect("all ids of objects have the same size");
-        Self { id, object_id, shared, freshness, reading, releasing, known, index }
+        let object_id =
+            ObjectId::from_slice(id.as_bytes()).expect("all ids of objects have the same size");
+        Self {
+            id,
+            object_id,
+            shared,
+            freshness,
+            reading,
+            releasing,
+            known,
+            index,
+        }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -119,7 +129,8 @@ impl Log {
     /// Memory of what is known, about.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let known = self.known();
-        ((known.newest.capacity() + known.released.capacity()) * size_of::<(StreamHash, u64)>()) as u64
+        ((known.newest.capacity() + known.released.capacity()) * size_of::<(StreamHash, u64)>())
+            as u64
     }
 
     /// Remembers that this process, the owner, writes nothing more. From now on it is like any other process.
@@ -146,7 +157,11 @@ impl Log {
 
     /// Entry with the newest records of each stream.
     pub(crate) fn newest(&self) -> BTreeMap<StreamHash, u64> {
-        self.known().newest.iter().map(|(hash, number)| (*hash, *number)).collect()
+        self.known()
+            .newest
+            .iter()
+            .map(|(hash, number)| (*hash, *number))
+            .collect()
     }
 
     /// Like [`Log::newest`], for the streams with records from entry `from` on.
@@ -162,11 +177,16 @@ impl Log {
     /// Whether a stream that is attached since entry `from` was released, so that its owner appends nothing more to it.
     pub(crate) fn has_released(&self, hash: &StreamHash, from: u64) -> bool {
         let known = self.known();
-        known.ended.is_some() || known.released.get(hash).is_some_and(|number| *number >= from)
+        known.ended.is_some()
+            || known
+                .released
+                .get(hash)
+                .is_some_and(|number| *number >= from)
     }
 
     async fn load_index(&self) -> Result<()> {
-        let (index, state) = journal_survey::read_index(&*self.shared.store, self.id, self.next()).await?;
+        let (index, state) =
+            journal_survey::read_index(&*self.shared.store, self.id, self.next()).await?;
         let mut known = self.known();
         known.add_index(&index);
         known.has_vanished = state == IndexState::Vanished && known.role == Role::Reader;
@@ -185,8 +205,17 @@ impl Log {
             self.load_index().await?;
             self.catch_up().await?;
         }
-        let why = || Damaged::new("journal", "all its objects are missing, although a stream names it");
-        if self.has_vanished() { Err(Error::damaged(key::journal(self.id), why())) } else { Ok(()) }
+        let why = || {
+            Damaged::new(
+                "journal",
+                "all its objects are missing, although a stream names it",
+            )
+        };
+        if self.has_vanished() {
+            Err(Error::damaged(key::journal(self.id), why()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Reads all entries up to the end of the journal, by requests sent after this call.
@@ -201,8 +230,9 @@ impl Log {
 
     /// Reads all entries up to the end that the journal had after a call arrived, or at most `age` ago.
     async fn catch_up_since(&self, arrived: Ticket, age: Duration) -> Result<()> {
-        let is_done =
-            || self.is_known_since(arrived) || !age.is_zero() && self.freshness.is_known_within(age);
+        let is_done = || {
+            self.is_known_since(arrived) || !age.is_zero() && self.freshness.is_known_within(age)
+        };
         if is_done() {
             return Ok(());
         }
@@ -230,14 +260,18 @@ impl Log {
                 found += 1;
             }
             // The index is seldom far behind, and each request beyond the end is wasted.
-            at_once = at_once.max(if has_loaded_index { found / 2 } else { found }).min(READS_AT_ONCE_MAX);
+            at_once = at_once
+                .max(if has_loaded_index { found / 2 } else { found })
+                .min(READS_AT_ONCE_MAX);
         }
         Ok(())
     }
 
     /// Requests an entry, without waiting for other tasks that do so.
     pub(super) async fn request(&self, number: u64) -> Result<Option<Entry>> {
-        Ok(load(&*self.shared.store, &self.entry_id(number)).await?.map(|found| found.doc))
+        Ok(load(&*self.shared.store, &self.entry_id(number))
+            .await?
+            .map(|found| found.doc))
     }
 
     /// Remembers the answer to a request for an entry, once all before it are known. Returns whether that was the end.
@@ -258,7 +292,13 @@ impl Log {
             self.catch_up().await?;
             for number in existing.into_iter().filter(|number| *number >= self.next()) {
                 // A release may lie ahead of the journal.
-                if matches!(self.entry(number).await?, Some(Entry { content: Content::Append(_), .. })) {
+                if matches!(
+                    self.entry(number).await?,
+                    Some(Entry {
+                        content: Content::Append(_),
+                        ..
+                    })
+                ) {
                     self.check_reaches(number + 1).await?;
                 }
             }
@@ -287,7 +327,11 @@ impl Log {
             return Ok(());
         }
         let _one_at_a_time = self.releasing.lock().await;
-        if needs_check() { self.catch_up_checked().await } else { Ok(()) }
+        if needs_check() {
+            self.catch_up_checked().await
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that the journal can be read up to a number that its owner is known to have reached.
@@ -301,22 +345,38 @@ impl Log {
         if known.next >= number {
             return Ok(());
         }
-        let why = Damaged::new("journal entry", "it is missing, although the journal continues after it");
-        Err(Error::damaged(Entry::key(&self.entry_id(known.indexable())), why))
+        let why = Damaged::new(
+            "journal entry",
+            "it is missing, although the journal continues after it",
+        );
+        Err(Error::damaged(
+            Entry::key(&self.entry_id(known.indexable())),
+            why,
+        ))
     }
 
     /// Numbers of the first entries that exist from `first` on.
     async fn numbers_from(&self, first: u64) -> Result<Vec<u64>> {
         if key::journal_place(self.id) == Place::Express {
             // A directory bucket would list the whole journal. There, these reads cost less than a LIST.
-            let entries = (first..).take(LOOK_AHEAD.into()).map(|number| self.entry(number));
-            return Ok(try_join_all(entries).await?.iter().flatten().map(|entry| entry.number).collect());
+            let entries = (first..)
+                .take(LOOK_AHEAD.into())
+                .map(|number| self.entry(number));
+            return Ok(try_join_all(entries)
+                .await?
+                .iter()
+                .flatten()
+                .map(|entry| entry.number)
+                .collect());
         }
         journal_survey::numbers(&*self.shared.store, self.id, first, LOOK_AHEAD.into()).await
     }
 
     fn entry_id(&self, number: u64) -> EntryId {
-        EntryId { journal: self.id, number }
+        EntryId {
+            journal: self.id,
+            number,
+        }
     }
 
     /// An entry, from memory or from the store. Streams that need the same one at the same time share the request.
@@ -324,17 +384,27 @@ impl Log {
         let id = self.entry_id(number);
         let block = usize::try_from(number).unwrap_or(usize::MAX);
         let key = Entry::key(&id);
-        let decode =
-            |bytes: &Bytes| Entry::decode(bytes, &id).map_err(|source| Error::damaged(key.clone(), source));
+        let decode = |bytes: &Bytes| {
+            Entry::decode(bytes, &id).map_err(|source| Error::damaged(key.clone(), source))
+        };
         let load = async {
             let found = self.shared.store.get(&key).await.map_err(Error::Store)?;
             let bytes = found.ok_or(None)?.bytes;
-            let Err(error) = decode(&bytes) else { return Ok(bytes) };
-            let original = original_frame(&bytes).filter(|bytes| decode(bytes).is_ok()).ok_or(error)?;
+            let Err(error) = decode(&bytes) else {
+                return Ok(bytes);
+            };
+            let original = original_frame(&bytes)
+                .filter(|bytes| decode(bytes).is_ok())
+                .ok_or(error)?;
             tracing::warn!(key, "corrected a flipped bit while reading a journal entry");
             Ok(original)
         };
-        match self.shared.objects.load_block::<Option<Error>>(self.object_id, block, load).await {
+        match self
+            .shared
+            .objects
+            .load_block::<Option<Error>>(self.object_id, block, load)
+            .await
+        {
             Ok(bytes) => decode(&bytes).map(Some),
             Err(None) => Ok(None),
             Err(Some(error)) => Err(error),
@@ -342,16 +412,29 @@ impl Log {
     }
 
     /// The records of a stream in the entries from `from` to `newest`, which is the last that has any.
-    pub(crate) async fn portion(&self, hash: &StreamHash, newest: u64, from: u64) -> Result<Portion> {
+    pub(crate) async fn portion(
+        &self,
+        hash: &StreamHash,
+        newest: u64,
+        from: u64,
+    ) -> Result<Portion> {
         let load = |number| async move {
             let entry = self.entry(number).await?;
             let portion = entry.and_then(|entry| entry.portion(hash).cloned());
             let key = Entry::key(&self.entry_id(number));
-            portion
-                .ok_or_else(|| Error::damaged(key, Damaged::new("journal entry", "its records are missing")))
+            portion.ok_or_else(|| {
+                Error::damaged(
+                    key,
+                    Damaged::new("journal entry", "its records are missing"),
+                )
+            })
         };
         let portion = load(newest).await?;
-        let earlier = portion.earlier.iter().rev().take_while(|number| **number >= from);
+        let earlier = portion
+            .earlier
+            .iter()
+            .rev()
+            .take_while(|number| **number >= from);
         let earlier = try_join_all(earlier.map(|number| load(*number))).await?;
         Ok(earlier.iter().fold(portion, Portion::after))
     }
@@ -361,12 +444,19 @@ impl Log {
     ///
     /// Only the first missing number is the end of the journal. A busy owner often writes it first. Then the release goes
     /// further ahead, where the owner will meet it.
-    pub(crate) async fn release(&self, hash: &StreamHash, from: u64, deadline: Deadline) -> Result<()> {
+    pub(crate) async fn release(
+        &self,
+        hash: &StreamHash,
+        from: u64,
+        deadline: Deadline,
+    ) -> Result<()> {
         let _wanted = Wanted::new(self, hash);
         let _one_at_a_time = self.releasing.lock().await;
         if !self.has_released(hash, from) {
             // The release must not take the place of a missing entry.
-            let is_checked = self.known().is_checked_since(self.now_ms().saturating_sub(RELEASE_CHECK_MS));
+            let is_checked = self
+                .known()
+                .is_checked_since(self.now_ms().saturating_sub(RELEASE_CHECK_MS));
             match is_checked {
                 true => self.catch_up().await?,
                 false => self.catch_up_checked().await?,
@@ -427,7 +517,12 @@ impl Log {
     }
 
     /// Commits a release or an end under this number.
-    async fn write(&self, number: u64, content: Content, deadline: Deadline) -> Result<Outcome<Entry>> {
+    async fn write(
+        &self,
+        number: u64,
+        content: Content,
+        deadline: Deadline,
+    ) -> Result<Outcome<Entry>> {
         let entry = Entry::new(self.entry_id(number), self.shared.clock.now_ms(), content);
         self.commit(&entry, deadline).await
     }
@@ -437,8 +532,16 @@ impl Log {
     pub(crate) async fn commit(&self, entry: &Entry, deadline: Deadline) -> Result<Outcome<Entry>> {
         let sent = Ticket::take();
         let id = self.entry_id(entry.number);
-        let commit = Commit { id: &id, base: None, next: entry, limits: &(), deadline };
-        let outcome = commit.send(&*self.shared.store, &self.shared.latency).await?;
+        let commit = Commit {
+            id: &id,
+            base: None,
+            next: entry,
+            limits: &(),
+            deadline,
+        };
+        let outcome = commit
+            .send(&*self.shared.store, &self.shared.latency)
+            .await?;
         match &outcome {
             Outcome::Committed(_) if entry.number == self.next() => {
                 self.known().add(entry);
@@ -451,14 +554,24 @@ impl Log {
     }
 
     /// Writes the first index of a new journal.
-    pub(crate) async fn create_index(&self, address: Option<String>, deadline: Deadline) -> Result<()> {
+    pub(crate) async fn create_index(
+        &self,
+        address: Option<String>,
+        deadline: Deadline,
+    ) -> Result<()> {
         let mut index = self.index.lock().await;
         let first = Index::first(self.id, self.now_ms(), address);
         self.known().add_index(&first);
         self.known().role = Role::Owner;
         *index = self.replace_index(None, first, deadline).await?;
         // Otherwise this process was so slow that the sweeper has given the journal up.
-        if index.is_some() { Ok(()) } else { Err(Error::Expired { key: Index::key(&self.id) }) }
+        if index.is_some() {
+            Ok(())
+        } else {
+            Err(Error::Expired {
+                key: Index::key(&self.id),
+            })
+        }
     }
 
     /// Writes the index again, so that others need to read the entries after it only. Succeeds only if the stored index covers
@@ -469,8 +582,11 @@ impl Log {
             let known = self.known();
             (known.indexable(), known.newest.clone())
         };
-        let first =
-            || Index { next, newest: newest.clone(), ..Index::first(self.id, self.now_ms(), self.address()) };
+        let first = || Index {
+            next,
+            newest: newest.clone(),
+            ..Index::first(self.id, self.now_ms(), self.address())
+        };
         // A commit fails after the deadline.
         while index.as_ref().is_none_or(|stored| stored.doc.next < next) {
             let base = match index.take() {
@@ -498,8 +614,17 @@ impl Log {
         doc: Index,
         deadline: Deadline,
     ) -> Result<Option<Versioned<Index>>> {
-        let commit = Commit { id: &self.id, base, next: &doc, limits: &(), deadline };
-        match commit.send(&*self.shared.store, &self.shared.latency).await? {
+        let commit = Commit {
+            id: &self.id,
+            base,
+            next: &doc,
+            limits: &(),
+            deadline,
+        };
+        match commit
+            .send(&*self.shared.store, &self.shared.latency)
+            .await?
+        {
             Outcome::Committed(Some(etag)) => Ok(Some(Versioned { doc, etag })),
             Outcome::Committed(None) | Outcome::Conflict(_) => Ok(None),
         }

@@ -109,7 +109,12 @@ impl JournalOptions {
     /// Settings for a local folder. Requests are free there, but each waits for the disk, and streams that are written at the
     /// same time can share that.
     pub(crate) fn for_folder() -> Self {
-        Self { interval: Duration::ZERO, appends_min: 20, streams_min: 12, ..Self::default() }
+        Self {
+            interval: Duration::ZERO,
+            appends_min: 20,
+            streams_min: 12,
+            ..Self::default()
+        }
     }
 }
 
@@ -140,12 +145,27 @@ impl Journals {
         tasks: TaskTracker,
         options: &Options,
     ) -> Self {
-        let shared =
-            Resources { store: places.store(), clock, latency: places.latency(Place::Main).clone(), objects };
+        let shared = Resources {
+            store: places.store(),
+            clock,
+            latency: places.latency(Place::Main).clone(),
+            objects,
+        };
         let logs = RecentLogs::new(options.cache_bytes_max / 4);
         let (write_timeout, options) = (options.write_timeout, options.journal.clone());
         let (main, express, has_opened, writers) = Default::default();
-        Self { shared, places, tasks, write_timeout, options, logs, main, express, has_opened, writers }
+        Self {
+            shared,
+            places,
+            tasks,
+            write_timeout,
+            options,
+            logs,
+            main,
+            express,
+            has_opened,
+            writers,
+        }
     }
 
     /// Completes when this process has opened another journal.
@@ -154,7 +174,11 @@ impl Journals {
     }
 
     fn lanes(&self, place: Place) -> MutexGuard<'_, Lanes> {
-        if place == Place::Express { self.express.lock() } else { self.main.lock() }
+        if place == Place::Express {
+            self.express.lock()
+        } else {
+            self.main.lock()
+        }
     }
 
     /// A journal of any process.
@@ -168,7 +192,13 @@ impl Journals {
     /// A journal of which nothing is known yet.
     pub(super) fn new_log(&self, id: Incarnation) -> Arc<Log> {
         let latency = self.places.latency(key::journal_place(id)).clone();
-        Arc::new(Log::new(id, Resources { latency, ..self.shared.clone() }))
+        Arc::new(Log::new(
+            id,
+            Resources {
+                latency,
+                ..self.shared.clone()
+            },
+        ))
     }
 
     /// The writer of a journal, if it belongs to this process, and is open.
@@ -184,14 +214,23 @@ impl Journals {
 
     /// Counts an append to a stream in this store. Returns where the stream belongs, if a journal pays there.
     pub(super) fn lane_for(&self, hash: &StreamHash, place: Place) -> Option<Lane> {
-        let JournalOptions { mut appends_min, streams_min, interval, .. } = *self.options.as_ref()?;
+        let JournalOptions {
+            mut appends_min,
+            streams_min,
+            interval,
+            ..
+        } = *self.options.as_ref()?;
         if place == Place::Express {
             appends_min = appends_min.saturating_mul(EXPRESS_APPENDS_FACTOR);
         }
         let now_ms = self.shared.clock.now_ms();
         let Lanes { demand, second, .. } = &mut *self.lanes(place);
         // Without an interval, only simultaneous appends share an entry. They are fewer once the journal makes them faster.
-        let writers_min = if demand.is_high(now_ms) { streams_min / 4 } else { streams_min };
+        let writers_min = if demand.is_high(now_ms) {
+            streams_min / 4
+        } else {
+            streams_min
+        };
         let pays = match interval.is_zero() && self.writers.len() < writers_min {
             true => demand.is_high(now_ms),
             false => demand.count(hash, now_ms, appends_min, streams_min),
@@ -202,13 +241,18 @@ impl Journals {
             self.retire(second.writer.take());
         }
         let is_odd = hash.as_bytes().last().is_some_and(|byte| byte % 2 == 1);
-        pays.then_some(Lane { place, is_second: has_two && is_odd })
+        pays.then_some(Lane {
+            place,
+            is_second: has_two && is_odd,
+        })
     }
 
     /// Whether a journal has paid in the last seconds.
     pub(crate) fn is_busy(&self) -> bool {
         let now_ms = self.shared.clock.now_ms();
-        [Place::Main, Place::Express].into_iter().any(|place| self.lanes(place).demand.is_high(now_ms))
+        [Place::Main, Place::Express]
+            .into_iter()
+            .any(|place| self.lanes(place).demand.is_high(now_ms))
     }
 
     /// Settings of the journal of this process.
@@ -228,8 +272,13 @@ impl Journals {
             }
             self.retire(slot.writer.take());
         }
-        let pause = self.options.as_ref().map_or(Duration::MAX, |options| options.pause);
-        let is_early = slot.opened.is_some_and(|at| monotonic().saturating_duration_since(at) < pause);
+        let pause = self
+            .options
+            .as_ref()
+            .map_or(Duration::MAX, |options| options.pause);
+        let is_early = slot
+            .opened
+            .is_some_and(|at| monotonic().saturating_duration_since(at) < pause);
         if slot.opening.is_none() && !is_closed && !is_early {
             let journals = self.clone();
             slot.opening = Some(self.tasks.spawn(async move {
@@ -242,7 +291,9 @@ impl Journals {
                         slot.writer = Some(Arc::new(writer));
                         journals.has_opened.notify_one();
                     }
-                    Err(error) => tracing::warn!(error = describe(&error), "opening a journal failed"),
+                    Err(error) => {
+                        tracing::warn!(error = describe(&error), "opening a journal failed")
+                    }
                 }
             }));
         }
@@ -254,20 +305,29 @@ impl Journals {
         let Some(writer) = writer else { return };
         self.logs.get(writer.log.id, || writer.log.clone());
         let deadline = Deadline::after(self.write_timeout);
-        self.tasks.spawn(async move { writer.close(deadline).await });
+        self.tasks
+            .spawn(async move { writer.close(deadline).await });
     }
 
     async fn open(&self, lane: Lane) -> Result<JournalWriter, Error> {
         let options = self.options.clone().unwrap_or_default();
         let (id, interval) = match lane.place {
-            Place::Express => (key::new_express_journal(), options.interval.min(EXPRESS_INTERVAL)),
+            Place::Express => (
+                key::new_express_journal(),
+                options.interval.min(EXPRESS_INTERVAL),
+            ),
             Place::Main | Place::Pointer => (Incarnation::fresh(), options.interval),
         };
         let marker = DueMarker::Journal { id };
         let key = marker.key(self.shared.clock.now_ms().saturating_add(VISIT_AFTER_MS));
-        self.shared.store.put(&key, marker.encode()).await.map_err(Error::Store)?;
+        self.shared
+            .store
+            .put(&key, marker.encode())
+            .await
+            .map_err(Error::Store)?;
         let log = self.new_log(id);
-        log.create_index(options.address, Deadline::after(self.write_timeout)).await?;
+        log.create_index(options.address, Deadline::after(self.write_timeout))
+            .await?;
         Ok(JournalWriter::new(log, lane, interval, self.tasks.clone()))
     }
 

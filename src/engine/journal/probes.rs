@@ -47,7 +47,14 @@ struct State {
 impl Probes {
     pub(super) fn new(log: Arc<Log>, tasks: TaskTracker) -> Self {
         let (state, ended, has_ended) = Default::default();
-        Self { log, tasks, state, under_way: Semaphore::new(PROBES_MAX.into()), ended, has_ended }
+        Self {
+            log,
+            tasks,
+            state,
+            under_way: Semaphore::new(PROBES_MAX.into()),
+            ended,
+            has_ended,
+        }
     }
 
     /// Remembers that this process sends an entry now.
@@ -71,9 +78,11 @@ impl Probes {
 
     async fn run(self: Arc<Self>) {
         let latency = self.log.latency();
-        let others = PROBES_MAX - u8::try_from(self.under_way.available_permits()).unwrap_or(PROBES_MAX);
+        let others =
+            PROBES_MAX - u8::try_from(self.under_way.available_permits()).unwrap_or(PROBES_MAX);
         let last = self.state.lock().sent.filter(|_| others > 0);
-        let earliest = last.map(|sent| sent + latency.estimate() * u32::from(others) / PAUSES_PER_PUT);
+        let earliest =
+            last.map(|sent| sent + latency.estimate() * u32::from(others) / PAUSES_PER_PUT);
         if let Some(pause) = earliest.and_then(|at| at.checked_duration_since(monotonic())) {
             tokio::time::sleep(pause).await;
         }
@@ -94,7 +103,8 @@ impl Probes {
     async fn probe(&self, sent: Ticket) -> Option<()> {
         let (first, log) = (self.log.next(), self.log.clone());
         let is_being_written = self.state.lock().entry == Some(first);
-        let request = async move { timeout(log.latency().hedge_after(), log.request(first + 1)).await };
+        let request =
+            async move { timeout(log.latency().hedge_after(), log.request(first + 1)).await };
         // As a task, because dropping a request closes its connection.
         let mut second = is_being_written.then(|| self.tasks.spawn(request));
         for _ in 0..READS_MAX {

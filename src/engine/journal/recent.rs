@@ -21,13 +21,19 @@ pub(super) struct RecentLogs {
 
 impl RecentLogs {
     pub(super) fn new(bytes_max: u64) -> Self {
-        Self { logs: Mutex::default(), bytes_max }
+        Self {
+            logs: Mutex::default(),
+            bytes_max,
+        }
     }
 
     /// The journal with this id. It is added if it is not here.
     pub(super) fn get(&self, id: Incarnation, create: impl FnOnce() -> Arc<Log>) -> Arc<Log> {
         let mut logs = self.logs.lock();
-        let found = logs.iter().position(|log| log.id == id).and_then(|at| logs.remove(at));
+        let found = logs
+            .iter()
+            .position(|log| log.id == id)
+            .and_then(|at| logs.remove(at));
         let log = found.unwrap_or_else(|| {
             let mut bytes = 0;
             let fits = |log: &&Arc<Log>| {

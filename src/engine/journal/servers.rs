@@ -16,15 +16,20 @@ pub(crate) async fn find_servers(journals: &Journals, store: &dyn Store) -> Resu
     let newest_ms = now_ms + VISIT_AFTER_MS + key::DUE_SLOT_MS;
     let slots = AGE_MAX.as_secs() * 1_000 / key::DUE_SLOT_MS + 2;
     let due_ms = (0..slots).map(|slot| newest_ms - slot * key::DUE_SLOT_MS);
-    let markers = try_join_all(due_ms.map(|at_ms| list_all(store, key::due_journals(at_ms)))).await?;
-    let ids = markers.iter().flatten().filter_map(|marker| key::due_journal_id(&marker.key));
-    let logs: Vec<_> =
-        ids.filter(|id| journals.writer_of(*id).is_none()).map(|id| journals.log(id)).collect();
+    let markers =
+        try_join_all(due_ms.map(|at_ms| list_all(store, key::due_journals(at_ms)))).await?;
+    let ids = markers
+        .iter()
+        .flatten()
+        .filter_map(|marker| key::due_journal_id(&marker.key));
+    let logs: Vec<_> = ids
+        .filter(|id| journals.writer_of(*id).is_none())
+        .map(|id| journals.log(id))
+        .collect();
     // A damaged journal does not hide the others.
     let read = join_all(logs.iter().map(|log| log.catch_up())).await;
-    let in_use = logs
-        .iter()
-        .zip(read)
-        .filter(|(log, read)| read.is_ok() && now_ms.saturating_sub(log.written_ms()) < IDLE_MS_MAX);
+    let in_use = logs.iter().zip(read).filter(|(log, read)| {
+        read.is_ok() && now_ms.saturating_sub(log.written_ms()) < IDLE_MS_MAX
+    });
     Ok(in_use.filter_map(|(log, _)| log.address()).collect())
 }

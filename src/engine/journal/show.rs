@@ -23,7 +23,10 @@ pub struct JournalSummary {
 }
 
 /// The journals of all processes: a few requests for each.
-pub(crate) async fn list_journals(journals: &Journals, store: &dyn Store) -> Result<Vec<JournalSummary>> {
+pub(crate) async fn list_journals(
+    journals: &Journals,
+    store: &dyn Store,
+) -> Result<Vec<JournalSummary>> {
     let mut summaries = Vec::new();
     for id in journal_survey::ids(store).await? {
         let log = journals.new_log(id);

@@ -36,7 +36,8 @@ const FULL_ENTRY_STREAMS: usize = 128;
 const UNMERGED_PIECES: usize = 16;
 /// Entries and time after which a small index is written again. A process that reads the journal for the first time loads the
 /// index and the entries after it.
-const SMALL_INDEX_AFTER: &[(u64, Duration)] = &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
+const SMALL_INDEX_AFTER: &[(u64, Duration)] =
+    &[(8, Duration::from_millis(300)), (32, Duration::ZERO)];
 /// Entries and time after which a large index is written again.
 const LARGE_INDEX_AFTER: &[(u64, Duration)] = &[(32, Duration::from_secs(1))];
 /// Time for which the index may be written.
@@ -91,7 +92,9 @@ struct State {
 impl State {
     /// Time until the next entry may be sent.
     fn pause(&self) -> Duration {
-        self.due.map_or(Duration::ZERO, |due| due.saturating_duration_since(monotonic()))
+        self.due.map_or(Duration::ZERO, |due| {
+            due.saturating_duration_since(monotonic())
+        })
     }
 }
 
@@ -143,7 +146,11 @@ impl Entries {
 
     /// Writes an entry with the appends that wait, if there are any. A panic ends the journal, but not the holder.
     pub(crate) async fn write_next(&self) {
-        if AssertUnwindSafe(self.journal.write(self.journal.take())).catch_unwind().await.is_err() {
+        if AssertUnwindSafe(self.journal.write(self.journal.take()))
+            .catch_unwind()
+            .await
+            .is_err()
+        {
             self.journal.log.abandon();
         }
     }
@@ -172,7 +179,18 @@ impl JournalWriter {
     pub(crate) fn new(log: Arc<Log>, lane: Lane, interval: Duration, tasks: TaskTracker) -> Self {
         let (state, has_append, writing, feeds) = Default::default();
         let probes = Arc::new(Probes::new(log.clone(), tasks.clone()));
-        Self { log, lane, probes, feeds, interval, tasks, opened: monotonic(), state, has_append, writing }
+        Self {
+            log,
+            lane,
+            probes,
+            feeds,
+            interval,
+            tasks,
+            opened: monotonic(),
+            state,
+            has_append,
+            writing,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -186,7 +204,10 @@ impl JournalWriter {
 
     /// Time since the journal was opened, and the size of its entries.
     pub(crate) fn age_and_bytes(&self) -> (Duration, u64) {
-        (monotonic().saturating_duration_since(self.opened), self.state().bytes_written)
+        (
+            monotonic().saturating_duration_since(self.opened),
+            self.state().bytes_written,
+        )
     }
 
     /// Time within which an append usually has its entry.
@@ -207,7 +228,10 @@ impl JournalWriter {
     /// Takes the duty to write the entries. The journal's own task ends after its current one.
     pub(crate) fn entries(self: &Arc<Self>) -> Entries {
         self.state().holders += 1;
-        Entries { journal: self.clone(), is_released: false }
+        Entries {
+            journal: self.clone(),
+            is_released: false,
+        }
     }
 
     /// Commits an addition to `base`, a stream that is attached since entry `from`. A stream must have one commit under way at
@@ -222,10 +246,24 @@ impl JournalWriter {
         let (reply, outcome) = oneshot::channel();
         {
             let mut state = self.state();
-            let unmerged = if self.has_no_interval() { UNMERGED_PIECES } else { 0 };
-            let (portion, piece) =
-                portion(base, addition, state.pieces.entry(base.hash).or_default(), unmerged);
-            state.waiting.push(Waiting { from, portion, piece, deadline, reply });
+            let unmerged = if self.has_no_interval() {
+                UNMERGED_PIECES
+            } else {
+                0
+            };
+            let (portion, piece) = portion(
+                base,
+                addition,
+                state.pieces.entry(base.hash).or_default(),
+                unmerged,
+            );
+            state.waiting.push(Waiting {
+                from,
+                portion,
+                piece,
+                deadline,
+                reply,
+            });
             self.ensure_holder(state);
         }
         let outcome = outcome.await.unwrap_or(Appended::Indefinite);
@@ -246,7 +284,10 @@ impl JournalWriter {
         }
         state.holders = 1;
         drop(state);
-        let entries = Entries { journal: self.clone(), is_released: false };
+        let entries = Entries {
+            journal: self.clone(),
+            is_released: false,
+        };
         self.tasks.spawn(async move {
             while entries.has_appends() && entries.journal.state().holders == 1 {
                 entries.collecting().await;
@@ -286,11 +327,21 @@ impl JournalWriter {
             };
             let refused = waiting.extract_if(.., is_refused).collect();
             answer(refused, Appended::Refused);
-            let Some(deadline) = waiting.iter().map(|waiting| waiting.deadline).reduce(Deadline::max) else {
+            let Some(deadline) = waiting
+                .iter()
+                .map(|waiting| waiting.deadline)
+                .reduce(Deadline::max)
+            else {
                 return;
             };
-            let id = EntryId { journal: self.log.id, number };
-            let portions = waiting.iter().map(|waiting| waiting.portion.clone()).collect();
+            let id = EntryId {
+                journal: self.log.id,
+                number,
+            };
+            let portions = waiting
+                .iter()
+                .map(|waiting| waiting.portion.clone())
+                .collect();
             let entry = Entry::new(id, self.log.now_ms(), Content::Append(portions));
             self.probes.note_entry(number);
             match self.log.commit(&entry, deadline).await {
@@ -308,7 +359,14 @@ impl JournalWriter {
                     );
                     self.log.abandon();
                     let is_known = !error.is_indefinite();
-                    answer(waiting, if is_known { Appended::Refused } else { Appended::Indefinite });
+                    answer(
+                        waiting,
+                        if is_known {
+                            Appended::Refused
+                        } else {
+                            Appended::Indefinite
+                        },
+                    );
                     return;
                 }
             }
@@ -323,11 +381,15 @@ impl JournalWriter {
             pieces.truncate(portion.earlier.len());
             pieces.push(Piece { number, ..*piece });
         }
-        let after =
-            if self.log.streams() <= SMALL_INDEX_STREAMS { SMALL_INDEX_AFTER } else { LARGE_INDEX_AFTER };
+        let after = if self.log.streams() <= SMALL_INDEX_STREAMS {
+            SMALL_INDEX_AFTER
+        } else {
+            LARGE_INDEX_AFTER
+        };
         let age = monotonic().saturating_duration_since(state.indexed_at.unwrap_or(self.opened));
-        let is_due =
-            after.iter().any(|(entries, time)| number + 1 >= state.indexed + entries && age >= *time);
+        let is_due = after
+            .iter()
+            .any(|(entries, time)| number + 1 >= state.indexed + entries && age >= *time);
         if is_due && state.indexing.as_ref().is_none_or(JoinHandle::is_finished) {
             (state.indexed, state.indexed_at) = (number + 1, Some(monotonic()));
             let log = self.log.clone();
@@ -372,7 +434,11 @@ fn portion(
     pieces: &[Piece],
     unmerged: usize,
 ) -> (Portion, Piece) {
-    let mut piece = Piece { number: 0, commits: 1, bytes: commit.run.len() };
+    let mut piece = Piece {
+        number: 0,
+        commits: 1,
+        bytes: commit.run.len(),
+    };
     let mut kept = pieces;
     while let Some((last, before)) = kept.split_last()
         && last.bytes <= piece.bytes
@@ -386,7 +452,15 @@ fn portion(
     let portion = Portion {
         hash: base.hash,
         log,
-        commits: Tail(base.tail.0.iter().skip(skipped).cloned().chain([commit]).collect()),
+        commits: Tail(
+            base.tail
+                .0
+                .iter()
+                .skip(skipped)
+                .cloned()
+                .chain([commit])
+                .collect(),
+        ),
         earlier: kept.iter().map(|piece| piece.number).collect(),
     };
     (portion, piece)
@@ -410,20 +484,53 @@ mod tests {
     async fn open(deadline: Deadline) -> (Arc<JournalWriter>, Resources) {
         let latency = Arc::new(PutLatency::new(PutLatency::EXPRESS));
         let objects = Arc::new(ObjectCache::new(1024 * 1024));
-        let resources = Resources { store: memory(), clock: Clock::system(), latency, objects };
+        let resources = Resources {
+            store: memory(),
+            clock: Clock::system(),
+            latency,
+            objects,
+        };
         let log = Arc::new(Log::new(Incarnation::fresh(), resources.clone()));
         log.create_index(None, deadline).await.unwrap();
-        let lane = Lane { place: Place::Main, is_second: false };
-        (Arc::new(JournalWriter::new(log, lane, Duration::ZERO, TaskTracker::new())), resources)
+        let lane = Lane {
+            place: Place::Main,
+            is_second: false,
+        };
+        (
+            Arc::new(JournalWriter::new(
+                log,
+                lane,
+                Duration::ZERO,
+                TaskTracker::new(),
+            )),
+            resources,
+        )
     }
 
     /// An append without records, and its outcome.
     fn waiting(hash: StreamHash, deadline: Deadline) -> (Waiting, oneshot::Receiver<Appended>) {
         let (reply, outcome) = oneshot::channel();
-        let portion =
-            Portion { hash, log: LogState::default(), commits: Tail::default(), earlier: Vec::new() };
-        let piece = Piece { number: 0, commits: 0, bytes: 0 };
-        (Waiting { from: 0, portion, piece, deadline, reply }, outcome)
+        let portion = Portion {
+            hash,
+            log: LogState::default(),
+            commits: Tail::default(),
+            earlier: Vec::new(),
+        };
+        let piece = Piece {
+            number: 0,
+            commits: 0,
+            bytes: 0,
+        };
+        (
+            Waiting {
+                from: 0,
+                portion,
+                piece,
+                deadline,
+                reply,
+            },
+            outcome,
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -434,8 +541,14 @@ mod tests {
         let (late, refused) = waiting(hashes[0], Deadline::after(Duration::ZERO));
         let (in_time, committed) = waiting(hashes[1], deadline);
         writer.write(vec![late, in_time]).await;
-        assert_eq!((refused.await, committed.await), (Ok(Appended::Refused), Ok(Appended::Committed(0))));
-        assert_eq!(hashes.map(|hash| writer.log.newest_of(&hash)), [None, Some(0)]);
+        assert_eq!(
+            (refused.await, committed.await),
+            (Ok(Appended::Refused), Ok(Appended::Committed(0)))
+        );
+        assert_eq!(
+            hashes.map(|hash| writer.log.newest_of(&hash)),
+            [None, Some(0)]
+        );
         assert!(writer.is_open());
     }
 
@@ -448,7 +561,10 @@ mod tests {
         writer.state().waiting.push(append);
         writer.ensure_holder(writer.state());
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(outcome.try_recv().is_err(), "only the holder writes entries");
+        assert!(
+            outcome.try_recv().is_err(),
+            "only the holder writes entries"
+        );
         entries.release();
         assert_eq!(outcome.await, Ok(Appended::Committed(0)));
     }
@@ -462,8 +578,9 @@ mod tests {
             let (id, log) = (writer.log.id, writer.log.clone());
             // The check of many streams takes time, in which the release of the first one can arrive.
             let basin = Incarnation::fresh();
-            let hashes: Vec<_> =
-                (0..300).map(|stream| StreamHash::new(StreamKind::S2, basin, &stream.to_string())).collect();
+            let hashes: Vec<_> = (0..300)
+                .map(|stream| StreamHash::new(StreamKind::S2, basin, &stream.to_string()))
+                .collect();
             let hash = hashes[0];
             let append = async move {
                 loop {
@@ -483,16 +600,29 @@ mod tests {
                 }
             };
             let (append, read) = (tokio::spawn(append), tokio::spawn(read));
-            Log::new(id, resources.clone()).release(&hash, 0, deadline).await.unwrap();
+            Log::new(id, resources.clone())
+                .release(&hash, 0, deadline)
+                .await
+                .unwrap();
             append.await.unwrap();
             read.await.unwrap();
             let mut is_released = false;
             for number in 0.. {
-                let entry = load::<Entry>(&*resources.store, &EntryId { journal: id, number }).await.unwrap();
+                let entry = load::<Entry>(
+                    &*resources.store,
+                    &EntryId {
+                        journal: id,
+                        number,
+                    },
+                )
+                .await
+                .unwrap();
                 let Some(entry) = entry else { break };
-                assert!(!is_released || entry.doc.portion(&hash).is_none(), "entry {number}");
-                is_released |=
-                    matches!(&entry.doc.content, Content::Release(streams) if streams.contains(&hash));
+                assert!(
+                    !is_released || entry.doc.portion(&hash).is_none(),
+                    "entry {number}"
+                );
+                is_released |= matches!(&entry.doc.content, Content::Release(streams) if streams.contains(&hash));
             }
             assert!(is_released);
         }

@@ -83,7 +83,12 @@ pub(crate) fn bounded_cache<K: Eq + Hash, V: Clone, W: Weighter<K, V> + Clone>(
         .shards(SHARDS)
         .build()
         .expect("all required options are set");
-    Cache::with_options(options, weighter, BuildHasherDefault::default(), DefaultLifecycle::default())
+    Cache::with_options(
+        options,
+        weighter,
+        BuildHasherDefault::default(),
+        DefaultLifecycle::default(),
+    )
 }
 
 impl Part {
@@ -95,7 +100,12 @@ impl Part {
 
 impl ObjectCache {
     pub(crate) fn new(bytes_max: u64) -> Self {
-        Self(bounded_cache(bytes_max, 16 * 1024, PROTECTED_SHARE, ByBytes))
+        Self(bounded_cache(
+            bytes_max,
+            16 * 1024,
+            PROTECTED_SHARE,
+            ByBytes,
+        ))
     }
 
     pub(crate) fn page(&self, id: ObjectId) -> Option<Arc<Page>> {
@@ -127,7 +137,10 @@ impl ObjectCache {
         let load = async { load.await.map(Part::Footer) };
         match self.0.get_or_insert_async(&(id, WHOLE), load).await? {
             Part::Footer(footer) => Ok(footer),
-            _ => Err(Error::invariant("footer", "another part of an object has its key")),
+            _ => Err(Error::invariant(
+                "footer",
+                "another part of an object has its key",
+            )),
         }
     }
 
@@ -147,19 +160,29 @@ impl ObjectCache {
         block: usize,
         load: impl Future<Output = std::result::Result<Bytes, E>>,
     ) -> std::result::Result<Bytes, E> {
-        let Ok(block) = u32::try_from(block) else { return load.await };
+        let Ok(block) = u32::try_from(block) else {
+            return load.await;
+        };
         let load = async { load.await.map(|run| Part::block(&run)) };
         match self.0.get_or_insert_async(&(id, block), load).await? {
             Part::Block(run) => Ok(run),
             _ => {
                 let why = "another part of an object has its key".to_owned();
-                Err(storage::Error::Invariant { key: "block".to_owned(), why }.into())
+                Err(storage::Error::Invariant {
+                    key: "block".to_owned(),
+                    why,
+                }
+                .into())
             }
         }
     }
 
     pub(crate) fn filter(&self, id: ObjectId) -> Option<Arc<Filter>> {
-        if let Part::Filter(filter) = self.0.get(&(id, FILTER))? { Some(filter) } else { None }
+        if let Part::Filter(filter) = self.0.get(&(id, FILTER))? {
+            Some(filter)
+        } else {
+            None
+        }
     }
 
     /// Returns a segment, and loads it if it is not in memory. Others that need it meanwhile wait for the same load.
@@ -212,7 +235,11 @@ impl ObjectCache {
 
     /// The last time at which the store did not have a segment.
     pub(crate) fn absent_ms(&self, id: ObjectId) -> Option<u64> {
-        if let Part::Absent(at_ms) = self.0.get(&(id, ABSENT))? { Some(at_ms) } else { None }
+        if let Part::Absent(at_ms) = self.0.get(&(id, ABSENT))? {
+            Some(at_ms)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn note_absent(&self, id: ObjectId, at_ms: u64) {
@@ -222,12 +249,20 @@ impl ObjectCache {
     /// Keeps the footer and the blocks of a chunk that this process has written.
     pub(crate) fn keep_chunk(&self, id: ObjectId, writer: Incarnation, chunk: &Encoded) {
         let part = |from: u64, to: u64| {
-            Some(chunk.bytes.slice(usize::try_from(from).ok()?..usize::try_from(to).ok()?))
+            Some(
+                chunk
+                    .bytes
+                    .slice(usize::try_from(from).ok()?..usize::try_from(to).ok()?),
+            )
         };
         let footer = part(chunk.footer_at, chunk.bytes.len() as u64);
-        let Some(footer) = footer.and_then(|bytes| Footer::decode(&bytes, writer, None).ok()) else { return };
+        let Some(footer) = footer.and_then(|bytes| Footer::decode(&bytes, writer, None).ok())
+        else {
+            return;
+        };
         for (index, block) in footer.blocks.iter().enumerate() {
-            if let Some(run) = part(block.at, block.at + block.len).and_then(|bytes| open_block(&bytes).ok())
+            if let Some(run) =
+                part(block.at, block.at + block.len).and_then(|bytes| open_block(&bytes).ok())
             {
                 self.keep_block(id, index, &run);
             }

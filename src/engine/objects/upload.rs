@@ -24,7 +24,10 @@ pub(crate) type Uploading<T> = JoinHandle<Result<T>>;
 /// Waits for an upload. A panic in it is a failed upload.
 pub(crate) async fn finish<T>(uploading: Uploading<T>) -> Result<T> {
     uploading.await.unwrap_or_else(|error| {
-        Err(Error::invariant("an upload", format!("it ended without a result: {error}")))
+        Err(Error::invariant(
+            "an upload",
+            format!("it ended without a result: {error}"),
+        ))
     })
 }
 
@@ -35,7 +38,9 @@ pub(crate) fn start<T: Send + 'static>(
 ) -> Uploading<T> {
     let upload = tokio::time::timeout(shared.options.write_timeout, upload);
     let upload = async move {
-        upload.await.unwrap_or(Err(Error::Overloaded("the store did not accept an upload in time")))
+        upload.await.unwrap_or(Err(Error::Overloaded(
+            "the store did not accept an upload in time",
+        )))
     };
     shared.tasks.spawn(upload.in_current_span())
 }
@@ -92,7 +97,9 @@ pub(crate) async fn put_chunk(
     shared.store.put(&key, encoded.bytes.clone()).await?;
     // A process appends to a feed because it reads it, and would need several requests in a row for a large chunk.
     // Conditions and the next segment of an event index need the newest records.
-    if context.has_event_index || context.is_feed && encoded.bytes.len() as u64 > BATCH_METERED_BYTES_MAX {
+    if context.has_event_index
+        || context.is_feed && encoded.bytes.len() as u64 > BATCH_METERED_BYTES_MAX
+    {
         shared.objects.keep_chunk(id, context.incarnation, encoded);
     }
     Ok((id, encoded.target(context.class)))
@@ -101,7 +108,10 @@ pub(crate) async fn put_chunk(
 /// Uploads an index page under a fresh id and yields the ref that names it.
 pub(crate) async fn put_page(shared: &Shared, hash: &StreamHash, page: Page) -> Result<Ref> {
     let id = ObjectId::fresh();
-    shared.store.put(&key::page(hash, page.incarnation, id), page.encode()).await?;
+    shared
+        .store
+        .put(&key::page(hash, page.incarnation, id), page.encode())
+        .await?;
     let r = Ref::over(id, page.level, &page.refs);
     let r = r.ok_or_else(|| Error::invariant("index page", "it has no refs"))?;
     shared.objects.keep_page(id, Arc::new(page));

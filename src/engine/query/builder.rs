@@ -103,7 +103,8 @@ impl<'a> Builder<'a> {
     /// Builds the whole segments that the records from `built_to` on have completed. It lists nothing.
     pub(super) async fn build_newest(&mut self, built_to: u64) -> Result<bool> {
         self.built_to = built_to;
-        self.build_cover(self.segments.index.whole_level, built_to).await
+        self.build_cover(self.segments.index.whole_level, built_to)
+            .await
     }
 
     /// Builds what is missing of the largest segments from a position on. Returns whether the time was enough. If records cannot
@@ -120,9 +121,15 @@ impl<'a> Builder<'a> {
     /// Divides a segment that an earlier release has written whole. Returns whether the time was enough.
     async fn divide(&mut self, id: SegmentId) -> Result<bool> {
         let segments = self.segments;
-        let Some(_turn) = self.wait_for_turn().await else { return Ok(false) };
-        let Some(whole) = segments.get(&segments.keys().key(id)).await? else { return Ok(true) };
-        let Some(divided) = segments.divide(id, whole).await else { return Ok(true) };
+        let Some(_turn) = self.wait_for_turn().await else {
+            return Ok(false);
+        };
+        let Some(whole) = segments.get(&segments.keys().key(id)).await? else {
+            return Ok(true);
+        };
+        let Some(divided) = segments.divide(id, whole).await else {
+            return Ok(true);
+        };
         if self.age.is_overdue() {
             return Ok(false);
         }
@@ -132,15 +139,30 @@ impl<'a> Builder<'a> {
 
     /// Waits until no other step of this process needs much memory. `None` if the time is not enough.
     async fn wait_for_turn(&self) -> Option<MutexGuard<'a, ()>> {
-        until(self.deadline, self.segments.shared.indexer.large_step.lock()).await
+        until(
+            self.deadline,
+            self.segments.shared.indexer.large_step.lock(),
+        )
+        .await
     }
 
     async fn build_cover(&mut self, level_max: i8, from: u64) -> Result<bool> {
-        let Segments { index, manifest, .. } = self.segments;
-        let cover =
-            self.segments.cover(level_max, from.max(manifest.first_held())..manifest.log.next_seq_num).await;
+        let Segments {
+            index, manifest, ..
+        } = self.segments;
+        let cover = self
+            .segments
+            .cover(
+                level_max,
+                from.max(manifest.first_held())..manifest.log.next_seq_num,
+            )
+            .await;
         for id in cover.into_iter().flat_map(|span| index.segments(span)) {
-            match if self.existing.contains(id) { Ok(()) } else { self.build(id).await.map(drop) } {
+            match if self.existing.contains(id) {
+                Ok(())
+            } else {
+                self.build(id).await.map(drop)
+            } {
                 Ok(()) | Err(Stopped::Unreadable) => {}
                 Err(Stopped::OutOfTime | Stopped::Lost(_)) => return Ok(false),
                 Err(Stopped::Failed(error)) => return Err(error),
@@ -181,15 +203,28 @@ impl<'a> Builder<'a> {
         let index = segments.index;
         let mut sources = Vec::new();
         self.find_sources(id, &mut sources).await?;
-        let is_large =
-            sources.iter().any(|source| matches!(source, Source::Segment(StoredSegment::Divided(_))));
+        let is_large = sources
+            .iter()
+            .any(|source| matches!(source, Source::Segment(StoredSegment::Divided(_))));
         let shards: Vec<_> = index
             .segments(id.span)
-            .filter(|other| if is_large { *other == id } else { other.shard / 4 == id.shard / 4 })
+            .filter(|other| {
+                if is_large {
+                    *other == id
+                } else {
+                    other.shard / 4 == id.shard / 4
+                }
+            })
             .collect();
-        let entries =
-            if is_large { Entries::within(id.span, index.hashes_of(id)) } else { Entries::new(id.span) };
-        let mut collected = Collected { entries, turn: None };
+        let entries = if is_large {
+            Entries::within(id.span, index.hashes_of(id))
+        } else {
+            Entries::new(id.span)
+        };
+        let mut collected = Collected {
+            entries,
+            turn: None,
+        };
         if is_large {
             collected.turn = Some(self.wait_for_turn().await.ok_or(Stopped::OutOfTime)?);
         }
@@ -199,18 +234,33 @@ impl<'a> Builder<'a> {
                 Source::Records(range) => self.add_records(range, &mut collected).await?,
             }
         }
-        let Collected { entries, turn: _turn } = collected;
-        let encoded = cpu::run(entries.bytes(), move || entries.encode(index, shards.into_iter())).await;
+        let Collected {
+            entries,
+            turn: _turn,
+        } = collected;
+        let encoded = cpu::run(entries.bytes(), move || {
+            entries.encode(index, shards.into_iter())
+        })
+        .await;
         // The stream may have been deleted and swept since. Nothing would remove the segment.
         if self.age.is_overdue() {
             return Err(Stopped::OutOfTime);
         }
-        let built = try_join_all(encoded.into_iter().map(|(id, bytes)| segments.put(id, bytes))).await?;
+        let built = try_join_all(
+            encoded
+                .into_iter()
+                .map(|(id, bytes)| segments.put(id, bytes)),
+        )
+        .await?;
         for segment in &built {
-            self.existing.insert(segment.id(), segments.shared.clock.now_ms());
+            self.existing
+                .insert(segment.id(), segments.shared.clock.now_ms());
             self.lost.remove(&segment.id());
         }
-        Ok(built.into_iter().find(|segment| segment.id() == id).expect("a shard is one of its siblings"))
+        Ok(built
+            .into_iter()
+            .find(|segment| segment.id() == id)
+            .expect("a shard is one of its siblings"))
     }
 
     /// Finds the sources of a segment: smaller segments if they exist, otherwise the records. It builds the smaller segments
@@ -227,14 +277,27 @@ impl<'a> Builder<'a> {
                 push_records(sources, span);
                 return Ok(());
             }
-            let held = span.children().filter(|child| child.end > segments.manifest.first_held());
-            let children: Vec<_> = held.map(|span| SegmentId { span, shard: id.shard / 4 }).collect();
-            let loaded = try_join_all(children.iter().map(|child| self.load_if_likely(*child))).await?;
+            let held = span
+                .children()
+                .filter(|child| child.end > segments.manifest.first_held());
+            let children: Vec<_> = held
+                .map(|span| SegmentId {
+                    span,
+                    shard: id.shard / 4,
+                })
+                .collect();
+            let loaded =
+                try_join_all(children.iter().map(|child| self.load_if_likely(*child))).await?;
             // A child that was partly committed before probably has smaller segments.
             let is_unindexed = |child: Span| !(child.start + 1..child.end).contains(&self.built_to);
-            let missing = children.iter().zip(&loaded).filter(|(_, loaded)| loaded.is_none());
-            let unindexed: Vec<_> =
-                missing.map(|(child, _)| child.span).filter(|span| is_unindexed(*span)).collect();
+            let missing = children
+                .iter()
+                .zip(&loaded)
+                .filter(|(_, loaded)| loaded.is_none());
+            let unindexed: Vec<_> = missing
+                .map(|(child, _)| child.span)
+                .filter(|span| is_unindexed(*span))
+                .collect();
             let needs_children =
                 span.level > segments.index.whole_level || self.exceeds_step(&unindexed).await;
             if !needs_children && unindexed.len() == children.len() {
@@ -276,7 +339,8 @@ impl<'a> Builder<'a> {
     /// Loads a segment if it probably exists.
     async fn load_if_likely(&self, id: SegmentId) -> Result<Option<StoredSegment>> {
         let span = id.span;
-        let was_due = span.end <= self.built_to && (span.level >= 0 || self.segments.is_heavy(span).await);
+        let was_due =
+            span.end <= self.built_to && (span.level >= 0 || self.segments.is_heavy(span).await);
         if self.lost.contains(&id) || !(was_due || self.existing.contains(id)) {
             return Ok(None);
         }
@@ -301,8 +365,13 @@ impl<'a> Builder<'a> {
         id: SegmentId,
         collected: &mut Collected<'a>,
     ) -> Step<()> {
-        let parts = self.segments.load_terms(smaller, &self.segments.index.hashes_of(id)).await?;
-        collected.entries.add_always(smaller.id().span, smaller.always());
+        let parts = self
+            .segments
+            .load_terms(smaller, &self.segments.index.hashes_of(id))
+            .await?;
+        collected
+            .entries
+            .add_always(smaller.id().span, smaller.always());
         for part in parts.ok_or(Stopped::Lost(smaller.id()))? {
             collected.entries.add_segment(&part);
         }
@@ -311,7 +380,9 @@ impl<'a> Builder<'a> {
 
     /// Adds all records of a range that the version holds, also expired ones: a longer retention would bring them back.
     async fn add_records(&mut self, range: Range<u64>, collected: &mut Collected<'a>) -> Step<()> {
-        let Segments { shared, manifest, .. } = self.segments;
+        let Segments {
+            shared, manifest, ..
+        } = self.segments;
         let loader = RunLoader::new(shared, manifest, Direction::Forwards);
         let mut rest = range.start.max(manifest.first_held())..range.end;
         while !rest.is_empty() {

@@ -48,7 +48,10 @@ struct Backlog {
 impl Indexer {
     /// Position from which on this process is still building segments, so that searches need not request them.
     pub(super) fn building_from(&self, index: EventIndex) -> Option<u64> {
-        self.newest.lock().get(&index.id).map(|backlog| backlog.built_to)
+        self.newest
+            .lock()
+            .get(&index.id)
+            .map(|backlog| backlog.built_to)
     }
 
     /// Builds the segments that a commit has completed. `age` has run since before it was sent.
@@ -58,7 +61,9 @@ impl Indexer {
         version: Arc<ManifestVersion>,
         age: Stopwatch,
     ) {
-        let Some(index) = version.doc.header.event_index() else { return };
+        let Some(index) = version.doc.header.event_index() else {
+            return;
+        };
         let built_to = tail_before;
         if !may_need_segment(index, &version.doc, built_to) {
             return;
@@ -66,10 +71,18 @@ impl Indexer {
         match shared.indexer.newest.lock().entry(index.id) {
             Entry::Occupied(mut running) => {
                 let built_to = running.get().built_to;
-                running.insert(Backlog { built_to, version, age });
+                running.insert(Backlog {
+                    built_to,
+                    version,
+                    age,
+                });
                 return;
             }
-            Entry::Vacant(idle) => drop(idle.insert(Backlog { built_to, version, age })),
+            Entry::Vacant(idle) => drop(idle.insert(Backlog {
+                built_to,
+                version,
+                age,
+            })),
         }
         shared.tasks.spawn(build_newest(shared.clone(), index));
     }
@@ -77,16 +90,26 @@ impl Indexer {
     /// Builds what is missing of the largest segments from a position on, for as long as a function can afford it. Later searches
     /// and the sweeper continue.
     pub(super) fn complete(shared: &Arc<Shared>, version: &Arc<ManifestVersion>, from: u64) {
-        let Some(index) = version.doc.header.event_index() else { return };
+        let Some(index) = version.doc.header.event_index() else {
+            return;
+        };
         let (mut completing, now_ms) = (shared.indexer.completing.lock(), shared.clock.local_ms());
         completing.retain(|_, next_ms| *next_ms > now_ms);
-        let Entry::Vacant(idle) = completing.entry(index.id) else { return };
+        let Entry::Vacant(idle) = completing.entry(index.id) else {
+            return;
+        };
         idle.insert(u64::MAX);
         drop(completing);
         let (own, version) = (shared.clone(), version.clone());
         shared.tasks.spawn(async move {
-            let has_failed = run(&own, complete(&own, &version.doc, from)).await.is_none();
-            let next_ms = if has_failed { own.clock.local_ms() + FAILURE_PAUSE_MS } else { 0 };
+            let has_failed = run(&own, complete(&own, &version.doc, from))
+                .await
+                .is_none();
+            let next_ms = if has_failed {
+                own.clock.local_ms() + FAILURE_PAUSE_MS
+            } else {
+                0
+            };
             own.indexer.completing.lock().insert(index.id, next_ms);
         });
     }
@@ -104,9 +127,20 @@ fn may_need_segment(index: EventIndex, manifest: &Manifest, built_to: u64) -> bo
 /// Builds whole segments until the backlog is empty.
 async fn build_newest(shared: Arc<Shared>, index: EventIndex) {
     let mut built = None;
-    while let Some(Backlog { built_to, version, age }) = next_backlog(&shared.indexer, index, built) {
-        let (segments, tail) =
-            (Segments { shared: &shared, manifest: &version.doc, index }, version.doc.log.next_seq_num);
+    while let Some(Backlog {
+        built_to,
+        version,
+        age,
+    }) = next_backlog(&shared.indexer, index, built)
+    {
+        let (segments, tail) = (
+            Segments {
+                shared: &shared,
+                manifest: &version.doc,
+                index,
+            },
+            version.doc.log.next_seq_num,
+        );
         let mut builder = Builder::new(segments, SegmentSet::new(index), age, shared.deadline());
         run(&shared, builder.build_newest(built_to)).await;
         if index.span(index.whole_level + 1, built_to).end <= tail {
@@ -129,15 +163,22 @@ fn next_backlog(indexer: &Indexer, index: EventIndex, built_to: Option<u64>) -> 
 }
 
 async fn complete(shared: &Arc<Shared>, manifest: &Manifest, from: u64) -> Result<bool> {
-    let (Some(segments), Some(identity)) = (Segments::of(shared, manifest), &manifest.identity) else {
-        return Ok(true);
-    };
-    let Some(first) = segments.cover(LEVEL_MAX, from..manifest.log.next_seq_num).await.first().copied()
+    let (Some(segments), Some(identity)) = (Segments::of(shared, manifest), &manifest.identity)
     else {
         return Ok(true);
     };
-    let (age, deadline) =
-        (Stopwatch::start(&shared.clock), Deadline::after(shared.options.write_timeout / 2));
+    let Some(first) = segments
+        .cover(LEVEL_MAX, from..manifest.log.next_seq_num)
+        .await
+        .first()
+        .copied()
+    else {
+        return Ok(true);
+    };
+    let (age, deadline) = (
+        Stopwatch::start(&shared.clock),
+        Deadline::after(shared.options.write_timeout / 2),
+    );
     // The version may be old. Nothing would remove the segments of a stream that was deleted and swept.
     let stored = load::<Manifest>(&*shared.store, identity).await?;
     if stored
@@ -146,7 +187,9 @@ async fn complete(shared: &Arc<Shared>, manifest: &Manifest, from: u64) -> Resul
     {
         return Ok(true);
     }
-    Builder::new(segments, segments.list_from(first).await?, age, deadline).build_from(first.start).await
+    Builder::new(segments, segments.list_from(first).await?, age, deadline)
+        .build_from(first.start)
+        .await
 }
 
 /// Runs a build with a time limit. Returns `None` if it fails. Even after a panic, its task goes on.

@@ -95,16 +95,38 @@ struct Hashes {
 
 impl Hashes {
     fn of(pattern: Pattern<'_>) -> Vec<Self> {
-        let of_item = |QueryItem { types, tags, stream }: &QueryItem| {
+        let of_item = |QueryItem {
+                           types,
+                           tags,
+                           stream,
+                       }: &QueryItem| {
             let tags = tags.iter().map(|tag| Term::Tag.hash(tag.as_bytes()));
-            let all = tags.chain(stream.iter().map(|stream| Term::Stream.hash(stream.as_bytes()))).collect();
-            Self { all, any: types.iter().map(|of| Term::Type.hash(of.as_bytes())).collect() }
+            let all = tags
+                .chain(
+                    stream
+                        .iter()
+                        .map(|stream| Term::Stream.hash(stream.as_bytes())),
+                )
+                .collect();
+            Self {
+                all,
+                any: types
+                    .iter()
+                    .map(|of| Term::Type.hash(of.as_bytes()))
+                    .collect(),
+            }
         };
         match pattern {
             Pattern::Query(query) => query.items().iter().map(of_item).collect(),
-            Pattern::Id(id) => vec![Self { all: vec![Term::Id.hash(id.as_bytes())], any: Vec::new() }],
+            Pattern::Id(id) => vec![Self {
+                all: vec![Term::Id.hash(id.as_bytes())],
+                any: Vec::new(),
+            }],
             Pattern::BareReference => {
-                vec![Self { all: vec![Term::BareReference.hash(&[])], any: Vec::new() }]
+                vec![Self {
+                    all: vec![Term::BareReference.hash(&[])],
+                    any: Vec::new(),
+                }]
             }
         }
     }
@@ -112,7 +134,12 @@ impl Hashes {
 
 impl Part {
     /// Up to `count` ranges or positions that are candidates, in the order of the search; `None` if they are not known yet.
-    fn next_candidates(&self, direction: Direction, count: usize, scanned: u64) -> Option<Vec<Range<u64>>> {
+    fn next_candidates(
+        &self,
+        direction: Direction,
+        count: usize,
+        scanned: u64,
+    ) -> Option<Vec<Range<u64>>> {
         let Range { start, end } = self.range;
         Some(match (&self.candidates, direction) {
             (Candidates::In { .. }, _) => return None,
@@ -150,10 +177,19 @@ impl Search<'_> {
         };
         let deadline = Deadline::after(TIME_MAX);
         let mut parts = self.plan(&range).await;
-        let has_spans = parts.iter().any(|part| matches!(part.candidates, Candidates::In { .. }));
-        let hashes = if has_spans { Hashes::of(self.pattern) } else { Vec::new() };
+        let has_spans = parts
+            .iter()
+            .any(|part| matches!(part.candidates, Candidates::In { .. }));
+        let hashes = if has_spans {
+            Hashes::of(self.pattern)
+        } else {
+            Vec::new()
+        };
         for step in 0..STEPS_MAX {
-            if found.is_full || found.rest.is_empty() || found.rest != range && deadline.has_passed() {
+            if found.is_full
+                || found.rest.is_empty()
+                || found.rest != range && deadline.has_passed()
+            {
                 break;
             }
             if step > 0 {
@@ -177,7 +213,9 @@ impl Search<'_> {
 
     /// Records that the first step scans: a sixteenth of a whole segment, so that tests with a tiny index need several steps, too.
     fn scan_first(&self) -> u64 {
-        let Some(index) = self.version.doc.header.event_index() else { return SCAN_FIRST };
+        let Some(index) = self.version.doc.header.event_index() else {
+            return SCAN_FIRST;
+        };
         (index.span(index.whole_level, 0).end / 16).clamp(1, SCAN_FIRST)
     }
 
@@ -191,20 +229,31 @@ impl Search<'_> {
         let mut next = range.start;
         for span in self.cover(range).await {
             // Small records lie between fine segments.
-            parts.push(Part { range: next..span.start.min(range.end), candidates: Candidates::All });
+            parts.push(Part {
+                range: next..span.start.min(range.end),
+                candidates: Candidates::All,
+            });
             parts.push(Part {
                 range: span.within(range),
-                candidates: Candidates::In { span, is_last_try: false },
+                candidates: Candidates::In {
+                    span,
+                    is_last_try: false,
+                },
             });
             next = span.end;
         }
-        parts.push(Part { range: next..range.end, candidates: Candidates::All });
+        parts.push(Part {
+            range: next..range.end,
+            candidates: Candidates::All,
+        });
         self.ordered(parts.into_iter()).collect()
     }
 
     /// The spans from the start of a range on whose segments the search uses.
     async fn cover(&self, range: &Range<u64>) -> Vec<Span> {
-        let Some(segments) = self.segments() else { return Vec::new() };
+        let Some(segments) = self.segments() else {
+            return Vec::new();
+        };
         if self.pattern.is_unrestricted() {
             return Vec::new();
         }
@@ -216,7 +265,9 @@ impl Search<'_> {
         }
         let tail = self.version.doc.log.next_seq_num;
         let built_to = self.shared.indexer.building_from(index).unwrap_or(tail);
-        segments.cover(LEVEL_MAX, range.start..tail.min(built_to)).await
+        segments
+            .cover(LEVEL_MAX, range.start..tail.min(built_to))
+            .await
     }
 
     /// The parts that are not empty, in the order of the search.
@@ -234,7 +285,9 @@ impl Search<'_> {
             let whole = part.range.clone();
             part.range = whole.start.max(rest.start)..whole.end.min(rest.end);
             if !part.range.is_empty()
-                && part.next_candidates(self.direction, 1, 1).is_none_or(|next| !next.is_empty())
+                && part
+                    .next_candidates(self.direction, 1, 1)
+                    .is_none_or(|next| !next.is_empty())
             {
                 return;
             }
@@ -262,7 +315,10 @@ impl Search<'_> {
             Candidates::In { span, .. } => Some(candidates_in(segments, span, hashes).await),
             _ => None,
         };
-        let terms: usize = hashes.iter().map(|item| item.all.len() + item.any.len()).sum();
+        let terms: usize = hashes
+            .iter()
+            .map(|item| item.all.len() + item.any.len())
+            .sum();
         let spans = (LOOKUPS_PER_STEP / terms.max(1)).clamp(1, SPANS_AT_ONCE);
         let outcomes = join_all(parts.iter().take(spans).map(look_up)).await;
         let first: Vec<_> = parts.drain(..outcomes.len()).collect();
@@ -277,7 +333,10 @@ impl Search<'_> {
             }
             match outcome {
                 Ok(offsets) => {
-                    known.push(Part { candidates: Candidates::Listed(span.start, offsets), ..part });
+                    known.push(Part {
+                        candidates: Candidates::Listed(span.start, offsets),
+                        ..part
+                    });
                 }
                 Err(NotLoaded::Failed(error)) => {
                     failure = failure.or(known.is_empty().then_some(error));
@@ -289,7 +348,10 @@ impl Search<'_> {
                 }
             }
         }
-        known.into_iter().rev().for_each(|part| parts.push_front(part));
+        known
+            .into_iter()
+            .rev()
+            .for_each(|part| parts.push_front(part));
         failure.map_or(Ok(()), Err)
     }
 
@@ -309,10 +371,12 @@ impl Search<'_> {
         };
         let mut wanted = Vec::new();
         for part in parts {
-            let Some(next) = part.next_candidates(self.direction, needed - wanted.len(), scanned) else {
+            let Some(next) = part.next_candidates(self.direction, needed - wanted.len(), scanned)
+            else {
                 break;
             };
-            let is_cut = matches!(part.candidates, Candidates::All) && next.first() != Some(&part.range);
+            let is_cut =
+                matches!(part.candidates, Candidates::All) && next.first() != Some(&part.range);
             wanted.extend(next);
             if is_cut || wanted.len() >= needed {
                 break;
@@ -321,11 +385,16 @@ impl Search<'_> {
         if self.direction == Direction::Backwards {
             wanted.reverse();
         }
-        let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { return Ok(()) };
+        let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
+            return Ok(());
+        };
         let (shared, manifest, within) = (&**self.shared, &self.version.doc, first.start..last.end);
-        let loaded = RunLoader { missing: self.missing, ..RunLoader::new(shared, manifest, self.direction) }
-            .load(&wanted)
-            .await?;
+        let loaded = RunLoader {
+            missing: self.missing,
+            ..RunLoader::new(shared, manifest, self.direction)
+        }
+        .load(&wanted)
+        .await?;
         for run in &loaded.runs {
             if !found.is_full {
                 self.check_run(run, (&wanted, &within), found, limit)?;
@@ -344,21 +413,31 @@ impl Search<'_> {
     ) -> Result<()> {
         let (manifest, mut matches) = (&self.version.doc, Vec::new());
         let range = run.positions.start.max(within.start)..run.positions.end.min(within.end);
-        let mut wanted =
-            wanted.get(wanted.partition_point(|wanted| wanted.end <= range.start)..).unwrap_or_default();
-        let last_wanted =
-            wanted.iter().take_while(|wanted| wanted.start < range.end).last().map_or(0, |last| last.end);
-        run.for_each(manifest, &(range.start..range.end.min(last_wanted)), |position, record| {
-            if wanted.first().is_some_and(|first| first.end <= position) {
-                wanted.split_off_first();
-            }
-            if wanted.first().is_some_and(|first| first.contains(&position))
-                && Terms::parse(record.headers(), manifest.source())
-                    .is_some_and(|terms| self.pattern.matches(&terms))
-            {
-                matches.push((position, record));
-            }
-        })?;
+        let mut wanted = wanted
+            .get(wanted.partition_point(|wanted| wanted.end <= range.start)..)
+            .unwrap_or_default();
+        let last_wanted = wanted
+            .iter()
+            .take_while(|wanted| wanted.start < range.end)
+            .last()
+            .map_or(0, |last| last.end);
+        run.for_each(
+            manifest,
+            &(range.start..range.end.min(last_wanted)),
+            |position, record| {
+                if wanted.first().is_some_and(|first| first.end <= position) {
+                    wanted.split_off_first();
+                }
+                if wanted
+                    .first()
+                    .is_some_and(|first| first.contains(&position))
+                    && Terms::parse(record.headers(), manifest.source())
+                        .is_some_and(|terms| self.pattern.matches(&terms))
+                {
+                    matches.push((position, record));
+                }
+            },
+        )?;
         if self.direction == Direction::Backwards {
             matches.reverse();
         }
@@ -385,20 +464,34 @@ impl Search<'_> {
 
 /// The parts that take the place of one whose segment is missing, in ascending order.
 async fn without_segment(segments: Segments<'_>, part: Part) -> Vec<Part> {
-    let Candidates::In { span, is_last_try } = part.candidates else { return vec![part] };
+    let Candidates::In { span, is_last_try } = part.candidates else {
+        return vec![part];
+    };
     let expects_children = span.level > 0 && !is_last_try;
     // Large records are worth the requests for every segment that may exist.
     if span.children().next().is_none() || !(expects_children || segments.is_heavy(span).await) {
-        return vec![Part { candidates: Candidates::All, ..part }];
+        return vec![Part {
+            candidates: Candidates::All,
+            ..part
+        }];
     }
     // If a whole segment and its children are missing, smaller ones hardly exist.
     let is_last_try = span.level <= segments.index.whole_level;
     let mut parts = Vec::new();
     for child in span.children() {
         let has_segment = child.level >= 0 || segments.is_heavy(child).await;
-        let candidates =
-            if has_segment { Candidates::In { span: child, is_last_try } } else { Candidates::All };
-        parts.push(Part { range: child.within(&part.range), candidates });
+        let candidates = if has_segment {
+            Candidates::In {
+                span: child,
+                is_last_try,
+            }
+        } else {
+            Candidates::All
+        };
+        parts.push(Part {
+            range: child.within(&part.range),
+            candidates,
+        });
     }
     parts
 }
@@ -419,14 +512,20 @@ async fn candidates_in(
         for hash in all {
             let found;
             (found, always) = positions(*hash).await?;
-            let found = if let Some(common) = common { common & found } else { found };
+            let found = if let Some(common) = common {
+                common & found
+            } else {
+                found
+            };
             if found.is_empty() {
                 return Ok(always);
             }
             common = Some(found);
         }
-        let (mut united, lookups) =
-            (RoaringBitmap::new(), any.iter().copied().map(positions).collect::<Vec<_>>());
+        let (mut united, lookups) = (
+            RoaringBitmap::new(),
+            any.iter().copied().map(positions).collect::<Vec<_>>(),
+        );
         let mut lookups = stream::iter(lookups).buffer_unordered(TERMS_AT_ONCE);
         while let Some((found, of_segment)) = lookups.try_next().await? {
             (united, always) = (united | found, of_segment);

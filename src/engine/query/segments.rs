@@ -62,7 +62,11 @@ pub(crate) struct Segments<'a> {
 impl<'a> Segments<'a> {
     /// `None` if the stream has no index.
     pub(crate) fn of(shared: &'a Arc<Shared>, manifest: &'a Manifest) -> Option<Self> {
-        Some(Self { shared, manifest, index: manifest.header.event_index()? })
+        Some(Self {
+            shared,
+            manifest,
+            index: manifest.header.event_index()?,
+        })
     }
 
     pub(crate) fn keys(&self) -> SegmentKeys {
@@ -103,30 +107,54 @@ impl<'a> Segments<'a> {
 
     /// Id of a block in the cache. It depends on the hashes, because a segment that is built again may be divided elsewhere.
     fn block_id(&self, id: SegmentId, block: &Block) -> ObjectId {
-        self.id_in_cache(id, short_hash(&[&block.hash_before.to_le_bytes(), &block.last_hash.to_le_bytes()]))
+        self.id_in_cache(
+            id,
+            short_hash(&[
+                &block.hash_before.to_le_bytes(),
+                &block.last_hash.to_le_bytes(),
+            ]),
+        )
     }
 
     fn id_in_cache(&self, SegmentId { span, shard }: SegmentId, part: u64) -> ObjectId {
         let level = u128::from(span.level.cast_unsigned());
         let place = u128::from(span.start) << 24 | level << 16 | u128::from(shard);
-        let index = u128::from_le_bytes(self.index.id.as_bytes().try_into().expect("an id has 16 bytes"));
+        let index = u128::from_le_bytes(
+            self.index
+                .id
+                .as_bytes()
+                .try_into()
+                .expect("an id has 16 bytes"),
+        );
         ObjectId::from_bytes((index ^ place ^ u128::from(part) << 64).to_le_bytes())
     }
 
     /// Looks up a term in a span: in a filter, in a whole segment, or in one block of a divided one.
-    pub(super) async fn look_up(&self, span: Span, hash: u64) -> std::result::Result<Positions, NotLoaded> {
+    pub(super) async fn look_up(
+        &self,
+        span: Span,
+        hash: u64,
+    ) -> std::result::Result<Positions, NotLoaded> {
         let id = self.index.segment_of(span, hash);
         if let Some(filter) = self.shared.objects.filter(self.object_id(id))
             && !filter.may_have(hash)
         {
-            return Ok(Positions { of_term: RoaringBitmap::new(), always: filter.always.clone() });
+            return Ok(Positions {
+                of_term: RoaringBitmap::new(),
+                always: filter.always.clone(),
+            });
         }
         let stored = self.load(id).await?;
         let of_term = match &stored {
             StoredSegment::Whole(segment) => segment.positions(hash),
-            StoredSegment::Divided(directory) => Box::pin(self.look_up_in_block(directory, hash)).await?,
+            StoredSegment::Divided(directory) => {
+                Box::pin(self.look_up_in_block(directory, hash)).await?
+            }
         };
-        Ok(Positions { of_term, always: stored.always().clone() })
+        Ok(Positions {
+            of_term,
+            always: stored.always().clone(),
+        })
     }
 
     /// The positions of a term in a divided segment. If its block is missing or damaged, the whole segment counts as damaged.
@@ -137,17 +165,26 @@ impl<'a> Segments<'a> {
     ) -> std::result::Result<RoaringBitmap, NotLoaded> {
         let id = directory.id;
         let blocks = directory.blocks_with(&(hash..hash + 1));
-        let Some(block) = blocks.first() else { return Ok(RoaringBitmap::new()) };
+        let Some(block) = blocks.first() else {
+            return Ok(RoaringBitmap::new());
+        };
         let cache = &self.shared.objects;
         let load = async {
-            if let Some(loaded) = self.fetch_blocks(id, blocks).await?.and_then(|mut all| all.pop()) {
+            if let Some(loaded) = self
+                .fetch_blocks(id, blocks)
+                .await?
+                .and_then(|mut all| all.pop())
+            {
                 return Ok(loaded);
             }
             cache.note_absent(self.object_id(id), self.shared.clock.local_ms());
             cache.forget_segment(self.object_id(id));
             Err(self.discard_damaged(id, "a block is missing or damaged"))
         };
-        Ok(cache.load_segment_block(self.block_id(id, block), load).await?.positions(hash))
+        Ok(cache
+            .load_segment_block(self.block_id(id, block), load)
+            .await?
+            .positions(hash))
     }
 
     /// The parts of a segment that have the terms with these hashes, and perhaps others. `None` if one is missing or damaged.
@@ -159,24 +196,38 @@ impl<'a> Segments<'a> {
         match stored {
             StoredSegment::Whole(segment) => Ok(Some(vec![segment.clone()])),
             StoredSegment::Divided(directory) => {
-                self.fetch_blocks(directory.id, directory.blocks_with(hashes)).await
+                self.fetch_blocks(directory.id, directory.blocks_with(hashes))
+                    .await
             }
         }
     }
 
     /// Loads consecutive blocks with one request. `None` if one is missing or damaged.
-    async fn fetch_blocks(&self, id: SegmentId, blocks: &[Block]) -> Result<Option<Vec<Arc<Segment>>>> {
-        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok(Some(Vec::new())) };
+    async fn fetch_blocks(
+        &self,
+        id: SegmentId,
+        blocks: &[Block],
+    ) -> Result<Option<Vec<Arc<Segment>>>> {
+        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
+            return Ok(Some(Vec::new()));
+        };
         let Shared { store, latency, .. } = &**self.shared;
         let key = self.keys().blocks_key(id);
         let range = first.bytes.start..last.bytes.end;
         // Many blocks take longer than a manifest.
-        let part = hedged(latency.hedge_after() * 4, || store.get_range(&key, range.clone())).await?;
+        let part = hedged(latency.hedge_after() * 4, || {
+            store.get_range(&key, range.clone())
+        })
+        .await?;
         let Some(part) = part else { return Ok(None) };
         let blocks = blocks.to_vec();
         let part_bytes = part.len();
-        let decode =
-            move || blocks.iter().map(|block| block.decode(id, &part, range.start).map(Arc::new)).collect();
+        let decode = move || {
+            blocks
+                .iter()
+                .map(|block| block.decode(id, &part, range.start).map(Arc::new))
+                .collect()
+        };
         Ok(cpu::run(part_bytes, decode).await)
     }
 
@@ -185,7 +236,9 @@ impl<'a> Segments<'a> {
         let (cache, object_id) = (&self.shared.objects, self.object_id(id));
         let load = async {
             let absent_ms = cache.absent_ms(object_id);
-            if absent_ms.is_some_and(|at_ms| self.shared.clock.local_ms().abs_diff(at_ms) < ABSENT_MS) {
+            if absent_ms
+                .is_some_and(|at_ms| self.shared.clock.local_ms().abs_diff(at_ms) < ABSENT_MS)
+            {
                 return Err(NotLoaded::Absent);
             }
             let why = match Box::pin(self.fetch(id)).await {
@@ -208,7 +261,12 @@ impl<'a> Segments<'a> {
     pub(super) async fn load_again(&self, id: SegmentId) -> Result<Option<StoredSegment>> {
         let loaded = match self.is_shard(id) {
             true => self.fetch(id).await.map(|(segment, _)| segment),
-            false => self.shared.objects.load_segment(self.object_id(id), self.fetch(id)).await,
+            false => {
+                self.shared
+                    .objects
+                    .load_segment(self.object_id(id), self.fetch(id))
+                    .await
+            }
         };
         match loaded {
             Ok(segment) => Ok(Some(segment)),
@@ -218,20 +276,30 @@ impl<'a> Segments<'a> {
     }
 
     /// Requests a segment.
-    async fn fetch(&self, id: SegmentId) -> std::result::Result<(StoredSegment, Option<Filter>), NotLoaded> {
+    async fn fetch(
+        &self,
+        id: SegmentId,
+    ) -> std::result::Result<(StoredSegment, Option<Filter>), NotLoaded> {
         let (key, index) = (self.keys().key(id), self.index);
         let Some(bytes) = self.get(&key).await? else {
             counter!(INDEX_SEGMENTS, "outcome" => "absent").increment(1);
             return Err(NotLoaded::Absent);
         };
-        let decoded = cpu::run(bytes.len(), move || StoredSegment::decode(&bytes, index, id)).await;
+        let decoded = cpu::run(bytes.len(), move || {
+            StoredSegment::decode(&bytes, index, id)
+        })
+        .await;
         decoded.map_err(|why| self.discard_damaged(id, &why.to_string()))
     }
 
     /// Removes a damaged segment, so that listings show that it must be built.
     fn discard_damaged(&self, id: SegmentId, why: &str) -> NotLoaded {
         let key = self.keys().key(id);
-        tracing::warn!(why, key, "a segment of an event index is damaged, and will be built again");
+        tracing::warn!(
+            why,
+            key,
+            "a segment of an event index is damaged, and will be built again"
+        );
         counter!(INDEX_SEGMENTS, "outcome" => "damaged").increment(1);
         discard(self.shared, key);
         NotLoaded::Lost
@@ -240,7 +308,9 @@ impl<'a> Segments<'a> {
     /// The stored form of a segment.
     pub(super) async fn get(&self, key: &str) -> Result<Option<Bytes>> {
         let Shared { store, latency, .. } = &**self.shared;
-        Ok(hedged(latency.hedge_after(), || store.get(key)).await?.map(|object| object.bytes))
+        Ok(hedged(latency.hedge_after(), || store.get(key))
+            .await?
+            .map(|object| object.bytes))
     }
 
     /// Writes a segment, in blocks if it is too large.
@@ -258,18 +328,29 @@ impl<'a> Segments<'a> {
     }
 
     /// Writes the blocks first, so that a directory never names blocks that do not exist yet.
-    pub(super) async fn put_divided(&self, id: SegmentId, divided: Divided) -> Result<StoredSegment> {
-        self.put_object(&self.keys().blocks_key(id), divided.blocks).await?;
+    pub(super) async fn put_divided(
+        &self,
+        id: SegmentId,
+        divided: Divided,
+    ) -> Result<StoredSegment> {
+        self.put_object(&self.keys().blocks_key(id), divided.blocks)
+            .await?;
         self.put_under_key(id, divided.directory).await
     }
 
     /// Writes a whole segment or a directory. This process uses it at once, unless it is a shard.
     async fn put_under_key(&self, id: SegmentId, bytes: Bytes) -> Result<StoredSegment> {
         let (index, stored) = (self.index, bytes.clone());
-        let decoded = cpu::run(bytes.len(), move || StoredSegment::decode(&bytes, index, id)).await;
-        let (segment, filter) = decoded.map_err(|why| Error::invariant("segment", why.to_string()))?;
+        let decoded = cpu::run(bytes.len(), move || {
+            StoredSegment::decode(&bytes, index, id)
+        })
+        .await;
+        let (segment, filter) =
+            decoded.map_err(|why| Error::invariant("segment", why.to_string()))?;
         if !self.is_shard(id) {
-            self.shared.objects.keep_segment(self.object_id(id), segment.clone());
+            self.shared
+                .objects
+                .keep_segment(self.object_id(id), segment.clone());
         }
         self.put_object(&self.keys().key(id), stored).await?;
         self.shared.objects.note_written(self.object_id(id), filter);
@@ -278,15 +359,20 @@ impl<'a> Segments<'a> {
     }
 
     async fn put_object(&self, key: &str, bytes: Bytes) -> Result<()> {
-        in_time(self.shared.deadline(), async { Ok(self.shared.store.put(key, bytes).await?) })
-            .await
-            .map(drop)
+        in_time(self.shared.deadline(), async {
+            Ok(self.shared.store.put(key, bytes).await?)
+        })
+        .await
+        .map(drop)
     }
 
     /// Lists all segments.
     pub(crate) async fn list_all(&self) -> Result<(SegmentSet, Vec<Listed>)> {
         let (mut set, mut listed) = (SegmentSet::new(self.index), Vec::new());
-        self.list_into(&mut set, (self.keys().prefix, None), |page| listed.extend(page)).await?;
+        self.list_into(&mut set, (self.keys().prefix, None), |page| {
+            listed.extend(page)
+        })
+        .await?;
         Ok((set, listed))
     }
 
@@ -294,9 +380,15 @@ impl<'a> Segments<'a> {
     pub(super) async fn list_from(&self, first: Span) -> Result<SegmentSet> {
         let (mut set, keys, index) = (SegmentSet::new(self.index), self.keys(), self.index);
         let large = index.span(index.whole_level, first.start);
-        let small = index.span(0, index.span(index.whole_level, self.manifest.log.next_seq_num).start);
+        let small = index.span(
+            0,
+            index
+                .span(index.whole_level, self.manifest.log.next_seq_num)
+                .start,
+        );
         for span in [large, small] {
-            self.list_into(&mut set, (keys.folder(span), Some(keys.before(span))), drop).await?;
+            self.list_into(&mut set, (keys.folder(span), Some(keys.before(span))), drop)
+                .await?;
         }
         Ok(set)
     }
@@ -307,11 +399,19 @@ impl<'a> Segments<'a> {
         (prefix, start_after): (String, Option<String>),
         mut each: impl FnMut(Vec<Listed>),
     ) -> Result<()> {
-        let (keys, mut pages) =
-            (self.keys(), Pages::new(ListQuery { prefix, start_after, limit: LIST_PAGE_NAMES_MAX }));
+        let (keys, mut pages) = (
+            self.keys(),
+            Pages::new(ListQuery {
+                prefix,
+                start_after,
+                limit: LIST_PAGE_NAMES_MAX,
+            }),
+        );
         while let Some(page) = pages.next(&*self.shared.store).await? {
             for listed in &page {
-                let Some(id) = keys.parse(&listed.key) else { continue };
+                let Some(id) = keys.parse(&listed.key) else {
+                    continue;
+                };
                 set.insert(id, listed.last_modified_ms);
                 if listed.size > self.index.sizes().segment_bytes_max as u64 {
                     set.oversized.insert(id);

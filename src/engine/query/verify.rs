@@ -34,8 +34,11 @@ struct Sum(u64);
 impl Sum {
     /// Adds a position of a term, or one that is always a candidate.
     fn add(&mut self, hash: Option<u64>, position: u64) {
-        let mixed = (hash.map_or(u64::MAX, |hash| hash << 24) ^ position).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        self.0 = self.0.wrapping_add((mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9));
+        let mixed = (hash.map_or(u64::MAX, |hash| hash << 24) ^ position)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = self
+            .0
+            .wrapping_add((mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9));
     }
 }
 
@@ -43,7 +46,12 @@ impl Sum {
 pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> {
     let (keys, manifest) = (segments.keys(), segments.manifest);
     let held = manifest.first_held()..manifest.log.next_seq_num;
-    let listed = segments.list_all().await?.1.into_iter().filter_map(|listed| keys.parse(&listed.key));
+    let listed = segments
+        .list_all()
+        .await?
+        .1
+        .into_iter()
+        .filter_map(|listed| keys.parse(&listed.key));
     let (beyond, listed): (Vec<_>, Vec<_>) = listed.partition(|id| id.span.end > held.end);
     let listed = listed.into_iter().filter(|id| id.span.end > held.start);
     let mut expected: BTreeMap<_, _> = listed.map(|id| (id, Sum::default())).collect();
@@ -52,11 +60,16 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
         let (key, first_held) = (keys.key(id), held.start);
         async move {
             // The sweeper may have removed it.
-            let Some(bytes) = segments.get(&key).await? else { return Ok::<_, Error>(None) };
+            let Some(bytes) = segments.get(&key).await? else {
+                return Ok::<_, Error>(None);
+            };
             let Ok((segment, _)) = StoredSegment::decode(&bytes, segments.index, id) else {
                 return Ok(Some(SegmentFault::Damaged { key }));
             };
-            let Some(parts) = segments.load_terms(&segment, &segments.index.hashes_of(id)).await? else {
+            let Some(parts) = segments
+                .load_terms(&segment, &segments.index.hashes_of(id))
+                .await?
+            else {
                 return Ok(Some(SegmentFault::Damaged { key }));
             };
             let mut sum = Sum::default();
@@ -67,7 +80,9 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
                     .for_each(|at| sum.add(hash, at));
             };
             segment.always().iter().for_each(|offset| add(None, offset));
-            parts.iter().for_each(|part| part.for_each(|hash, offset| add(Some(hash), offset)));
+            parts
+                .iter()
+                .for_each(|part| part.for_each(|hash, offset| add(Some(hash), offset)));
             Ok((sum != expected).then_some(SegmentFault::Wrong { key }))
         }
     };
@@ -78,14 +93,21 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
         .try_collect()
         .await?;
     if let Some(last) = beyond.into_iter().max_by_key(|id| id.span.end) {
-        faults.push(SegmentFault::BeyondTail { key: keys.key(last), end: last.span.end });
+        faults.push(SegmentFault::BeyondTail {
+            key: keys.key(last),
+            end: last.span.end,
+        });
     }
     Ok(faults)
 }
 
 /// Adds the terms of all records to the sums of the segments that should have them.
 async fn add_records(
-    Segments { shared, manifest, index }: Segments<'_>,
+    Segments {
+        shared,
+        manifest,
+        index,
+    }: Segments<'_>,
     sums: &mut BTreeMap<SegmentId, Sum>,
 ) -> Result<()> {
     let loader = RunLoader::new(shared, manifest, Direction::Forwards);
@@ -94,10 +116,18 @@ async fn add_records(
     while !rest.is_empty() {
         for run in &loader.load(std::slice::from_ref(&rest)).await?.runs {
             run.for_each(manifest, &rest, |position, record| {
-                if position == index.span(LEVEL_MIN, position).start || position == manifest.first_held() {
+                if position == index.span(LEVEL_MIN, position).start
+                    || position == manifest.first_held()
+                {
                     let has_segments = |span: &Span| {
                         sums.range(
-                            SegmentId { span: *span, shard: 0 }..=SegmentId { span: *span, shard: u16::MAX },
+                            SegmentId {
+                                span: *span,
+                                shard: 0,
+                            }..=SegmentId {
+                                span: *span,
+                                shard: u16::MAX,
+                            },
                         )
                         .next()
                         .is_some()
@@ -107,16 +137,26 @@ async fn add_records(
                         .filter(has_segments)
                         .collect();
                 }
-                let Some(terms) = Terms::parse(record.headers(), manifest.source()) else { return };
-                let mut add =
-                    |id, hash| sums.get_mut(&id).into_iter().for_each(|sum| sum.add(hash, position));
+                let Some(terms) = Terms::parse(record.headers(), manifest.source()) else {
+                    return;
+                };
+                let mut add = |id, hash| {
+                    sums.get_mut(&id)
+                        .into_iter()
+                        .for_each(|sum| sum.add(hash, position))
+                };
                 let Some(mut hashes) = hashes(&terms).map(Vec::from_iter) else {
-                    return spans.iter().flat_map(|span| index.segments(*span)).for_each(|id| add(id, None));
+                    return spans
+                        .iter()
+                        .flat_map(|span| index.segments(*span))
+                        .for_each(|id| add(id, None));
                 };
                 hashes.sort_unstable();
                 hashes.dedup();
                 for span in &spans {
-                    hashes.iter().for_each(|hash| add(index.segment_of(*span, *hash), Some(*hash)));
+                    hashes
+                        .iter()
+                        .for_each(|hash| add(index.segment_of(*span, *hash), Some(*hash)));
                 }
             })?;
             rest.start = run.positions.end;

@@ -19,8 +19,13 @@ pub(super) async fn weigh(shared: &Shared, manifest: &Manifest, range: &Range<u6
         // If the page cannot be loaded, the read of its records reports that.
         if count < r.count
             && matches!(r.target, Target::Page { .. })
-            && let Ok(page) =
-                Box::pin(load_page(shared, &manifest.hash, manifest.header.incarnation, &r)).await
+            && let Ok(page) = Box::pin(load_page(
+                shared,
+                &manifest.hash,
+                manifest.header.incarnation,
+                &r,
+            ))
+            .await
         {
             refs.extend(refs_within(page.refs.iter(), range));
         } else {
@@ -32,7 +37,9 @@ pub(super) async fn weigh(shared: &Shared, manifest: &Manifest, range: &Range<u6
 
 /// A bound that [`weigh`] does not exceed, and that needs no request.
 pub(super) fn weight_max(manifest: &Manifest, range: &Range<u64>) -> u64 {
-    let in_chunks: u64 = refs_within(manifest.levels.iter().flatten(), range).map(|r| r.metered_bytes).sum();
+    let in_chunks: u64 = refs_within(manifest.levels.iter().flatten(), range)
+        .map(|r| r.metered_bytes)
+        .sum();
     in_chunks + weigh_inline(manifest, range)
 }
 
@@ -51,11 +58,17 @@ fn weigh_inline(manifest: &Manifest, range: &Range<u64>) -> u64 {
 }
 
 /// The refs that have positions of a range.
-fn refs_within<'a>(refs: impl Iterator<Item = &'a Ref>, range: &Range<u64>) -> impl Iterator<Item = Ref> {
-    refs.filter(move |r| overlap(&(r.base_seq..r.end_seq()), range) > 0).copied()
+fn refs_within<'a>(
+    refs: impl Iterator<Item = &'a Ref>,
+    range: &Range<u64>,
+) -> impl Iterator<Item = Ref> {
+    refs.filter(move |r| overlap(&(r.base_seq..r.end_seq()), range) > 0)
+        .copied()
 }
 
 /// Number of the positions that two ranges have in common.
 fn overlap(one: &Range<u64>, other: &Range<u64>) -> u64 {
-    one.end.min(other.end).saturating_sub(one.start.max(other.start))
+    one.end
+        .min(other.end)
+        .saturating_sub(one.start.max(other.start))
 }

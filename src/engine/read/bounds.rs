@@ -43,7 +43,12 @@ impl Default for Bounds {
 
 impl Bounds {
     pub(super) fn from_seq_num(seq_num: u64, until_ms: u64, missing: Option<ObjectId>) -> Self {
-        Self { seq_num, until_ms, missing, ..Self::default() }
+        Self {
+            seq_num,
+            until_ms,
+            missing,
+            ..Self::default()
+        }
     }
 
     pub(super) fn loading(self, amount: Amount) -> Self {
@@ -67,6 +72,10 @@ impl Bounds {
             }
             error => return error,
         };
-        Error::Unreadable { seq_num: records.start.max(self.seq_num), resume_at: records.end, source }
+        Error::Unreadable {
+            seq_num: records.start.max(self.seq_num),
+            resume_at: records.end,
+            source,
+        }
     }
 }

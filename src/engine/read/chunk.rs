@@ -34,7 +34,11 @@ pub(crate) fn wanted_blocks(
             continue;
         }
         if !wanted.is_empty() {
-            counted = counted + Amount { count: block.count, bytes: block.len };
+            counted = counted
+                + Amount {
+                    count: block.count,
+                    bytes: block.len,
+                };
         }
         wanted.push((index, *block));
         if counted.reaches(amount) {
@@ -64,7 +68,16 @@ pub(crate) struct ChunkReader<'a> {
 impl<'a> ChunkReader<'a> {
     /// A reader of the chunk that a ref names, or `None` if it names a page.
     pub(crate) fn of(shared: &'a Shared, manifest: &Manifest, r: &Ref) -> Option<Self> {
-        let Target::Chunk { first, footer_at, footer_crc, bytes, .. } = r.target else { return None };
+        let Target::Chunk {
+            first,
+            footer_at,
+            footer_crc,
+            bytes,
+            ..
+        } = r.target
+        else {
+            return None;
+        };
         let writer = r.target.written_by(manifest.header.incarnation);
         let key = r.key(&manifest.hash, manifest.header.incarnation);
         Some(Self {
@@ -82,7 +95,10 @@ impl<'a> ChunkReader<'a> {
 
     /// Fetches the chunk whole only up to this size, for a reader that needs few of its records.
     pub(crate) fn whole_up_to(self, whole_bytes_max: u64) -> Self {
-        Self { whole_bytes_max, ..self }
+        Self {
+            whole_bytes_max,
+            ..self
+        }
     }
 
     async fn get(&self, range: Range<u64>) -> Result<Bytes> {
@@ -114,7 +130,10 @@ impl<'a> ChunkReader<'a> {
         let from = if is_small { 0 } else { self.footer_at };
         let object = self.get(from..self.bytes).await?;
         let at = usize::try_from(self.footer_at - from).map_err(|_large| {
-            self.damaged(Damaged::new("chunk", "it is larger than this machine can address"))
+            self.damaged(Damaged::new(
+                "chunk",
+                "it is larger than this machine can address",
+            ))
         })?;
         let footer = Footer::decode(&object.slice(at..), self.writer, self.footer_crc);
         let footer = Arc::new(footer.map_err(|e| self.damaged(e))?);
@@ -134,9 +153,16 @@ impl<'a> ChunkReader<'a> {
     /// Readers that need the same block at the same time share the request.
     pub(crate) async fn blocks(&self, wanted: &[(usize, Block)]) -> Vec<Result<Bytes>> {
         let cache = &self.shared.objects;
-        let mut runs: Vec<_> = wanted.iter().map(|(index, _)| cache.block(self.id, *index).map(Ok)).collect();
-        let missing: Vec<_> =
-            wanted.iter().zip(&runs).filter(|(_, run)| run.is_none()).map(|(block, _)| *block).collect();
+        let mut runs: Vec<_> = wanted
+            .iter()
+            .map(|(index, _)| cache.block(self.id, *index).map(Ok))
+            .collect();
+        let missing: Vec<_> = wanted
+            .iter()
+            .zip(&runs)
+            .filter(|(_, run)| run.is_none())
+            .map(|(block, _)| *block)
+            .collect();
         let (Some((index, first)), Some((_, last))) = (missing.first(), missing.last()) else {
             return runs.into_iter().flatten().collect();
         };
@@ -152,14 +178,21 @@ impl<'a> ChunkReader<'a> {
             self.open(&object, first, from)
         };
         let mut first = Some(cache.load_block(self.id, *index, load).await);
-        for ((index, block), run) in wanted.iter().zip(&mut runs).filter(|(_, run)| run.is_none()) {
+        for ((index, block), run) in wanted
+            .iter()
+            .zip(&mut runs)
+            .filter(|(_, run)| run.is_none())
+        {
             *run = Some(match (first.take(), &fetched) {
                 (Some(first), _) => first,
-                (None, Some(object)) => object.clone().and_then(|object| self.open(&object, block, from)),
+                (None, Some(object)) => object
+                    .clone()
+                    .and_then(|object| self.open(&object, block, from)),
                 (None, None) => match cache.block(self.id, *index) {
                     Some(run) => Ok(run),
                     None => {
-                        let load = async { self.open(&self.get(block.range()).await?, block, block.at) };
+                        let load =
+                            async { self.open(&self.get(block.range()).await?, block, block.at) };
                         cache.load_block(self.id, *index, load).await
                     }
                 },
@@ -172,7 +205,9 @@ impl<'a> ChunkReader<'a> {
     fn open(&self, object: &Bytes, block: &Block, from: u64) -> Result<Bytes> {
         let range = block.range();
         let start = usize::try_from(range.start - from).ok();
-        let end = usize::try_from(range.end - from).ok().filter(|end| *end <= object.len());
+        let end = usize::try_from(range.end - from)
+            .ok()
+            .filter(|end| *end <= object.len());
         let (Some(start), Some(end)) = (start, end) else {
             return Err(self.damaged(Damaged::new("chunk", "a block lies beyond its end")));
         };

@@ -36,11 +36,17 @@ pub(crate) struct Wanted {
 pub(crate) async fn read_held(
     versions: &Versions,
     manifest: &Manifest,
-    Wanted { from, until_ms, amount }: Wanted,
+    Wanted {
+        from,
+        until_ms,
+        amount,
+    }: Wanted,
     missing: Option<ObjectId>,
 ) -> Result<Vec<Arrived>> {
-    let (records, bounds) =
-        (Records::of(versions), Bounds::from_seq_num(from, until_ms, missing).loading(amount));
+    let (records, bounds) = (
+        Records::of(versions),
+        Bounds::from_seq_num(from, until_ms, missing).loading(amount),
+    );
     let (mut held, mut next, mut planned) = (Vec::new(), from, Amount::default());
     let mut refs = records.locate(manifest, &bounds, 1).await?;
     refs.truncate(refs.partition_point(|r| r.last_arrival_ms <= until_ms) + 1);
@@ -52,7 +58,10 @@ pub(crate) async fn read_held(
             break;
         }
     }
-    let fetched: Vec<_> = futures::stream::iter(fetches).buffered(FETCHES_AT_ONCE).collect().await;
+    let fetched: Vec<_> = futures::stream::iter(fetches)
+        .buffered(FETCHES_AT_ONCE)
+        .collect()
+        .await;
     for (fetched, r) in fetched.into_iter().zip(refs) {
         let fetched = match fetched {
             Ok(fetched) if r.base_seq <= next => fetched,
@@ -61,21 +70,35 @@ pub(crate) async fn read_held(
         };
         next = fetched.end_seq;
         held.extend(fetched.records.into_iter().map(|record| {
-            let at_ms = fetched.footer.arrival_ms(fetched.first + (record.seq_num - r.base_seq));
-            Arrived { at_ms: at_ms.max(r.first_arrival_ms), record }
+            let at_ms = fetched
+                .footer
+                .arrival_ms(fetched.first + (record.seq_num - r.base_seq));
+            Arrived {
+                at_ms: at_ms.max(r.first_arrival_ms),
+                record,
+            }
         }));
     }
     let mut first = manifest.tail_base();
-    for commit in manifest.tail.0.iter().filter(|_| next >= manifest.tail_base()) {
+    for commit in manifest
+        .tail
+        .0
+        .iter()
+        .filter(|_| next >= manifest.tail_base())
+    {
         if first + commit.count > next {
-            let run = decode_run(&commit.run, commit.count)
-                .map_err(|why| Error::from(storage::Error::damaged(key::manifest(&manifest.hash), why)))?;
-            held.extend((first..).zip(run).filter(|(seq_num, _)| *seq_num >= next).map(
-                |(seq_num, record)| Arrived {
-                    at_ms: commit.arrival_ms,
-                    record: sequenced(seq_num, record.timestamp, record),
-                },
-            ));
+            let run = decode_run(&commit.run, commit.count).map_err(|why| {
+                Error::from(storage::Error::damaged(key::manifest(&manifest.hash), why))
+            })?;
+            held.extend(
+                (first..)
+                    .zip(run)
+                    .filter(|(seq_num, _)| *seq_num >= next)
+                    .map(|(seq_num, record)| Arrived {
+                        at_ms: commit.arrival_ms,
+                        record: sequenced(seq_num, record.timestamp, record),
+                    }),
+            );
         }
         first += commit.count;
     }

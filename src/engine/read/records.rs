@@ -55,7 +55,10 @@ pub(crate) struct Records<'v> {
 
 impl<'v> Records<'v> {
     pub(crate) fn of(versions: &'v Versions) -> Self {
-        Self { versions, shared: &versions.shared }
+        Self {
+            versions,
+            shared: &versions.shared,
+        }
     }
 
     /// Sequence number at which a read begins, or [`Error::BeyondTail`].
@@ -76,8 +79,20 @@ impl<'v> Records<'v> {
             (false, _, ReadStart::SeqNum(seq_num)) => seq_num,
             (false, _, ReadStart::TailOffset(offset)) => tail.seq_num.saturating_sub(offset),
             (false, _, ReadStart::Timestamp(timestamp)) => {
-                let one = ReadLimits { count: Some(1), ..ReadLimits::default() };
-                let found = self.read_from(version, Bounds { timestamp, ..Bounds::default() }, one).await?;
+                let one = ReadLimits {
+                    count: Some(1),
+                    ..ReadLimits::default()
+                };
+                let found = self
+                    .read_from(
+                        version,
+                        Bounds {
+                            timestamp,
+                            ..Bounds::default()
+                        },
+                        one,
+                    )
+                    .await?;
                 found.records.first().map_or(tail.seq_num, |r| r.seq_num)
             }
         };
@@ -96,7 +111,11 @@ impl<'v> Records<'v> {
         limits: ReadLimits,
         metered_bytes_max: u64,
     ) -> Result<Batch> {
-        let bounds = Bounds { seq_num: from, metered_bytes_max, ..Bounds::default() };
+        let bounds = Bounds {
+            seq_num: from,
+            metered_bytes_max,
+            ..Bounds::default()
+        };
         self.read_from(version, bounds, limits).await
     }
 
@@ -109,11 +128,19 @@ impl<'v> Records<'v> {
     ) -> Result<Batch> {
         let mut outcome = self.read_current(version, bounds, limits).await;
         if let Err(Error::Unreadable { resume_at, .. }) = &mut outcome {
-            let one = ReadLimits { count: Some(1), ..ReadLimits::default() };
+            let one = ReadLimits {
+                count: Some(1),
+                ..ReadLimits::default()
+            };
             for _ in 0..DAMAGED_READS_MAX {
-                let after = Bounds { seq_num: *resume_at, ..Bounds::default() };
+                let after = Bounds {
+                    seq_num: *resume_at,
+                    ..Bounds::default()
+                };
                 match self.read_current(version, after, one).await {
-                    Err(Error::Unreadable { resume_at: next, .. }) => *resume_at = next,
+                    Err(Error::Unreadable {
+                        resume_at: next, ..
+                    }) => *resume_at = next,
                     _ => break,
                 }
             }
@@ -144,15 +171,30 @@ impl<'v> Records<'v> {
                 outcome => return outcome,
             }
         }
-        Err(Error::Overloaded("the stream is being rewritten faster than it can be read"))
+        Err(Error::Overloaded(
+            "the stream is being rewritten faster than it can be read",
+        ))
     }
 
-    async fn try_read(&self, manifest: &Manifest, mut bounds: Bounds, limits: ReadLimits) -> Result<Batch> {
-        bounds.seq_num = bounds.seq_num.max(manifest.log.trimmed_to(self.shared.clock.now_ms()));
+    async fn try_read(
+        &self,
+        manifest: &Manifest,
+        mut bounds: Bounds,
+        limits: ReadLimits,
+    ) -> Result<Batch> {
+        bounds.seq_num = bounds
+            .seq_num
+            .max(manifest.log.trimmed_to(self.shared.clock.now_ms()));
         bounds.arrival_ms = bounds.arrival_ms.max(self.oldest_arrival_ms(manifest));
         let refs = self.locate(manifest, &bounds, 1).await?;
-        let fetches: Vec<_> = refs.iter().map(|r| self.fetch(manifest, *r, bounds)).collect();
-        let fetched: Vec<_> = futures::stream::iter(fetches).buffered(FETCHES_AT_ONCE).collect().await;
+        let fetches: Vec<_> = refs
+            .iter()
+            .map(|r| self.fetch(manifest, *r, bounds))
+            .collect();
+        let fetched: Vec<_> = futures::stream::iter(fetches)
+            .buffered(FETCHES_AT_ONCE)
+            .collect()
+            .await;
         let mut filler = Filler::new(manifest, bounds, limits);
         for (fetched, r) in fetched.into_iter().zip(&refs) {
             let takes_more = match fetched {
@@ -165,7 +207,10 @@ impl<'v> Records<'v> {
                 return Ok(filler.batch);
             }
         }
-        if refs.last().is_none_or(|r| r.end_seq() == manifest.tail_base()) {
+        if refs
+            .last()
+            .is_none_or(|r| r.end_seq() == manifest.tail_base())
+        {
             filler.fill_inline(&manifest.hash)?;
         }
         Ok(filler.batch)
@@ -179,18 +224,28 @@ impl<'v> Records<'v> {
             seq_num: from.max(manifest.log.trimmed_to(self.shared.clock.now_ms())),
             ..Bounds::default()
         };
-        let Ok(current) = self.locate(manifest, &bounds, 1).await else { return };
-        if current.iter().all(|r| self.shared.objects.footer(r.id).is_some()) {
+        let Ok(current) = self.locate(manifest, &bounds, 1).await else {
+            return;
+        };
+        if current
+            .iter()
+            .all(|r| self.shared.objects.footer(r.id).is_some())
+        {
             return;
         }
-        let Ok(refs) = self.locate(manifest, &bounds, 1 + batches).await else { return };
+        let Ok(refs) = self.locate(manifest, &bounds, 1 + batches).await else {
+            return;
+        };
         let ahead: Vec<_> = refs
             .iter()
             .skip(current.len())
             .filter_map(|r| ChunkReader::of(self.shared, manifest, r))
             .collect();
         let fetches: Vec<_> = ahead.iter().map(|chunk| chunk.footer()).collect();
-        futures::stream::iter(fetches).buffer_unordered(FETCHES_AT_ONCE).for_each(|_| async {}).await;
+        futures::stream::iter(fetches)
+            .buffer_unordered(FETCHES_AT_ONCE)
+            .for_each(|_| async {})
+            .await;
     }
 
     /// The content of a side object that this manifest names.
@@ -205,19 +260,43 @@ impl<'v> Records<'v> {
     }
 
     /// Sequence number of the first record that is neither trimmed nor expired, or the tail.
-    pub(crate) async fn oldest(&self, manifest: &Manifest, missing: Option<ObjectId>) -> Result<u64> {
+    pub(crate) async fn oldest(
+        &self,
+        manifest: &Manifest,
+        missing: Option<ObjectId>,
+    ) -> Result<u64> {
         let trimmed_to = manifest.log.trimmed_to(self.shared.clock.now_ms());
-        let in_chunk = manifest.levels.iter().rev().flatten().next().map(|r| r.first_arrival_ms);
+        let in_chunk = manifest
+            .levels
+            .iter()
+            .rev()
+            .flatten()
+            .next()
+            .map(|r| r.first_arrival_ms);
         let first_ms = in_chunk.or_else(|| manifest.tail.0.first().map(|commit| commit.arrival_ms));
         if first_ms.is_none_or(|first_ms| first_ms >= self.oldest_arrival_ms(manifest)) {
             return Ok(trimmed_to);
         }
         let one = Amount { count: 1, bytes: 1 };
-        let bounds = Bounds { missing, ..Bounds::default().loading(one) };
+        let bounds = Bounds {
+            missing,
+            ..Bounds::default().loading(one)
+        };
         let mut from = trimmed_to;
         loop {
-            let limits = ReadLimits { count: Some(1), ..ReadLimits::default() };
-            let batch = Box::pin(self.try_read(manifest, Bounds { seq_num: from, ..bounds }, limits)).await?;
+            let limits = ReadLimits {
+                count: Some(1),
+                ..ReadLimits::default()
+            };
+            let batch = Box::pin(self.try_read(
+                manifest,
+                Bounds {
+                    seq_num: from,
+                    ..bounds
+                },
+                limits,
+            ))
+            .await?;
             match batch.records.first() {
                 Some(first) => return Ok(first.seq_num),
                 None if batch.next_seq_num > from => from = batch.next_seq_num,
@@ -231,7 +310,9 @@ impl<'v> Records<'v> {
         match manifest.config.retention_policy {
             RetentionPolicy::Infinite => 0,
             RetentionPolicy::Age(secs) => {
-                let kept_ms = secs.saturating_mul(1_000).saturating_add(RETENTION_SLACK_MS);
+                let kept_ms = secs
+                    .saturating_mul(1_000)
+                    .saturating_add(RETENTION_SLACK_MS);
                 self.shared.clock.now_ms().saturating_sub(kept_ms)
             }
         }
@@ -244,8 +325,11 @@ impl<'v> Records<'v> {
         bounds: &Bounds,
         batches: u64,
     ) -> Result<Vec<Ref>> {
-        let mut found =
-            Found { refs: Vec::new(), counted: Amount::default(), wanted: bounds.amount.scaled(batches, 1) };
+        let mut found = Found {
+            refs: Vec::new(),
+            counted: Amount::default(),
+            wanted: bounds.amount.scaled(batches, 1),
+        };
         for level in manifest.levels.iter().rev() {
             match self.collect(manifest, level, bounds, &mut found).await {
                 Ok(()) => {}
@@ -258,7 +342,15 @@ impl<'v> Records<'v> {
 
     /// Refs of all chunks from a sequence number on, up to an index page that cannot be loaded.
     pub(crate) async fn refs_from(&self, manifest: &Manifest, seq_num: u64) -> Result<Vec<Ref>> {
-        self.locate(manifest, &Bounds { seq_num, ..Bounds::default() }, u32::MAX.into()).await
+        self.locate(
+            manifest,
+            &Bounds {
+                seq_num,
+                ..Bounds::default()
+            },
+            u32::MAX.into(),
+        )
+        .await
     }
 
     /// Adds the chunk refs under `refs` that lie within the bounds.
@@ -279,7 +371,8 @@ impl<'v> Records<'v> {
                     Target::Chunk { .. } => found.push(*r),
                     Target::Page { .. } => {
                         let page =
-                            load_page(self.shared, &manifest.hash, manifest.header.incarnation, r).await;
+                            load_page(self.shared, &manifest.hash, manifest.header.incarnation, r)
+                                .await;
                         let page = page.map_err(|e| bounds.error(r.base_seq..r.end_seq(), e))?;
                         self.collect(manifest, &page.refs, bounds, found).await?;
                     }
@@ -290,20 +383,34 @@ impl<'v> Records<'v> {
     }
 
     /// Records of one chunk within the bounds, as many as a batch may need, up to the first damaged block.
-    pub(super) async fn fetch(&self, manifest: &Manifest, r: Ref, bounds: Bounds) -> Result<Fetched> {
+    pub(super) async fn fetch(
+        &self,
+        manifest: &Manifest,
+        r: Ref,
+        bounds: Bounds,
+    ) -> Result<Fetched> {
         let Some(chunk) = ChunkReader::of(self.shared, manifest, &r) else {
             return Err(Error::invariant("index", "level 0 names a page"));
         };
         let first = chunk.first;
-        let footer = chunk.footer().await.map_err(|e| bounds.error(r.base_seq..r.end_seq(), e))?;
+        let footer = chunk
+            .footer()
+            .await
+            .map_err(|e| bounds.error(r.base_seq..r.end_seq(), e))?;
         let end = first + r.count;
         let mut from = first + bounds.seq_num.saturating_sub(r.base_seq);
         if r.first_arrival_ms < bounds.arrival_ms {
             from = from.max(footer.first_arrived_at(bounds.arrival_ms).min(end));
         }
         // Stored timestamps below the floor of the ref are read as the floor.
-        let timestamp = if bounds.timestamp > r.timestamp_floor { bounds.timestamp } else { 0 };
-        let last = footer.first_arrived_at(bounds.until_ms.saturating_add(1)).max(from);
+        let timestamp = if bounds.timestamp > r.timestamp_floor {
+            bounds.timestamp
+        } else {
+            0
+        };
+        let last = footer
+            .first_arrived_at(bounds.until_ms.saturating_add(1))
+            .max(from);
         let blocks = wanted_blocks(&footer, from..end.min(last + 1), timestamp, bounds.amount);
         let runs = chunk.blocks(&blocks).await;
         let seq_num_of = |index: u64| r.base_seq + (index.clamp(first, end) - first);
@@ -316,7 +423,11 @@ impl<'v> Records<'v> {
                 Ok(decoded) => decoded,
                 Err(error) if records.is_empty() => {
                     let is_missing = matches!(error, Error::Missing(_));
-                    let until = if is_missing { end } else { block.first + block.count };
+                    let until = if is_missing {
+                        end
+                    } else {
+                        block.first + block.count
+                    };
                     return Err(bounds.error(seq_num_of(block.first)..seq_num_of(until), error));
                 }
                 Err(_) => break,
@@ -329,7 +440,12 @@ impl<'v> Records<'v> {
                 }
             }
         }
-        Ok(Fetched { records, end_seq: seq_num_of(read_to), footer, first })
+        Ok(Fetched {
+            records,
+            end_seq: seq_num_of(read_to),
+            footer,
+            first,
+        })
     }
 }
 
@@ -362,7 +478,12 @@ impl Found {
 
 pub(super) fn sequenced(seq_num: u64, timestamp: u64, record: StampedRecord) -> SequencedRecord {
     let StampedRecord { headers, body, .. } = record;
-    SequencedRecord { seq_num, timestamp, headers, body }
+    SequencedRecord {
+        seq_num,
+        timestamp,
+        headers,
+        body,
+    }
 }
 
 /// Fills a batch up to the limits of the read and those of a batch.
@@ -376,8 +497,17 @@ struct Filler<'a> {
 
 impl<'a> Filler<'a> {
     fn new(manifest: &'a Manifest, bounds: Bounds, limits: ReadLimits) -> Self {
-        let batch = Batch { next_seq_num: bounds.seq_num, ..Batch::default() };
-        Self { manifest, bounds, limits, metered_bytes: 0, batch }
+        let batch = Batch {
+            next_seq_num: bounds.seq_num,
+            ..Batch::default()
+        };
+        Self {
+            manifest,
+            bounds,
+            limits,
+            metered_bytes: 0,
+            batch,
+        }
     }
 
     /// Adds the records of a ref. Returns whether more may follow.
@@ -424,7 +554,11 @@ impl<'a> Filler<'a> {
         }
         let metered = self.metered_bytes + self.manifest.metered_bytes_of(&record);
         let count = self.batch.records.len() + 1;
-        let ReadLimits { count: count_max, bytes, until } = self.limits;
+        let ReadLimits {
+            count: count_max,
+            bytes,
+            until,
+        } = self.limits;
         if until.is_some_and(|until| record.timestamp >= until)
             || bytes.is_some_and(|bytes| metered > bytes)
             || count_max.is_some_and(|max| count as u64 > max)
@@ -433,7 +567,11 @@ impl<'a> Filler<'a> {
             return false;
         }
         // The first record always fits: a message of a Durable Stream may be larger than a batch.
-        let bytes_max = if count == 1 { u64::MAX } else { self.bounds.metered_bytes_max };
+        let bytes_max = if count == 1 {
+            u64::MAX
+        } else {
+            self.bounds.metered_bytes_max
+        };
         if count > BATCH_RECORDS_MAX || metered > bytes_max {
             return false;
         }

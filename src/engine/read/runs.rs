@@ -58,11 +58,19 @@ impl Run {
                 Damaged::new("run", "a record is malformed"),
             )
         };
-        for index in 0..self.skipped + self.positions.end.min(range.end).saturating_sub(self.positions.start)
+        for index in 0..self.skipped
+            + self
+                .positions
+                .end
+                .min(range.end)
+                .saturating_sub(self.positions.start)
         {
             let mut record = RawRecord::take(&mut rest, timestamp).ok_or_else(damaged)?;
-            (timestamp, record.timestamp) = (record.timestamp, record.timestamp.max(self.timestamp_floor));
-            let position = index.checked_sub(self.skipped).map(|offset| self.positions.start + offset);
+            (timestamp, record.timestamp) =
+                (record.timestamp, record.timestamp.max(self.timestamp_floor));
+            let position = index
+                .checked_sub(self.skipped)
+                .map(|offset| self.positions.start + offset);
             if let Some(position) = position.filter(|position| *position >= range.start) {
                 each(position, record);
             }
@@ -100,8 +108,13 @@ struct Fetch<'a> {
 /// How many of the wanted positions lie in a range.
 fn count_within(wanted: &[Range<u64>], range: Range<u64>) -> u64 {
     let from = wanted.partition_point(|wanted| wanted.end <= range.start);
-    let overlapping = wanted.iter().skip(from).take_while(|wanted| wanted.start < range.end);
-    overlapping.map(|wanted| wanted.end.min(range.end) - wanted.start.max(range.start)).sum()
+    let overlapping = wanted
+        .iter()
+        .skip(from)
+        .take_while(|wanted| wanted.start < range.end);
+    overlapping
+        .map(|wanted| wanted.end.min(range.end) - wanted.start.max(range.start))
+        .sum()
 }
 
 /// The values before the first error. It is an error itself only if there are none. The flag says that there was no error.
@@ -119,16 +132,27 @@ fn until_error<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<(Vec<T
 
 impl<'a> RunLoader<'a> {
     pub(crate) fn new(shared: &'a Shared, manifest: &'a Manifest, direction: Direction) -> Self {
-        Self { shared, manifest, direction, missing: None, memory_wait: shared.options.write_timeout / 2 }
+        Self {
+            shared,
+            manifest,
+            direction,
+            missing: None,
+            memory_wait: shared.options.write_timeout / 2,
+        }
     }
 
     /// Loads at least one run, and a few MiB at most. No wanted position before the last run is left out. `wanted` must ascend, and
     /// be held by the version.
     pub(crate) async fn load(&self, wanted: &[Range<u64>]) -> Result<Runs> {
         let inline = self.inline(wanted);
-        let has_chunks = wanted.first().is_some_and(|first| first.start < self.manifest.tail_base());
-        let loaded =
-            if has_chunks { Box::pin(self.load_chunks(wanted)).await } else { Ok((Runs::default(), true)) };
+        let has_chunks = wanted
+            .first()
+            .is_some_and(|first| first.start < self.manifest.tail_base());
+        let loaded = if has_chunks {
+            Box::pin(self.load_chunks(wanted)).await
+        } else {
+            Ok((Runs::default(), true))
+        };
         let loaded = match (loaded, self.direction) {
             (Ok((mut loaded, true)), Direction::Forwards) => {
                 loaded.runs.extend(inline);
@@ -139,24 +163,36 @@ impl<'a> RunLoader<'a> {
                 loaded.runs.splice(..0, inline);
                 loaded
             }
-            (Err(_), Direction::Backwards) if !inline.is_empty() => Runs { runs: inline, _memory: None },
+            (Err(_), Direction::Backwards) if !inline.is_empty() => Runs {
+                runs: inline,
+                _memory: None,
+            },
             (Err(error), _) => return Err(error),
         };
         match loaded.runs.is_empty() {
-            true => Err(Error::invariant("search", "the version does not hold the wanted records")),
+            true => Err(Error::invariant(
+                "search",
+                "the version does not hold the wanted records",
+            )),
             false => Ok(loaded),
         }
     }
 
     /// The records at the first wanted positions of a forward read, and the position that the load has reached.
-    pub(crate) async fn records(&self, wanted: &[Range<u64>]) -> Result<(Vec<SequencedRecord>, u64)> {
+    pub(crate) async fn records(
+        &self,
+        wanted: &[Range<u64>],
+    ) -> Result<(Vec<SequencedRecord>, u64)> {
         let (loaded, mut records) = (self.load(wanted).await?, Vec::new());
         for run in &loaded.runs {
             run.for_each(self.manifest, &run.positions, |at, record| {
                 records.extend((count_within(wanted, at..at + 1) > 0).then(|| record.copy(at)));
             })?;
         }
-        Ok((records, loaded.runs.last().map_or(0, |last| last.positions.end)))
+        Ok((
+            records,
+            loaded.runs.last().map_or(0, |last| last.positions.end),
+        ))
     }
 
     fn ordered<T>(&self, mut ascending: Vec<T>) -> Vec<T> {
@@ -172,7 +208,12 @@ impl<'a> RunLoader<'a> {
             let positions = end..end + commit.count;
             end = positions.end;
             let is_wanted = count_within(wanted, positions.clone()) > 0;
-            is_wanted.then(|| Run { positions, bytes: commit.run.clone(), skipped: 0, timestamp_floor: 0 })
+            is_wanted.then(|| Run {
+                positions,
+                bytes: commit.run.clone(),
+                skipped: 0,
+                timestamp_floor: 0,
+            })
         });
         self.ordered(runs.collect())
     }
@@ -186,14 +227,22 @@ impl<'a> RunLoader<'a> {
     pub(crate) async fn locate(&self, wanted: &[Range<u64>]) -> Result<(Vec<Ref>, bool)> {
         let select = |refs: &mut dyn Iterator<Item = &Ref>| {
             self.ordered(
-                refs.filter(|r| count_within(wanted, r.base_seq..r.end_seq()) > 0).copied().collect(),
+                refs.filter(|r| count_within(wanted, r.base_seq..r.end_seq()) > 0)
+                    .copied()
+                    .collect(),
             )
         };
-        let (mut refs, mut is_all) = (select(&mut self.manifest.levels.iter().rev().flatten()), true);
+        let (mut refs, mut is_all) = (
+            select(&mut self.manifest.levels.iter().rev().flatten()),
+            true,
+        );
         loop {
             is_all &= refs.len() <= FETCHES_AT_ONCE;
             refs.truncate(FETCHES_AT_ONCE);
-            if refs.iter().all(|r| matches!(r.target, Target::Chunk { .. })) {
+            if refs
+                .iter()
+                .all(|r| matches!(r.target, Target::Chunk { .. }))
+            {
                 return Ok((refs, is_all));
             }
             // A page with many wanted positions has enough chunks by itself.
@@ -201,15 +250,31 @@ impl<'a> RunLoader<'a> {
                 matches!(r.target, Target::Page { .. })
                     && count_within(wanted, r.base_seq..r.end_seq()) > r.count / 2
             };
-            let needed = refs.iter().position(is_dense).map_or(refs.len(), |at| at + 1);
+            let needed = refs
+                .iter()
+                .position(is_dense)
+                .map_or(refs.len(), |at| at + 1);
             is_all &= needed == refs.len();
             let open = async |r: &Ref| {
-                let Target::Page { .. } = r.target else { return Ok(vec![*r]) };
-                let page =
-                    load_page(self.shared, &self.manifest.hash, self.manifest.header.incarnation, r).await;
-                Ok(select(&mut page.map_err(|error| self.error(r.base_seq..r.end_seq(), error))?.refs.iter()))
+                let Target::Page { .. } = r.target else {
+                    return Ok(vec![*r]);
+                };
+                let page = load_page(
+                    self.shared,
+                    &self.manifest.hash,
+                    self.manifest.header.incarnation,
+                    r,
+                )
+                .await;
+                Ok(select(
+                    &mut page
+                        .map_err(|error| self.error(r.base_seq..r.end_seq(), error))?
+                        .refs
+                        .iter(),
+                ))
             };
-            let (opened, is_whole) = until_error(join_all(refs.iter().take(needed).map(open)).await)?;
+            let (opened, is_whole) =
+                until_error(join_all(refs.iter().take(needed).map(open)).await)?;
             (refs, is_all) = (opened.concat(), is_all && is_whole);
         }
     }
@@ -223,15 +288,19 @@ impl<'a> RunLoader<'a> {
             .filter_map(|r| ChunkReader::of(self.shared, self.manifest, r))
             .map(|chunk| chunk.whole_up_to(WHOLE_CHUNK_BYTES_MAX))
             .collect();
-        let footers = join_all(chunks.iter().map(ChunkReader::footer)).await.into_iter().zip(&refs);
-        let (footers, has_all_footers) = until_error(
-            footers.map(|(footer, r)| footer.map_err(|error| self.error(r.base_seq..r.end_seq(), error))),
-        )?;
+        let footers = join_all(chunks.iter().map(ChunkReader::footer))
+            .await
+            .into_iter()
+            .zip(&refs);
+        let (footers, has_all_footers) = until_error(footers.map(|(footer, r)| {
+            footer.map_err(|error| self.error(r.base_seq..r.end_seq(), error))
+        }))?;
 
         let (mut fetches, mut bytes, mut has_all_blocks) = (Vec::<Fetch<'_>>::new(), 0, true);
         'chunks: for ((chunk, r), footer) in chunks.iter().zip(&refs).zip(&footers) {
             let blocks = footer.blocks_of(chunk.first..chunk.first + r.count);
-            let blocks = blocks.filter(|(_, block)| count_within(wanted, positions_of(chunk, r, block)) > 0);
+            let blocks =
+                blocks.filter(|(_, block)| count_within(wanted, positions_of(chunk, r, block)) > 0);
             for (index, block) in self.ordered(blocks.collect()) {
                 if bytes >= LOAD_BYTES_MAX {
                     has_all_blocks = false;
@@ -240,19 +309,29 @@ impl<'a> RunLoader<'a> {
                 bytes += block.len;
                 let is_adjacent = |fetch: &&mut Fetch<'_>| {
                     std::ptr::eq(fetch.r, r)
-                        && fetch.blocks.iter().any(|(other, _)| other.abs_diff(index) == 1)
+                        && fetch
+                            .blocks
+                            .iter()
+                            .any(|(other, _)| other.abs_diff(index) == 1)
                 };
                 match (fetches.last_mut().filter(is_adjacent), self.direction) {
                     (Some(fetch), Direction::Forwards) => fetch.blocks.push((index, *block)),
                     (Some(fetch), Direction::Backwards) => fetch.blocks.insert(0, (index, *block)),
-                    (None, _) => fetches.push(Fetch { chunk, r, blocks: vec![(index, *block)] }),
+                    (None, _) => fetches.push(Fetch {
+                        chunk,
+                        r,
+                        blocks: vec![(index, *block)],
+                    }),
                 }
             }
         }
         let fetched = join_all(fetches.iter().map(|fetch| self.fetch(fetch))).await;
         let (runs, has_all_runs) = until_error(fetched.into_iter().flatten())?;
         Ok((
-            Runs { runs, _memory: Some(memory) },
+            Runs {
+                runs,
+                _memory: Some(memory),
+            },
             has_all_refs && has_all_footers && has_all_blocks && has_all_runs,
         ))
     }
@@ -260,30 +339,36 @@ impl<'a> RunLoader<'a> {
     /// Waits for the memory that these chunks are likely to need.
     async fn hold_memory(&self, refs: &[Ref], wanted: &[Range<u64>]) -> Result<Held> {
         let needed = |r: &Ref| {
-            r.metered_bytes
-                .min(count_within(wanted, r.base_seq..r.end_seq()).saturating_mul(WHOLE_CHUNK_BYTES_MAX))
+            r.metered_bytes.min(
+                count_within(wanted, r.base_seq..r.end_seq()).saturating_mul(WHOLE_CHUNK_BYTES_MAX),
+            )
         };
-        let bytes =
-            usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX)).unwrap_or(usize::MAX);
+        let bytes = usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX))
+            .unwrap_or(usize::MAX);
         let (memory, longest) = (self.shared.options.memory.share(), self.memory_wait);
         let held = match memory.try_take(bytes) {
             Some(held) => Ok(held),
             None => memory.take_within(bytes, longest).await,
         };
-        held.map_err(|_out_of_memory| Error::Overloaded("the server has no memory left for this search"))
+        held.map_err(|_out_of_memory| {
+            Error::Overloaded("the server has no memory left for this search")
+        })
     }
 
     async fn fetch(&self, Fetch { chunk, r, blocks }: &Fetch<'_>) -> Vec<Result<Run>> {
-        let runs = blocks.iter().zip(chunk.blocks(blocks).await).map(|((_, block), bytes)| {
-            let positions = positions_of(chunk, r, block);
-            let bytes = bytes.map_err(|error| self.error(positions.clone(), error))?;
-            Ok(Run {
-                positions,
-                bytes,
-                skipped: chunk.first.saturating_sub(block.first),
-                timestamp_floor: r.timestamp_floor,
-            })
-        });
+        let runs = blocks
+            .iter()
+            .zip(chunk.blocks(blocks).await)
+            .map(|((_, block), bytes)| {
+                let positions = positions_of(chunk, r, block);
+                let bytes = bytes.map_err(|error| self.error(positions.clone(), error))?;
+                Ok(Run {
+                    positions,
+                    bytes,
+                    skipped: chunk.first.saturating_sub(block.first),
+                    timestamp_floor: r.timestamp_floor,
+                })
+            });
         self.ordered(runs.collect())
     }
 }

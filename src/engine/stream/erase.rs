@@ -25,7 +25,10 @@ use crate::types::{erasure::TermCounts, event::Direction, id::ObjectId, record::
 /// Size of the chunks that one commit replaces, unless the first alone is larger.
 const COMMIT_BYTES_MAX: u64 = 17 * 1024 * 1024;
 /// The most that one search returns.
-const SEARCHED_MAX: Limit = Limit { count: 8_192, bytes: 4 * 1024 * 1024 };
+const SEARCHED_MAX: Limit = Limit {
+    count: 8_192,
+    bytes: 4 * 1024 * 1024,
+};
 /// Steps in a row that may make no progress, because others change the same chunks.
 const ATTEMPTS_MAX: usize = 16;
 
@@ -58,15 +61,30 @@ pub(crate) struct Eraser<'a> {
 }
 
 impl<'a> Eraser<'a> {
-    pub(crate) fn new(stream: &'a Stream, rule: &'a Rule, task: Task<'a>, part: &'a mut Part) -> Self {
-        Self { stream, rule, task, searched_to: part.next, part, found: Vec::new(), missing: None }
+    pub(crate) fn new(
+        stream: &'a Stream,
+        rule: &'a Rule,
+        task: Task<'a>,
+        part: &'a mut Part,
+    ) -> Self {
+        Self {
+            stream,
+            rule,
+            task,
+            searched_to: part.next,
+            part,
+            found: Vec::new(),
+            missing: None,
+        }
     }
 
     /// Advances the part to its end, or by at least one step if the deadline comes first.
     pub(crate) async fn run(mut self, deadline: Deadline) -> Result<()> {
         let (began_at, mut attempts) = (self.part.next, 0);
         let mut loaded = None::<Stopwatch>;
-        while self.part.next < self.part.end && (self.part.next == began_at || !deadline.has_passed()) {
+        while self.part.next < self.part.end
+            && (self.part.next == began_at || !deadline.has_passed())
+        {
             if loaded.as_ref().is_none_or(Stopwatch::is_overdue) {
                 loaded = Some(Stopwatch::start(&self.stream.shared().clock));
                 self.stream.reload().await?;
@@ -84,10 +102,16 @@ impl<'a> Eraser<'a> {
                 Err(error) => return Err(error),
             }
             let next = self.found.first().copied().unwrap_or(self.searched_to);
-            attempts = if next > self.part.next { 0 } else { attempts + 1 };
+            attempts = if next > self.part.next {
+                0
+            } else {
+                attempts + 1
+            };
             self.part.next = next;
             if attempts == ATTEMPTS_MAX {
-                return Err(Error::Overloaded("other processes are rewriting the same records"));
+                return Err(Error::Overloaded(
+                    "other processes are rewriting the same records",
+                ));
             }
         }
         Ok(())
@@ -101,7 +125,9 @@ impl<'a> Eraser<'a> {
         let held = version.doc.first_held()..version.doc.log.next_seq_num;
         self.found.retain(|position| held.contains(position));
         match self.found.first() {
-            Some(first) if *first < version.doc.tail_base() => self.rewrite_chunks(&version.doc).await,
+            Some(first) if *first < version.doc.tail_base() => {
+                self.rewrite_chunks(&version.doc).await
+            }
             Some(_) => Box::pin(Rewrite::begin(self.stream, &version.doc).await?.roll_tail()).await,
             None => {
                 self.skip_to(held.start);
@@ -164,7 +190,9 @@ impl<'a> Eraser<'a> {
             }
         };
         let form = Form::of(manifest);
-        let selected = records.iter().filter(|record| self.rule.apply(form, record).is_some());
+        let selected = records
+            .iter()
+            .filter(|record| self.rule.apply(form, record).is_some());
         match &mut self.task {
             Task::Fingerprint(all) => all.add(form, &self.stream.identity.name, &records),
             Task::Count => self.part.erased += selected.count() as u64,
@@ -177,10 +205,14 @@ impl<'a> Eraser<'a> {
                 }
             }
             Task::CountSelected => {
-                self.part.erased +=
-                    records.iter().filter(|record| self.rule.selects(form, record)).count() as u64;
+                self.part.erased += records
+                    .iter()
+                    .filter(|record| self.rule.selects(form, record))
+                    .count() as u64;
             }
-            Task::Erase | Task::DropRefused => self.found = selected.map(|record| record.seq_num).collect(),
+            Task::Erase | Task::DropRefused => {
+                self.found = selected.map(|record| record.seq_num).collect()
+            }
         }
         Ok(reached)
     }
@@ -189,15 +221,23 @@ impl<'a> Eraser<'a> {
     async fn search_refused(&mut self, version: &Manifest, range: Range<u64>) -> Result<u64> {
         let (loader, mut reached) = (self.loader(version), None);
         let (refs, _) = loader.locate(std::slice::from_ref(&range)).await?;
-        let chunks =
-            refs.iter().filter_map(|r| Some(ChunkReader::of(loader.shared, version, r)?.whole_up_to(0)));
+        let chunks = refs
+            .iter()
+            .filter_map(|r| Some(ChunkReader::of(loader.shared, version, r)?.whole_up_to(0)));
         let chunks: Vec<_> = chunks.collect();
-        for (footer, r) in join_all(chunks.iter().map(ChunkReader::footer)).await.into_iter().zip(&refs) {
+        for (footer, r) in join_all(chunks.iter().map(ChunkReader::footer))
+            .await
+            .into_iter()
+            .zip(&refs)
+        {
             match footer {
                 Ok(footer) => {
-                    self.found.extend((footer.count() > r.count).then_some(r.base_seq.max(range.start)));
+                    self.found
+                        .extend((footer.count() > r.count).then_some(r.base_seq.max(range.start)));
                 }
-                Err(error) => return reached.ok_or_else(|| loader.error(r.base_seq..r.end_seq(), error)),
+                Err(error) => {
+                    return reached.ok_or_else(|| loader.error(r.base_seq..r.end_seq(), error));
+                }
             }
             reached = Some(r.end_seq());
         }
@@ -206,29 +246,54 @@ impl<'a> Eraser<'a> {
 
     /// Tries to replace the chunks of the first positions that were found.
     async fn rewrite_chunks(&mut self, base: &Manifest) -> Result<()> {
-        let (wanted, loader): (Vec<_>, _) =
-            (self.found.iter().map(|at| *at..at + 1).collect(), self.loader(base));
+        let (wanted, loader): (Vec<_>, _) = (
+            self.found.iter().map(|at| *at..at + 1).collect(),
+            self.loader(base),
+        );
         let (mut refs, _) = loader.locate(&wanted).await?;
         while refs.len() > 1 && refs.iter().map(Ref::chunk_bytes).sum::<u64>() > COMMIT_BYTES_MAX {
             refs.pop();
         }
         let rewrite = Rewrite::begin(self.stream, base).await?;
         let into = (base.header.incarnation, base.data_class());
-        let eraser = Arc::new(ChunkEraser { rules: vec![self.rule.clone()], form: Form::of(base), into });
-        let uploads: Vec<_> = refs.iter().map(|r| upload_erased(loader, eraser.clone(), *r)).collect();
+        let eraser = Arc::new(ChunkEraser {
+            rules: vec![self.rule.clone()],
+            form: Form::of(base),
+            into,
+        });
+        let uploads: Vec<_> = refs
+            .iter()
+            .map(|r| upload_erased(loader, eraser.clone(), *r))
+            .collect();
         let (chunks, erased): (Vec<_>, Vec<u64>) = try_join_all(uploads).await?.into_iter().unzip();
         if Box::pin(rewrite.try_replace(&chunks)).await? {
             self.part.erased += erased.iter().sum::<u64>();
-            self.found.retain(|position| refs.last().is_none_or(|last| *position >= last.end_seq()));
+            self.found
+                .retain(|position| refs.last().is_none_or(|last| *position >= last.end_seq()));
         }
         Ok(())
     }
 
     /// Position of the first record of a version that has arrived after a time, or its tail.
-    pub(crate) async fn first_arrived_after(stream: &Stream, version: &Manifest, at_ms: u64) -> Result<u64> {
+    pub(crate) async fn first_arrived_after(
+        stream: &Stream,
+        version: &Manifest,
+        at_ms: u64,
+    ) -> Result<u64> {
         let is_later = |r: &&Ref| r.last_arrival_ms > at_ms;
-        let Some(mut r) = version.levels.iter().rev().flatten().find(is_later).copied() else {
-            let older = version.tail.0.iter().take_while(|commit| commit.arrival_ms <= at_ms);
+        let Some(mut r) = version
+            .levels
+            .iter()
+            .rev()
+            .flatten()
+            .find(is_later)
+            .copied()
+        else {
+            let older = version
+                .tail
+                .0
+                .iter()
+                .take_while(|commit| commit.arrival_ms <= at_ms);
             return Ok(version.tail_base() + older.map(|commit| commit.count).sum::<u64>());
         };
         // Each round descends by one level.
@@ -237,8 +302,16 @@ impl<'a> Eraser<'a> {
                 let index = chunk.footer().await?.first_arrived_at(at_ms + 1);
                 return Ok(r.base_seq + index.saturating_sub(chunk.first).min(r.count));
             }
-            let page = load_page(stream.shared(), &version.hash, version.header.incarnation, &r).await?;
-            let Some(below) = page.refs.iter().find(is_later) else { return Ok(r.end_seq()) };
+            let page = load_page(
+                stream.shared(),
+                &version.hash,
+                version.header.incarnation,
+                &r,
+            )
+            .await?;
+            let Some(below) = page.refs.iter().find(is_later) else {
+                return Ok(r.end_seq());
+            };
             r = *below;
         }
         Ok(r.base_seq)
@@ -251,16 +324,48 @@ async fn upload_erased(
     eraser: Arc<ChunkEraser>,
     old: Ref,
 ) -> Result<(Replacement, u64)> {
-    let RunLoader { shared, manifest: Manifest { hash, header, .. }, memory_wait, .. } = loader;
-    let (incarnation, size) = (header.incarnation, usize::try_from(old.chunk_bytes()).unwrap_or(usize::MAX));
-    let held = shared.options.memory.share().take_within(size.saturating_mul(2), memory_wait).await;
-    let _held =
-        held.map_err(|_out_of_memory| Error::Overloaded("the server has no memory left for this erasure"))?;
-    let (key, unreadable) =
-        (old.key(hash, incarnation), |error| loader.error(old.base_seq..old.end_seq(), error));
-    let object = shared.store.get(&key).await?.ok_or_else(|| unreadable(Error::Missing(old.id)))?;
-    let rewritten = cpu::run(size, move || eraser.rewrite(&object.bytes, &old, incarnation)).await;
+    let RunLoader {
+        shared,
+        manifest: Manifest { hash, header, .. },
+        memory_wait,
+        ..
+    } = loader;
+    let (incarnation, size) = (
+        header.incarnation,
+        usize::try_from(old.chunk_bytes()).unwrap_or(usize::MAX),
+    );
+    let held = shared
+        .options
+        .memory
+        .share()
+        .take_within(size.saturating_mul(2), memory_wait)
+        .await;
+    let _held = held.map_err(|_out_of_memory| {
+        Error::Overloaded("the server has no memory left for this erasure")
+    })?;
+    let (key, unreadable) = (old.key(hash, incarnation), |error| {
+        loader.error(old.base_seq..old.end_seq(), error)
+    });
+    let object = shared
+        .store
+        .get(&key)
+        .await?
+        .ok_or_else(|| unreadable(Error::Missing(old.id)))?;
+    let rewritten = cpu::run(size, move || {
+        eraser.rewrite(&object.bytes, &old, incarnation)
+    })
+    .await;
     let new = rewritten.map_err(|why| unreadable(storage::Error::damaged(key, why).into()))?;
-    shared.store.put(&new.chunk.key(hash, incarnation), new.bytes).await?;
-    Ok((Replacement { old, new: new.chunk, changes_index: new.had_placeholder }, new.erased))
+    shared
+        .store
+        .put(&new.chunk.key(hash, incarnation), new.bytes)
+        .await?;
+    Ok((
+        Replacement {
+            old,
+            new: new.chunk,
+            changes_index: new.had_placeholder,
+        },
+        new.erased,
+    ))
 }

@@ -53,24 +53,44 @@ impl Events<'_> {
         limit: Limit,
     ) -> Result<Page> {
         let (versions, history) = (&self.0.versions, version.doc.header.history());
-        let (end, mut version, mut missing) =
-            (range.end.min(version.doc.log.next_seq_num), version.clone(), None);
+        let (end, mut version, mut missing) = (
+            range.end.min(version.doc.log.next_seq_num),
+            version.clone(),
+            None,
+        );
         for _ in 0..VERSIONS_MAX {
             let read = async {
                 let oldest = Records::of(versions).oldest(&version.doc, missing).await?;
-                let search =
-                    Search { shared: &versions.shared, version: &version, pattern, direction, missing };
-                let Found { records, rest, .. } =
-                    search.run(range.start.max(oldest).min(end)..end, limit).await?;
-                Ok(Page { records, rest, oldest })
+                let search = Search {
+                    shared: &versions.shared,
+                    version: &version,
+                    pattern,
+                    direction,
+                    missing,
+                };
+                let Found { records, rest, .. } = search
+                    .run(range.start.max(oldest).min(end)..end, limit)
+                    .await?;
+                Ok(Page {
+                    records,
+                    rest,
+                    oldest,
+                })
             };
             match read.await {
                 // The sweeper may have replaced the object.
                 Err(Error::Missing(id)) => missing = Some(id),
                 Err(error) => return Err(error),
                 Ok(page) => {
-                    let bytes: u64 = page.records.iter().map(SequencedRecord::metered_bytes).sum();
-                    versions.shared.meter.count(&[(Counter::ReadBytes, bytes as i64)]);
+                    let bytes: u64 = page
+                        .records
+                        .iter()
+                        .map(SequencedRecord::metered_bytes)
+                        .sum();
+                    versions
+                        .shared
+                        .meter
+                        .count(&[(Counter::ReadBytes, bytes as i64)]);
                     return Ok(page);
                 }
             }
@@ -79,7 +99,9 @@ impl Events<'_> {
                 .filter(|now| now.doc.header.history() == history)
                 .ok_or(Error::NoStream)?;
         }
-        Err(Error::Overloaded("the stream is being rewritten faster than it can be read"))
+        Err(Error::Overloaded(
+            "the stream is being rewritten faster than it can be read",
+        ))
     }
 
     /// Appends a batch unless it is a repeat, or its condition fails. Yields `None` if the stream is not ready for events, because
@@ -97,19 +119,33 @@ impl Events<'_> {
             let is_current = versions.is_known_since(arrived);
             let checked = match versions.known_live() {
                 Ok(version) => {
-                    let check = Check { stream: self.0, version: &version, input, condition, missing };
+                    let check = Check {
+                        stream: self.0,
+                        version: &version,
+                        input,
+                        condition,
+                        missing,
+                    };
                     in_time(deadline, check.run()).await
                 }
                 Err(error) => Err(error),
             };
             match checked {
-                Ok(Checked::Passed { guard, retention_secs }) => {
+                Ok(Checked::Passed {
+                    guard,
+                    retention_secs,
+                }) => {
                     let guarded = Arc::new(input.with_guard(guard));
                     match self.0.append_until(deadline, guarded, None).await {
                         Ok(ack) => {
                             let first = ack.start.seq_num;
                             let last = ack.end.seq_num - 1;
-                            return Ok(Some(Ok(Appended { first, last, is_repeat: false, retention_secs })));
+                            return Ok(Some(Ok(Appended {
+                                first,
+                                last,
+                                is_repeat: false,
+                                retention_secs,
+                            })));
                         }
                         Err(Error::Rejected(Rejection::SeqNumMismatch { .. })) => {}
                         Err(error) => return Err(error),
@@ -127,7 +163,9 @@ impl Events<'_> {
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::Overloaded("other appends came first until the deadline"))
+        Err(Error::Overloaded(
+            "other appends came first until the deadline",
+        ))
     }
 }
 
@@ -161,7 +199,11 @@ impl Check<'_> {
             return Err(Rejection::OtherEncryption.into());
         }
         let tail = manifest.log.next_seq_num;
-        let id = self.input.records().first().and_then(|first| id_of(&first.headers));
+        let id = self
+            .input
+            .records()
+            .first()
+            .and_then(|first| id_of(&first.headers));
         let from = self.condition.map_or(0, Condition::first_position);
         if self
             .condition
@@ -176,16 +218,25 @@ impl Check<'_> {
                 events: tail,
             });
         }
-        let Some(index) = manifest.header.event_index() else { return Ok(Checked::NotReady) };
+        let Some(index) = manifest.header.event_index() else {
+            return Ok(Checked::NotReady);
+        };
         if manifest.header.has_default_retention() {
             return Ok(Checked::NotReady);
         }
         let retention_secs = self.retention_secs();
-        let query = self.condition.map(|condition| &condition.fail_if_events_match);
+        let query = self
+            .condition
+            .map(|condition| &condition.fail_if_events_match);
         if query.is_none() && id.is_none() {
-            return Ok(Checked::Passed { guard: None, retention_secs });
+            return Ok(Checked::Passed {
+                guard: None,
+                retention_secs,
+            });
         }
-        let oldest = Records::of(&self.stream.versions).oldest(manifest, self.missing).await?;
+        let oldest = Records::of(&self.stream.versions)
+            .oldest(manifest, self.missing)
+            .await?;
         let range = from.max(oldest)..tail;
         let has_all_events = from >= oldest;
         let judged = if has_all_events { query } else { None };
@@ -194,7 +245,9 @@ impl Check<'_> {
             self.first_match(judged.map(Pattern::Query), range.clone())
         );
         if let Some(first) = repeat? {
-            return Box::pin(self.compare_repeat(first)).await.map(Checked::Decided);
+            return Box::pin(self.compare_repeat(first))
+                .await
+                .map(Checked::Decided);
         }
         if query.is_some() && !has_all_events {
             return declined(Declined::EventsGone { oldest });
@@ -209,7 +262,10 @@ impl Check<'_> {
             query: query.cloned(),
             id: id.map(str::to_owned),
         };
-        Ok(Checked::Passed { guard: Some(guard), retention_secs })
+        Ok(Checked::Passed {
+            guard: Some(guard),
+            retention_secs,
+        })
     }
 
     fn retention_secs(&self) -> Option<u64> {
@@ -217,15 +273,33 @@ impl Check<'_> {
     }
 
     fn search<'b>(&'b self, pattern: Pattern<'b>) -> Search<'b> {
-        let Self { stream, version, missing, .. } = *self;
-        Search { shared: &stream.versions.shared, version, pattern, direction: Direction::Forwards, missing }
+        let Self {
+            stream,
+            version,
+            missing,
+            ..
+        } = *self;
+        Search {
+            shared: &stream.versions.shared,
+            version,
+            pattern,
+            direction: Direction::Forwards,
+            missing,
+        }
     }
 
     /// Position of the first match, if there is a pattern.
-    async fn first_match(&self, pattern: Option<Pattern<'_>>, mut rest: Range<u64>) -> Result<Option<u64>> {
-        let Some(pattern) = pattern else { return Ok(None) };
+    async fn first_match(
+        &self,
+        pattern: Option<Pattern<'_>>,
+        mut rest: Range<u64>,
+    ) -> Result<Option<u64>> {
+        let Some(pattern) = pattern else {
+            return Ok(None);
+        };
         while !rest.is_empty() {
-            let found = Box::pin(self.search(pattern).run(rest, Limit { count: 1, bytes: 0 })).await?;
+            let found =
+                Box::pin(self.search(pattern).run(rest, Limit { count: 1, bytes: 0 })).await?;
             if let Some(first) = found.records.first() {
                 return Ok(Some(first.seq_num));
             }
@@ -244,10 +318,15 @@ impl Check<'_> {
         let mut timestamp = None;
         let mut rest = first..self.version.doc.log.next_seq_num.min(last + 1);
         while !rest.is_empty() {
-            let limit = Limit { count, bytes: BATCH_METERED_BYTES_MAX };
+            let limit = Limit {
+                count,
+                bytes: BATCH_METERED_BYTES_MAX,
+            };
             let found = self.search(Pattern::Query(&all)).run(rest, limit).await?;
             for stored in found.records {
-                let Some((position, sent)) = unmatched.next() else { return in_use };
+                let Some((position, sent)) = unmatched.next() else {
+                    return in_use;
+                };
                 // The events of one append have one timestamp. Without this check, a writer that may not read could test
                 // guesses of the events that others have appended after its own.
                 let has_same_time = *timestamp.get_or_insert(stored.timestamp) == stored.timestamp;
@@ -260,7 +339,12 @@ impl Check<'_> {
         if unmatched.next().is_some() {
             return in_use;
         }
-        Ok(Ok(Appended { first, last, is_repeat: true, retention_secs: self.retention_secs() }))
+        Ok(Ok(Appended {
+            first,
+            last,
+            is_repeat: true,
+            retention_secs: self.retention_secs(),
+        }))
     }
 }
 

@@ -43,11 +43,16 @@ impl SharedPoller {
     pub(super) fn follow(&self, stream: &Arc<Stream>) -> Follow {
         let mut shared = self.0.lock();
         let poller = shared.upgrade().unwrap_or_else(|| {
-            let poller = Arc::new(Poller(stream.shared().tasks.spawn(poll(Arc::downgrade(stream)))));
+            let poller = Arc::new(Poller(
+                stream.shared().tasks.spawn(poll(Arc::downgrade(stream))),
+            ));
             *shared = Arc::downgrade(&poller);
             poller
         });
-        Follow { _poller: poller, versions: stream.versions.watch() }
+        Follow {
+            _poller: poller,
+            versions: stream.versions.watch(),
+        }
     }
 }
 
@@ -80,7 +85,9 @@ async fn poll(stream: Weak<Stream>) {
     let mut last = (0, 0);
     let mut pause = Duration::ZERO;
     loop {
-        let Some(stream) = stream.upgrade() else { return };
+        let Some(stream) = stream.upgrade() else {
+            return;
+        };
         let began = monotonic();
         pause = match stream.versions.poll(pause / 2).await {
             Ok(current) => {
@@ -104,8 +111,15 @@ async fn poll(stream: Weak<Stream>) {
 /// Poll interval of the storage class, longer after many polls without a change.
 fn interval(stream: &Stream, unchanged: u32) -> Duration {
     let options = &stream.shared().options;
-    let class = stream.known().map(|known| known.doc.config.storage_class).unwrap_or_default();
+    let class = stream
+        .known()
+        .map(|known| known.doc.config.storage_class)
+        .unwrap_or_default();
     let shortest = options.poll_interval(class);
-    let stretches = i32::try_from(unchanged / POLLS_PER_STRETCH).unwrap_or(i32::MAX).min(32);
-    shortest.mul_f64(1.5f64.powi(stretches)).min(options.poll_idle.max(shortest))
+    let stretches = i32::try_from(unchanged / POLLS_PER_STRETCH)
+        .unwrap_or(i32::MAX)
+        .min(32);
+    shortest
+        .mul_f64(1.5f64.powi(stretches))
+        .min(options.poll_idle.max(shortest))
 }

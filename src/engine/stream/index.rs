@@ -66,7 +66,10 @@ impl StreamIndex<'_> {
         let note = key::events_note(&indexed.hash, indexed.header.incarnation);
         let put = async { Ok(shared.store.put(&note, Bytes::new()).await?) };
         if let Err(error) = in_time(shared.deadline(), put).await {
-            tracing::warn!(error = describe(&error), "cannot note that a stream has events");
+            tracing::warn!(
+                error = describe(&error),
+                "cannot note that a stream has events"
+            );
         }
     }
 
@@ -75,23 +78,38 @@ impl StreamIndex<'_> {
         let age = Stopwatch::start(&self.0.shared().clock);
         self.0.reload().await?;
         let version = self.0.known_live()?;
-        let Some(segments) = Segments::of(&self.0.versions.shared, &version.doc) else { return Ok(None) };
+        let Some(segments) = Segments::of(&self.0.versions.shared, &version.doc) else {
+            return Ok(None);
+        };
         let (existing, listed) = segments.list_all().await?;
         let mut builder = Builder::new(segments, existing, age, deadline);
         let outcome = builder.build_from(0).await;
         let held = version.doc.first_held()..version.doc.log.next_seq_num;
         let keys = segments.keys();
-        let ids: Vec<_> = listed.iter().filter_map(|listed| keys.owner(&listed.key)).collect();
+        let ids: Vec<_> = listed
+            .iter()
+            .filter_map(|listed| keys.owner(&listed.key))
+            .collect();
         let unused = builder.existing.unused(&ids, held.clone());
-        let unused = listed
-            .into_iter()
-            .filter_map(|listed| unused.get(&keys.owner(&listed.key)?).map(|since_ms| (listed, *since_ms)));
+        let unused = listed.into_iter().filter_map(|listed| {
+            unused
+                .get(&keys.owner(&listed.key)?)
+                .map(|since_ms| (listed, *since_ms))
+        });
         let (unused, indexed_to) = (unused.collect(), builder.existing.covered_to(held));
-        Ok(Some(Completed { version, outcome, indexed_to, unused }))
+        Ok(Some(Completed {
+            version,
+            outcome,
+            indexed_to,
+            unused,
+        }))
     }
 
     /// Compares all segments with the records of a version. [`Error::Missing`] asks for a newer version.
-    pub(crate) async fn verify(self, manifest: &Manifest) -> std::result::Result<Vec<SegmentFault>, Error> {
+    pub(crate) async fn verify(
+        self,
+        manifest: &Manifest,
+    ) -> std::result::Result<Vec<SegmentFault>, Error> {
         match Segments::of(&self.0.versions.shared, manifest) {
             Some(segments) => verify(segments).await,
             None => Ok(Vec::new()),

@@ -67,7 +67,13 @@ impl Stream {
     fn new(shared: Arc<Shared>, identity: Identity, on_resize: OnResize) -> Self {
         let memory = shared.options.memory.share();
         let versions = Versions::new(shared, identity.clone(), on_resize);
-        Self { identity, memory, versions, queue: Queue::default(), poller: SharedPoller::default() }
+        Self {
+            identity,
+            memory,
+            versions,
+            queue: Queue::default(),
+            poller: SharedPoller::default(),
+        }
     }
 
     fn shared(&self) -> &Shared {
@@ -119,13 +125,22 @@ impl Stream {
         next: &Manifest,
         deadline: Deadline,
     ) -> std::result::Result<Attempt, storage::Error> {
-        let change = Change { purpose: Purpose::Other, base, next: &mut next.clone().into(), deadline };
+        let change = Change {
+            purpose: Purpose::Other,
+            base,
+            next: &mut next.clone().into(),
+            deadline,
+        };
         self.versions.lock(deadline).await?.commit(change).await
     }
 
     /// Adds a batch to the manifest that will create the stream, if it fits and is accepted. The acknowledgement is valid once
     /// that manifest is committed.
-    pub(crate) fn add_first_batch(&self, first: &mut Manifest, input: Arc<AppendInput>) -> Option<AppendAck> {
+    pub(crate) fn add_first_batch(
+        &self,
+        first: &mut Manifest,
+        input: Arc<AppendInput>,
+    ) -> Option<AppendAck> {
         append::add_first_batch(self.shared(), first, input)
     }
 
@@ -141,19 +156,34 @@ impl Stream {
 
     /// Changes a live stream: commits what `change` makes of the current version, and starts over while other writers
     /// come first. `change` returns `None` if there is nothing to change.
-    pub async fn update(&self, change: impl FnMut(&Manifest) -> Option<Manifest>) -> Result<Updated> {
-        self.versions.update(Purpose::Other, Start::Current, change).await
+    pub async fn update(
+        &self,
+        change: impl FnMut(&Manifest) -> Option<Manifest>,
+    ) -> Result<Updated> {
+        self.versions
+            .update(Purpose::Other, Start::Current, change)
+            .await
     }
 
     /// Like [`Stream::update`], but tries to replace the known version first.
-    pub async fn update_known(&self, change: impl FnMut(&Manifest) -> Option<Manifest>) -> Result<Updated> {
-        self.versions.update(Purpose::Other, Start::Known, change).await
+    pub async fn update_known(
+        &self,
+        change: impl FnMut(&Manifest) -> Option<Manifest>,
+    ) -> Result<Updated> {
+        self.versions
+            .update(Purpose::Other, Start::Known, change)
+            .await
     }
 
     /// Like [`Stream::update_known`], for changes that leave the records and the state of the stream as they are. They do not
     /// disturb a server that appends to the stream, and `change` may get a manifest without the newest records.
-    pub async fn update_stored(&self, change: impl FnMut(&Manifest) -> Option<Manifest>) -> Result<Updated> {
-        self.versions.update(Purpose::Maintenance, Start::Known, change).await
+    pub async fn update_stored(
+        &self,
+        change: impl FnMut(&Manifest) -> Option<Manifest>,
+    ) -> Result<Updated> {
+        self.versions
+            .update(Purpose::Maintenance, Start::Known, change)
+            .await
     }
 
     /// Like [`Stream::update_stored`], for the position in a feed. The stream also stays in the express store.
@@ -163,17 +193,25 @@ impl Stream {
     ) -> Result<Updated> {
         let change = |now: &Manifest| {
             let member = change(now)?;
-            let mut next = Manifest { place: now.place, ..now.next() };
+            let mut next = Manifest {
+                place: now.place,
+                ..now.next()
+            };
             next.header.set_feed_role(Some(FeedRole::Member(member)));
             Some(next)
         };
-        self.versions.update(Purpose::Position, Start::Known, change).await
+        self.versions
+            .update(Purpose::Position, Start::Known, change)
+            .await
     }
 
     /// Detaches the stream from a journal that has ended, so that readers need its manifest only. Settling a journal misses the
     /// streams that have no records in it.
     pub(crate) async fn leave_ended_journal(&self) -> Result<()> {
-        match self.update(|now| self.versions.names_ended_journal(now).then(|| now.next())).await {
+        match self
+            .update(|now| self.versions.names_ended_journal(now).then(|| now.next()))
+            .await
+        {
             Ok(_) | Err(Error::NoStream) => Ok(()),
             Err(error) => Err(error),
         }
@@ -185,7 +223,8 @@ impl Stream {
         input: Arc<AppendInput>,
         incarnation: Option<Incarnation>,
     ) -> Result<AppendAck> {
-        self.append_until(self.shared().deadline(), input, incarnation).await
+        self.append_until(self.shared().deadline(), input, incarnation)
+            .await
     }
 
     /// Like [`Stream::append`], for a call that has begun earlier.
@@ -195,8 +234,13 @@ impl Stream {
         input: Arc<AppendInput>,
         incarnation: Option<Incarnation>,
     ) -> Result<AppendAck> {
-        let submitted = self.queue.push(input, incarnation.map(Session::begin), None, deadline)?;
-        self.shared().scheduler.write_until(self, submitted.outcome()).await
+        let submitted = self
+            .queue
+            .push(input, incarnation.map(Session::begin), None, deadline)?;
+        self.shared()
+            .scheduler
+            .write_until(self, submitted.outcome())
+            .await
     }
 
     /// Queues a batch behind those submitted before it. The memory is released once the batch is answered.
@@ -206,7 +250,9 @@ impl Stream {
         session: Option<Arc<Session>>,
         memory: Option<Held>,
     ) -> Result<Submitted> {
-        let submitted = self.queue.push(input, session, memory, self.shared().deadline())?;
+        let submitted = self
+            .queue
+            .push(input, session, memory, self.shared().deadline())?;
         self.shared().scheduler.write_in_background(self);
         Ok(submitted)
     }
@@ -221,7 +267,13 @@ impl Stream {
         version: &Arc<ManifestVersion>,
         end: u64,
     ) -> Result<Option<u64>> {
-        ChunkCopier { source: &source.versions, target: &self.versions, into }.copy(version, end).await
+        ChunkCopier {
+            source: &source.versions,
+            target: &self.versions,
+            into,
+        }
+        .copy(version, end)
+        .await
     }
 
     /// Uploads an object, and commits the manifest that `change` makes to name it. `change` returns `None` if the stream
@@ -236,12 +288,20 @@ impl Stream {
 
     /// Loads a side object that this manifest names.
     pub async fn load_side_object(&self, manifest: &Manifest, object: Ref) -> Result<Bytes> {
-        Records::of(&self.versions).load_side_object(manifest, object).await
+        Records::of(&self.versions)
+            .load_side_object(manifest, object)
+            .await
     }
 
     /// Sequence number at which a read begins, or [`Error::BeyondTail`].
-    pub async fn resolve_start(&self, version: &Arc<ManifestVersion>, request: &ReadRequest) -> Result<u64> {
-        Records::of(&self.versions).resolve_start(version, request).await
+    pub async fn resolve_start(
+        &self,
+        version: &Arc<ManifestVersion>,
+        request: &ReadRequest,
+    ) -> Result<u64> {
+        Records::of(&self.versions)
+            .resolve_start(version, request)
+            .await
     }
 
     /// One batch of records of this version, from `from` on. It stops before `metered_bytes_max` unless its first record
@@ -253,7 +313,9 @@ impl Stream {
         limits: ReadLimits,
         metered_bytes_max: u64,
     ) -> Result<Batch> {
-        Records::of(&self.versions).read_batch(version, from, limits, metered_bytes_max).await
+        Records::of(&self.versions)
+            .read_batch(version, from, limits, metered_bytes_max)
+            .await
     }
 
     /// Reads records with their arrival times, also trimmed and expired ones: see [`read_held`].
@@ -268,26 +330,51 @@ impl Stream {
 
     /// Loads the chunks of the `batches` that follow the one at `from` into memory.
     pub async fn load_ahead(&self, version: &ManifestVersion, from: u64, batches: u64) {
-        Records::of(&self.versions).load_ahead(version, from, batches).await;
+        Records::of(&self.versions)
+            .load_ahead(version, from, batches)
+            .await;
     }
 
     /// Asks the sweeper to visit an incarnation, not before `at_ms`. Returns the key of the due marker.
-    pub async fn schedule_visit(&self, incarnation: Incarnation, at_ms: u64) -> store::Result<String> {
-        put_marker(self.shared(), &DueMarker::stream(&self.identity, incarnation, false), at_ms).await
+    pub async fn schedule_visit(
+        &self,
+        incarnation: Incarnation,
+        at_ms: u64,
+    ) -> store::Result<String> {
+        put_marker(
+            self.shared(),
+            &DueMarker::stream(&self.identity, incarnation, false),
+            at_ms,
+        )
+        .await
     }
 
     /// Asks the sweeper for a last visit to an incarnation that ends now.
     pub async fn schedule_final_visit(&self, incarnation: Incarnation) -> store::Result<String> {
-        let at_ms = self.shared().clock.now_ms().saturating_add(FINAL_VISIT_AFTER_MS);
-        put_marker(self.shared(), &DueMarker::stream(&self.identity, incarnation, true), at_ms).await
+        let at_ms = self
+            .shared()
+            .clock
+            .now_ms()
+            .saturating_add(FINAL_VISIT_AFTER_MS);
+        put_marker(
+            self.shared(),
+            &DueMarker::stream(&self.identity, incarnation, true),
+            at_ms,
+        )
+        .await
     }
 
     /// Asks the sweeper to remove the objects of an incarnation that is about to end. If it never had any, the final visit
     /// is enough.
     pub async fn schedule_removal(&self, incarnation: Incarnation) -> store::Result<String> {
-        let known = self.known().filter(|known| known.doc.header.incarnation == incarnation);
+        let known = self
+            .known()
+            .filter(|known| known.doc.header.incarnation == incarnation);
         match known.is_some_and(|known| known.doc.may_have_chunks()) {
-            true => self.schedule_visit(incarnation, self.shared().clock.now_ms()).await,
+            true => {
+                self.schedule_visit(incarnation, self.shared().clock.now_ms())
+                    .await
+            }
             false => self.schedule_final_visit(incarnation).await,
         }
     }
@@ -301,7 +388,10 @@ impl Stream {
 
     /// Removes what earlier versions of the manifest have left in the express store.
     pub async fn remove_outdated_versions(&self, manifest: &Manifest) -> store::Result<()> {
-        self.shared().places.remove_outdated(manifest, self.shared().clock.now_ms()).await
+        self.shared()
+            .places
+            .remove_outdated(manifest, self.shared().clock.now_ms())
+            .await
     }
 
     /// Loads the stream, unless it is known well enough to find its owner.

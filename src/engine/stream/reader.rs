@@ -34,7 +34,13 @@ impl Reader {
     #[must_use]
     pub fn new(stream: Arc<Stream>, version: Arc<ManifestVersion>, next_seq_num: u64) -> Self {
         let memory = stream.memory.clone();
-        Self { stream, version, next_seq_num, follow: None, memory }
+        Self {
+            stream,
+            version,
+            next_seq_num,
+            follow: None,
+            memory,
+        }
     }
 
     /// Uses the memory of this consumer for batches, for example of a connection, and not that of the stream.
@@ -74,34 +80,57 @@ impl Reader {
 
     /// Waits until there is memory for the next batch and its encoded form. Records have up to `record_bytes_max` bytes.
     pub async fn hold_batch(&self, metered_bytes_max: u64, record_bytes_max: u64) -> Result<Held> {
-        let bytes = self.next_batch_bytes(metered_bytes_max, record_bytes_max).saturating_mul(2);
+        let bytes = self
+            .next_batch_bytes(metered_bytes_max, record_bytes_max)
+            .saturating_mul(2);
         let held = self.memory.take_within(bytes, MEMORY_TIMEOUT).await;
-        held.map_err(|_out_of_memory| Error::Overloaded("the server has no memory left for this read"))
+        held.map_err(|_out_of_memory| {
+            Error::Overloaded("the server has no memory left for this read")
+        })
     }
 
     /// Largest size of the next batch.
     fn next_batch_bytes(&self, metered_bytes_max: u64, record_bytes_max: u64) -> usize {
         let manifest = &self.version.doc;
-        let refs = manifest.levels.iter().rev().flatten().map(|r| (r.end_seq(), r.metered_bytes));
+        let refs = manifest
+            .levels
+            .iter()
+            .rev()
+            .flatten()
+            .map(|r| (r.end_seq(), r.metered_bytes));
         let mut end_seq = manifest.tail_base();
         let inline = manifest.tail.0.iter().map(|commit| {
             end_seq += commit.count;
             (end_seq, commit.metered_bytes)
         });
-        let mut left = refs.chain(inline).filter(|(end_seq, _)| *end_seq > self.next_seq_num).map(|(_, b)| b);
+        let mut left = refs
+            .chain(inline)
+            .filter(|(end_seq, _)| *end_seq > self.next_seq_num)
+            .map(|(_, b)| b);
         // The first record alone may be larger than a batch.
         let first = left.next().unwrap_or(0);
-        let bytes = (first + left.sum::<u64>()).min(metered_bytes_max.max(first.min(record_bytes_max)));
+        let bytes =
+            (first + left.sum::<u64>()).min(metered_bytes_max.max(first.min(record_bytes_max)));
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
     /// Reads the next batch without moving on, so that the future may be dropped at any time. The batch stops before
     /// `metered_bytes_max` unless its first record alone is larger.
     pub async fn read(&self, limits: ReadLimits, metered_bytes_max: u64) -> Result<Batch> {
-        let read = self.stream.read_batch(&self.version, self.next_seq_num, limits, metered_bytes_max).await;
+        let read = self
+            .stream
+            .read_batch(&self.version, self.next_seq_num, limits, metered_bytes_max)
+            .await;
         if let Ok(batch) = &read {
-            let bytes: u64 = batch.records.iter().map(SequencedRecord::metered_bytes).sum();
-            self.stream.shared().meter.count(&[(Counter::ReadBytes, bytes as i64)]);
+            let bytes: u64 = batch
+                .records
+                .iter()
+                .map(SequencedRecord::metered_bytes)
+                .sum();
+            self.stream
+                .shared()
+                .meter
+                .count(&[(Counter::ReadBytes, bytes as i64)]);
         }
         read
     }
@@ -109,8 +138,12 @@ impl Reader {
     /// Loads the chunks of later batches into memory, if there is enough.
     pub async fn load_ahead(&self, batches: u64) {
         let bytes = usize::try_from(batches * BATCH_METERED_BYTES_MAX).unwrap_or(usize::MAX);
-        let Some(_held) = self.memory.try_take(bytes) else { return };
-        self.stream.load_ahead(&self.version, self.next_seq_num, batches).await;
+        let Some(_held) = self.memory.try_take(bytes) else {
+            return;
+        };
+        self.stream
+            .load_ahead(&self.version, self.next_seq_num, batches)
+            .await;
     }
 
     /// Moves on, usually to the end of a batch.
@@ -134,7 +167,9 @@ impl Reader {
     pub async fn wait_for_change(&mut self, longest: Duration) -> Result<bool> {
         let header = &self.version.doc.header;
         let follow = self.follow.get_or_insert_with(|| self.stream.follow());
-        let Ok(newer) = tokio::time::timeout(longest, follow.after(self.version.doc.revision())).await else {
+        let Ok(newer) =
+            tokio::time::timeout(longest, follow.after(self.version.doc.revision())).await
+        else {
             return Ok(false);
         };
         if newer.doc.header.incarnation != header.incarnation || !newer.doc.header.is_live() {

@@ -38,7 +38,10 @@ struct Recent {
 
 impl Recent {
     fn weigh(stream: Arc<Stream>) -> Self {
-        Self { bytes: HANDLE_BYTES + stream.versions.memory_bytes(), stream }
+        Self {
+            bytes: HANDLE_BYTES + stream.versions.memory_bytes(),
+            stream,
+        }
     }
 }
 
@@ -54,7 +57,12 @@ impl Weighter<StreamHash, Recent> for ByBytes {
 impl Registry {
     pub(crate) fn new(bytes_max: u64) -> Self {
         Self {
-            recent: Arc::new(bounded_cache(bytes_max, HANDLE_BYTES, PROTECTED_SHARE, ByBytes)),
+            recent: Arc::new(bounded_cache(
+                bytes_max,
+                HANDLE_BYTES,
+                PROTECTED_SHARE,
+                ByBytes,
+            )),
             all: InUse::default(),
         }
     }
@@ -65,7 +73,11 @@ impl Registry {
     }
 
     /// The handle of a stream. A new one gets the resources from `shared`.
-    pub(crate) fn get(&self, identity: &Identity, shared: impl FnOnce() -> Arc<Shared>) -> Arc<Stream> {
+    pub(crate) fn get(
+        &self,
+        identity: &Identity,
+        shared: impl FnOnce() -> Arc<Shared>,
+    ) -> Arc<Stream> {
         let hash = identity.hash();
         if let Some(found) = self.recent.get(&hash) {
             return found.stream;
@@ -79,7 +91,9 @@ impl Registry {
                 let _ = recent.replace(hash, Recent::weigh(found.stream), true);
             }
         };
-        let stream = self.all.get(hash, || Stream::new(shared(), identity.clone(), Box::new(on_resize)));
+        let stream = self.all.get(hash, || {
+            Stream::new(shared(), identity.clone(), Box::new(on_resize))
+        });
         self.recent.insert(hash, Recent::weigh(stream.clone()));
         stream
     }
@@ -98,7 +112,10 @@ struct WeakValues<K, V> {
 
 impl<K, V> Default for InUse<K, V> {
     fn default() -> Self {
-        Self(Mutex::new(WeakValues { values: HashMap::new(), kept: 0 }))
+        Self(Mutex::new(WeakValues {
+            values: HashMap::new(),
+            kept: 0,
+        }))
     }
 }
 

@@ -13,7 +13,11 @@ use crate::types::text::as_json;
 
 /// Whether both have the same id, type, set of tags and data. The data of an erased event cannot be compared.
 pub(super) fn is_same_event(sent: &Record, stored: SequencedRecord) -> bool {
-    let sent = SequencedRecord { headers: sent.headers.clone(), body: sent.body.clone(), ..stored };
+    let sent = SequencedRecord {
+        headers: sent.headers.clone(),
+        body: sent.body.clone(),
+        ..stored
+    };
     let sent = StoredEvent::new(sent, Source::Stream);
     let stored = StoredEvent::new(stored, Source::Stream);
     sent.id == stored.id
@@ -49,5 +53,8 @@ fn is_same_json(left: &str, right: &str) -> bool {
 }
 
 fn parse_both<'a, T: serde::Deserialize<'a>>(left: &'a str, right: &'a str) -> Option<[T; 2]> {
-    Some([serde_json::from_str(left).ok()?, serde_json::from_str(right).ok()?])
+    Some([
+        serde_json::from_str(left).ok()?,
+        serde_json::from_str(right).ok()?,
+    ])
 }

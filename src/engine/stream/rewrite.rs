@@ -41,9 +41,18 @@ pub(super) struct Replacement {
 impl<'a> Rewrite<'a> {
     pub(crate) async fn begin(stream: &'a Stream, base: &'a Manifest) -> Result<Self> {
         let now_ms = stream.shared().clock.now_ms();
-        let at_ms = key::due_at_ms(&base.due).unwrap_or(now_ms).clamp(now_ms, now_ms + VISIT_AFTER_MS);
-        let due = stream.schedule_visit(base.header.incarnation, key::due_not_before(at_ms)).await?;
-        Ok(Self { stream, base, context: UploadContext::new(base, now_ms), due })
+        let at_ms = key::due_at_ms(&base.due)
+            .unwrap_or(now_ms)
+            .clamp(now_ms, now_ms + VISIT_AFTER_MS);
+        let due = stream
+            .schedule_visit(base.header.incarnation, key::due_not_before(at_ms))
+            .await?;
+        Ok(Self {
+            stream,
+            base,
+            context: UploadContext::new(base, now_ms),
+            due,
+        })
     }
 
     /// Commits a version without other changes, so that no running upload can be committed. `None` if the base is outdated.
@@ -54,11 +63,17 @@ impl<'a> Rewrite<'a> {
     /// Tries to move the inline tail of the base into a chunk.
     pub(super) async fn roll_tail(self) -> Result<()> {
         let (base, mut rolled) = (self.base, self.base.clone());
-        Roller::default().roll_tail(&self.stream.versions.shared, &mut rolled).await?;
+        Roller::default()
+            .roll_tail(&self.stream.versions.shared, &mut rolled)
+            .await?;
         let swap = |now: &Manifest| {
-            let mut next =
-                (now.levels == base.levels && now.tail_base() == base.tail_base()).then(|| now.next())?;
-            next.tail.0 = now.tail.0.get(base.tail.0.len() - rolled.tail.0.len()..)?.to_vec();
+            let mut next = (now.levels == base.levels && now.tail_base() == base.tail_base())
+                .then(|| now.next())?;
+            next.tail.0 = now
+                .tail
+                .0
+                .get(base.tail.0.len() - rolled.tail.0.len()..)?
+                .to_vec();
             next.levels.clone_from(&rolled.levels);
             Some(next)
         };
@@ -69,7 +84,10 @@ impl<'a> Rewrite<'a> {
     pub(super) async fn try_replace(self, chunks: &[Replacement]) -> Result<bool> {
         for _ in 0..ATTEMPTS_MAX {
             let newest = self.stream.known_live()?;
-            if !self.context.permits(&newest.doc, self.stream.shared().clock.now_ms()) {
+            if !self
+                .context
+                .permits(&newest.doc, self.stream.shared().clock.now_ms())
+            {
                 break;
             }
             let (mut top, mut replaced) = (HashMap::new(), Vec::new());
@@ -92,7 +110,8 @@ impl<'a> Rewrite<'a> {
                 return Ok(true);
             }
         }
-        self.remove(chunks.iter().map(|chunk| chunk.new).collect()).await;
+        self.remove(chunks.iter().map(|chunk| chunk.new).collect())
+            .await;
         Ok(false)
     }
 
@@ -105,26 +124,31 @@ impl<'a> Rewrite<'a> {
     ) -> BoxFuture<'b, Result<Ref>> {
         Box::pin(async move {
             let (shared, hash) = (self.stream.shared(), &self.base.hash);
-            let new =
-                match chunks.iter().find(|chunk| (r.base_seq..r.end_seq()).contains(&chunk.old.base_seq)) {
-                    Some(chunk) if chunk.old == r => chunk.new,
-                    Some(_) if matches!(r.target, Target::Page { .. }) => {
-                        let mut page =
-                            Page::clone(&*load_page(shared, hash, self.context.incarnation, &r).await?);
-                        for r in &mut page.refs {
-                            *r = self.replace_below(*r, chunks, replaced).await?;
-                        }
-                        put_page(shared, hash, page).await?
+            let new = match chunks
+                .iter()
+                .find(|chunk| (r.base_seq..r.end_seq()).contains(&chunk.old.base_seq))
+            {
+                Some(chunk) if chunk.old == r => chunk.new,
+                Some(_) if matches!(r.target, Target::Page { .. }) => {
+                    let mut page =
+                        Page::clone(&*load_page(shared, hash, self.context.incarnation, &r).await?);
+                    for r in &mut page.refs {
+                        *r = self.replace_below(*r, chunks, replaced).await?;
                     }
-                    Some(_) | None => return Ok(r),
-                };
+                    put_page(shared, hash, page).await?
+                }
+                Some(_) | None => return Ok(r),
+            };
             replaced.push(r);
             Ok(new)
         })
     }
 
     /// Commits what `change` makes of the current version, unless that may not name the uploads.
-    async fn commit(&self, change: impl Fn(&Manifest) -> Option<Manifest>) -> Result<Option<Box<Manifest>>> {
+    async fn commit(
+        &self,
+        change: impl Fn(&Manifest) -> Option<Manifest>,
+    ) -> Result<Option<Box<Manifest>>> {
         let (shared, mut former_due) = (self.stream.shared(), None);
         let change = |now: &Manifest| {
             // A sweeper that finds the new marker may have given it to the stream.
@@ -137,7 +161,9 @@ impl<'a> Rewrite<'a> {
             Some(next)
         };
         let updated = Box::pin(self.stream.update_known(change)).await?;
-        let Updated::Changed(committed) = updated else { return Ok(None) };
+        let Updated::Changed(committed) = updated else {
+            return Ok(None);
+        };
         if let Some(key) = former_due {
             self.remove_key(key).await;
         }
@@ -145,8 +171,12 @@ impl<'a> Rewrite<'a> {
     }
 
     async fn remove(&self, objects: Vec<Ref>) {
-        join_all(objects.iter().map(|r| self.remove_key(r.key(&self.base.hash, self.context.incarnation))))
-            .await;
+        join_all(
+            objects
+                .iter()
+                .map(|r| self.remove_key(r.key(&self.base.hash, self.context.incarnation))),
+        )
+        .await;
     }
 
     async fn remove_key(&self, key: String) {

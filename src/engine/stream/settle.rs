@@ -71,26 +71,45 @@ pub(crate) async fn settle_journal(engine: &Engine, id: Incarnation) -> Result<S
     all_settled?;
     let removed_at_ms = log.written_ms().saturating_add(KEPT_MS);
     if removed_at_ms > now_ms {
-        return Ok(Settled::Later { at_ms: removed_at_ms });
+        return Ok(Settled::Later {
+            at_ms: removed_at_ms,
+        });
     }
     let entries = remove_records(&*engine.store, &log).await?;
     Ok(Settled::Removed { entries })
 }
 
 /// Commits the records that a journal has of a stream, unless that was done since.
-async fn settle_stream(engine: &Engine, id: Incarnation, hash: StreamHash, newest: u64) -> Result<()> {
+async fn settle_stream(
+    engine: &Engine,
+    id: Incarnation,
+    hash: StreamHash,
+    newest: u64,
+) -> Result<()> {
     let Some(object) = engine.shared.store.get(&key::manifest(&hash)).await? else {
-        let why = Damaged::new("manifest", "it is missing, although a journal has records of its stream");
+        let why = Damaged::new(
+            "manifest",
+            "it is missing, although a journal has records of its stream",
+        );
         return Err(Error::damaged(key::manifest(&hash), why).into());
     };
     let manifest =
         Manifest::decode_any(&object.bytes).map_err(|e| Error::damaged(key::manifest(&hash), e))?;
     let names_journal = |manifest: &Manifest| manifest.journal.is_some_and(|at| at.journal == id);
-    let is_behind = manifest.journal.is_some_and(|at| at.journal == id && at.from <= newest);
-    let (true, Some(identity)) = (is_behind, manifest.identity) else { return Ok(()) };
+    let is_behind = manifest
+        .journal
+        .is_some_and(|at| at.journal == id && at.from <= newest);
+    let (true, Some(identity)) = (is_behind, manifest.identity) else {
+        return Ok(());
+    };
     let stream = engine.stream(&identity);
-    match stream.update(|now| names_journal(now).then(|| now.next())).await {
-        Ok(Updated::Changed(_) | Updated::Unchanged(_)) | Err(crate::engine::Error::NoStream) => Ok(()),
+    match stream
+        .update(|now| names_journal(now).then(|| now.next()))
+        .await
+    {
+        Ok(Updated::Changed(_) | Updated::Unchanged(_)) | Err(crate::engine::Error::NoStream) => {
+            Ok(())
+        }
         Err(error) => Err(error),
     }
 }
@@ -100,17 +119,29 @@ async fn settle_stream(engine: &Engine, id: Incarnation, hash: StreamHash, newes
 /// Its owner may wake up at any time, and must find every number taken that it may still read or write (I-22). So releases
 /// stay. So does the owner's last entry, without its records: its commit id tells the owner that it was committed.
 async fn remove_records(store: &dyn Store, log: &Log) -> Result<u64> {
-    let Some(last) = log.newest().into_values().max() else { return Ok(0) };
-    let id = |number| EntryId { journal: log.id, number };
+    let Some(last) = log.newest().into_values().max() else {
+        return Ok(0);
+    };
+    let id = |number| EntryId {
+        journal: log.id,
+        number,
+    };
     if let Some((entry, etag)) = load_with_records(store, id(last)).await? {
-        let emptied = Entry { content: Content::Append(Vec::new()), ..entry };
+        let emptied = Entry {
+            content: Content::Append(Vec::new()),
+            ..entry
+        };
         overwrite(store, &Entry::key(&id(last)), emptied.encode(), Some(&etag)).await?;
     }
     let remove = |Listed { key, size, .. }| async move {
-        let Some(id) = key::journal_entry_number(&key).filter(|number| *number < last).map(id) else {
+        let Some(id) = key::journal_entry_number(&key)
+            .filter(|number| *number < last)
+            .map(id)
+        else {
             return Ok(0);
         };
-        if Entry::may_be_release(id, log.written_ms(), size) && load_with_records(store, id).await?.is_none()
+        if Entry::may_be_release(id, log.written_ms(), size)
+            && load_with_records(store, id).await?.is_none()
         {
             return Ok(0);
         }
@@ -119,12 +150,16 @@ async fn remove_records(store: &dyn Store, log: &Log) -> Result<u64> {
     };
     let listed = futures::stream::iter(list_all(store, key::journal(log.id)).await?);
     let removed = listed.map(remove).buffer_unordered(CHANGES_AT_ONCE);
-    removed.try_fold(0, |sum, removed| async move { Ok(sum + removed) }).await
+    removed
+        .try_fold(0, |sum, removed| async move { Ok(sum + removed) })
+        .await
 }
 
 /// An entry and its version, if it has records. A destroyed one may be a release.
 async fn load_with_records(store: &dyn Store, id: EntryId) -> Result<Option<(Entry, ETag)>> {
     let entry = salvage::<Entry>(store, &id).await?;
     let entry = entry.and_then(|(entry, object)| Some((entry.into_doc()?, object.etag)));
-    Ok(entry.filter(|(entry, _)| matches!(&entry.content, Content::Append(portions) if !portions.is_empty())))
+    Ok(entry.filter(
+        |(entry, _)| matches!(&entry.content, Content::Append(portions) if !portions.is_empty()),
+    ))
 }

@@ -51,7 +51,8 @@ impl CountedStore {
     /// Counts a request that costs as much as a PUT.
     fn write(&self, key: &str, bytes: usize) {
         let counters = Counters::of(key);
-        self.meter.count(&[(counters.writes, 1), (counters.bytes_written, bytes as i64)]);
+        self.meter
+            .count(&[(counters.writes, 1), (counters.bytes_written, bytes as i64)]);
     }
 
     /// Counts a request that costs as much as a GET.
@@ -60,7 +61,8 @@ impl CountedStore {
     }
 
     fn received(&self, key: &str, bytes: &Bytes) {
-        self.meter.count(&[(Counters::of(key).bytes_read, bytes.len() as i64)]);
+        self.meter
+            .count(&[(Counters::of(key).bytes_read, bytes.len() as i64)]);
     }
 }
 

@@ -23,7 +23,10 @@ impl std::panic::RefUnwindSafe for Meter {}
 
 impl Meter {
     pub(crate) fn new(clock: Clock) -> Arc<Self> {
-        Arc::new(Self { clock, pending: Mutex::default() })
+        Arc::new(Self {
+            clock,
+            pending: Mutex::default(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Usage> {
@@ -35,7 +38,11 @@ impl Meter {
         let now_secs = self.clock.now_ms() / 1_000;
         let mut pending = self.lock();
         let is_full = pending.0.len() >= CONTAINERS_MAX && !pending.0.contains_key(&container);
-        pending.count(if is_full { INTERNAL } else { container }, now_secs, amounts);
+        pending.count(
+            if is_full { INTERNAL } else { container },
+            now_secs,
+            amounts,
+        );
     }
 
     /// Whether clients have done something, or there was a request to the store for some basin until this time. Health checks
@@ -49,8 +56,11 @@ impl Meter {
                 false => !counter.is_of_store() || start_secs <= until_secs,
             };
             let mut counted = usage.counted.iter();
-            counted
-                .any(|(start_secs, amounts)| amounts.keys().any(|counter| is_reason(*start_secs, *counter)))
+            counted.any(|(start_secs, amounts)| {
+                amounts
+                    .keys()
+                    .any(|counter| is_reason(*start_secs, *counter))
+            })
         })
     }
 
@@ -92,7 +102,11 @@ impl ContainerMeter {
 
     /// Counts a commit that has only added to the inline tail.
     pub(crate) fn count_newest_commit(&self, committed: &Manifest) {
-        let added = committed.tail.0.last().map_or(0, |commit| commit.metered_bytes) as i64;
+        let added = committed
+            .tail
+            .0
+            .last()
+            .map_or(0, |commit| commit.metered_bytes) as i64;
         let appended = Counter::appended_bytes(committed.config.storage_class);
         self.count(&[(Counter::StoredBytes, added), (appended, added)]);
     }
@@ -100,12 +114,16 @@ impl ContainerMeter {
     /// Counts what a commit has added or removed. `base` is the version before it, if that was live.
     pub(crate) fn count_change(&self, base: Option<&Manifest>, next: &Manifest) {
         let next = Some(next).filter(|next| next.header.is_live());
-        let bytes = |manifest: Option<&Manifest>| manifest.map_or(0, Manifest::metered_bytes) as i64;
+        let bytes =
+            |manifest: Option<&Manifest>| manifest.map_or(0, Manifest::metered_bytes) as i64;
         let added = bytes(next) - bytes(base);
         let streams = i64::from(next.is_some()) - i64::from(base.is_some());
         let mut amounts = vec![(Counter::StoredBytes, added), (Counter::Streams, streams)];
         if let Some(next) = next {
-            amounts.push((Counter::appended_bytes(next.config.storage_class), added.max(0)));
+            amounts.push((
+                Counter::appended_bytes(next.config.storage_class),
+                added.max(0),
+            ));
         }
         amounts.retain(|(_, amount)| *amount != 0);
         if !amounts.is_empty() {
@@ -123,17 +141,27 @@ mod tests {
         let clock = Clock::manual(1_790_000_000_000);
         let (meter, basin) = (Meter::new(clock.clone()), Incarnation::fresh());
         let (now_secs, earlier_secs) = (clock.now_ms() / 1_000, clock.now_ms() / 1_000 - 3_600);
-        meter.count(INTERNAL, &[(Counter::StoreReads, 1), (Counter::StandardBytes, 9)]);
+        meter.count(
+            INTERNAL,
+            &[(Counter::StoreReads, 1), (Counter::StandardBytes, 9)],
+        );
         assert!(!meter.is_worth_writing(now_secs));
         meter.count(basin, &[(Counter::StoreReads, 1)]);
-        assert!(meter.is_worth_writing(now_secs) && !meter.is_worth_writing(earlier_secs), "it can wait");
+        assert!(
+            meter.is_worth_writing(now_secs) && !meter.is_worth_writing(earlier_secs),
+            "it can wait"
+        );
         meter.count(INTERNAL, &[(Counter::ListBasins, 1)]);
         assert!(meter.is_worth_writing(earlier_secs));
         let taken = meter.take();
         assert!(!meter.is_worth_writing(now_secs));
         meter.count(basin, &[(Counter::StoreReads, 2)]);
         meter.put_back(taken);
-        let reads: i64 = meter.pending().0[&basin].counted.values().map(|a| a[&Counter::StoreReads]).sum();
+        let reads: i64 = meter.pending().0[&basin]
+            .counted
+            .values()
+            .map(|a| a[&Counter::StoreReads])
+            .sum();
         assert_eq!(reads, 3);
     }
 
@@ -145,6 +173,13 @@ mod tests {
         }
         let pending = meter.pending();
         assert_eq!(pending.0.len(), CONTAINERS_MAX + 1);
-        assert_eq!(pending.0[&INTERNAL].counted.values().map(|a| a[&Counter::StoreReads]).sum::<i64>(), 10);
+        assert_eq!(
+            pending.0[&INTERNAL]
+                .counted
+                .values()
+                .map(|a| a[&Counter::StoreReads])
+                .sum::<i64>(),
+            10
+        );
     }
 }

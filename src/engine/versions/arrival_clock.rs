@@ -41,14 +41,19 @@ struct Times {
 
 impl ArrivalClock {
     pub(crate) fn new(clock: Clock) -> Self {
-        Self { clock, times: Mutex::default() }
+        Self {
+            clock,
+            times: Mutex::default(),
+        }
     }
 
     /// Sends requests to the main store while its time is in doubt. A few must do: slow responses leave it uncertain.
     pub(crate) async fn measure(&self, store: &dyn Store, deadline: Deadline) -> store::Result<()> {
         for _ in (0..MEASUREMENTS_MAX).take_while(|_| self.clock.is_in_doubt()) {
             // The response sets the clock.
-            let response = until(deadline, store.get(key::STORE)).await.filter(|_| !deadline.has_passed());
+            let response = until(deadline, store.get(key::STORE))
+                .await
+                .filter(|_| !deadline.has_passed());
             response.ok_or_else(|| store::Error::unanswered(Operation::Get, key::STORE))??;
             if self.clock.is_outdated() {
                 // This store does not report its time.
@@ -83,7 +88,9 @@ impl ArrivalClock {
         }
         let at_ms = at_ms.min(self.times.lock().floor_ms);
         let left_ms = at_ms.saturating_sub(self.clock.corrected().earliest_ms);
-        (1..=REACH_MS_MAX).contains(&left_ms).then(|| Duration::from_millis(left_ms))
+        (1..=REACH_MS_MAX)
+            .contains(&left_ms)
+            .then(|| Duration::from_millis(left_ms))
     }
 
     /// Comes between the commit of a change and its acknowledgement. It waits for `until_ms`, so that arrival times do not run

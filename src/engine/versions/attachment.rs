@@ -42,13 +42,20 @@ pub(super) enum Destination {
 
 impl Destination {
     /// Writes the marker that the feed of a stream needs before a change is written here.
-    pub(super) async fn mark(&self, shared: &Shared, next: &mut Draft, at_ms: u64) -> StorageResult<()> {
+    pub(super) async fn mark(
+        &self,
+        shared: &Shared,
+        next: &mut Draft,
+        at_ms: u64,
+    ) -> StorageResult<()> {
         match self {
             Self::Journal(OwnAttachment { writer, .. }, _) => {
                 writer.feeds.mark(&*shared.store, writer.log.id, next).await
             }
             Self::Manifest | Self::ManifestWithOwnJournal(_) | Self::ManifestKeepingJournal => {
-                mark_stream(&*shared.store, next.edit(), at_ms).await.map_err(Error::Store)
+                mark_stream(&*shared.store, next.edit(), at_ms)
+                    .await
+                    .map_err(Error::Store)
             }
         }
     }
@@ -93,7 +100,11 @@ pub(super) struct StreamJournal {
 
 impl StreamJournal {
     pub(super) fn new(shared: Arc<Shared>, hash: StreamHash) -> Self {
-        Self { shared, hash, ownership: Ownership::default() }
+        Self {
+            shared,
+            hash,
+            ownership: Ownership::default(),
+        }
     }
 
     fn log(&self, attached: Attachment) -> Arc<Log> {
@@ -103,9 +114,12 @@ impl StreamJournal {
     /// The journal of this process, if it may append to this version there.
     fn own(&self, manifest: &Manifest) -> Option<OwnAttachment> {
         let attached = self.ownership.attached()?;
-        manifest.journal.filter(|at| (at.journal, at.from) == (attached.journal, attached.from))?;
+        manifest
+            .journal
+            .filter(|at| (at.journal, at.from) == (attached.journal, attached.from))?;
         let writer = self.shared.journals.writer_of(attached.journal)?;
-        (!writer.log.has_released(&self.hash, attached.from)).then_some(OwnAttachment { writer, attached })
+        (!writer.log.has_released(&self.hash, attached.from))
+            .then_some(OwnAttachment { writer, attached })
     }
 
     pub(super) fn is_own(&self, manifest: &Manifest) -> bool {
@@ -118,42 +132,68 @@ impl StreamJournal {
     }
 
     /// Finds out whether this process still owned the stream at most so long ago.
-    pub(super) async fn confirm_own(&self, manifest: &Manifest, age: Duration) -> StorageResult<bool> {
-        let Some(own) = self.own(manifest) else { return Ok(false) };
+    pub(super) async fn confirm_own(
+        &self,
+        manifest: &Manifest,
+        age: Duration,
+    ) -> StorageResult<bool> {
+        let Some(own) = self.own(manifest) else {
+            return Ok(false);
+        };
         own.writer.log.catch_up_within(age).await?;
         Ok(self.is_own(manifest))
     }
 
     /// Whether a version names a journal that is known to have released the stream.
     pub(super) fn is_released(&self, manifest: &Manifest) -> bool {
-        manifest.journal.is_some_and(|at| self.log(at).has_released(&self.hash, at.from))
+        manifest
+            .journal
+            .is_some_and(|at| self.log(at).has_released(&self.hash, at.from))
     }
 
     /// URL of the server whose journal has the newest records of a version, if it is another server.
     pub(super) fn owner_address(&self, manifest: &Manifest) -> Option<String> {
-        let attached = manifest.journal.filter(|at| self.shared.journals.writer_of(at.journal).is_none())?;
-        self.log(attached).address().filter(|_| !self.is_released(manifest))
+        let attached = manifest
+            .journal
+            .filter(|at| self.shared.journals.writer_of(at.journal).is_none())?;
+        self.log(attached)
+            .address()
+            .filter(|_| !self.is_released(manifest))
     }
 
     /// Whether no other process has changed the stream in the last minute, as far as known.
     pub(super) fn is_alone(&self) -> bool {
-        self.shared.journals.options().is_none_or(|options| self.ownership.is_alone(options.alone_after))
+        self.shared
+            .journals
+            .options()
+            .is_none_or(|options| self.ownership.is_alone(options.alone_after))
     }
 
     /// Remembers that another process has changed the stream a short time ago. The last process may have ended its journal when
     /// it ended itself.
     pub(super) fn note_change_by_other(&self, manifest: &Manifest) {
-        let Some(options) = self.shared.journals.options() else { return };
+        let Some(options) = self.shared.journals.options() else {
+            return;
+        };
         let is_left = manifest.journal.is_some_and(|at| self.log(at).has_ended());
-        let age_ms = self.shared.clock.now_ms().saturating_sub(manifest.log.last_arrival_ms);
+        let age_ms = self
+            .shared
+            .clock
+            .now_ms()
+            .saturating_sub(manifest.log.last_arrival_ms);
         if u128::from(age_ms) < options.alone_after.as_millis() && !is_left {
             self.ownership.note_change_by_other(options.alone_after);
         }
     }
 
     /// Reads the journal that a version names, up to its end.
-    pub(super) async fn read(&self, version: Option<&ManifestVersion>) -> StorageResult<Option<JournalRead>> {
-        let Some(attached) = version.and_then(|version| version.doc.journal) else { return Ok(None) };
+    pub(super) async fn read(
+        &self,
+        version: Option<&ManifestVersion>,
+    ) -> StorageResult<Option<JournalRead>> {
+        let Some(attached) = version.and_then(|version| version.doc.journal) else {
+            return Ok(None);
+        };
         let log = self.log(attached);
         let writer = self.shared.journals.writer_of(attached.journal);
         let arrived = Ticket::take();
@@ -164,7 +204,10 @@ impl StreamJournal {
         if log.has_vanished() {
             Box::pin(log.check_exists()).await?;
         }
-        Ok(Some(JournalRead { newest: log.newest_of(&self.hash), log }))
+        Ok(Some(JournalRead {
+            newest: log.newest_of(&self.hash),
+            log,
+        }))
     }
 
     /// Adds to a version what its journal had before the version was `requested`; `None` if that is not known. Later records
@@ -175,15 +218,23 @@ impl StreamJournal {
         read: Option<JournalRead>,
         requested: Ticket,
     ) -> StorageResult<Option<Arc<ManifestVersion>>> {
-        let Some(attached) = version.doc.journal else { return Ok(Some(version.clone())) };
-        let read = read.filter(|read| read.log.id == attached.journal).or_else(|| {
-            let log = self.log(attached);
-            // Otherwise the journal may have lost records, which a read finds out.
-            let is_whole = log.next() >= attached.from && !log.has_vanished();
-            (is_whole && log.has_ended_before(requested))
-                .then(|| JournalRead { newest: log.newest_of(&self.hash), log })
-        });
-        let Some(JournalRead { log, newest }) = read else { return Ok(None) };
+        let Some(attached) = version.doc.journal else {
+            return Ok(Some(version.clone()));
+        };
+        let read = read
+            .filter(|read| read.log.id == attached.journal)
+            .or_else(|| {
+                let log = self.log(attached);
+                // Otherwise the journal may have lost records, which a read finds out.
+                let is_whole = log.next() >= attached.from && !log.has_vanished();
+                (is_whole && log.has_ended_before(requested)).then(|| JournalRead {
+                    newest: log.newest_of(&self.hash),
+                    log,
+                })
+            });
+        let Some(JournalRead { log, newest }) = read else {
+            return Ok(None);
+        };
         let Some(number) = newest.filter(|number| *number >= attached.included) else {
             return Ok(Some(version.clone()));
         };
@@ -191,7 +242,10 @@ impl StreamJournal {
         portion.commits.detach();
         let doc = version.doc.with_portion(number, portion);
         let doc = doc.map_err(|why| Error::damaged(key::journal_entry(log.id, number), why))?;
-        Ok(Some(Arc::new(Versioned { doc, etag: version.etag.clone() })))
+        Ok(Some(Arc::new(Versioned {
+            doc,
+            etag: version.etag.clone(),
+        })))
     }
 
     /// Decides where a commit is written, and lets the next version name its journal. On a busy server, small appends go into
@@ -207,7 +261,11 @@ impl StreamJournal {
             next.set_journal(base.journal);
             return Destination::ManifestKeepingJournal;
         }
-        let is_small = next.tail.0.last().is_none_or(|commit| commit.run.len() <= APPEND_BYTES_MAX);
+        let is_small = next
+            .tail
+            .0
+            .last()
+            .is_none_or(|commit| commit.run.len() <= APPEND_BYTES_MAX);
         let mut destination = Destination::Manifest;
         if purpose == Purpose::Append
             && is_small
@@ -216,19 +274,29 @@ impl StreamJournal {
         {
             let mut entry = base.and_then(|base| {
                 let own = self.own(base)?;
-                Some((own, next.addition().filter(|addition| Portion::can_have(&base.log, &addition.log))?))
+                Some((
+                    own,
+                    next.addition()
+                        .filter(|addition| Portion::can_have(&base.log, &addition.log))?,
+                ))
             });
             if let Some((own, addition)) = entry.take_if(|(own, _)| own.writer.lane == lane) {
                 return Destination::Journal(own, addition);
             }
-            if let Some(writer) =
-                journals.writer(lane).filter(|_| self.may_attach(base.unwrap_or(next), next.place))
+            if let Some(writer) = journals
+                .writer(lane)
+                .filter(|_| self.may_attach(base.unwrap_or(next), next.place))
             {
                 // The next entry may be under way. It has nothing of this stream.
                 let from = writer.log.next();
-                let attached = Attachment { journal: writer.log.id, from, included: from };
+                let attached = Attachment {
+                    journal: writer.log.id,
+                    from,
+                    included: from,
+                };
                 next.set_journal(Some(attached));
-                destination = Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached });
+                destination =
+                    Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached });
             } else if let Some((own, addition)) = entry {
                 // The stream remains in the other lane until it can move.
                 return Destination::Journal(own, addition);
@@ -241,7 +309,12 @@ impl StreamJournal {
 
     /// Whether the stream is likely to get more small appends, from this process only.
     fn may_attach(&self, manifest: &Manifest, place: Place) -> bool {
-        let is_in_use = self.shared.clock.now_ms().saturating_sub(manifest.log.last_arrival_ms) < IDLE_MS_MAX;
+        let is_in_use = self
+            .shared
+            .clock
+            .now_ms()
+            .saturating_sub(manifest.log.last_arrival_ms)
+            < IDLE_MS_MAX;
         manifest.log.next_seq_num > 0
             && is_in_use
             // An express stream in the main store is followed too closely for a journal.
@@ -254,27 +327,42 @@ impl StreamJournal {
     /// Whether other servers will probably forward their appends to this one. Functions do not: they take the stream again and
     /// again.
     fn is_forwarded_here(&self) -> bool {
-        let has_address = self.shared.journals.options().is_some_and(|options| options.address.is_some());
+        let has_address = self
+            .shared
+            .journals
+            .options()
+            .is_some_and(|options| options.address.is_some());
         has_address && self.ownership.releases() < RELEASES_MAX
     }
 
     /// Makes sure that no other process appends to the journal of a version.
     pub(super) async fn release(&self, base: &Manifest, deadline: Deadline) -> StorageResult<Base> {
-        let Some(attached) = base.journal else { return Ok(Base::Complete) };
+        let Some(attached) = base.journal else {
+            return Ok(Base::Complete);
+        };
         let log = self.log(attached);
         // Nobody else appends to the own journal, and this process does not while it commits the stream.
         if self.shared.journals.writer_of(attached.journal).is_none() {
-            Box::pin(log.release(&self.hash, attached.from, deadline)).await.map_err(
-                |error| match error {
+            Box::pin(log.release(&self.hash, attached.from, deadline))
+                .await
+                .map_err(|error| match error {
                     // Whatever became of the release, the stream is unchanged.
-                    Error::Indefinite { source: Some(source), .. } => Error::Store(*source),
+                    Error::Indefinite {
+                        source: Some(source),
+                        ..
+                    } => Error::Store(*source),
                     Error::Indefinite { key, .. } => Error::Expired { key },
                     error => error,
-                },
-            )?;
+                })?;
         }
-        let is_behind = log.newest_of(&self.hash).is_some_and(|number| number >= attached.included);
-        Ok(if is_behind { Base::Behind } else { Base::Complete })
+        let is_behind = log
+            .newest_of(&self.hash)
+            .is_some_and(|number| number >= attached.included);
+        Ok(if is_behind {
+            Base::Behind
+        } else {
+            Base::Complete
+        })
     }
 
     /// Commits the addition of `next` to the journal. Returns the version with it, or `None` if the stream has left the
@@ -288,13 +376,31 @@ impl StreamJournal {
     ) -> StorageResult<Option<Arc<ManifestVersion>>> {
         // The journal would be abandoned, for all its streams, if no append of an entry had time left for its PUT. An
         // append that has more than an eighth of its time left is always tried, so that a slow store does not stop all of them.
-        if deadline.remaining() < writer.usual_wait_max().min(self.shared.options.write_timeout / 8) {
-            return Err(Error::Expired { key: key::manifest(&self.hash) });
+        if deadline.remaining()
+            < writer
+                .usual_wait_max()
+                .min(self.shared.options.write_timeout / 8)
+        {
+            return Err(Error::Expired {
+                key: key::manifest(&self.hash),
+            });
         }
-        match writer.append(attached.from, &base.doc, addition, deadline).await {
+        match writer
+            .append(attached.from, &base.doc, addition, deadline)
+            .await
+        {
             Appended::Committed(number) => {
-                let doc = next.take_journaled(&base.doc, Attachment { included: number + 1, ..*attached });
-                Ok(Some(Arc::new(Versioned { doc, etag: base.etag.clone() })))
+                let doc = next.take_journaled(
+                    &base.doc,
+                    Attachment {
+                        included: number + 1,
+                        ..*attached
+                    },
+                );
+                Ok(Some(Arc::new(Versioned {
+                    doc,
+                    etag: base.etag.clone(),
+                })))
             }
             Appended::Refused => {
                 self.leave();
@@ -303,14 +409,19 @@ impl StreamJournal {
             Appended::Indefinite => {
                 self.leave();
                 let why = "the entry of the journal was not confirmed in time";
-                Err(Error::Indefinite { key: key::manifest(&self.hash), why, source: None })
+                Err(Error::Indefinite {
+                    key: key::manifest(&self.hash),
+                    why,
+                    source: None,
+                })
             }
         }
     }
 
     /// Allows appends to the journal, if a confirmed commit has attached the stream to it.
     pub(super) fn committed(&self, destination: Destination) {
-        if let Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached }) = destination {
+        if let Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached }) = destination
+        {
             writer.forget(&self.hash);
             self.ownership.attach(attached);
         }
@@ -318,7 +429,9 @@ impl StreamJournal {
 
     /// Forbids appends to the journal.
     fn leave(&self) {
-        let Some(attached) = self.ownership.give_up() else { return };
+        let Some(attached) = self.ownership.give_up() else {
+            return;
+        };
         let log = self.log(attached);
         // A journal ends at regular intervals. Only a release says that another process wants this very stream.
         if let Some(options) = self.shared.journals.options()

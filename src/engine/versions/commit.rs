@@ -35,29 +35,51 @@ struct Written {
 
 impl<'a> CommitLock<'a> {
     pub(super) async fn acquire(versions: &'a Versions) -> Self {
-        Self { versions, _guard: versions.committing.lock().await }
+        Self {
+            versions,
+            _guard: versions.committing.lock().await,
+        }
     }
 
     /// Tries once to commit a version. Every change of a stream goes through here. An error that is not indefinite means that
     /// nothing was written.
     pub(crate) async fn commit(&self, change: Change<'_>) -> StorageResult<Attempt> {
-        let Change { purpose, base, next, deadline } = change;
-        let versions @ Versions { shared, identity, newest, journal, .. } = self.versions;
+        let Change {
+            purpose,
+            base,
+            next,
+            deadline,
+        } = change;
+        let versions @ Versions {
+            shared,
+            identity,
+            newest,
+            journal,
+            ..
+        } = self.versions;
         let number = |version: &ManifestVersion| version.doc.header.version;
         if versions.known().as_deref().map(number) > base.map(number) {
             return Ok(Attempt::Conflict);
         }
 
         // Before: the place, the due marker (I-13), the times (I-32), the journal and the feed marker (I-24) of the next version.
-        let live = base.map(|base| &base.doc).filter(|base| base.header.is_live());
+        let live = base
+            .map(|base| &base.doc)
+            .filter(|base| base.header.is_live());
         if (purpose == Purpose::Append || live.is_none()) && shared.places.is_express(next) {
             next.set_express();
         }
-        versions.in_time(deadline, due::renew_marker(shared, identity, live, next)).await?;
+        versions
+            .in_time(deadline, due::renew_marker(shared, identity, live, next))
+            .await?;
         let may_advance = live.is_some_and(|base| !keeps_journal(purpose, base));
-        let has_advanced =
-            may_advance && versions.in_time(deadline, due::advance_visit(shared, next)).await?;
-        let times = versions.in_time(deadline, CommitTimes::reach(shared, live, next, deadline)).await?;
+        let has_advanced = may_advance
+            && versions
+                .in_time(deadline, due::advance_visit(shared, next))
+                .await?;
+        let times = versions
+            .in_time(deadline, CommitTimes::reach(shared, live, next, deadline))
+            .await?;
         let destination = journal.destination(purpose, live, next);
         if let Some(at_ms) = times.changed_ms {
             Box::pin(versions.in_time(deadline, destination.mark(shared, next, at_ms))).await?;
@@ -75,10 +97,16 @@ impl<'a> CommitLock<'a> {
                 Destination::Journal(..) => shared.meter.count_newest_commit(committed),
                 _ => shared.meter.count_change(live, committed),
             }
-            times.committed(shared, identity.container, &versions.hash).await;
+            times
+                .committed(shared, identity.container, &versions.hash)
+                .await;
         }
         if let Some(base) = live {
-            let unnamed = if attempt == Attempt::Committed { base } else { &**next };
+            let unnamed = if attempt == Attempt::Committed {
+                base
+            } else {
+                &**next
+            };
             if has_advanced && unnamed.has_marker() {
                 discard(shared, unnamed.due.clone());
             }
@@ -113,17 +141,30 @@ impl<'a> CommitLock<'a> {
         next: &mut Draft,
         deadline: Deadline,
     ) -> StorageResult<Written> {
-        let versions @ Versions { shared, journal, .. } = self.versions;
+        let versions @ Versions {
+            shared, journal, ..
+        } = self.versions;
         let keeps_journal = matches!(destination, Destination::ManifestKeepingJournal);
         if let Some(base) = base.filter(|base| !keeps_journal && base.doc.journal.is_some()) {
             // No other process may append to the journal, and the next version must have all records from there (I-19).
-            let released = shared.places.unless_moved(Some(base), journal.release(&base.doc, deadline));
+            let released = shared
+                .places
+                .unless_moved(Some(base), journal.release(&base.doc, deadline));
             if versions.in_time(deadline, released).await? != Some(Base::Complete) {
-                return Ok(Written { attempt: Attempt::Conflict, current: None });
+                return Ok(Written {
+                    attempt: Attempt::Conflict,
+                    current: None,
+                });
             }
             if let Destination::Journal(own, addition) = destination {
-                let current = journal.append((own, addition.clone()), base, next, deadline).await?;
-                let attempt = if current.is_some() { Attempt::Committed } else { Attempt::Conflict };
+                let current = journal
+                    .append((own, addition.clone()), base, next, deadline)
+                    .await?;
+                let attempt = if current.is_some() {
+                    Attempt::Committed
+                } else {
+                    Attempt::Conflict
+                };
                 return Ok(Written { attempt, current });
             }
         }
@@ -138,29 +179,60 @@ impl<'a> CommitLock<'a> {
         next: &Manifest,
         deadline: Deadline,
     ) -> StorageResult<Written> {
-        let versions @ Versions { identity, newest, journal, .. } = self.versions;
+        let versions @ Versions {
+            identity,
+            newest,
+            journal,
+            ..
+        } = self.versions;
         versions.spare.clear();
-        let Shared { store, places, options, .. } = &*versions.shared;
+        let Shared {
+            store,
+            places,
+            options,
+            ..
+        } = &*versions.shared;
         let (latency, sent) = (places.latency(next.place), Ticket::take());
-        let commit = Commit { id: identity, base, next, limits: &options.manifest_limits, deadline };
+        let commit = Commit {
+            id: identity,
+            base,
+            next,
+            limits: &options.manifest_limits,
+            deadline,
+        };
         Ok(match commit.send(&**store, latency).await? {
             Outcome::Committed(etag) => {
                 latency.observe(sent.taken);
                 // Only the owner knows the records that remain in its journal.
-                let is_owner =
-                    || journal.is_own(next) && versions.own_journal().is_some() && !newest.is_in_doubt();
-                let etag = etag
-                    .filter(|_| !matches!(destination, Destination::ManifestKeepingJournal) || is_owner());
-                let current = etag.map(|etag| Arc::new(Versioned { doc: next.clone(), etag }));
-                Written { attempt: Attempt::Committed, current }
+                let is_owner = || {
+                    journal.is_own(next)
+                        && versions.own_journal().is_some()
+                        && !newest.is_in_doubt()
+                };
+                let etag = etag.filter(|_| {
+                    !matches!(destination, Destination::ManifestKeepingJournal) || is_owner()
+                });
+                let current = etag.map(|etag| {
+                    Arc::new(Versioned {
+                        doc: next.clone(),
+                        etag,
+                    })
+                });
+                Written {
+                    attempt: Attempt::Committed,
+                    current,
+                }
             }
             Outcome::Conflict(found) => {
                 if let Some(base) = base {
                     newest.forget_if_lost(&base.doc, Some(&found.doc));
                 }
-                let current =
-                    Some(Arc::new(versions.accept(found))).filter(|found| found.doc.journal.is_none());
-                Written { attempt: Attempt::Conflict, current }
+                let current = Some(Arc::new(versions.accept(found)))
+                    .filter(|found| found.doc.journal.is_none());
+                Written {
+                    attempt: Attempt::Conflict,
+                    current,
+                }
             }
         })
     }

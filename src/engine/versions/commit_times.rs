@@ -38,14 +38,28 @@ impl CommitTimes {
         }
         let is_followed = next.header.is_followed()
             && base.is_some_and(|base| base.log.next_seq_num < next.log.next_seq_num);
-        Ok(Self { changed_ms, last_ms, is_followed })
+        Ok(Self {
+            changed_ms,
+            last_ms,
+            is_followed,
+        })
     }
 
     /// Lets whatever follows the acknowledgement get a later time, and tells the collectors and subscriptions of this process.
-    pub(super) async fn committed(self, shared: &Shared, container: Incarnation, stream: &StreamHash) {
+    pub(super) async fn committed(
+        self,
+        shared: &Shared,
+        container: Incarnation,
+        stream: &StreamHash,
+    ) {
         // In a feed, the millisecond must be over for other processes, too.
-        let until_ms = self.last_ms.saturating_add(u64::from(self.changed_ms.is_some()));
-        shared.arrivals.acknowledge(stream, self.last_ms, until_ms).await;
+        let until_ms = self
+            .last_ms
+            .saturating_add(u64::from(self.changed_ms.is_some()));
+        shared
+            .arrivals
+            .acknowledge(stream, self.last_ms, until_ms)
+            .await;
         if self.changed_ms.is_some() {
             // Nobody may be listening.
             let _ = shared.feed_changes.send(container);

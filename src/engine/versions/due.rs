@@ -2,7 +2,8 @@
 
 use crate::engine::Shared;
 use crate::storage::format::{
-    draft::Draft, due_marker::DueMarker, expiry::next_visit_ms, identity::Identity, manifest::Manifest,
+    draft::Draft, due_marker::DueMarker, expiry::next_visit_ms, identity::Identity,
+    manifest::Manifest,
 };
 use crate::storage::{Error, key};
 use crate::store;
@@ -16,7 +17,11 @@ const FIRST_UPLOAD_VISIT_MS: u64 = 24 * 60 * 60 * 1_000;
 const OVERDUE_MS_MAX: u64 = 2 * 60 * 60 * 1_000;
 
 /// Asks the sweeper for a visit, not before `at_ms`. Returns the key of the marker.
-pub(crate) async fn put_marker(shared: &Shared, marker: &DueMarker, at_ms: u64) -> store::Result<String> {
+pub(crate) async fn put_marker(
+    shared: &Shared,
+    marker: &DueMarker,
+    at_ms: u64,
+) -> store::Result<String> {
     let key = marker.key(at_ms);
     shared.store.put(&key, marker.encode()).await?;
     Ok(key)
@@ -31,9 +36,12 @@ pub(crate) async fn mark_for_upload(
 ) -> store::Result<()> {
     if !next.has_marker() {
         let marker = DueMarker::stream(identity, next.header.incarnation, false);
-        next.edit().due =
-            put_marker(shared, &marker, key::due_not_before(shared.clock.now_ms() + FIRST_UPLOAD_VISIT_MS))
-                .await?;
+        next.edit().due = put_marker(
+            shared,
+            &marker,
+            key::due_not_before(shared.clock.now_ms() + FIRST_UPLOAD_VISIT_MS),
+        )
+        .await?;
     }
     Ok(())
 }
@@ -41,17 +49,20 @@ pub(crate) async fn mark_for_upload(
 /// Names an earlier due marker in the next version of a stream, if the planned visit would be too late for it. Returns whether
 /// it does.
 pub(super) async fn advance_visit(shared: &Shared, next: &mut Draft) -> Result<bool, Error> {
-    let Some(identity) = next.identity.as_ref().filter(|_| next.header.is_live()) else { return Ok(false) };
+    let Some(identity) = next.identity.as_ref().filter(|_| next.header.is_live()) else {
+        return Ok(false);
+    };
     if !next.has_marker() && !next.needs_marker() {
         return Ok(false);
     }
     let at_ms = next_visit_ms(next, shared.clock.now_ms());
-    let is_late =
-        key::due_at_ms(&next.due).is_some_and(|planned_ms| planned_ms > at_ms.saturating_add(TOLERANCE_MS));
+    let is_late = key::due_at_ms(&next.due)
+        .is_some_and(|planned_ms| planned_ms > at_ms.saturating_add(TOLERANCE_MS));
     if is_late {
         let marker = DueMarker::stream(identity, next.header.incarnation, false);
-        next.edit().due =
-            put_marker(shared, &marker, key::due_not_before(at_ms)).await.map_err(Error::Store)?;
+        next.edit().due = put_marker(shared, &marker, key::due_not_before(at_ms))
+            .await
+            .map_err(Error::Store)?;
     }
     Ok(is_late)
 }
@@ -65,9 +76,13 @@ pub(super) async fn renew_marker(
 ) -> Result<(), Error> {
     let now_ms = shared.clock.now_ms();
     let is_overdue = |at_ms| now_ms.saturating_sub(at_ms) > OVERDUE_MS_MAX;
-    if base.is_none_or(|base| base.due != next.due) && key::due_at_ms(&next.due).is_some_and(is_overdue) {
+    if base.is_none_or(|base| base.due != next.due)
+        && key::due_at_ms(&next.due).is_some_and(is_overdue)
+    {
         let marker = DueMarker::stream(identity, next.header.incarnation, false);
-        next.edit().due = put_marker(shared, &marker, now_ms).await.map_err(Error::Store)?;
+        next.edit().due = put_marker(shared, &marker, now_ms)
+            .await
+            .map_err(Error::Store)?;
     }
     Ok(())
 }

@@ -38,7 +38,9 @@ impl Hint {
         let mut words = text.split(' ');
         match words.next()? {
             "combine" => Some(Self::Combine),
-            "pause" => Some(Self::Pause(Duration::from_millis(words.next()?.parse().ok()?).min(PAUSE_MAX))),
+            "pause" => Some(Self::Pause(
+                Duration::from_millis(words.next()?.parse().ok()?).min(PAUSE_MAX),
+            )),
             _ => None,
         }
     }

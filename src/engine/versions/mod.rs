@@ -82,9 +82,22 @@ pub(crate) struct Versions {
 impl Versions {
     pub(crate) fn new(shared: Arc<Shared>, identity: Identity, on_resize: OnResize) -> Self {
         let hash = identity.hash();
-        let (newest, journal) = (Newest::new(on_resize), StreamJournal::new(shared.clone(), hash));
+        let (newest, journal) = (
+            Newest::new(on_resize),
+            StreamJournal::new(shared.clone(), hash),
+        );
         let (copies, spare, loading, committing) = Default::default();
-        Self { shared, identity, hash, newest, journal, copies, spare, loading, committing }
+        Self {
+            shared,
+            identity,
+            hash,
+            newest,
+            journal,
+            copies,
+            spare,
+            loading,
+            committing,
+        }
     }
 
     /// The newest version that this process has seen. It may be old.
@@ -94,7 +107,9 @@ impl Versions {
 
     /// The known version of a live stream.
     pub(crate) fn known_live(&self) -> Result<Arc<ManifestVersion>> {
-        self.known().filter(|version| version.doc.header.is_live()).ok_or(Error::NoStream)
+        self.known()
+            .filter(|version| version.doc.header.is_live())
+            .ok_or(Error::NoStream)
     }
 
     /// Receives each new known version.
@@ -119,7 +134,9 @@ impl Versions {
 
     /// Whether a version names a journal that is known to have ended.
     pub(crate) fn names_ended_journal(&self, version: &Manifest) -> bool {
-        version.journal.is_some_and(|at| self.shared.journals.log(at.journal).has_ended())
+        version
+            .journal
+            .is_some_and(|at| self.shared.journals.log(at.journal).has_ended())
     }
 
     /// Whether no other process has changed the stream in the last minute, as far as known.
@@ -135,13 +152,21 @@ impl Versions {
     /// Whether the known version is recent enough to name the owner.
     pub(crate) fn is_owner_known(&self) -> bool {
         let is_recent = self.is_alone() || self.is_known_within(OWNER_AGE_MAX);
-        is_recent && self.known().is_some_and(|known| !self.journal.is_released(&known.doc))
+        is_recent
+            && self
+                .known()
+                .is_some_and(|known| !self.journal.is_released(&known.doc))
     }
 
     /// Duration of the conditional PUTs that append to this stream.
     pub(crate) fn latency(&self) -> &PutLatency {
-        let config = self.known().map(|known| known.doc.config).unwrap_or_default();
-        self.shared.places.latency(self.shared.places.of_appends(&config))
+        let config = self
+            .known()
+            .map(|known| known.doc.config)
+            .unwrap_or_default();
+        self.shared
+            .places
+            .latency(self.shared.places.of_appends(&config))
     }
 
     /// Whether an append to this version writes it to another store.
@@ -168,7 +193,11 @@ impl Versions {
 
     /// Like [`Versions::refresh_live`], but needs no request if the known version was current less than `max_age` ago.
     pub(crate) async fn live_within(&self, max_age: Duration) -> Result<Arc<ManifestVersion>> {
-        match self.newest.is_younger_than(max_age).then(|| self.known_live()) {
+        match self
+            .newest
+            .is_younger_than(max_age)
+            .then(|| self.known_live())
+        {
             Some(Ok(known)) => Ok(known),
             Some(Err(_)) | None => self.refresh_live().await,
         }
@@ -184,7 +213,13 @@ impl Versions {
     pub(crate) async fn poll(&self, age: Duration) -> Result<Option<Arc<ManifestVersion>>> {
         if let Some(known) = self.known().filter(|_| !self.newest.is_in_doubt()) {
             let confirmed = self.journal.confirm_own(&known.doc, age);
-            if self.shared.places.unless_moved(Some(&known), confirmed).await? == Some(true) {
+            if self
+                .shared
+                .places
+                .unless_moved(Some(&known), confirmed)
+                .await?
+                == Some(true)
+            {
                 return Ok(self.known());
             }
         }
@@ -200,7 +235,12 @@ impl Versions {
                 return Ok(());
             }
             let known = self.known();
-            match self.shared.places.unless_moved(known.as_deref(), self.load_from(known.clone())).await {
+            match self
+                .shared
+                .places
+                .unless_moved(known.as_deref(), self.load_from(known.clone()))
+                .await
+            {
                 Ok(Some(())) => Ok(()),
                 Err(error) if !error.is_damaged() => Err(error),
                 // The current version may not need what cannot be read.
@@ -209,8 +249,11 @@ impl Versions {
         };
         // Shorter than the deadline of an append that waits for it, so that the append usually fails with the reason.
         let longest = (self.shared.options.write_timeout * 7 / 8).min(OUTAGE_WAIT);
-        let unanswered = || storage::Error::Store(store::Error::unanswered(Operation::Get, &self.key()));
-        tokio::time::timeout(longest, Box::pin(load)).await.unwrap_or_else(|_elapsed| Err(unanswered()))?;
+        let unanswered =
+            || storage::Error::Store(store::Error::unanswered(Operation::Get, &self.key()));
+        tokio::time::timeout(longest, Box::pin(load))
+            .await
+            .unwrap_or_else(|_elapsed| Err(unanswered()))?;
         self.shared.measure_after_jump(longest).await
     }
 
@@ -223,7 +266,11 @@ impl Versions {
             // The owner knows the manifest: others would have told it in the journal.
             let owned = self.known().filter(|known| self.journal.is_own(&known.doc));
             let needs_manifest = owned.is_none() || read.is_none() || self.newest.is_in_doubt();
-            version = if needs_manifest { self.load_manifest(version).await? } else { owned };
+            version = if needs_manifest {
+                self.load_manifest(version).await?
+            } else {
+                owned
+            };
             if let Some(version) = &version {
                 let complete = self.journal.complete(version, read, requested).await?;
                 if !complete.is_some_and(|complete| self.newest.offer(complete)) {
@@ -251,13 +298,22 @@ impl Versions {
         last: Option<Arc<ManifestVersion>>,
     ) -> StorageResult<Option<Arc<ManifestVersion>>> {
         let before = self.known();
-        let read = || reload(&*self.shared.store, &self.identity, last.as_ref().map(|last| &last.etag));
+        let read = || {
+            reload(
+                &*self.shared.store,
+                &self.identity,
+                last.as_ref().map(|last| &last.etag),
+            )
+        };
         let loaded: Reloaded<Manifest> = hedged(self.shared.latency.hedge_after(), read).await?;
         count_cache("manifest", matches!(loaded, Reloaded::Unchanged));
-        let Reloaded::Current(found) = loaded else { return Ok(last) };
+        let Reloaded::Current(found) = loaded else {
+            return Ok(last);
+        };
         self.spare.clear();
         if let Some(before) = before {
-            self.newest.forget_if_lost(&before.doc, found.as_ref().map(|found| &found.doc));
+            self.newest
+                .forget_if_lost(&before.doc, found.as_ref().map(|found| &found.doc));
         }
         Ok(found.map(|found| Arc::new(self.accept(found))))
     }
@@ -287,7 +343,10 @@ impl Versions {
     /// Takes a version that an append has replaced, to make the next one of it.
     pub(crate) fn recycle(&self, replaced: Arc<ManifestVersion>) {
         // Only a commit to a journal leaves the version number as it is.
-        if self.known().is_some_and(|known| known.doc.header.version == replaced.doc.header.version) {
+        if self
+            .known()
+            .is_some_and(|known| known.doc.header.version == replaced.doc.header.version)
+        {
             self.spare.keep(replaced);
         }
     }
@@ -295,7 +354,8 @@ impl Versions {
     /// Waits until no other task of this process commits the stream. Tasks get the lock in order of arrival, so that appends do
     /// not starve other changes.
     pub(crate) async fn lock(&self, deadline: Deadline) -> StorageResult<CommitLock<'_>> {
-        self.in_time(deadline, CommitLock::acquire(self).map(Ok)).await
+        self.in_time(deadline, CommitLock::acquire(self).map(Ok))
+            .await
     }
 
     /// Changes a live stream: commits what `change` makes of a version, and starts over while other writers come first.
@@ -317,8 +377,10 @@ impl Versions {
             if keeps_journal(purpose, &base.doc) {
                 // Without the records of the journal, which remain there.
                 let stored = load::<Manifest>(&*self.shared.store, &self.identity);
-                let stored =
-                    self.in_time(deadline, stored).await?.filter(|stored| stored.doc.header.is_live());
+                let stored = self
+                    .in_time(deadline, stored)
+                    .await?
+                    .filter(|stored| stored.doc.header.is_live());
                 let mut stored = stored.ok_or(Error::NoStream)?;
                 stored.doc.tail.detach();
                 base = Arc::new(stored);
@@ -326,15 +388,29 @@ impl Versions {
             let Some(mut next) = change(&base.doc).map(Draft::from) else {
                 return Ok(Updated::Unchanged(base));
             };
-            match lock.commit(Change { purpose, base: Some(&base), next: &mut next, deadline }).await? {
+            match lock
+                .commit(Change {
+                    purpose,
+                    base: Some(&base),
+                    next: &mut next,
+                    deadline,
+                })
+                .await?
+            {
                 Attempt::Committed => return Ok(Updated::Changed(next.into_manifest())),
                 Attempt::Conflict if deadline.has_passed() => {
-                    return Err(Error::Overloaded("other writers came first until the deadline"));
+                    return Err(Error::Overloaded(
+                        "other writers came first until the deadline",
+                    ));
                 }
                 Attempt::Conflict => conflicts += 1,
             }
             if conflicts % CONFLICTS_BEFORE_HINT == 0 {
-                send_hint(&self.shared, &base.doc, Hint::Pause(self.latency().estimate() * 3));
+                send_hint(
+                    &self.shared,
+                    &base.doc,
+                    Hint::Pause(self.latency().estimate() * 3),
+                );
             }
         }
     }

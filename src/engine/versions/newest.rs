@@ -46,14 +46,24 @@ pub(super) struct Newest {
 
 impl fmt::Debug for Newest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Newest").field("version", &self.version).finish_non_exhaustive()
+        f.debug_struct("Newest")
+            .field("version", &self.version)
+            .finish_non_exhaustive()
     }
 }
 
 impl Newest {
     pub(super) fn new(on_resize: OnResize) -> Self {
         let (version, freshness, age, doubted, bytes, tail_bytes) = Default::default();
-        Self { version, freshness, age, doubted, bytes, tail_bytes, on_resize }
+        Self {
+            version,
+            freshness,
+            age,
+            doubted,
+            bytes,
+            tail_bytes,
+            on_resize,
+        }
     }
 
     pub(super) fn get(&self) -> Option<Arc<ManifestVersion>> {
@@ -75,7 +85,8 @@ impl Newest {
                 None => Some(version),
             };
             fits = newest.is_some();
-            let is_new = fits && newest.as_ref().map(Arc::as_ptr) != known.as_ref().map(Arc::as_ptr);
+            let is_new =
+                fits && newest.as_ref().map(Arc::as_ptr) != known.as_ref().map(Arc::as_ptr);
             if let Some(newest) = newest.filter(|_| is_new) {
                 let tail_bytes = self.tail_bytes_given(known.as_deref(), &newest.doc.tail);
                 self.tail_bytes.store(tail_bytes, Ordering::Relaxed);
@@ -99,7 +110,9 @@ impl Newest {
     /// Like [`Newest::tail_bytes`], for a caller that has locked the known version.
     fn tail_bytes_given(&self, known: Option<&ManifestVersion>, tail: &Tail) -> usize {
         match known {
-            Some(known) => tail.bytes_given(&known.doc.tail, self.tail_bytes.load(Ordering::Relaxed)),
+            Some(known) => {
+                tail.bytes_given(&known.doc.tail, self.tail_bytes.load(Ordering::Relaxed))
+            }
             None => tail.bytes(),
         }
     }
@@ -136,7 +149,12 @@ impl Newest {
 
     /// Whether the version was current less than `max_age` ago. Ask before you take the version.
     pub(super) fn is_younger_than(&self, max_age: Duration) -> bool {
-        !self.is_in_doubt() && self.age.lock().as_ref().is_some_and(|age| age.elapsed() < max_age)
+        !self.is_in_doubt()
+            && self
+                .age
+                .lock()
+                .as_ref()
+                .is_some_and(|age| age.elapsed() < max_age)
     }
 
     pub(super) fn is_in_doubt(&self) -> bool {
@@ -150,33 +168,73 @@ impl Newest {
 
 /// The newer of two versions. A sweeper changes the manifest while the journal grows, so one may have the later manifest and the
 /// other the later records. Then it is a version with both.
-fn newest_of(known: &Arc<ManifestVersion>, offered: &Arc<ManifestVersion>) -> Option<Arc<ManifestVersion>> {
+fn newest_of(
+    known: &Arc<ManifestVersion>,
+    offered: &Arc<ManifestVersion>,
+) -> Option<Arc<ManifestVersion>> {
     let (old, new) = (known.doc.revision(), offered.doc.revision());
     let is_later = old < new || old == new && known.etag != offered.etag;
-    let (earlier, later) = if is_later { (&known.doc, offered) } else { (&offered.doc, known) };
+    let (earlier, later) = if is_later {
+        (&known.doc, offered)
+    } else {
+        (&offered.doc, known)
+    };
     let lacks_records = later.doc.header.incarnation == earlier.header.incarnation
         && later.doc.log.next_seq_num < earlier.log.next_seq_num;
     // A version without a journal has all records of its stream.
-    let Some(attached) = later.doc.journal.filter(|_| lacks_records) else { return Some(later.clone()) };
-    let read = earlier.journal.filter(|at| (at.journal, at.from) == (attached.journal, attached.from))?;
+    let Some(attached) = later.doc.journal.filter(|_| lacks_records) else {
+        return Some(later.clone());
+    };
+    let read = earlier
+        .journal
+        .filter(|at| (at.journal, at.from) == (attached.journal, attached.from))?;
     let (log, commits) = (earlier.log.clone(), earlier.tail.clone());
-    let portion = Portion { hash: earlier.hash, log, commits, earlier: Vec::new() };
-    let doc = later.doc.with_portion(read.included.checked_sub(1)?, portion).ok()?;
-    Some(Arc::new(ManifestVersion { doc, etag: later.etag.clone() }))
+    let portion = Portion {
+        hash: earlier.hash,
+        log,
+        commits,
+        earlier: Vec::new(),
+    };
+    let doc = later
+        .doc
+        .with_portion(read.included.checked_sub(1)?, portion)
+        .ok()?;
+    Some(Arc::new(ManifestVersion {
+        doc,
+        etag: later.etag.clone(),
+    }))
 }
 
 /// Memory of the parts of a version that can grow, about.
 fn memory_bytes(version: &ManifestVersion, tail_bytes: usize) -> u64 {
-    let Manifest { header, tail, levels, inbox, log, .. } = &version.doc;
-    let ids = usize::try_from(header.version).unwrap_or(usize::MAX).min(COMMIT_IDS_MAX) * CommitId::BYTES;
+    let Manifest {
+        header,
+        tail,
+        levels,
+        inbox,
+        log,
+        ..
+    } = &version.doc;
+    let ids = usize::try_from(header.version)
+        .unwrap_or(usize::MAX)
+        .min(COMMIT_IDS_MAX)
+        * CommitId::BYTES;
     let commits = tail_bytes + tail.0.len() * (size_of::<InlineCommit>() + OVERHEAD_BYTES);
     let refs = levels.iter().map(|refs| refs.len() * size_of::<Ref>());
     let submissions = inbox.closed.iter().flat_map(|epoch| &epoch.submissions);
     let outcomes = submissions.map(|(_, batches)| batches.len() * size_of::<BatchOutcome>());
     let names = log.durable.iter().flat_map(|durable| {
-        let producers = durable.producers.newest.iter().map(|producer| producer.last.id().len());
+        let producers = durable
+            .producers
+            .newest
+            .iter()
+            .map(|producer| producer.last.id().len());
         producers.chain(durable.forks.iter().map(|fork| fork.name.as_str().len()))
     });
-    let parts: usize = refs.chain(outcomes).chain(names).map(|bytes| bytes + OVERHEAD_BYTES).sum();
+    let parts: usize = refs
+        .chain(outcomes)
+        .chain(names)
+        .map(|bytes| bytes + OVERHEAD_BYTES)
+        .sum();
     (ids + commits + parts).next_multiple_of(STEP_BYTES) as u64
 }

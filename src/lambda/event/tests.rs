@@ -35,7 +35,10 @@ fn request(event: Value) -> Request<Bytes> {
 /// The stream name that the router reads from the path.
 fn name(request: &Request<Bytes>) -> String {
     let raw = request.uri().path().split('/').nth(3).expect("a name");
-    percent_encoding::percent_decode_str(raw).decode_utf8().expect("UTF-8").into_owned()
+    percent_encoding::percent_decode_str(raw)
+        .decode_utf8()
+        .expect("UTF-8")
+        .into_owned()
 }
 
 #[test]
@@ -53,14 +56,34 @@ fn each_event_has_the_right_gateway() {
         (v2(URL, "/", ""), Gateway::FunctionUrl),
         (v2("localhost:9000", "/", ""), Gateway::FunctionUrl),
         (v2("127.0.0.1:9000", "/", ""), Gateway::FunctionUrl),
-        (v2("abc.lambda-url.us-east-1.localhost.localstack.cloud:4566", "/", ""), Gateway::FunctionUrl),
+        (
+            v2(
+                "abc.lambda-url.us-east-1.localhost.localstack.cloud:4566",
+                "/",
+                "",
+            ),
+            Gateway::FunctionUrl,
+        ),
         (v2(API, "/", ""), Gateway::HttpApi),
         (v2("streams.example.com", "/", ""), Gateway::HttpApi),
         (v2("abc.execute-api.localhost", "/", ""), Gateway::HttpApi),
         (payload_1, Gateway::HttpApi),
-        (rest("/v1/basins", "/prod/v1/basins", "prod"), Gateway::RestApi),
-        (balanced(false), Gateway::Balancer { multi_value_headers: false }),
-        (balanced(true), Gateway::Balancer { multi_value_headers: true }),
+        (
+            rest("/v1/basins", "/prod/v1/basins", "prod"),
+            Gateway::RestApi,
+        ),
+        (
+            balanced(false),
+            Gateway::Balancer {
+                multi_value_headers: false,
+            },
+        ),
+        (
+            balanced(true),
+            Gateway::Balancer {
+                multi_value_headers: true,
+            },
+        ),
     ] {
         assert_eq!(parse(event.clone()).gateway, gateway, "{event}");
     }
@@ -89,7 +112,9 @@ fn a_decoded_path_is_encoded_or_rejected() {
         let path = format!("/v1/streams/{expected}/records");
         let incoming = parse(v2(API, &path, ""));
         if expected.contains(['?', '#', '%']) {
-            let Err(MalformedRequest::Path(why)) = incoming.request else { panic!("{expected}") };
+            let Err(MalformedRequest::Path(why)) = incoming.request else {
+                panic!("{expected}")
+            };
             assert!(why.contains("HTTP API"), "{why}");
         } else if expected.contains('/') {
             assert_eq!(incoming.request.expect("a request").uri().path(), path);
@@ -97,7 +122,13 @@ fn a_decoded_path_is_encoded_or_rejected() {
             assert_eq!(name(&incoming.request.expect("a request")), expected);
         }
     }
-    for path in ["/v1/streams", "/v1/basins/x", "/health", "/v1/streams/a/records/tail", "/"] {
+    for path in [
+        "/v1/streams",
+        "/v1/basins/x",
+        "/health",
+        "/v1/streams/a/records/tail",
+        "/",
+    ] {
         assert_eq!(request(v2(API, path, "")).uri().path(), path);
     }
 }
@@ -115,10 +146,19 @@ fn the_stage_is_removed_from_the_path() {
         (http("/v1/streams/a", "v1"), "/v1/streams/a"),
         (http("/prod/health", "prod"), "/health"),
         (http("/production/health", "prod"), "/production/health"),
-        (rest("/v1/streams/prod", "/prod/v1/streams/prod", "prod"), "/v1/streams/prod"),
-        (rest("/v1/streams/a", "/v1/v1/streams/a", "v1"), "/v1/streams/a"),
+        (
+            rest("/v1/streams/prod", "/prod/v1/streams/prod", "prod"),
+            "/v1/streams/prod",
+        ),
+        (
+            rest("/v1/streams/a", "/v1/v1/streams/a", "v1"),
+            "/v1/streams/a",
+        ),
         // As some emulators send it.
-        (rest("/prod/v1/streams/a", "/prod/v1/streams/a", "prod"), "/v1/streams/a"),
+        (
+            rest("/prod/v1/streams/a", "/prod/v1/streams/a", "prod"),
+            "/v1/streams/a",
+        ),
     ] {
         assert_eq!(request(event.clone()).uri().path(), path, "{event}");
     }
@@ -127,16 +167,29 @@ fn the_stage_is_removed_from_the_path() {
 #[test]
 fn queries_arrive_unchanged() {
     let raw = "prefix=a%2Fb%26c&x=1+2";
-    assert_eq!(request(v2(URL, "/v1/streams", raw)).uri().query(), Some(raw));
+    assert_eq!(
+        request(v2(URL, "/v1/streams", raw)).uri().query(),
+        Some(raw)
+    );
     assert_eq!(request(v2(URL, "/v1/streams", "")).uri().query(), None);
     let mut event = rest("/v1/streams", "/prod/v1/streams", "prod");
     event["queryStringParameters"] = json!({ "prefix": "a/b&c d", "limit": "2" });
-    assert_eq!(request(event.clone()).uri().query(), Some("limit=2&prefix=a%2Fb%26c%20d"));
-    event["multiValueQueryStringParameters"] = json!({ "prefix": ["a/b&c d"], "limit": ["2", "3"] });
-    assert_eq!(request(event).uri().query(), Some("limit=2&limit=3&prefix=a%2Fb%26c%20d"));
+    assert_eq!(
+        request(event.clone()).uri().query(),
+        Some("limit=2&prefix=a%2Fb%26c%20d")
+    );
+    event["multiValueQueryStringParameters"] =
+        json!({ "prefix": ["a/b&c d"], "limit": ["2", "3"] });
+    assert_eq!(
+        request(event).uri().query(),
+        Some("limit=2&limit=3&prefix=a%2Fb%26c%20d")
+    );
     let mut event = balancer("/v1/streams");
     event["queryStringParameters"] = json!({ "prefix": "a%2Fb%26c+d", "limit": "2" });
-    assert_eq!(request(event).uri().query(), Some("limit=2&prefix=a%2Fb%26c+d"));
+    assert_eq!(
+        request(event).uri().query(),
+        Some("limit=2&prefix=a%2Fb%26c+d")
+    );
 }
 
 #[test]
@@ -144,8 +197,15 @@ fn the_query_of_a_load_balancer_is_decoded_once() {
     for (_, written) in NAMES {
         let mut event = balancer("/v1/streams");
         event["queryStringParameters"] = json!({ "prefix": format!("{written}%2B,=") });
-        let decode = |query: &str| form_urlencoded::parse(query.as_bytes()).into_owned().collect::<Vec<_>>();
-        assert_eq!(decode(request(event).uri().query().unwrap()), decode(&format!("prefix={written}%2B,=")));
+        let decode = |query: &str| {
+            form_urlencoded::parse(query.as_bytes())
+                .into_owned()
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            decode(request(event).uri().query().unwrap()),
+            decode(&format!("prefix={written}%2B,="))
+        );
     }
 }
 
@@ -158,13 +218,21 @@ fn invalid_utf_8_in_the_query_of_a_load_balancer_is_not_replaced() {
 
 #[test]
 fn addresses_in_responses_get_the_stage_if_clients_must_send_it() {
-    for (domain, stage, prefix) in
-        [(API, "prod", Some("/prod")), (API, "$default", None), ("example.com", "prod", None)]
-    {
+    for (domain, stage, prefix) in [
+        (API, "prod", Some("/prod")),
+        (API, "$default", None),
+        ("example.com", "prod", None),
+    ] {
         let mut event = rest("/v1/basins", "/v1/basins", stage);
         event["requestContext"]["domainName"] = domain.into();
         let request = request(event);
-        assert_eq!(request.headers().get("x-forwarded-prefix").map(|value| value.to_str().unwrap()), prefix);
+        assert_eq!(
+            request
+                .headers()
+                .get("x-forwarded-prefix")
+                .map(|value| value.to_str().unwrap()),
+            prefix
+        );
     }
 }
 
@@ -181,7 +249,10 @@ fn headers_and_cookies_arrive() {
     assert!(!headers.contains_key("content-length"));
     let headers = request(rest("/", "/prod/", "prod")).headers().clone();
     assert_eq!(headers["s2-basin"], "demo-basin");
-    assert_eq!(headers.get_all("x-many").iter().collect::<Vec<_>>(), ["1", "2"]);
+    assert_eq!(
+        headers.get_all("x-many").iter().collect::<Vec<_>>(),
+        ["1", "2"]
+    );
     assert_eq!(request(balancer("/")).headers()["s2-basin"], "demo-basin");
 }
 
@@ -213,8 +284,22 @@ fn invalid_requests_are_reported_by_part() {
     };
     assert!(matches!(base64("%%%"), MalformedRequest::Body(_)));
     assert!(matches!(base64("YQ"), MalformedRequest::Body(_)));
-    for path in ["", "v1/basins", "/a b", "/\u{7f}", "/a?b", "/a#b", &format!("/{}", "x".repeat(70_000))] {
-        assert!(matches!(with(&|event| event["rawPath"] = path.into()), MalformedRequest::Path(_)), "{path}");
+    for path in [
+        "",
+        "v1/basins",
+        "/a b",
+        "/\u{7f}",
+        "/a?b",
+        "/a#b",
+        &format!("/{}", "x".repeat(70_000)),
+    ] {
+        assert!(
+            matches!(
+                with(&|event| event["rawPath"] = path.into()),
+                MalformedRequest::Path(_)
+            ),
+            "{path}"
+        );
     }
     for query in ["x=#", "\u{0}", "x=\n"] {
         let malformed = with(&|event| event["rawQueryString"] = query.into());
@@ -222,7 +307,10 @@ fn invalid_requests_are_reported_by_part() {
     }
     for (name, value) in [("a b", "x"), ("", "x"), ("x", "a\nb"), ("x", "a\u{0}")] {
         let malformed = with(&|event| event["headers"][name] = value.into());
-        assert!(matches!(malformed, MalformedRequest::Header(_)), "{name:?}: {value:?}");
+        assert!(
+            matches!(malformed, MalformedRequest::Header(_)),
+            "{name:?}: {value:?}"
+        );
     }
     let method = with(&|event| event["requestContext"]["http"]["method"] = "G T".into());
     assert!(matches!(method, MalformedRequest::Path(_)));
@@ -238,11 +326,22 @@ fn an_event_that_is_not_a_request_is_rejected() {
         (schedule, "the event of `aws.events` is not an HTTP request"),
         (json!("tick"), "the event is not an HTTP request"),
         (json!({}), "the event is not an HTTP request"),
-        (json!({ "Records": [{ "eventSource": "aws:sqs" }] }), "the event is not an HTTP request"),
-        (json!({ "requestContext": {}, "httpMethod": "GET" }), "the event is not an HTTP request"),
-        (json!({ "requestContext": { "http": { "method": "GET" } } }), "the event is not an HTTP request"),
+        (
+            json!({ "Records": [{ "eventSource": "aws:sqs" }] }),
+            "the event is not an HTTP request",
+        ),
+        (
+            json!({ "requestContext": {}, "httpMethod": "GET" }),
+            "the event is not an HTTP request",
+        ),
+        (
+            json!({ "requestContext": { "http": { "method": "GET" } } }),
+            "the event is not an HTTP request",
+        ),
     ] {
-        let message = Incoming::parse(event.to_string().as_bytes()).expect_err("no request").to_string();
+        let message = Incoming::parse(event.to_string().as_bytes())
+            .expect_err("no request")
+            .to_string();
         assert!(message.contains(part), "{message}");
     }
 }

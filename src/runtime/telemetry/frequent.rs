@@ -7,14 +7,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-use crate::runtime::telemetry::{CACHE_REQUESTS, COMMIT_BATCHES, COMMIT_RECORDS, COMMITS, MEMORY_HELD};
+use crate::runtime::telemetry::{
+    CACHE_REQUESTS, COMMIT_BATCHES, COMMIT_RECORDS, COMMITS, MEMORY_HELD,
+};
 
 pub(crate) static CONTAINER_HITS: Frequent<Counter> =
     Frequent::new(|| counter!(CACHE_REQUESTS, "cache" => "container", "result" => "hit"));
 pub(crate) static JOURNALED_COMMITS: Frequent<Counter> =
     Frequent::new(|| counter!(COMMITS, "outcome" => "journaled"));
-pub(crate) static BATCHES_OF_COMMITS: Frequent<Histogram> = Frequent::new(|| histogram!(COMMIT_BATCHES));
-pub(crate) static RECORDS_OF_COMMITS: Frequent<Histogram> = Frequent::new(|| histogram!(COMMIT_RECORDS));
+pub(crate) static BATCHES_OF_COMMITS: Frequent<Histogram> =
+    Frequent::new(|| histogram!(COMMIT_BATCHES));
+pub(crate) static RECORDS_OF_COMMITS: Frequent<Histogram> =
+    Frequent::new(|| histogram!(COMMIT_RECORDS));
 pub(crate) static HELD_MEMORY: Frequent<Gauge> = Frequent::new(|| gauge!(MEMORY_HELD));
 
 /// Whether Leat has installed the recorder. A program that uses the library may install one at any time.
@@ -33,7 +37,10 @@ pub(crate) struct Frequent<T> {
 
 impl<T> Frequent<T> {
     const fn new(find: fn() -> T) -> Self {
-        Self { find, kept: OnceLock::new() }
+        Self {
+            find,
+            kept: OnceLock::new(),
+        }
     }
 
     /// Changes the metric.

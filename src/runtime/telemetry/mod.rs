@@ -70,12 +70,15 @@ pub fn count_cache(cache: &'static str, hit: bool) {
 }
 
 /// Upper bounds of histogram buckets for durations, in seconds.
-const BUCKETS_SECONDS: [f64; 16] =
-    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.02, 0.035, 0.05, 0.075, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const BUCKETS_SECONDS: [f64; 16] = [
+    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.02, 0.035, 0.05, 0.075, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
+    10.0,
+];
 
 /// Upper bounds of histogram buckets for the size of a commit.
-const BUCKETS_COUNTS: [f64; 13] =
-    [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_000.0, 4_000.0, 16_000.0];
+const BUCKETS_COUNTS: [f64; 13] = [
+    1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_000.0, 4_000.0, 16_000.0,
+];
 
 /// Format of the log and of reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,8 +101,10 @@ pub struct Error {
 }
 
 /// Levels of libraries whose log repeats, at length, what an error of Leat says in one line.
-const QUIET_LIBRARIES: [(&str, LevelFilter); 2] =
-    [("aws_config", LevelFilter::ERROR), ("object_store", LevelFilter::WARN)];
+const QUIET_LIBRARIES: [(&str, LevelFilter); 2] = [
+    ("aws_config", LevelFilter::ERROR),
+    ("object_store", LevelFilter::WARN),
+];
 
 /// The library that logs whole requests, with tokens and encryption keys, at the level `trace`.
 const LOGS_REQUESTS: &str = "lambda_runtime";
@@ -137,7 +142,11 @@ pub fn is_filter(filter: &str) -> bool {
 /// Parses a comma-separated list of `level` and `module=level`.
 fn parse_filter(filter: &str) -> Option<Targets> {
     // An empty level would be accepted as `error`.
-    let level = |text: &str| (!text.is_empty()).then(|| text.parse::<LevelFilter>().ok()).flatten();
+    let level = |text: &str| {
+        (!text.is_empty())
+            .then(|| text.parse::<LevelFilter>().ok())
+            .flatten()
+    };
     let mut default = LevelFilter::OFF;
     let mut modules = Vec::new();
     for part in filter.split(',').map(str::trim) {
@@ -154,26 +163,39 @@ fn parse_filter(filter: &str) -> Option<Targets> {
         modules.insert(0, (AUDIT, LevelFilter::INFO));
     }
     modules.insert(0, (LOGS_REQUESTS, default.min(LevelFilter::DEBUG)));
-    let quiet = if default <= LevelFilter::INFO { &QUIET_LIBRARIES[..] } else { &[] };
-    let quiet = quiet.iter().map(|(library, level)| (*library, (*level).min(default)));
+    let quiet = if default <= LevelFilter::INFO {
+        &QUIET_LIBRARIES[..]
+    } else {
+        &[]
+    };
+    let quiet = quiet
+        .iter()
+        .map(|(library, level)| (*library, (*level).min(default)));
     let modules = with_current_paths(&modules);
-    let filter = Targets::new().with_default(default).with_targets(quiet).with_targets(modules);
+    let filter = Targets::new()
+        .with_default(default)
+        .with_targets(quiet)
+        .with_targets(modules);
     Some(filter.with_target(traces::TARGET, LevelFilter::OFF))
 }
 
 /// Adds the current paths of the moved modules that a filter selects by their earlier paths.
 fn with_current_paths(modules: &[(&str, LevelFilter)]) -> Vec<(String, LevelFilter)> {
-    let mut all: Vec<_> = modules.iter().map(|(module, level)| ((*module).to_owned(), *level)).collect();
+    let mut all: Vec<_> = modules
+        .iter()
+        .map(|(module, level)| ((*module).to_owned(), *level))
+        .collect();
     // Of two levels for one path the last counts, so the longer path must come later.
     all.sort_by_key(|(module, _)| module.len());
     let moved = |(module, level): (String, LevelFilter)| {
-        let current =
-            MOVED_MODULES.iter().filter_map(|(earlier, current)| match module.strip_prefix(earlier) {
+        let current = MOVED_MODULES.iter().filter_map(|(earlier, current)| {
+            match module.strip_prefix(earlier) {
                 Some(rest) => Some(format!("{current}{rest}")),
                 // A filter matches any start of a path: `leat::store` selects `leat::stores`, too.
                 None => (earlier.starts_with(&module) && !current.starts_with(&module))
                     .then(|| (*current).to_owned()),
-            });
+            }
+        });
         let mut paths: Vec<_> = current.collect();
         paths.push(module);
         paths.into_iter().map(move |path| (path, level))
@@ -187,21 +209,39 @@ pub fn start_log(
     filter: &str,
     otlp_endpoint: Option<&str>,
 ) -> Result<Option<Traces>, Error> {
-    let failed = |source| Error { part: "the log", source };
+    let failed = |source| Error {
+        part: "the log",
+        source,
+    };
     let filter = parse_filter(filter).ok_or_else(|| failed("the filter is invalid".into()))?;
     // The default would report a full disk or a closed pipe on stderr too, and panic when that fails.
-    let layer = fmt::layer().with_writer(io::stderr).log_internal_errors(false);
+    let layer = fmt::layer()
+        .with_writer(io::stderr)
+        .log_internal_errors(false);
     let layer = match format {
-        OutputFormat::Text => layer.with_ansi(io::IsTerminal::is_terminal(&io::stderr())).boxed(),
+        OutputFormat::Text => layer
+            .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))
+            .boxed(),
         OutputFormat::Json => layer.json().flatten_event(true).boxed(),
     };
     let Some(endpoint) = otlp_endpoint else {
-        registry().with(layer).with(filter).try_init().map_err(|error| failed(error.into()))?;
+        registry()
+            .with(layer)
+            .with(filter)
+            .try_init()
+            .map_err(|error| failed(error.into()))?;
         return Ok(None);
     };
-    let traces = Traces::start(endpoint).map_err(|source| Error { part: "the traces", source })?;
+    let traces = Traces::start(endpoint).map_err(|source| Error {
+        part: "the traces",
+        source,
+    })?;
     let log = layer.with_filter(filter);
-    registry().with(log).with(traces.layer()).try_init().map_err(|error| failed(error.into()))?;
+    registry()
+        .with(log)
+        .with(traces.layer())
+        .try_init()
+        .map_err(|error| failed(error.into()))?;
     Ok(Some(traces))
 }
 
@@ -212,13 +252,22 @@ pub fn start_metrics() -> Result<PrometheusHandle, Error> {
     builder()
         .and_then(|builder| builder.install_recorder())
         .inspect(|_| frequent::keep_handles())
-        .map_err(|source| Error { part: "the metrics", source: source.into() })
+        .map_err(|source| Error {
+            part: "the metrics",
+            source: source.into(),
+        })
 }
 
 fn builder() -> Result<PrometheusBuilder, metrics_exporter_prometheus::BuildError> {
     PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Full(HTTP_REQUEST_DURATION.to_owned()), &BUCKETS_SECONDS)?
-        .set_buckets_for_metric(Matcher::Full(STORE_REQUEST_DURATION.to_owned()), &BUCKETS_SECONDS)?
+        .set_buckets_for_metric(
+            Matcher::Full(HTTP_REQUEST_DURATION.to_owned()),
+            &BUCKETS_SECONDS,
+        )?
+        .set_buckets_for_metric(
+            Matcher::Full(STORE_REQUEST_DURATION.to_owned()),
+            &BUCKETS_SECONDS,
+        )?
         .set_buckets_for_metric(Matcher::Full(COMMIT_BATCHES.to_owned()), &BUCKETS_COUNTS)?
         .set_buckets_for_metric(Matcher::Full(COMMIT_RECORDS.to_owned()), &BUCKETS_COUNTS)
 }
@@ -239,12 +288,21 @@ mod tests {
         let text = recorder.handle().render();
         let bucket = r#"leat_store_request_duration_seconds_bucket{operation="get",le="0.035"} 1"#;
         assert!(text.contains(bucket), "{text}");
-        assert!(text.contains(r#"leat_cache_requests_total{cache="page",result="hit"} 1"#), "{text}");
+        assert!(
+            text.contains(r#"leat_cache_requests_total{cache="page",result="hit"} 1"#),
+            "{text}"
+        );
     }
 
     #[test]
     fn a_filter_lists_levels_and_modules_with_levels() {
-        for valid in ["info", "off", "info,leat::engine=debug", "warn, hyper=error", "leat=info"] {
+        for valid in [
+            "info",
+            "off",
+            "info,leat::engine=debug",
+            "warn, hyper=error",
+            "leat=info",
+        ] {
             assert!(is_filter(valid), "{valid}");
         }
         for invalid in ["", " ", "info,", "verbose", "leat=loud", "leat="] {
@@ -255,20 +313,37 @@ mod tests {
     #[test]
     fn a_filter_may_name_a_module_by_its_path_in_an_earlier_release() {
         let logs = |filter: &str, module| {
-            parse_filter(filter).expect("the filter is valid").would_enable(module, &Level::INFO)
+            parse_filter(filter)
+                .expect("the filter is valid")
+                .would_enable(module, &Level::INFO)
         };
-        for filter in ["leat::backup=info", "leat::backup::run=info", "leat::tools::backup=info"] {
+        for filter in [
+            "leat::backup=info",
+            "leat::backup::run=info",
+            "leat::tools::backup=info",
+        ] {
             assert!(logs(filter, "leat::tools::backup::run"), "{filter}");
             assert!(!logs(filter, "leat::tools::repair"), "{filter}");
         }
         assert!(logs("leat::store=info", "leat::config::stores"));
-        assert!(!logs("leat::stores=off,leat::store=info", "leat::config::stores"));
-        assert!(!logs("info,leat::telemetry=off", "leat::runtime::telemetry::traces"));
+        assert!(!logs(
+            "leat::stores=off,leat::store=info",
+            "leat::config::stores"
+        ));
+        assert!(!logs(
+            "info,leat::telemetry=off",
+            "leat::runtime::telemetry::traces"
+        ));
     }
 
     #[test]
     fn no_filter_logs_whole_requests() {
-        for filter in ["trace", "lambda_runtime=trace", "off,lambda_runtime::layers=trace", "debug"] {
+        for filter in [
+            "trace",
+            "lambda_runtime=trace",
+            "off,lambda_runtime::layers=trace",
+            "debug",
+        ] {
             let parsed = parse_filter(filter).expect("the filter is valid");
             let logs = |level| parsed.would_enable("lambda_runtime::layers::api_response", level);
             assert!(logs(&Level::DEBUG) && !logs(&Level::TRACE), "{filter}");
@@ -280,9 +355,13 @@ mod tests {
     #[test]
     fn libraries_are_quiet_unless_more_is_asked_for() {
         let logs = |filter: &str, library| {
-            parse_filter(filter).expect("the filter is valid").would_enable(library, &Level::INFO)
+            parse_filter(filter)
+                .expect("the filter is valid")
+                .would_enable(library, &Level::INFO)
         };
-        assert!(logs("info", "hyper") && !logs("info", "aws_config") && !logs("info", "object_store"));
+        assert!(
+            logs("info", "hyper") && !logs("info", "aws_config") && !logs("info", "object_store")
+        );
         assert!(logs("debug", "aws_config") && logs("info,aws_config=info", "aws_config"));
         assert!(!logs("off", "object_store"));
     }

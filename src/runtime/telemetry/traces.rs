@@ -36,10 +36,15 @@ pub struct Traces(SdkTracerProvider);
 impl Traces {
     /// Starts to send spans to the collector with this URL. Must be called in a Tokio runtime.
     pub(super) fn start(endpoint: &str) -> Result<Self, BoxError> {
-        let http = Renewed::new(Clock::system(), || reqwest::Client::builder().timeout(TIMEOUT).build())?;
+        let http = Renewed::new(Clock::system(), || {
+            reqwest::Client::builder().timeout(TIMEOUT).build()
+        })?;
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(Client { http, runtime: Handle::current() })
+            .with_http_client(Client {
+                http,
+                runtime: Handle::current(),
+            })
             .with_endpoint(format!("{}/v1/traces", endpoint.trim_end_matches('/')))
             .with_timeout(TIMEOUT)
             .build()?;
@@ -48,13 +53,21 @@ impl Traces {
             .with_service_name("leat")
             .with_detector(Box::new(EnvResourceDetector::new()))
             .build();
-        Ok(Self(SdkTracerProvider::builder().with_resource(resource).with_batch_exporter(exporter).build()))
+        Ok(Self(
+            SdkTracerProvider::builder()
+                .with_resource(resource)
+                .with_batch_exporter(exporter)
+                .build(),
+        ))
     }
 
     /// The layer that collects the spans.
     pub(super) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(&self) -> impl Layer<S> + use<S> {
         let layer = tracing_opentelemetry::layer().with_tracer(self.0.tracer("leat"));
-        let layer = layer.with_location(false).with_threads(false).with_target(false);
+        let layer = layer
+            .with_location(false)
+            .with_threads(false)
+            .with_target(false);
         layer.with_filter(Targets::new().with_target(TARGET, Level::INFO))
     }
 
@@ -155,7 +168,10 @@ fn current() -> Option<Id> {
     dispatcher::get_default(|subscriber| {
         let current = subscriber.current_span();
         let current = subscriber.downcast_ref::<Registry>()?.span(current.id()?)?;
-        current.scope().find(|span| span.metadata().target() == TARGET).map(|span| span.id())
+        current
+            .scope()
+            .find(|span| span.metadata().target() == TARGET)
+            .map(|span| span.id())
     })
 }
 
@@ -165,7 +181,9 @@ pub fn store_request(operation: &'static str) -> Span {
     if !tracing::span_enabled!(target: TARGET, Level::INFO) {
         return Span::none();
     }
-    let Some(parent) = current() else { return Span::none() };
+    let Some(parent) = current() else {
+        return Span::none();
+    };
     tracing::info_span!(
         target: TARGET,
         parent: parent,

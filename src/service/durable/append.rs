@@ -63,15 +63,23 @@ pub(crate) async fn append_durable(
     target: &DurableRef,
     append: Append,
 ) -> Result<Appended> {
-    let Append { content_type, body, producer, writer_seq, closing, expected } = append;
+    let Append {
+        content_type,
+        body,
+        producer,
+        writer_seq,
+        closing,
+        expected,
+    } = append;
     let parsed = match (content_type.clone(), body.clone()) {
         (Some(of), body) => cpu::run(body.len(), move || messages(&of, &body)).await,
         (None, _) => Ok(Vec::new()),
     };
     let (records, malformed) = match parsed {
-        Ok(records) if records.is_empty() && !body.is_empty() => {
-            (records, Some("an append must have at least one message, got an empty array".to_owned()))
-        }
+        Ok(records) if records.is_empty() && !body.is_empty() => (
+            records,
+            Some("an append must have at least one message, got an empty array".to_owned()),
+        ),
         Ok(records) => (records, None),
         Err(why) => (Vec::new(), Some(why)),
     };
@@ -101,16 +109,43 @@ pub(crate) async fn append_durable(
     };
     let refused = match durable.call_durable(target, append).await? {
         Ok(ack) => {
-            let tag = StateTag { incarnation: ack.incarnation, tail: ack.end.seq_num, is_closed };
-            return Ok(Appended { outcome: Outcome::Appended, tag });
+            let tag = StateTag {
+                incarnation: ack.incarnation,
+                tail: ack.end.seq_num,
+                is_closed,
+            };
+            return Ok(Appended {
+                outcome: Outcome::Appended,
+                tag,
+            });
         }
         Err(refused) => refused,
     };
     let outcome = match &refused.why {
-        Refusal::Duplicate { epoch, seq } => Outcome::Duplicate { epoch: *epoch, seq: *seq },
+        Refusal::Duplicate { epoch, seq } => Outcome::Duplicate {
+            epoch: *epoch,
+            seq: *seq,
+        },
         Refusal::AlreadyClosed => Outcome::AlreadyClosed,
-        _ => return Err(stream_error(&target.name, Rejection::Refused(refused).into())),
+        _ => {
+            return Err(stream_error(
+                &target.name,
+                Rejection::Refused(refused).into(),
+            ));
+        }
     };
-    let Refused { incarnation, tail, is_closed, .. } = refused;
-    Ok(Appended { outcome, tag: StateTag { incarnation, tail, is_closed } })
+    let Refused {
+        incarnation,
+        tail,
+        is_closed,
+        ..
+    } = refused;
+    Ok(Appended {
+        outcome,
+        tag: StateTag {
+            incarnation,
+            tail,
+            is_closed,
+        },
+    })
 }

@@ -77,10 +77,15 @@ impl Buckets<'_> {
         self,
         request: ListRequest<StreamNamePart>,
     ) -> ServiceResult<Page<ListedBucket>> {
-        let ListRequest { prefix, start_after, limit } = request;
+        let ListRequest {
+            prefix,
+            start_after,
+            limit,
+        } = request;
         let mut pages = Pages::new(ListQuery {
             prefix: format!("{}{prefix}", key::BUCKETS),
-            start_after: (!start_after.as_str().is_empty()).then(|| format!("{}{start_after}", key::BUCKETS)),
+            start_after: (!start_after.as_str().is_empty())
+                .then(|| format!("{}{start_after}", key::BUCKETS)),
             limit: LIST_PAGE_NAMES_MAX,
         });
         let mut items = Vec::new();
@@ -92,65 +97,106 @@ impl Buckets<'_> {
             let mut loaded = futures::stream::iter(loads).buffered(LOADS_AT_ONCE);
             while let Some(bucket) = loaded.try_next().await? {
                 match bucket {
-                    Some(_) if items.len() == limit => return Ok(Page { items, has_more: true }),
+                    Some(_) if items.len() == limit => {
+                        return Ok(Page {
+                            items,
+                            has_more: true,
+                        });
+                    }
                     bucket => items.extend(bucket),
                 }
             }
         }
-        Ok(Page { items, has_more: false })
+        Ok(Page {
+            items,
+            has_more: false,
+        })
     }
 
     /// Loads a listed bucket. Returns `None` if it was deleted.
-    async fn load_bucket(self, name: BucketName, listed_ms: u64) -> ServiceResult<Option<ListedBucket>> {
+    async fn load_bucket(
+        self,
+        name: BucketName,
+        listed_ms: u64,
+    ) -> ServiceResult<Option<ListedBucket>> {
         let found = match load::<BucketRecord>(self.context.store(), &name).await {
             Err(error) if error.is_damaged() => {
                 tracing::error!(error = %describe(&error), "listing a bucket whose record is damaged");
-                return Ok(Some(ListedBucket { name, created_at_ms: listed_ms }));
+                return Ok(Some(ListedBucket {
+                    name,
+                    created_at_ms: listed_ms,
+                }));
             }
             found => found?,
         };
         let found = found.filter(|found| found.doc.header.state != State::Tombstone);
-        Ok(found.map(|found| ListedBucket { name, created_at_ms: found.doc.created_at_ms }))
+        Ok(found.map(|found| ListedBucket {
+            name,
+            created_at_ms: found.doc.created_at_ms,
+        }))
     }
 
     /// Creates a bucket.
     pub(crate) async fn create_bucket(self, name: &BucketName) -> Result<()> {
-        let created = self.containers.change_container(name, |current: Option<&BucketRecord>| {
-            if BucketRecord::check_open(current.cloned(), name).is_ok() {
-                return Err(Error::BucketExists(name.to_string()));
-            }
-            Ok(Some(self.new_bucket(name, current)))
-        });
+        let created = self
+            .containers
+            .change_container(name, |current: Option<&BucketRecord>| {
+                if BucketRecord::check_open(current.cloned(), name).is_ok() {
+                    return Err(Error::BucketExists(name.to_string()));
+                }
+                Ok(Some(self.new_bucket(name, current)))
+            });
         created.await.map(|_| ())
     }
 
     /// Creates a bucket unless it exists.
     pub(crate) async fn ensure_bucket(self, name: &BucketName) -> Result<BucketRecord> {
-        let ensured = self.containers.change_container(name, |current: Option<&BucketRecord>| {
-            let is_open = BucketRecord::check_open(current.cloned(), name).is_ok();
-            Ok((!is_open).then(|| self.new_bucket(name, current)))
-        });
+        let ensured = self
+            .containers
+            .change_container(name, |current: Option<&BucketRecord>| {
+                let is_open = BucketRecord::check_open(current.cloned(), name).is_ok();
+                Ok((!is_open).then(|| self.new_bucket(name, current)))
+            });
         ensured.await
     }
 
     fn new_bucket(self, name: &BucketName, tombstone: Option<&BucketRecord>) -> BucketRecord {
         let tombstone = tombstone.map(|bucket| &bucket.header);
-        let header = DocumentHeader::of_new_incarnation(tombstone, Incarnation::fresh(), State::Live);
-        BucketRecord { header, name: name.clone(), created_at_ms: self.context.now_ms() }
+        let header =
+            DocumentHeader::of_new_incarnation(tombstone, Incarnation::fresh(), State::Live);
+        BucketRecord {
+            header,
+            name: name.clone(),
+            created_at_ms: self.context.now_ms(),
+        }
     }
 
     /// Returns the protection of a bucket.
     pub(crate) async fn bucket_protection(self, name: &BucketName) -> Result<Protection> {
-        Ok(self.containers.open_container::<BucketRecord>(name).await?.header.protection())
+        Ok(self
+            .containers
+            .open_container::<BucketRecord>(name)
+            .await?
+            .header
+            .protection())
     }
 
     /// Protects a bucket, which cancels a deletion that is under way, or lifts its protection.
-    pub(crate) async fn set_bucket_protection(self, name: &BucketName, wanted: Protection) -> Result<()> {
-        let changed = self.containers.change_container(name, |current: Option<&BucketRecord>| {
-            let next = BucketRecord::check_open(current.cloned(), name)?.next(State::Live);
-            let differs = next.header.protection() != wanted;
-            Ok(differs.then_some(BucketRecord { header: next.header.with_protection(wanted), ..next }))
-        });
+    pub(crate) async fn set_bucket_protection(
+        self,
+        name: &BucketName,
+        wanted: Protection,
+    ) -> Result<()> {
+        let changed = self
+            .containers
+            .change_container(name, |current: Option<&BucketRecord>| {
+                let next = BucketRecord::check_open(current.cloned(), name)?.next(State::Live);
+                let differs = next.header.protection() != wanted;
+                Ok(differs.then_some(BucketRecord {
+                    header: next.header.with_protection(wanted),
+                    ..next
+                }))
+            });
         changed.await.map(drop)
     }
 
@@ -163,7 +209,8 @@ impl Buckets<'_> {
         self.containers.forget::<BucketRecord>(name);
         loop {
             self.check_empty(name, incarnation).await?;
-            let deleting = set_bucket_state(self.containers, name, incarnation, State::Deleting).await?;
+            let deleting =
+                set_bucket_state(self.containers, name, incarnation, State::Deleting).await?;
             match self.check_empty(name, incarnation).await {
                 Ok(()) if self.replace_bucket(&deleting, State::Tombstone).await? => return Ok(()),
                 // A creation has set it back to `Live`, and its stream may be gone again.
@@ -182,9 +229,11 @@ impl Buckets<'_> {
     /// Replaces exactly this version of a bucket. Returns whether it was still current.
     async fn replace_bucket(self, version: &BucketRecord, state: State) -> Result<bool> {
         let next = version.next(state);
-        let changed = self.containers.change_container(&version.name, |current: Option<&BucketRecord>| {
-            Ok((current == Some(version)).then(|| next.clone()))
-        });
+        let changed = self
+            .containers
+            .change_container(&version.name, |current: Option<&BucketRecord>| {
+                Ok((current == Some(version)).then(|| next.clone()))
+            });
         match changed.await {
             Ok(bucket) => Ok(bucket == next),
             Err(Error::BucketNotFound(_)) => Ok(false),
@@ -196,7 +245,9 @@ impl Buckets<'_> {
     async fn check_empty(self, name: &BucketName, incarnation: Incarnation) -> Result<()> {
         let deadline = self.context.deadline();
         loop {
-            let entries = list_catalog(self.context, incarnation, &ListRequest::after(None)).await?.items;
+            let entries = list_catalog(self.context, incarnation, &ListRequest::after(None))
+                .await?
+                .items;
             if entries.is_empty() {
                 return Ok(());
             }
@@ -210,12 +261,26 @@ impl Buckets<'_> {
 
     /// Removes a catalog entry whose stream has ended, or whose creation was abandoned. Returns whether it did.
     async fn clear_ended_entry(self, bucket: Incarnation, entry: &CatalogEntry) -> Result<bool> {
-        let stream = self.containers.stream_in::<BucketRecord>(bucket, &entry.name);
-        match self.lifecycle.resolve_entry(&stream, entry, self.durable.abandoned_after_ms()).await? {
+        let stream = self
+            .containers
+            .stream_in::<BucketRecord>(bucket, &entry.name);
+        match self
+            .lifecycle
+            .resolve_entry(&stream, entry, self.durable.abandoned_after_ms())
+            .await?
+        {
             EntryState::BeingCreated | EntryState::Lost(_) => Ok(false),
-            EntryState::Live(found) => self.durable.deletion().end_if_unusable(&stream, &found, 0).await,
+            EntryState::Live(found) => {
+                self.durable
+                    .deletion()
+                    .end_if_unusable(&stream, &found, 0)
+                    .await
+            }
             EntryState::Ended => {
-                self.context.store().delete(&key::catalog_entry(bucket, entry)).await?;
+                self.context
+                    .store()
+                    .delete(&key::catalog_entry(bucket, entry))
+                    .await?;
                 Ok(true)
             }
         }
@@ -223,7 +288,12 @@ impl Buckets<'_> {
 
     /// Returns the properties of a bucket.
     pub(crate) async fn bucket(self, name: &BucketName) -> Result<BucketInfo> {
-        let incarnation = self.containers.open_container::<BucketRecord>(name).await?.header.incarnation;
+        let incarnation = self
+            .containers
+            .open_container::<BucketRecord>(name)
+            .await?
+            .header
+            .incarnation;
         let mut streams = 0;
         scan_catalog(self.context, incarnation, |_| streams += 1).await?;
         Ok(BucketInfo { streams })
@@ -235,12 +305,22 @@ impl Buckets<'_> {
         name: &BucketName,
         request: ListRequest<StreamNamePart>,
     ) -> Result<(StreamPage, Vec<StreamName>)> {
-        let incarnation = self.containers.open_container::<BucketRecord>(name).await?.header.incarnation;
+        let incarnation = self
+            .containers
+            .open_container::<BucketRecord>(name)
+            .await?
+            .header
+            .incarnation;
         let Page { items, has_more } = list_catalog(self.context, incarnation, &request).await?;
         let last = items.last().map(|entry| entry.name.clone());
-        let loads: Vec<_> =
-            items.into_iter().map(|entry| self.load_listed_stream(incarnation, entry)).collect();
-        let loaded: Vec<_> = futures::stream::iter(loads).buffered(LOADS_AT_ONCE).try_collect().await?;
+        let loads: Vec<_> = items
+            .into_iter()
+            .map(|entry| self.load_listed_stream(incarnation, entry))
+            .collect();
+        let loaded: Vec<_> = futures::stream::iter(loads)
+            .buffered(LOADS_AT_ONCE)
+            .try_collect()
+            .await?;
         let (mut items, mut damaged) = (Vec::new(), Vec::new());
         for listed in loaded.into_iter().flatten() {
             match listed {
@@ -248,11 +328,23 @@ impl Buckets<'_> {
                 Listed::Damaged(name) => damaged.push(name),
             }
         }
-        Ok((StreamPage { items, next_after: last.filter(|_| has_more) }, damaged))
+        Ok((
+            StreamPage {
+                items,
+                next_after: last.filter(|_| has_more),
+            },
+            damaged,
+        ))
     }
 
-    async fn load_listed_stream(self, bucket: Incarnation, entry: CatalogEntry) -> Result<Option<Listed>> {
-        let stream = self.containers.stream_in::<BucketRecord>(bucket, &entry.name);
+    async fn load_listed_stream(
+        self,
+        bucket: Incarnation,
+        entry: CatalogEntry,
+    ) -> Result<Option<Listed>> {
+        let stream = self
+            .containers
+            .stream_in::<BucketRecord>(bucket, &entry.name);
         let found = match stream.refresh().await {
             Err(error) if error.is_damage() => {
                 let error = describe(&error);
@@ -261,7 +353,9 @@ impl Buckets<'_> {
             }
             found => found.map_err(|error| stream_error(&entry.name, error))?,
         };
-        let Some(found) = found.filter(|found| found.doc.header.is_live()) else { return Ok(None) };
+        let Some(found) = found.filter(|found| found.doc.header.is_live()) else {
+            return Ok(None);
+        };
         let durable = durable_state(&found.doc)?;
         let is_usable = durable.check_usable(self.context.now_ms()).is_ok()
             && self.feeds.view().check(&found.doc).is_ok();

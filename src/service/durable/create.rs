@@ -11,7 +11,9 @@ use crate::service::context::Context;
 use crate::service::durable::create_request::{Creation, Expected};
 use crate::service::durable::first_messages::Content;
 use crate::service::durable::messages::messages;
-use crate::service::durable::{DurableRef, DurableStreams, MissingBucket, StreamProperties, durable_state};
+use crate::service::durable::{
+    DurableRef, DurableStreams, MissingBucket, StreamProperties, durable_state,
+};
 use crate::service::error::Error as ServiceError;
 use crate::service::error::durable::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
@@ -21,7 +23,8 @@ use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
 use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
 use crate::types::config::{RetentionPolicy, StreamConfigLayer, TimestampingMode};
 use crate::types::durable::{
-    AppendConditions, Closing, ContentType, CreationPart, Lifetime, Producer, Refusal, Refused, Unusable,
+    AppendConditions, Closing, ContentType, CreationPart, Lifetime, Producer, Refusal, Refused,
+    Unusable,
 };
 use crate::types::error::describe;
 use crate::types::limits::{DURABLE_APPEND_BYTES_MAX, DURABLE_APPEND_RECORDS_MAX};
@@ -56,13 +59,18 @@ impl Creator<'_> {
     ) -> Result<(StreamProperties, Provision)> {
         let mut backoff = self.context.backoff();
         loop {
-            let bucket = match (self.containers.open_container(&target.bucket).await, target.missing_bucket) {
+            let bucket = match (
+                self.containers.open_container(&target.bucket).await,
+                target.missing_bucket,
+            ) {
                 (Err(Error::BucketNotFound(_)), MissingBucket::Create) => {
                     self.durable.buckets().ensure_bucket(&target.bucket).await?
                 }
                 (found, _) => found?,
             };
-            let stream = self.containers.stream_in::<BucketRecord>(bucket.header.incarnation, &target.name);
+            let stream = self
+                .containers
+                .stream_in::<BucketRecord>(bucket.header.incarnation, &target.name);
             match self.find_existing(&stream, creation).await? {
                 Existing::Same(properties) => return Ok((properties, Provision::Noop)),
                 Existing::None(tombstone) => {
@@ -86,7 +94,10 @@ impl Creator<'_> {
 
     async fn find_existing(self, stream: &Arc<Stream>, creation: &Creation) -> Result<Existing> {
         let name = &stream.identity.name;
-        let found = stream.refresh().await.map_err(|error| stream_error(name, error))?;
+        let found = stream
+            .refresh()
+            .await
+            .map_err(|error| stream_error(name, error))?;
         let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) else {
             return match creation.expected {
                 Expected::Anything | Expected::Nothing => Ok(Existing::None(found)),
@@ -97,11 +108,20 @@ impl Creator<'_> {
             return Err(ServiceError::read_only(name).into());
         }
         let durable = durable_state(&live.doc)?;
-        let taken = |how| Error::Taken { name: name.to_string(), how };
+        let taken = |how| Error::Taken {
+            name: name.to_string(),
+            how,
+        };
         if let Err(why) = durable.check_usable(self.context.now_ms()) {
-            let has_ended = self.durable.deletion().end_if_unusable(stream, live, 0).await?;
+            let has_ended = self
+                .durable
+                .deletion()
+                .end_if_unusable(stream, live, 0)
+                .await?;
             return if why == Unusable::Deleted && !has_ended {
-                Err(taken("was deleted, but its name is reserved until its forks are deleted"))
+                Err(taken(
+                    "was deleted, but its name is reserved until its forks are deleted",
+                ))
             } else {
                 Ok(Existing::Changing)
             };
@@ -122,13 +142,22 @@ impl Creator<'_> {
     }
 
     /// How an existing stream differs from the requested one.
-    async fn difference(self, durable: &DurableState, creation: &Creation) -> Result<Option<&'static str>> {
+    async fn difference(
+        self,
+        durable: &DurableState,
+        creation: &Creation,
+    ) -> Result<Option<&'static str>> {
         let is_fork = creation.fork.is_some();
-        let content_type = creation.content_type.clone().or((!is_fork).then(ContentType::octet_stream));
+        let content_type = creation
+            .content_type
+            .clone()
+            .or((!is_fork).then(ContentType::octet_stream));
         if content_type.is_some_and(|wanted| !wanted.matches(&durable.content_type)) {
             return Ok(Some("already exists with another content type"));
         }
-        let lifetime = creation.lifetime.or((!is_fork).then_some(Lifetime::Unlimited));
+        let lifetime = creation
+            .lifetime
+            .or((!is_fork).then_some(Lifetime::Unlimited));
         if lifetime.is_some_and(|wanted| wanted != durable.lifetime) {
             return Ok(Some("already exists with another lifetime"));
         }
@@ -141,18 +170,30 @@ impl Creator<'_> {
         }
         let has_same_source = match (&creation.fork, &durable.fork_source) {
             (None, None) => true,
-            (Some(fork), Some(fork_source)) => self.durable.forks().is_fork_source(fork, fork_source).await?,
+            (Some(fork), Some(fork_source)) => {
+                self.durable
+                    .forks()
+                    .is_fork_source(fork, fork_source)
+                    .await?
+            }
             _ => false,
         };
         Ok((!has_same_source).then_some("already exists with another fork source"))
     }
 
     async fn content(self, creation: &Creation) -> Result<Content> {
-        let refused = |why| Error::Refused { why, tail: 0, is_closed: false };
+        let refused = |why| Error::Refused {
+            why,
+            tail: 0,
+            is_closed: false,
+        };
         let mut content = match &creation.fork {
             Some(fork) => self.durable.forks().fork_content(fork, creation).await?,
             None => {
-                let content_type = creation.content_type.clone().unwrap_or_else(ContentType::octet_stream);
+                let content_type = creation
+                    .content_type
+                    .clone()
+                    .unwrap_or_else(ContentType::octet_stream);
                 let lifetime = creation.lifetime.unwrap_or_default();
                 Content::new(
                     DurableState::new(content_type, lifetime, self.context.now_ms()),
@@ -165,8 +206,15 @@ impl Creator<'_> {
         let (of, body) = (content.durable.content_type.clone(), creation.body.clone());
         let own = cpu::run(body.len(), move || messages(&of, &body)).await;
         content.own = own.map_err(|why| refused(Refusal::Malformed(why)))?;
-        if let Some(Producer { seq: received @ 1.., .. }) = creation.producer {
-            return Err(refused(Refusal::ProducerSeqGap { expected: 0, received }));
+        if let Some(Producer {
+            seq: received @ 1..,
+            ..
+        }) = creation.producer
+        {
+            return Err(refused(Refusal::ProducerSeqGap {
+                expected: 0,
+                received,
+            }));
         }
         content.conditions = AppendConditions {
             producer: creation.producer.clone(),
@@ -185,8 +233,13 @@ impl Creator<'_> {
         tombstone: Option<&ManifestVersion>,
         content: Content,
     ) -> Result<Option<StreamProperties>> {
-        let (identity, now_ms) =
-            (&stream.identity, self.context.engine.arrival_ms(&stream.identity.hash()).await?);
+        let (identity, now_ms) = (
+            &stream.identity,
+            self.context
+                .engine
+                .arrival_ms(&stream.identity.hash())
+                .await?,
+        );
         let id = StreamId {
             bucket: identity.container,
             name: identity.name.clone(),
@@ -198,20 +251,39 @@ impl Creator<'_> {
             ..StreamConfigLayer::default()
         };
         let config = config.resolve(self.context.default_storage_class);
-        let inline_max = self.context.engine.options().manifest_limits.inline_bytes_max;
+        let inline_max = self
+            .context
+            .engine
+            .options()
+            .manifest_limits
+            .inline_bytes_max;
         let (mut durable, start) = (content.durable.clone(), content.start);
-        let (fork_source, inline) = (durable.fork_source.clone(), content.inline(now_ms, inline_max));
+        let (fork_source, inline) = (
+            durable.fork_source.clone(),
+            content.inline(now_ms, inline_max),
+        );
         let is_complete = inline.is_some();
         if is_complete {
-            let refused = |why| Error::Refused { why, tail: 0, is_closed: false };
-            durable.record(&content.conditions, now_ms).map_err(refused)?;
+            let refused = |why| Error::Refused {
+                why,
+                tail: 0,
+                is_closed: false,
+            };
+            durable
+                .record(&content.conditions, now_ms)
+                .map_err(refused)?;
         } else {
             durable.stage = Stage::Creating;
         }
         if let Some(fork_source) = &fork_source {
             self.durable.forks().add_fork(fork_source, &id).await?;
         }
-        let new = NewStream { stream, tombstone, incarnation: id.incarnation, cipher: None };
+        let new = NewStream {
+            stream,
+            tombstone,
+            incarnation: id.incarnation,
+            cipher: None,
+        };
         let fill = |manifest: &mut Manifest| {
             manifest.config = config;
             manifest.log.next_seq_num = start;
@@ -224,7 +296,11 @@ impl Creator<'_> {
                 manifest.tail.0.extend((commit.count > 0).then_some(commit));
             }
         };
-        let manifest = match self.feeds.try_create::<BucketRecord>(&target.bucket, new, fill).await {
+        let manifest = match self
+            .feeds
+            .try_create::<BucketRecord>(&target.bucket, new, fill)
+            .await
+        {
             Ok(Some(manifest)) => manifest,
             failed => {
                 if let Some(fork_source) =
@@ -261,9 +337,18 @@ impl Creator<'_> {
         incarnation: Incarnation,
         content: Content,
     ) -> Result<Option<AppendAck>> {
-        let Content { copied: mut next, mut source, own, conditions, .. } = content;
+        let Content {
+            copied: mut next,
+            mut source,
+            own,
+            conditions,
+            ..
+        } = content;
         let creation_part = CreationPart::Partial(incarnation);
-        let partial = || AppendConditions { creation_part, ..AppendConditions::default() };
+        let partial = || AppendConditions {
+            creation_part,
+            ..AppendConditions::default()
+        };
         if let Some(source) = &mut source
             && !source.copy_chunks(stream, incarnation, &mut next).await?
         {
@@ -280,14 +365,26 @@ impl Creator<'_> {
             }
         }
         // The last copied messages and those of the request may be too large for one append.
-        let bytes: usize = next.iter().chain(&own).map(|record| record.body.len()).sum();
+        let bytes: usize = next
+            .iter()
+            .chain(&own)
+            .map(|record| record.body.len())
+            .sum();
         let is_too_large =
             bytes > DURABLE_APPEND_BYTES_MAX || next.len() + own.len() > DURABLE_APPEND_RECORDS_MAX;
-        if is_too_large && self.append_part(stream, std::mem::take(&mut next), partial()).await?.is_none() {
+        if is_too_large
+            && self
+                .append_part(stream, std::mem::take(&mut next), partial())
+                .await?
+                .is_none()
+        {
             return Ok(None);
         }
         next.extend(own);
-        let last = AppendConditions { creation_part: CreationPart::Final(incarnation), ..conditions };
+        let last = AppendConditions {
+            creation_part: CreationPart::Final(incarnation),
+            ..conditions
+        };
         self.append_part(stream, next, last).await
     }
 
@@ -304,7 +401,8 @@ impl Creator<'_> {
             Ok(ack) => Ok(Some(ack)),
             Err(engine::Error::NoStream) => Ok(None),
             Err(engine::Error::Rejected(Rejection::Refused(Refused {
-                why: Refusal::StateMismatch, ..
+                why: Refusal::StateMismatch,
+                ..
             }))) => Ok(None),
             Err(error) => Err(stream_error(&stream.identity.name, error)),
         }
@@ -313,9 +411,17 @@ impl Creator<'_> {
     /// Ends a stream whose creation failed, so that the next attempt need not wait until it looks abandoned.
     async fn end_incomplete(self, stream: &Stream, incarnation: Incarnation) {
         let ended = async {
-            let found = stream.refresh().await.map_err(|e| stream_error(&stream.identity.name, e))?;
+            let found = stream
+                .refresh()
+                .await
+                .map_err(|e| stream_error(&stream.identity.name, e))?;
             let is_own = |found: &Arc<ManifestVersion>| {
-                let stage = found.doc.log.durable.as_deref().map(|durable| durable.stage);
+                let stage = found
+                    .doc
+                    .log
+                    .durable
+                    .as_deref()
+                    .map(|durable| durable.stage);
                 found.doc.header.incarnation == incarnation && stage == Some(Stage::Creating)
             };
             match found.filter(is_own) {

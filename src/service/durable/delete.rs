@@ -33,12 +33,20 @@ pub(crate) struct Deletion<'a> {
 
 impl Deletion<'_> {
     /// Deletes a stream, if a condition holds at the commit.
-    pub(crate) async fn delete_durable_if(self, target: &DurableRef, condition: &Precondition) -> Result<()> {
-        Purpose::Reclaim.scope(self.end_durable_if(target, condition)).await
+    pub(crate) async fn delete_durable_if(
+        self,
+        target: &DurableRef,
+        condition: &Precondition,
+    ) -> Result<()> {
+        Purpose::Reclaim
+            .scope(self.end_durable_if(target, condition))
+            .await
     }
 
     async fn end_durable_if(self, target: &DurableRef, condition: &Precondition) -> Result<()> {
-        Removal::Stream.check_now::<BucketRecord>(self.context.store(), &target.bucket).await?;
+        Removal::Stream
+            .check_now::<BucketRecord>(self.context.store(), &target.bucket)
+            .await?;
         let name = &target.name;
         let mut backoff = self.context.backoff();
         loop {
@@ -50,9 +58,18 @@ impl Deletion<'_> {
                 Err(error @ Error::Other(ServiceError::Storage { .. }))
                     if *condition == Precondition::default() =>
                 {
-                    let bucket = self.containers.open_container::<BucketRecord>(&target.bucket).await?;
-                    let stream = self.containers.stream_in::<BucketRecord>(bucket.header.incarnation, name);
-                    return if self.lifecycle.end_if_damaged(&stream).await? { Ok(()) } else { Err(error) };
+                    let bucket = self
+                        .containers
+                        .open_container::<BucketRecord>(&target.bucket)
+                        .await?;
+                    let stream = self
+                        .containers
+                        .stream_in::<BucketRecord>(bucket.header.incarnation, name);
+                    return if self.lifecycle.end_if_damaged(&stream).await? {
+                        Ok(())
+                    } else {
+                        Err(error)
+                    };
                 }
                 found => found?,
             };
@@ -64,16 +81,22 @@ impl Deletion<'_> {
                 Ok(()) => {
                     let checked = state_tag(&found.doc);
                     condition.check(&checked)?;
-                    let holds = |now: &Manifest| condition.states.is_none() || state_tag(now) == checked;
+                    let holds =
+                        |now: &Manifest| condition.states.is_none() || state_tag(now) == checked;
                     // A fork may be added until the tombstone is written.
-                    let has_no_new_fork =
-                        |now: &DurableState| now.forks.iter().all(|fork| durable.forks.contains(fork));
+                    let has_no_new_fork = |now: &DurableState| {
+                        now.forks.iter().all(|fork| durable.forks.contains(fork))
+                    };
                     self.keep_for_forks(&stream, &found, holds).await?
                         || self
-                            .end_if(&stream, &found, |now, durable| holds(now) && has_no_new_fork(durable))
+                            .end_if(&stream, &found, |now, durable| {
+                                holds(now) && has_no_new_fork(durable)
+                            })
                             .await?
                 }
-                Err(why @ (Unusable::Deleted | Unusable::BeingCreated)) => return Err(unusable(name, why)),
+                Err(why @ (Unusable::Deleted | Unusable::BeingCreated)) => {
+                    return Err(unusable(name, why));
+                }
                 Err(Unusable::Expired) if self.end_unused(&stream, &found).await? => {
                     return Err(Error::StreamNotFound(name.to_string()));
                 }
@@ -91,8 +114,12 @@ impl Deletion<'_> {
 
     /// Removes the catalog entry of a stream that has ended, in case an earlier deletion was interrupted.
     async fn unlist_ended(self, target: &DurableRef) -> Result<()> {
-        let Some(bucket) = self.containers.cached::<BucketRecord>(&target.bucket) else { return Ok(()) };
-        let stream = self.containers.stream_in::<BucketRecord>(bucket, &target.name);
+        let Some(bucket) = self.containers.cached::<BucketRecord>(&target.bucket) else {
+            return Ok(());
+        };
+        let stream = self
+            .containers
+            .stream_in::<BucketRecord>(bucket, &target.name);
         match stream.known().filter(|known| !known.doc.header.is_live()) {
             Some(tombstone) => Ok(self.lifecycle.unlist(&stream, &tombstone.doc).await?),
             None => Ok(()),
@@ -114,12 +141,21 @@ impl Deletion<'_> {
         }
         let change = |manifest: &Manifest| {
             let durable = manifest.log.durable.as_deref()?;
-            let forks: Vec<_> = durable.forks.iter().filter(|fork| !ended.contains(fork)).cloned().collect();
+            let forks: Vec<_> = durable
+                .forks
+                .iter()
+                .filter(|fork| !ended.contains(fork))
+                .cloned()
+                .collect();
             let is_changed = manifest.header.incarnation == found.doc.header.incarnation
                 && may_delete(manifest)
                 && !forks.is_empty()
                 && (durable.stage != Stage::DeletedWithForks || durable.forks != forks);
-            let next = || DurableState { stage: Stage::DeletedWithForks, forks, ..durable.clone() };
+            let next = || DurableState {
+                stage: Stage::DeletedWithForks,
+                forks,
+                ..durable.clone()
+            };
             is_changed.then(|| manifest.with_durable(next()))
         };
         match stream.update(change).await {
@@ -146,7 +182,10 @@ impl Deletion<'_> {
         let before_ms = self.context.now_ms().saturating_sub(slack_ms);
         let is_unusable = match durable.stage {
             Stage::Creating => {
-                durable.last_used_ms.saturating_add(self.durable.abandoned_after_ms()) < before_ms
+                durable
+                    .last_used_ms
+                    .saturating_add(self.durable.abandoned_after_ms())
+                    < before_ms
             }
             Stage::Ready => durable.has_expired(before_ms),
             Stage::DeletedWithForks => !self.keep_for_forks(stream, found, |_| true).await?,
@@ -157,14 +196,21 @@ impl Deletion<'_> {
     /// The forks that have ended, or were never created.
     pub(crate) async fn ended_forks(self, forks: &[StreamId]) -> Result<Vec<StreamId>> {
         let checks: Vec<_> = forks.iter().map(|fork| self.has_fork_ended(fork)).collect();
-        let ended: Vec<bool> = futures::stream::iter(checks).buffered(FORKS_AT_ONCE).try_collect().await?;
+        let ended: Vec<bool> = futures::stream::iter(checks)
+            .buffered(FORKS_AT_ONCE)
+            .try_collect()
+            .await?;
         let ended = forks.iter().zip(ended).filter(|(_, has_ended)| *has_ended);
         Ok(ended.map(|(fork, _)| fork.clone()).collect())
     }
 
     /// Whether a fork has ended. One that has expired ends now, and a creation that is still under way fails.
     async fn has_fork_ended(self, fork: &StreamId) -> Result<bool> {
-        let StreamId { bucket, name, incarnation } = fork;
+        let StreamId {
+            bucket,
+            name,
+            incarnation,
+        } = fork;
         let stream = self.containers.stream_in::<BucketRecord>(*bucket, name);
         let entry = CatalogEntry::unknown(name.clone(), *incarnation);
         match self.lifecycle.resolve_entry(&stream, &entry, 0).await? {
@@ -181,7 +227,8 @@ impl Deletion<'_> {
     /// Ends a stream that was found to be over, unless it was used since (I-16). Returns whether it has ended.
     pub(crate) async fn end_unused(self, stream: &Stream, found: &ManifestVersion) -> Result<bool> {
         let then = durable_state(&found.doc)?;
-        let is_unused = |now: &DurableState| now.stage == then.stage && now.last_used_ms == then.last_used_ms;
+        let is_unused =
+            |now: &DurableState| now.stage == then.stage && now.last_used_ms == then.last_used_ms;
         self.end_if(stream, found, |_, now| is_unused(now)).await
     }
 
@@ -195,9 +242,17 @@ impl Deletion<'_> {
     ) -> Result<bool> {
         let incarnation = found.doc.header.incarnation;
         let may_end = |manifest: &Manifest| {
-            manifest.log.durable.as_deref().is_some_and(|durable| may_end(manifest, durable))
+            manifest
+                .log
+                .durable
+                .as_deref()
+                .is_some_and(|durable| may_end(manifest, durable))
         };
-        if !self.lifecycle.end_stream(stream, incarnation, may_end).await? {
+        if !self
+            .lifecycle
+            .end_stream(stream, incarnation, may_end)
+            .await?
+        {
             let is_live = |known: &ManifestVersion| {
                 known.doc.header.is_live() && known.doc.header.incarnation == incarnation
             };
@@ -206,10 +261,24 @@ impl Deletion<'_> {
             }
         }
         if let Some(fork_source) = &durable_state(&found.doc)?.fork_source {
-            let Identity { container: bucket, name, .. } = stream.identity.clone();
+            let Identity {
+                container: bucket,
+                name,
+                ..
+            } = stream.identity.clone();
             // The stream has ended, so the call must not fail. Its source finds that out when it is deleted or swept.
-            if let Err(error) =
-                self.durable.forks().remove_fork(fork_source, &StreamId { bucket, name, incarnation }).await
+            if let Err(error) = self
+                .durable
+                .forks()
+                .remove_fork(
+                    fork_source,
+                    &StreamId {
+                        bucket,
+                        name,
+                        incarnation,
+                    },
+                )
+                .await
             {
                 tracing::warn!(error = describe(&error), stream = %stream.identity.name, "cannot remove an ended fork from its source");
             }

@@ -33,7 +33,14 @@ impl Content {
         copied: Vec<Record>,
         source: Option<Source>,
     ) -> Self {
-        Self { durable, start, copied, source, own: Vec::new(), conditions: AppendConditions::default() }
+        Self {
+            durable,
+            start,
+            copied,
+            source,
+            own: Vec::new(),
+            conditions: AppendConditions::default(),
+        }
     }
 
     /// The whole content as one inline commit, if it fits and is in memory.
@@ -81,7 +88,9 @@ impl Source {
         incarnation: Incarnation,
         ahead: &mut Vec<Record>,
     ) -> Result<bool> {
-        let copied = into.copy_chunks(incarnation, &self.stream, &self.version, self.end).await;
+        let copied = into
+            .copy_chunks(incarnation, &self.stream, &self.version, self.end)
+            .await;
         let copied = copied.map_err(|error| stream_error(&self.stream.identity.name, error))?;
         let Some(end) = copied else { return Ok(false) };
         let ahead_from = self.next - ahead.len() as u64;
@@ -94,7 +103,9 @@ impl Source {
     /// Metered bytes of the chunks that the manifest itself names and that are copied whole.
     pub(crate) fn chunk_bytes(&self) -> u64 {
         let refs = self.version.doc.levels.iter().flatten();
-        refs.filter(|r| r.end_seq() <= self.end).map(|r| r.metered_bytes).sum()
+        refs.filter(|r| r.end_seq() <= self.end)
+            .map(|r| r.metered_bytes)
+            .sum()
     }
 
     /// The next messages, or none at the end.
@@ -102,13 +113,18 @@ impl Source {
         if self.next >= self.end {
             return Ok(self.partial.take().into_iter().collect());
         }
-        let batch = read_exactly(&self.stream, &self.version, self.next, self.end - self.next).await?;
+        let batch =
+            read_exactly(&self.stream, &self.version, self.next, self.end - self.next).await?;
         self.next = batch.next_seq_num;
         let end = self.end;
         let copy = |record: SequencedRecord| Record {
             timestamp: None,
             // Headers tie a message to the next one of its append, which the last message does not have here.
-            headers: if record.seq_num + 1 == end { Vec::new() } else { record.headers },
+            headers: if record.seq_num + 1 == end {
+                Vec::new()
+            } else {
+                record.headers
+            },
             body: record.body,
         };
         Ok(batch.records.into_iter().map(copy).collect())
@@ -126,11 +142,18 @@ pub(crate) async fn read_exactly(
     from: u64,
     count: u64,
 ) -> Result<Batch> {
-    let limits = ReadLimits { count: Some(count), ..ReadLimits::default() };
-    let batch = stream.read_batch(version, from, limits, BATCH_METERED_BYTES_MAX).await;
+    let limits = ReadLimits {
+        count: Some(count),
+        ..ReadLimits::default()
+    };
+    let batch = stream
+        .read_batch(version, from, limits, BATCH_METERED_BYTES_MAX)
+        .await;
     let batch = batch.map_err(|error| stream_error(&stream.identity.name, error))?;
     match batch.records.first() {
         Some(first) if first.seq_num == from => Ok(batch),
-        first => Err(Error::Trimmed { start: first.map_or(batch.next_seq_num, |first| first.seq_num) }),
+        first => Err(Error::Trimmed {
+            start: first.map_or(batch.next_seq_num, |first| first.seq_num),
+        }),
     }
 }

@@ -35,7 +35,11 @@ pub(crate) struct Forks<'a> {
 impl Forks<'_> {
     /// First content of a fork.
     pub(crate) async fn fork_content(self, fork: &ForkOf, creation: &Creation) -> Result<Content> {
-        let ForkOf { source: target, at, beyond } = fork;
+        let ForkOf {
+            source: target,
+            at,
+            beyond,
+        } = fork;
         let (stream, version) = self.durable.existing_stream(target).await?;
         if version.doc.is_feed() {
             return Err(ServiceError::read_only(&target.name).into());
@@ -51,7 +55,9 @@ impl Forks<'_> {
         if let Some(wanted) = &creation.content_type
             && !wanted.matches(&state.content_type)
         {
-            return Err(Error::OtherTypeThanSource(state.content_type.as_str().to_owned()));
+            return Err(Error::OtherTypeThanSource(
+                state.content_type.as_str().to_owned(),
+            ));
         }
         let (start, tail) = (version.doc.log.trim_point, version.doc.log.next_seq_num);
         let at = at.unwrap_or(tail);
@@ -62,7 +68,10 @@ impl Forks<'_> {
             return Err(Error::Trimmed { start });
         }
         let (end, partial) = self.fork_end(&stream, &version, at, *beyond).await?;
-        let content_type = creation.content_type.clone().unwrap_or_else(|| state.content_type.clone());
+        let content_type = creation
+            .content_type
+            .clone()
+            .unwrap_or_else(|| state.content_type.clone());
         let lifetime = creation.lifetime.unwrap_or(state.lifetime);
         let mut durable = DurableState::new(content_type, lifetime, self.context.now_ms());
         durable.fork_source = Some(ForkSource {
@@ -74,7 +83,13 @@ impl Forks<'_> {
             at,
             beyond: *beyond,
         });
-        let mut source = Source { stream, version, next: start, end, partial };
+        let mut source = Source {
+            stream,
+            version,
+            next: start,
+            end,
+            partial,
+        };
         let mut copied = Vec::new();
         let mut bytes = source.chunk_bytes();
         while !source.is_done() && bytes < READ_AHEAD_BYTES_MAX {
@@ -108,11 +123,20 @@ impl Forks<'_> {
             return Ok((end, None));
         }
         let batch = read_exactly(stream, version, at, 1).await?;
-        let body = batch.records.into_iter().next().map(|record| record.body).unwrap_or_default();
+        let body = batch
+            .records
+            .into_iter()
+            .next()
+            .map(|record| record.body)
+            .unwrap_or_default();
         match usize::try_from(beyond) {
-            Ok(beyond) if beyond <= body.len() => {
-                Ok((at, Some(Record { body: body.slice(..beyond), ..Record::default() })))
-            }
+            Ok(beyond) if beyond <= body.len() => Ok((
+                at,
+                Some(Record {
+                    body: body.slice(..beyond),
+                    ..Record::default()
+                }),
+            )),
             _ => Err(Error::Invalid(format!(
                 "the message at the fork offset has {} bytes, but the fork asks for {beyond} of them",
                 body.len()
@@ -144,8 +168,16 @@ impl Forks<'_> {
     }
 
     /// Whether a stream with this source is the requested fork. A request without an offset matches any offset.
-    pub(crate) async fn is_fork_source(self, fork: &ForkOf, fork_source: &ForkSource) -> Result<bool> {
-        let bucket = match self.containers.open_container::<BucketRecord>(&fork.source.bucket).await {
+    pub(crate) async fn is_fork_source(
+        self,
+        fork: &ForkOf,
+        fork_source: &ForkSource,
+    ) -> Result<bool> {
+        let bucket = match self
+            .containers
+            .open_container::<BucketRecord>(&fork.source.bucket)
+            .await
+        {
             Ok(bucket) => bucket.header.incarnation,
             Err(Error::BucketNotFound(_)) => return Ok(false),
             Err(error) => return Err(error),
@@ -168,7 +200,11 @@ impl Forks<'_> {
     }
 
     async fn try_add_fork(self, source: &StreamId, fork: &StreamId) -> Result<()> {
-        let StreamId { bucket, name, incarnation } = source;
+        let StreamId {
+            bucket,
+            name,
+            incarnation,
+        } = source;
         let stream = self.containers.stream_in::<BucketRecord>(*bucket, name);
         let now_ms = self.context.now_ms();
         let mut refused = None;
@@ -178,25 +214,43 @@ impl Forks<'_> {
                 Ok(()) if manifest.header.incarnation != *incarnation => {
                     Some(Error::StreamNotFound(name.to_string()))
                 }
-                Ok(()) if !durable.add_fork(fork.clone()) => Some(Error::TooManyForks(name.to_string())),
+                Ok(()) if !durable.add_fork(fork.clone()) => {
+                    Some(Error::TooManyForks(name.to_string()))
+                }
                 Ok(()) => None,
                 Err(Unusable::Deleted) => Some(Error::SourceDeleted(name.to_string())),
                 Err(_) => Some(Error::StreamNotFound(name.to_string())),
             };
             refused.is_none().then(|| manifest.with_durable(durable))
         };
-        match stream.update(change).await.map_err(|error| stream_error(name, error))? {
+        match stream
+            .update(change)
+            .await
+            .map_err(|error| stream_error(name, error))?
+        {
             Updated::Changed(_) => Ok(()),
-            Updated::Unchanged(_) => Err(refused.unwrap_or_else(|| Error::StreamNotFound(name.to_string()))),
+            Updated::Unchanged(_) => {
+                Err(refused.unwrap_or_else(|| Error::StreamNotFound(name.to_string())))
+            }
         }
     }
 
     /// Removes references to forks that have ended. Returns whether there were any.
     async fn remove_ended_forks(self, source: &StreamId) -> Result<bool> {
-        let stream = self.containers.stream_in::<BucketRecord>(source.bucket, &source.name);
-        let found = stream.refresh_live().await.map_err(|error| stream_error(&source.name, error))?;
-        let ended = self.durable.deletion().ended_forks(&durable_state(&found.doc)?.forks).await?;
-        self.retain_forks(&stream, source.incarnation, |fork| !ended.contains(fork)).await?;
+        let stream = self
+            .containers
+            .stream_in::<BucketRecord>(source.bucket, &source.name);
+        let found = stream
+            .refresh_live()
+            .await
+            .map_err(|error| stream_error(&source.name, error))?;
+        let ended = self
+            .durable
+            .deletion()
+            .ended_forks(&durable_state(&found.doc)?.forks)
+            .await?;
+        self.retain_forks(&stream, source.incarnation, |fork| !ended.contains(fork))
+            .await?;
         Ok(!ended.is_empty())
     }
 
@@ -211,7 +265,8 @@ impl Forks<'_> {
             let mut durable = manifest.log.durable.as_deref()?.clone();
             let count = durable.forks.len();
             durable.forks.retain(&keep);
-            let is_changed = manifest.header.incarnation == incarnation && durable.forks.len() < count;
+            let is_changed =
+                manifest.header.incarnation == incarnation && durable.forks.len() < count;
             is_changed.then(|| manifest.with_durable(durable))
         };
         match stream.update(change).await {
@@ -224,12 +279,20 @@ impl Forks<'_> {
     pub(crate) async fn remove_fork(self, fork_source: &ForkSource, fork: &StreamId) -> Result<()> {
         let (mut source, mut fork) = (fork_source.stream.clone(), fork.clone());
         loop {
-            let stream = self.containers.stream_in::<BucketRecord>(source.bucket, &source.name);
-            self.retain_forks(&stream, source.incarnation, |other| *other != fork).await?;
+            let stream = self
+                .containers
+                .stream_in::<BucketRecord>(source.bucket, &source.name);
+            self.retain_forks(&stream, source.incarnation, |other| *other != fork)
+                .await?;
             // A source that was restored after its fork has another incarnation.
             if let Some(restored) = stream.known().filter(|found| {
                 found.doc.header.incarnation != source.incarnation
-                    && found.doc.log.durable.as_deref().is_some_and(|it| it.forks.contains(&fork))
+                    && found
+                        .doc
+                        .log
+                        .durable
+                        .as_deref()
+                        .is_some_and(|it| it.forks.contains(&fork))
             }) {
                 source.incarnation = restored.doc.header.incarnation;
                 continue;
@@ -244,8 +307,12 @@ impl Forks<'_> {
                     && has_no_use(&found.doc)
             });
             let Some(found) = found else { return Ok(()) };
-            self.lifecycle.end_stream(&stream, source.incarnation, has_no_use).await?;
-            let Some(next) = durable_state(&found.doc)?.fork_source.clone() else { return Ok(()) };
+            self.lifecycle
+                .end_stream(&stream, source.incarnation, has_no_use)
+                .await?;
+            let Some(next) = durable_state(&found.doc)?.fork_source.clone() else {
+                return Ok(());
+            };
             (fork, source) = (source, next.stream);
         }
     }

@@ -27,13 +27,24 @@ pub(crate) fn messages(content_type: &ContentType, body: &Bytes) -> Result<Vec<R
         return Ok(vec![message(body.clone())]);
     }
     let values = json_values(body).map_err(|e| format!("the body must be JSON: {e}"))?;
-    if values.iter().any(|value| json_depth(value) > JSON_DEPTH_MAX) {
-        return Err(format!("a message must have at most {JSON_DEPTH_MAX} nested arrays and objects"));
+    if values
+        .iter()
+        .any(|value| json_depth(value) > JSON_DEPTH_MAX)
+    {
+        return Err(format!(
+            "a message must have at most {JSON_DEPTH_MAX} nested arrays and objects"
+        ));
     }
-    let mut messages: Vec<_> = values.iter().map(|v| message(body.slice_ref(v.get().as_bytes()))).collect();
+    let mut messages: Vec<_> = values
+        .iter()
+        .map(|v| message(body.slice_ref(v.get().as_bytes())))
+        .collect();
     if let Some((_last, others)) = messages.split_last_mut() {
         for message in others {
-            message.headers = vec![Header { name: Bytes::from_static(MORE), value: Bytes::new() }];
+            message.headers = vec![Header {
+                name: Bytes::from_static(MORE),
+                value: Bytes::new(),
+            }];
         }
     }
     Ok(messages)
@@ -49,7 +60,10 @@ pub(crate) fn is_json_message(body: &[u8]) -> bool {
 /// A repair leaves messages without bytes in streams that are not JSON, and an event puts one object around its message.
 pub(crate) fn check_message(content_type: &ContentType, record: &Record) -> Result<(), String> {
     if record.headers.len() > 1
-        || record.headers.iter().any(|header| header.name != MORE || !header.value.is_empty())
+        || record
+            .headers
+            .iter()
+            .any(|header| header.name != MORE || !header.value.is_empty())
     {
         return Err("a message of a Durable Stream must have no headers".to_owned());
     }
@@ -71,7 +85,10 @@ fn json_values(body: &[u8]) -> Result<Vec<&RawValue>, Invalid> {
 }
 
 fn message(body: Bytes) -> Record {
-    Record { body, ..Record::default() }
+    Record {
+        body,
+        ..Record::default()
+    }
 }
 
 #[cfg(test)]
@@ -83,7 +100,10 @@ mod tests {
     fn json(text: &str) -> Result<Vec<String>, String> {
         let content_type = ContentType::new("application/json").expect("valid");
         let records = messages(&content_type, &Bytes::copy_from_slice(text.as_bytes()))?;
-        Ok(records.iter().map(|r| String::from_utf8(r.body.to_vec()).expect("text")).collect())
+        Ok(records
+            .iter()
+            .map(|r| String::from_utf8(r.body.to_vec()).expect("text"))
+            .collect())
     }
 
     #[test]
@@ -95,8 +115,14 @@ mod tests {
             (" [ ] ", &[]),
             ("[1, 2 ,3]", &["1", "2", "3"]),
             ("[[1,2],[3,4]]", &["[1,2]", "[3,4]"]),
-            (r#"["a,]", "\"],", {"b":"}"}]"#, &[r#""a,]""#, r#""\"],""#, r#"{"b":"}"}"#]),
-            ("[12345678901234567890123,1.0]", &["12345678901234567890123", "1.0"]),
+            (
+                r#"["a,]", "\"],", {"b":"}"}]"#,
+                &[r#""a,]""#, r#""\"],""#, r#"{"b":"}"}"#],
+            ),
+            (
+                "[12345678901234567890123,1.0]",
+                &["12345678901234567890123", "1.0"],
+            ),
             ("\"\"", &["\"\""]),
         ];
         for (text, expected) in table {
@@ -106,18 +132,34 @@ mod tests {
                 "{text}"
             );
         }
-        for bad in [" ", "{", "[1,]", "[1 2]", "1 2", "nope", "[1]]", "\"\u{1}\""] {
+        for bad in [
+            " ",
+            "{",
+            "[1,]",
+            "[1 2]",
+            "1 2",
+            "nope",
+            "[1]]",
+            "\"\u{1}\"",
+        ] {
             assert!(json(bad).is_err(), "{bad}");
         }
         let invalid = Bytes::from_static(b"\"\xff\"");
-        assert!(messages(&ContentType::new("application/json").expect("valid"), &invalid).is_err());
+        assert!(
+            messages(
+                &ContentType::new("application/json").expect("valid"),
+                &invalid
+            )
+            .is_err()
+        );
     }
 
     #[test]
     fn every_message_but_the_last_is_marked() {
         let content_type = ContentType::new("application/json").expect("valid");
         let more = |text: &'static str| -> Vec<bool> {
-            let records = messages(&content_type, &Bytes::from_static(text.as_bytes())).expect("valid");
+            let records =
+                messages(&content_type, &Bytes::from_static(text.as_bytes())).expect("valid");
             records.into_iter().map(|r| !r.headers.is_empty()).collect()
         };
         assert_eq!(more("[1,2,3]"), [true, true, false]);
@@ -129,10 +171,18 @@ mod tests {
     #[test]
     fn a_message_that_is_nested_too_deeply_is_rejected() {
         let nested = |open: &str, close: &str, depth: usize| {
-            json(&format!("[{},{}{}]", r#"{"]}":"[[\\\"{{"}"#, open.repeat(depth), close.repeat(depth)))
+            json(&format!(
+                "[{},{}{}]",
+                r#"{"]}":"[[\\\"{{"}"#,
+                open.repeat(depth),
+                close.repeat(depth)
+            ))
         };
         assert_eq!(nested("[", "]", 100).map(|messages| messages.len()), Ok(2));
-        assert_eq!(nested(r#"{"a":"#, "1}", 1).map(|messages| messages.len()), Ok(2));
+        assert_eq!(
+            nested(r#"{"a":"#, "1}", 1).map(|messages| messages.len()),
+            Ok(2)
+        );
         for depth in [101, 1_000_000] {
             let why = nested("[", "]", depth).expect_err("too deep");
             assert!(why.contains("at most 100 nested"), "{why}");
@@ -146,7 +196,10 @@ mod tests {
         let body = Bytes::from_static(b"[1,2]\r\n");
         let records = messages(&ContentType::octet_stream(), &body).expect("anything goes");
         assert_eq!(records, [message(body)]);
-        assert_eq!(messages(&ContentType::octet_stream(), &Bytes::new()), Ok(vec![]));
+        assert_eq!(
+            messages(&ContentType::octet_stream(), &Bytes::new()),
+            Ok(vec![])
+        );
     }
 
     proptest! {

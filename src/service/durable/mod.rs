@@ -37,7 +37,9 @@ use crate::service::error::durable::unusable;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{Called, Containers};
-use crate::storage::format::{bucket::BucketRecord, durable_state::DurableState, manifest::Manifest};
+use crate::storage::format::{
+    bucket::BucketRecord, durable_state::DurableState, manifest::Manifest,
+};
 use crate::types::durable::{ContentType, Lifetime, StateTag};
 use crate::types::error::describe;
 use crate::types::id::Incarnation;
@@ -104,20 +106,42 @@ impl StreamProperties {
     /// Names this state, for conditions.
     #[must_use]
     pub fn tag(&self) -> StateTag {
-        StateTag { incarnation: self.incarnation, tail: self.tail, is_closed: self.is_closed }
+        StateTag {
+            incarnation: self.incarnation,
+            tail: self.tail,
+            is_closed: self.is_closed,
+        }
     }
 }
 
 /// The durable state of a live stream of this kind.
 fn durable_state(manifest: &Manifest) -> Result<&DurableState> {
-    let name = || manifest.identity.as_ref().map(|own| own.name.to_string()).unwrap_or_default();
-    manifest.log.durable.as_deref().ok_or_else(|| Error::StreamNotFound(name()))
+    let name = || {
+        manifest
+            .identity
+            .as_ref()
+            .map(|own| own.name.to_string())
+            .unwrap_or_default()
+    };
+    manifest
+        .log
+        .durable
+        .as_deref()
+        .ok_or_else(|| Error::StreamNotFound(name()))
 }
 
 /// Names the state of a live stream, for conditions.
 fn state_tag(manifest: &Manifest) -> StateTag {
-    let is_closed = manifest.log.durable.as_ref().is_some_and(|durable| durable.is_closed);
-    StateTag { incarnation: manifest.header.incarnation, tail: manifest.log.next_seq_num, is_closed }
+    let is_closed = manifest
+        .log
+        .durable
+        .as_ref()
+        .is_some_and(|durable| durable.is_closed);
+    StateTag {
+        incarnation: manifest.header.incarnation,
+        tail: manifest.log.next_seq_num,
+        is_closed,
+    }
 }
 
 /// Operations on Durable Streams. Larger groups of them have their own types, which the accessors return.
@@ -132,7 +156,12 @@ pub(crate) struct DurableStreams {
 impl DurableStreams {
     pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
         let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
-        Self { context, containers, lifecycle: lifecycle.clone(), feeds }
+        Self {
+            context,
+            containers,
+            lifecycle: lifecycle.clone(),
+            feeds,
+        }
     }
 
     /// Appends messages and closes the stream, whole or not at all.
@@ -165,7 +194,12 @@ impl DurableStreams {
     }
 
     pub(crate) fn creator(&self) -> Creator<'_> {
-        Creator { context: &self.context, containers: &self.containers, feeds: &self.feeds, durable: self }
+        Creator {
+            context: &self.context,
+            containers: &self.containers,
+            feeds: &self.feeds,
+            durable: self,
+        }
     }
 
     pub(crate) fn deletion(&self) -> Deletion<'_> {
@@ -187,13 +221,23 @@ impl DurableStreams {
     }
 
     pub(crate) fn snapshots(&self) -> Snapshots<'_> {
-        Snapshots { context: &self.context, feeds: &self.feeds, durable: self }
+        Snapshots {
+            context: &self.context,
+            feeds: &self.feeds,
+            durable: self,
+        }
     }
 
     /// Returns the properties of a stream. Does not renew its lifetime.
     pub(crate) async fn durable_properties(&self, target: &DurableRef) -> Result<StreamProperties> {
-        let version = self.feeds.caught_up(self.usable_stream(target).await?.1).await?;
-        Ok(StreamProperties::new(&version.doc, durable_state(&version.doc)?))
+        let version = self
+            .feeds
+            .caught_up(self.usable_stream(target).await?.1)
+            .await?;
+        Ok(StreamProperties::new(
+            &version.doc,
+            durable_state(&version.doc)?,
+        ))
     }
 
     /// A stream that can be used, with its current version.
@@ -207,7 +251,10 @@ impl DurableStreams {
     }
 
     /// A stream whose manifest is live, with its current version. It may have expired, or be deleted with forks.
-    async fn existing_stream(&self, target: &DurableRef) -> Result<(Arc<Stream>, Arc<ManifestVersion>)> {
+    async fn existing_stream(
+        &self,
+        target: &DurableRef,
+    ) -> Result<(Arc<Stream>, Arc<ManifestVersion>)> {
         let refresh = |stream: Arc<Stream>| async move {
             let version = stream.refresh_live().await?;
             Ok((stream, version))
@@ -216,7 +263,11 @@ impl DurableStreams {
     }
 
     /// Checks that a stream can be used now, and returns its durable state.
-    fn check_usable<'a>(&self, stream: &Stream, version: &'a ManifestVersion) -> Result<&'a DurableState> {
+    fn check_usable<'a>(
+        &self,
+        stream: &Stream,
+        version: &'a ManifestVersion,
+    ) -> Result<&'a DurableState> {
         let durable = durable_state(&version.doc)?;
         let usable = durable.check_usable(self.context.now_ms());
         usable.map_err(|why| unusable(&stream.identity.name, why))?;
@@ -224,11 +275,19 @@ impl DurableStreams {
     }
 
     /// Runs a call on a stream that must exist.
-    async fn call_durable<T, F>(&self, target: &DurableRef, call: impl Fn(Arc<Stream>) -> F) -> Result<T>
+    async fn call_durable<T, F>(
+        &self,
+        target: &DurableRef,
+        call: impl Fn(Arc<Stream>) -> F,
+    ) -> Result<T>
     where
         F: Future<Output = engine::Result<T>>,
     {
-        match self.containers.call_stream::<BucketRecord, _, _>(&target.bucket, &target.name, call).await? {
+        match self
+            .containers
+            .call_stream::<BucketRecord, _, _>(&target.bucket, &target.name, call)
+            .await?
+        {
             Called::Done(done) => Ok(done),
             Called::NoStream(_) => Err(Error::StreamNotFound(target.name.to_string())),
         }
@@ -236,7 +295,8 @@ impl DurableStreams {
 
     /// Time without a commit after which a creation counts as abandoned.
     fn abandoned_after_ms(&self) -> u64 {
-        u64::try_from(2 * self.context.engine.options().write_timeout.as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(2 * self.context.engine.options().write_timeout.as_millis())
+            .unwrap_or(u64::MAX)
     }
 
     /// Renews the lifetime of a stream that is being read, if that is due: once in a quarter of the lifetime. A read
@@ -248,7 +308,11 @@ impl DurableStreams {
             let durable = manifest.log.durable.as_deref()?;
             let is_usable =
                 manifest.header.incarnation == incarnation && durable.check_usable(now_ms).is_ok();
-            let renewed = if is_usable { durable.renewed(now_ms) } else { None };
+            let renewed = if is_usable {
+                durable.renewed(now_ms)
+            } else {
+                None
+            };
             renewed.map(|durable| manifest.with_durable(durable))
         };
         if renewed(&version.doc).is_none() {

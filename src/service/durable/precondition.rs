@@ -15,8 +15,17 @@ pub(crate) struct Precondition {
 impl Precondition {
     /// Fails unless the condition holds for a stream in this state.
     pub(crate) fn check(&self, state: &StateTag) -> Result<()> {
-        let holds = self.incarnation.is_none_or(|incarnation| incarnation == state.incarnation)
-            && self.states.as_ref().is_none_or(|states| states.contains(state));
-        if holds { Ok(()) } else { Err(Error::StateMismatch) }
+        let holds = self
+            .incarnation
+            .is_none_or(|incarnation| incarnation == state.incarnation)
+            && self
+                .states
+                .as_ref()
+                .is_none_or(|states| states.contains(state));
+        if holds {
+            Ok(())
+        } else {
+            Err(Error::StateMismatch)
+        }
     }
 }

@@ -63,7 +63,10 @@ pub(crate) async fn read_durable_if(
         if let Err(Error::Trimmed { start }) = reader.check_not_expired().await {
             reader.return_to(start);
         }
-        return Ok(StreamReader { is_at_oldest: true, ..reader });
+        return Ok(StreamReader {
+            is_at_oldest: true,
+            ..reader
+        });
     }
     let next = if from == ReadFrom::Tail { tail } else { wanted };
     if next > tail {
@@ -82,9 +85,17 @@ pub(crate) async fn new_reader(
     mut reader: Reader,
     feed: Option<Box<FeedReading>>,
 ) -> StreamReader {
-    let version = durable.renew(reader.stream(), reader.version().clone()).await;
+    let version = durable
+        .renew(reader.stream(), reader.version().clone())
+        .await;
     reader.set_version(version);
-    StreamReader { durable: durable.clone(), reader, feed, is_at_oldest: false, held: None }
+    StreamReader {
+        durable: durable.clone(),
+        reader,
+        feed,
+        is_at_oldest: false,
+        held: None,
+    }
 }
 
 impl StreamReader {
@@ -138,7 +149,10 @@ impl StreamReader {
 
     /// Whether the reader leaves out events of a feed.
     pub(crate) fn is_filtered(&self) -> bool {
-        self.feed.as_deref().and_then(FeedReading::selection).is_some()
+        self.feed
+            .as_deref()
+            .and_then(FeedReading::selection)
+            .is_some()
     }
 
     /// Fails if the next event of a feed has expired. Other errors are left to the read.
@@ -148,7 +162,10 @@ impl StreamReader {
             && !self.is_at_tail()
             && let Ok(batch) = Box::pin(self.reader.read(ReadLimits::default(), 1)).await
         {
-            let start = batch.records.first().map_or(batch.next_seq_num, |first| first.seq_num);
+            let start = batch
+                .records
+                .first()
+                .map_or(batch.next_seq_num, |first| first.seq_num);
             if start > self.next() {
                 return Err(Error::Trimmed { start });
             }
@@ -171,7 +188,8 @@ impl StreamReader {
 
     async fn next_messages(&mut self, bytes_max: u64) -> Result<Vec<SequencedRecord>> {
         if let Some(feed) = &mut self.feed {
-            feed.advance(&mut self.reader, ReadLimits::default()).await?;
+            feed.advance(&mut self.reader, ReadLimits::default())
+                .await?;
         }
         let mut messages = Vec::new();
         let mut left = bytes_max;
@@ -181,13 +199,19 @@ impl StreamReader {
         }
         self.held = None;
         if !self.is_at_tail() {
-            let held = self.reader.hold_batch(bytes_max, DURABLE_APPEND_BYTES_MAX as u64).await;
+            let held = self
+                .reader
+                .hold_batch(bytes_max, DURABLE_APPEND_BYTES_MAX as u64)
+                .await;
             self.held = Some(held.map_err(|error| self.stream_error(error))?);
             if let Some(selection) = self.feed.as_deref().and_then(FeedReading::selection) {
-                let scanned = Box::pin(selection.scan(&self.reader, ReadLimits::default(), bytes_max)).await;
+                let scanned =
+                    Box::pin(selection.scan(&self.reader, ReadLimits::default(), bytes_max)).await;
                 let scanned = scanned.map_err(|error| self.stream_error(error))?;
                 if let Some(Notice::Expired(_)) = scanned.notice {
-                    return Err(Error::Trimmed { start: scanned.batch.next_seq_num });
+                    return Err(Error::Trimmed {
+                        start: scanned.batch.next_seq_num,
+                    });
                 }
                 self.reader.advance_to(scanned.batch.next_seq_num);
                 return Ok(scanned.batch.records);
@@ -201,12 +225,23 @@ impl StreamReader {
                 Err(_) if !messages.is_empty() => break,
                 Err(error) => return Err(self.stream_error(error)),
             };
-            let first = batch.records.first().map_or(batch.next_seq_num, |first| first.seq_num);
+            let first = batch
+                .records
+                .first()
+                .map_or(batch.next_seq_num, |first| first.seq_num);
             if first != self.next() || batch.records.is_empty() {
                 // The next read begins with the error.
-                return if messages.is_empty() { Err(Error::Trimmed { start: first }) } else { Ok(messages) };
+                return if messages.is_empty() {
+                    Err(Error::Trimmed { start: first })
+                } else {
+                    Ok(messages)
+                };
             }
-            let metered: u64 = batch.records.iter().map(SequencedRecord::metered_bytes).sum();
+            let metered: u64 = batch
+                .records
+                .iter()
+                .map(SequencedRecord::metered_bytes)
+                .sum();
             if !messages.is_empty() && metered > left {
                 break;
             }
@@ -230,7 +265,10 @@ impl StreamReader {
                 Err(Error::Trimmed { .. } | Error::Other(ServiceError::Storage { .. })) => break,
                 read => read?,
             };
-            let backwards = messages.iter().flat_map(|message| message.body.iter().copied()).rev();
+            let backwards = messages
+                .iter()
+                .flat_map(|message| message.body.iter().copied())
+                .rev();
             bytes.extend(backwards.take(count - bytes.len()));
             if bytes.len() == count {
                 break;
@@ -249,7 +287,9 @@ impl StreamReader {
             feed.follow();
         }
         loop {
-            let durable = self.durable.check_usable(self.reader.stream(), self.reader.version())?;
+            let durable = self
+                .durable
+                .check_usable(self.reader.stream(), self.reader.version())?;
             if !self.is_at_tail() || durable.is_closed {
                 return Ok(true);
             }
@@ -262,7 +302,8 @@ impl StreamReader {
                 Lifetime::UntilMs(_) => *LIFETIME_CHECK_MS.start(),
                 Lifetime::Unlimited => u64::MAX,
             };
-            let check_after_ms = check_after_ms.clamp(*LIFETIME_CHECK_MS.start(), *LIFETIME_CHECK_MS.end());
+            let check_after_ms =
+                check_after_ms.clamp(*LIFETIME_CHECK_MS.start(), *LIFETIME_CHECK_MS.end());
             let pause = left.min(Duration::from_millis(check_after_ms));
             let has_changed = self.reader.wait_for_change(pause).await;
             if !has_changed.map_err(|error| self.stream_error(error))? {

@@ -43,22 +43,31 @@ impl Snapshots<'_> {
         snapshot: &StreamSnapshot,
         condition: &Precondition,
     ) -> Result<u64> {
-        let StreamSnapshot { at, content_type, bytes } = snapshot;
+        let StreamSnapshot {
+            at,
+            content_type,
+            bytes,
+        } = snapshot;
         if bytes.len() > DURABLE_APPEND_BYTES_MAX {
             return Err(Error::TooLarge(format!(
                 "a snapshot must be at most {DURABLE_APPEND_BYTES_MAX} bytes long, got {}",
                 bytes.len()
             )));
         }
-        Removal::Snapshot.check_now::<BucketRecord>(self.context.store(), &target.bucket).await?;
+        Removal::Snapshot
+            .check_now::<BucketRecord>(self.context.store(), &target.bucket)
+            .await?;
         let not_found = || Error::StreamNotFound(target.name.to_string());
         let (stream, version) = self.durable.usable_stream(target).await?;
         if version.doc.is_feed() {
             return Err(ServiceError::read_only(&target.name).into());
         }
-        let (at, now_ms, incarnation) = (*at, self.context.now_ms(), version.doc.header.incarnation);
+        let (at, now_ms, incarnation) =
+            (*at, self.context.now_ms(), version.doc.header.incarnation);
         let check = |manifest: &Manifest| {
-            condition.check(&state_tag(manifest)).and_then(|()| check_position(manifest, at))
+            condition
+                .check(&state_tag(manifest))
+                .and_then(|()| check_position(manifest, at))
         };
         check(&version.doc)?;
         let mut refused = None;
@@ -73,14 +82,21 @@ impl Snapshots<'_> {
                 return None;
             }
             let mut next = manifest.with_durable(DurableState {
-                snapshot_ref: Some(SnapshotRef { at, content_type: content_type.clone(), object }),
+                snapshot_ref: Some(SnapshotRef {
+                    at,
+                    content_type: content_type.clone(),
+                    object,
+                }),
                 last_used_ms: durable.last_used_ms.max(now_ms),
                 ..durable.clone()
             });
             next.log.trim_point = at;
             Some(next)
         });
-        match updated.await.map_err(|error| stream_error(&target.name, error))? {
+        match updated
+            .await
+            .map_err(|error| stream_error(&target.name, error))?
+        {
             Updated::Changed(manifest) => Ok(manifest.log.next_seq_num),
             Updated::Unchanged(_) => Err(refused.unwrap_or_else(not_found)),
         }
@@ -96,9 +112,17 @@ impl Snapshots<'_> {
             let (stream, version) = self.durable.usable_stream(target).await?;
             let snapshot = match durable_state(&version.doc)?.snapshot_ref.clone() {
                 None => None,
-                Some(SnapshotRef { at, content_type, object }) => {
+                Some(SnapshotRef {
+                    at,
+                    content_type,
+                    object,
+                }) => {
                     match stream.load_side_object(&version.doc, object).await {
-                        Ok(bytes) => Some(StreamSnapshot { at, content_type, bytes }),
+                        Ok(bytes) => Some(StreamSnapshot {
+                            at,
+                            content_type,
+                            bytes,
+                        }),
                         // A newer snapshot has replaced it.
                         Err(engine::Error::Missing(id)) if missing != Some(id) => {
                             missing = Some(id);
@@ -110,22 +134,32 @@ impl Snapshots<'_> {
             };
             let next = version.doc.log.trim_point;
             let (version, feed) = FeedReading::begin(self.feeds, version, next).await?;
-            return Ok((snapshot, new_reader(self.durable, Reader::new(stream, version, next), feed).await));
+            return Ok((
+                snapshot,
+                new_reader(self.durable, Reader::new(stream, version, next), feed).await,
+            ));
         }
     }
 }
 
 /// Checks that a snapshot may stand at this offset: among the messages that are kept, and not before the current one.
 fn check_position(manifest: &Manifest, at: u64) -> Result<()> {
-    let current = durable_state(manifest)?.snapshot_ref.as_ref().map(|snapshot| snapshot.at);
+    let current = durable_state(manifest)?
+        .snapshot_ref
+        .as_ref()
+        .map(|snapshot| snapshot.at);
     if let Some(current) = current.filter(|current| at < *current) {
         return Err(Error::OlderSnapshot { current });
     }
     if at < manifest.log.trim_point {
-        return Err(Error::Trimmed { start: manifest.log.trim_point });
+        return Err(Error::Trimmed {
+            start: manifest.log.trim_point,
+        });
     }
     if at > manifest.log.next_seq_num {
-        return Err(Error::SnapshotBeyondTail { tail: manifest.log.next_seq_num });
+        return Err(Error::SnapshotBeyondTail {
+            tail: manifest.log.next_seq_num,
+        });
     }
     Ok(())
 }

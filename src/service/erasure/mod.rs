@@ -46,7 +46,11 @@ pub struct Erasures<'a> {
 
 impl<'a> Erasures<'a> {
     pub(crate) fn stages(self, mode: Mode) -> Stages<'a> {
-        Stages { context: self.context, feeds: self.feeds, mode }
+        Stages {
+            context: self.context,
+            feeds: self.feeds,
+            mode,
+        }
     }
 
     /// Erases records of an S2 stream or of a feed, and their copies. After [`Error::Indefinite`], the erasure may have begun.
@@ -57,9 +61,13 @@ impl<'a> Erasures<'a> {
         request: &Erase,
     ) -> Result<Erased> {
         if request.is_dry_run {
-            return Ok(Box::pin(self.preview(container, name, request)).await?.erased);
+            return Ok(Box::pin(self.preview(container, name, request))
+                .await?
+                .erased);
         }
-        request.check().map_err(|Invalid(why)| Error::Invalid(why))?;
+        request
+            .check()
+            .map_err(|Invalid(why)| Error::Invalid(why))?;
         self.check_no_restore(container).await?;
         let erasure = self.plan_in_live_stream(container, name, request).await?;
         Box::pin(self.run(erasure)).await
@@ -72,19 +80,27 @@ impl<'a> Erasures<'a> {
         name: &StreamName,
         request: &Erase,
     ) -> Result<Preview> {
-        request.check().map_err(|Invalid(why)| Error::Invalid(why))?;
+        request
+            .check()
+            .map_err(|Invalid(why)| Error::Invalid(why))?;
         let mut erasure = self.plan_in_live_stream(container, name, request).await?;
         self.add_fingerprints(&mut erasure).await?;
         let deadline = self.context.deadline();
         let mut terms = TermCounts::new(erasure.query().as_ref());
         let mut own = erasure.own().clone();
-        self.read(&erasure, Task::CountTerms(&mut terms), &mut own, deadline).await?;
+        self.read(&erasure, Task::CountTerms(&mut terms), &mut own, deadline)
+            .await?;
         let has_searched_stream = own.next >= own.end;
         erasure.parts = vec![own];
         if has_searched_stream {
-            self.stages(Mode::Count).advance(&mut erasure, deadline).await?;
+            self.stages(Mode::Count)
+                .advance(&mut erasure, deadline)
+                .await?;
         }
-        Ok(Preview { erased: erasure.progress(), terms })
+        Ok(Preview {
+            erased: erasure.progress(),
+            terms,
+        })
     }
 
     /// Checks a request against the current version of its stream, and plans its erasure.
@@ -116,17 +132,30 @@ impl<'a> Erasures<'a> {
         };
         let erase = async {
             let (stream, version) = self.open(&container, name, &request).await?;
-            let version = version.map_or_else(|| self.stand_in(&stream.identity), |found| found.doc.clone());
+            let version = version.map_or_else(
+                || self.stand_in(&stream.identity),
+                |found| found.doc.clone(),
+            );
             if let Some(refusal) = refusal.filter(|_| version.header.is_live()) {
                 return Err(refusal);
             }
             let mut erasure = self.plan(&container, &stream, &version, &request.selector);
             // A stream that was created since keeps its records.
-            let end = if version.header.is_live() { 0 } else { u64::MAX };
+            let end = if version.header.is_live() {
+                0
+            } else {
+                u64::MAX
+            };
             (erasure.origin.tail, erasure.origin.last_timestamp) = (end, end);
             Box::pin(self.run(erasure)).await
         };
-        erase.await.map_err(|error| if has_deleted { interrupted(error) } else { error })
+        erase.await.map_err(|error| {
+            if has_deleted {
+                interrupted(error)
+            } else {
+                error
+            }
+        })
     }
 
     /// Fails during a restore, which applies only the erasures that the store had when it began.
@@ -135,7 +164,8 @@ impl<'a> Erasures<'a> {
         let keys = RestoreMarker::keys_concerning(container);
         let markers = try_join_all(keys.iter().map(|key| store.get(key))).await?;
         let is_running = markers.iter().flatten().any(|object| {
-            RestoreMarker::decode(&object.bytes, object.last_modified_ms).is_recent(self.context.now_ms())
+            RestoreMarker::decode(&object.bytes, object.last_modified_ms)
+                .is_recent(self.context.now_ms())
         });
         if !is_running {
             return Ok(());
@@ -144,13 +174,18 @@ impl<'a> Erasures<'a> {
             "nothing was erased, because a restore of {container} could bring it back: repeat the request when `leat restore` \
              has run to its end, or a day after it was interrupted"
         );
-        Err(Error::Unavailable { message, source: Arc::new(Unfinished) })
+        Err(Error::Unavailable {
+            message,
+            source: Arc::new(Unfinished),
+        })
     }
 
     /// A tombstone for a name without one. A restored store has no trace of deleted streams, apart from their copies.
     fn stand_in(self, identity: &Identity) -> Manifest {
-        let mut entry =
-            CatalogEntry::unknown(identity.name.clone(), Incarnation::from_bytes([0; Incarnation::BYTES]));
+        let mut entry = CatalogEntry::unknown(
+            identity.name.clone(),
+            Incarnation::from_bytes([0; Incarnation::BYTES]),
+        );
         entry.created_at_ms = self.context.now_ms();
         Manifest::tombstone_of_creation(identity, None, &entry, String::new())
     }
@@ -162,12 +197,20 @@ impl<'a> Erasures<'a> {
         name: &StreamName,
         request: &Erase,
     ) -> Result<(Arc<Stream>, Option<Arc<ManifestVersion>>)> {
-        let header = self.feeds.load_header(container).await?.filter(|header| header.is_live());
+        let header = self
+            .feeds
+            .load_header(container)
+            .await?
+            .filter(|header| header.is_live());
         let header = header.ok_or_else(|| Error::BasinNotFound(container.as_str().to_owned()))?;
         if !header.protection().allows_erasure && !request.is_dry_run {
             Removal::Erasure.check_header(&header, container)?;
         }
-        let identity = Identity { kind: container.into(), container: header.incarnation, name: name.clone() };
+        let identity = Identity {
+            kind: container.into(),
+            container: header.incarnation,
+            name: name.clone(),
+        };
         let stream = self.context.engine.stream(&identity);
         let version = load_unless_lost(self.context, &identity).await?;
         Ok((stream, version))
@@ -190,8 +233,17 @@ impl<'a> Erasures<'a> {
             is_feed: version.is_feed(),
             history: Some(version.header.history().0),
         };
-        let query = if let Selector::Query(query) = selector { Some(query) } else { None };
-        let mut erasure = Erasure::new(container, origin, Part::new(&stream.identity, version), query);
+        let query = if let Selector::Query(query) = selector {
+            Some(query)
+        } else {
+            None
+        };
+        let mut erasure = Erasure::new(
+            container,
+            origin,
+            Part::new(&stream.identity, version),
+            query,
+        );
         if let Selector::Positions(positions) = selector {
             erasure.positions = positions.iter().map(|position| (*position, 0)).collect();
         }
@@ -202,32 +254,58 @@ impl<'a> Erasures<'a> {
 
     /// Continues the unfinished erasure of the same request, or else begins this one.
     async fn run(self, mut erasure: Erasure) -> Result<Erased> {
-        let (store, deadline) =
-            (self.context.store(), Deadline::after(self.context.deadline().remaining() / 2));
-        let (stages, earlier) =
-            (self.stages(Mode::Erase), StoredErasure::list(store, erasure.key_prefix()).await?);
-        let unfinished = earlier.erasures.into_iter().find(|earlier| earlier.doc.finished_ms.is_none());
+        let (store, deadline) = (
+            self.context.store(),
+            Deadline::after(self.context.deadline().remaining() / 2),
+        );
+        let (stages, earlier) = (
+            self.stages(Mode::Erase),
+            StoredErasure::list(store, erasure.key_prefix()).await?,
+        );
+        let unfinished = earlier
+            .erasures
+            .into_iter()
+            .find(|earlier| earlier.doc.finished_ms.is_none());
         if let Some(mut earlier) = unfinished {
-            stages.advance_stored(&mut earlier, deadline).await.map_err(interrupted)?;
+            stages
+                .advance_stored(&mut earlier, deadline)
+                .await
+                .map_err(interrupted)?;
             let progress = earlier.doc.progress();
             if !progress.is_complete
-                || !self.selects_more(&erasure, &earlier.doc).await.map_err(interrupted)?
+                || !self
+                    .selects_more(&erasure, &earlier.doc)
+                    .await
+                    .map_err(interrupted)?
             {
                 return Ok(progress);
             }
         }
         self.add_fingerprints(&mut erasure).await?;
         Box::pin(stages.note_end_of_feed(&mut erasure)).await?;
-        let mut stored =
-            StoredErasure::new(format!("{}{}", erasure.key_prefix(), ObjectId::fresh()), erasure);
+        let mut stored = StoredErasure::new(
+            format!("{}{}", erasure.key_prefix(), ObjectId::fresh()),
+            erasure,
+        );
         // The marker and the record come before any change (I-38).
         let step = Stopwatch::start(self.context.engine.clock());
-        stored.schedule(store, key::due_not_before(self.context.now_ms() + SWEEP_AFTER_MS)).await?;
+        stored
+            .schedule(
+                store,
+                key::due_not_before(self.context.now_ms() + SWEEP_AFTER_MS),
+            )
+            .await?;
         if step.is_overdue() {
             return Err(storage::Error::Expired { key: stored.key }.into());
         }
-        stored.save(store).await.map_err(|error| interrupted(error.into()))?;
-        stages.advance_stored(&mut stored, deadline).await.map_err(interrupted)?;
+        stored
+            .save(store)
+            .await
+            .map_err(|error| interrupted(error.into()))?;
+        stages
+            .advance_stored(&mut stored, deadline)
+            .await
+            .map_err(interrupted)?;
         Ok(stored.doc.progress())
     }
 
@@ -242,7 +320,13 @@ impl<'a> Erasures<'a> {
         }
         let mut newer = repeated.own().clone();
         (newer.next, newer.end) = (first.origin.tail, repeated.origin.tail);
-        self.read(repeated, Task::CountSelected, &mut newer, Deadline::after(READ_TIME_MAX)).await?;
+        self.read(
+            repeated,
+            Task::CountSelected,
+            &mut newer,
+            Deadline::after(READ_TIME_MAX),
+        )
+        .await?;
         Ok(newer.erased > 0 || newer.next < newer.end)
     }
 
@@ -252,7 +336,13 @@ impl<'a> Erasures<'a> {
             return Ok(());
         }
         let (mut own, mut found) = (erasure.own().clone(), Fingerprints::default());
-        self.read(erasure, Task::Fingerprint(&mut found), &mut own, Deadline::after(READ_TIME_MAX)).await?;
+        self.read(
+            erasure,
+            Task::Fingerprint(&mut found),
+            &mut own,
+            Deadline::after(READ_TIME_MAX),
+        )
+        .await?;
         erasure.positions.extend(found.by_position);
         erasure.placeholders = found.placeholders;
         match found.command {
@@ -267,8 +357,17 @@ impl<'a> Erasures<'a> {
     }
 
     /// Runs a task that changes nothing on the stream of an erasure.
-    async fn read(self, erasure: &Erasure, task: Task<'_>, own: &mut Part, deadline: Deadline) -> Result<()> {
-        let (stream, rule) = (self.context.engine.stream(&own.identity()), Rule::new(erasure, None));
+    async fn read(
+        self,
+        erasure: &Erasure,
+        task: Task<'_>,
+        own: &mut Part,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let (stream, rule) = (
+            self.context.engine.stream(&own.identity()),
+            Rule::new(erasure, None),
+        );
         let done = Box::pin(Eraser::new(&stream, &rule, task, own).run(deadline)).await;
         done.map_err(|error| stream_error(&stream.identity.name, error))
     }
@@ -296,7 +395,10 @@ fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) ->
             "only a query for a feed can name a `stream`: leave it out".to_owned()
         }
         (Selector::Query(query), Form::Messages)
-            if query.items().iter().any(|item| !item.types.is_empty() || !item.tags.is_empty()) =>
+            if query
+                .items()
+                .iter()
+                .any(|item| !item.types.is_empty() || !item.tags.is_empty()) =>
         {
             "the events of a bucket have no types and tags: select them by `stream`".to_owned()
         }
@@ -315,6 +417,10 @@ fn interrupted(error: Error) -> Error {
         Error::Storage { message, .. } => format!("{message}; run `leat repair` first"),
         other => other.to_string(),
     };
-    let message = format!("the erasure may have begun, but is not complete ({cause}): repeat the request");
-    Error::Indefinite { message, source: Arc::new(error) }
+    let message =
+        format!("the erasure may have begun, but is not complete ({cause}): repeat the request");
+    Error::Indefinite {
+        message,
+        source: Arc::new(error),
+    }
 }

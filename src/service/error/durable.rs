@@ -124,12 +124,25 @@ impl From<crate::store::Error> for Error {
 pub(crate) fn stream_error(name: &StreamName, error: engine::Error) -> Error {
     match error {
         engine::Error::NoStream => Error::StreamNotFound(name.to_string()),
-        engine::Error::Rejected(Rejection::Refused(Refused { why, tail, is_closed, .. })) => match why {
+        engine::Error::Rejected(Rejection::Refused(Refused {
+            why,
+            tail,
+            is_closed,
+            ..
+        })) => match why {
             Refusal::Unusable(why) => unusable(name, why),
             Refusal::StateMismatch => Error::StateMismatch,
-            why => Error::Refused { why, tail, is_closed },
+            why => Error::Refused {
+                why,
+                tail,
+                is_closed,
+            },
         },
-        engine::Error::Unreadable { seq_num, resume_at, source } => {
+        engine::Error::Unreadable {
+            seq_num,
+            resume_at,
+            source,
+        } => {
             let message = format!(
                 "the message at offset {seq_num:016x} cannot be read, because stored data is damaged or missing; \
                  the stream can be read again from offset {resume_at:016x}"

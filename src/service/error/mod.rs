@@ -179,7 +179,10 @@ impl Error {
     }
 
     fn unavailable(message: &str, source: Source) -> Self {
-        Self::Unavailable { message: message.to_owned(), source }
+        Self::Unavailable {
+            message: message.to_owned(),
+            source,
+        }
     }
 }
 
@@ -194,8 +197,12 @@ impl From<Arc<storage::Error>> for Error {
         use storage::Error as E;
         let message = match &*error {
             E::Indefinite { .. } => {
-                let message = "it is unknown whether the change happened; read it back before trying again";
-                return Self::Indefinite { message: message.to_owned(), source: error };
+                let message =
+                    "it is unknown whether the change happened; read it back before trying again";
+                return Self::Indefinite {
+                    message: message.to_owned(),
+                    source: error,
+                };
             }
             E::Store(store) if is_lost(store) => {
                 "the express store has lost the newest records of this stream: the operator can restore it with `leat recover`"
@@ -203,7 +210,9 @@ impl From<Arc<storage::Error>> for Error {
             E::Store(store::Error::Refused { .. }) => {
                 return Self::unavailable("the object store refused a request", error);
             }
-            E::Store(_) => return Self::unavailable("the object store does not answer; try again", error),
+            E::Store(_) => {
+                return Self::unavailable("the object store does not answer; try again", error);
+            }
             E::Expired { .. } => {
                 let message = "the time limit passed before the change could be stored; try again";
                 return Self::unavailable(message, error);
@@ -216,7 +225,10 @@ impl From<Arc<storage::Error>> for Error {
             E::NewerFormat { .. } => "the data needs a newer version: update Leat on this server",
             E::Invariant { .. } => "the server refused to write inconsistent data",
         };
-        Self::Storage { message: message.to_owned(), source: error }
+        Self::Storage {
+            message: message.to_owned(),
+            source: error,
+        }
     }
 }
 
@@ -233,7 +245,11 @@ pub(crate) fn stream_error(name: &StreamName, error: engine::Error) -> Error {
         engine::Error::Rejected(rejection) => rejected(name, rejection),
         engine::Error::BeyondTail(tail) => Error::BeyondTail { tail },
         engine::Error::Overloaded(why) => Error::RateLimited(why.to_owned()),
-        engine::Error::Unreadable { seq_num, resume_at, source } => {
+        engine::Error::Unreadable {
+            seq_num,
+            resume_at,
+            source,
+        } => {
             let message = format!(
                 "the record with `seq_num` {seq_num} cannot be read, because stored data is damaged or missing; \
                  the stream can be read again from `seq_num` {resume_at}"
@@ -246,9 +262,13 @@ pub(crate) fn stream_error(name: &StreamName, error: engine::Error) -> Error {
             source: Arc::new(error),
         },
         engine::Error::Indefinite { why, .. } => {
-            let message =
-                format!("{why}: the batch may or may not be in the stream; read back before trying again");
-            Error::Indefinite { message, source: Arc::new(error) }
+            let message = format!(
+                "{why}: the batch may or may not be in the stream; read back before trying again"
+            );
+            Error::Indefinite {
+                message,
+                source: Arc::new(error),
+            }
         }
     }
 }

@@ -44,8 +44,15 @@ impl Backlog {
         hash: StreamHash,
         hints: Option<&ChangeHints>,
     ) -> ServiceResult<Option<Self>> {
-        let stream = match feed.engine.find_stream(&hash).await.map_err(|error| feed.error(error))? {
-            FoundByHash::Stream(stream) if stream.identity.container == feed.stream.identity.container => {
+        let stream = match feed
+            .engine
+            .find_stream(&hash)
+            .await
+            .map_err(|error| feed.error(error))?
+        {
+            FoundByHash::Stream(stream)
+                if stream.identity.container == feed.stream.identity.container =>
+            {
                 Some(stream)
             }
             FoundByHash::Stream(_) | FoundByHash::Tombstone => return Ok(None),
@@ -54,7 +61,9 @@ impl Backlog {
         if let Some(stream) = stream {
             let collected = feed.ledger.position(&stream.identity.name);
             let version = current_version(feed, &stream, collected).await;
-            if let Some(version) = version.map_err(|error| stream_error(&stream.identity.name, error))? {
+            if let Some(version) =
+                version.map_err(|error| stream_error(&stream.identity.name, error))?
+            {
                 return Ok(Self::of(feed, stream, version, collected));
             }
         }
@@ -73,11 +82,19 @@ impl Backlog {
         let member = feed.member(&version.doc)?.clone();
         let own = collected.filter(|collected| collected.shown_as == member.shown_as);
         let position = member.saved.max(own.map_or(0, |collected| collected.next));
-        (position < end(&version.doc)).then_some(Self { stream, version, member, collected, position })
+        (position < end(&version.doc)).then_some(Self {
+            stream,
+            version,
+            member,
+            collected,
+            position,
+        })
     }
 
     fn first_seq_num(&self) -> u64 {
-        self.position.saturating_sub(1).max(self.member.first_seq_num)
+        self.position
+            .saturating_sub(1)
+            .max(self.member.first_seq_num)
     }
 
     pub(super) fn stream(&self) -> &Arc<Stream> {
@@ -114,11 +131,18 @@ impl Backlog {
                 next: Vec::new(),
                 at_ms: member.created_ms,
             };
-            let id = match reader.read(self.position, self.first_seq_num(), missing).await {
+            let id = match reader
+                .read(self.position, self.first_seq_num(), missing)
+                .await
+            {
                 Err(Error::Missing(id)) => *missing.insert(id),
                 changes => return changes.map_err(|error| stream_error(&name, error)),
             };
-            let version = self.stream.reload().await.and_then(|found| found.ok_or(Error::Missing(id)));
+            let version = self
+                .stream
+                .reload()
+                .await
+                .and_then(|found| found.ok_or(Error::Missing(id)));
             let version = version.map_err(|error| stream_error(&name, error))?;
             let Some(newer) = Self::of(feed, self.stream, version, self.collected) else {
                 return Ok(Changes::default());
@@ -140,7 +164,9 @@ async fn current_version(
 ) -> Result<Option<Arc<ManifestVersion>>> {
     if let Some(collected) = collected {
         let version = stream.refresh().await?;
-        let member = version.as_ref().and_then(|version| feed.member(&version.doc));
+        let member = version
+            .as_ref()
+            .and_then(|version| feed.member(&version.doc));
         if member.is_none_or(|member| member.shown_as == collected.shown_as) {
             return Ok(version);
         }
@@ -162,7 +188,12 @@ struct ChangeReader<'a> {
 }
 
 impl ChangeReader<'_> {
-    async fn read(mut self, position: u64, mut from: u64, missing: Option<ObjectId>) -> Result<Changes> {
+    async fn read(
+        mut self,
+        position: u64,
+        mut from: u64,
+        missing: Option<ObjectId>,
+    ) -> Result<Changes> {
         let log = &self.manifest.log;
         let (tail, last_ms) = (log.next_seq_num, last_change_ms(self.manifest, self.member));
         if position == 0 {
@@ -172,9 +203,18 @@ impl ChangeReader<'_> {
             from = self.read_records(from, missing).await?;
         }
         if from < tail {
-            return Ok(Changes { next: self.next, more_from_ms: Some(self.at_ms), last_ms });
+            return Ok(Changes {
+                next: self.next,
+                more_from_ms: Some(self.at_ms),
+                last_ms,
+            });
         }
-        if from == tail && log.durable.as_deref().is_some_and(|durable| durable.is_closed) {
+        if from == tail
+            && log
+                .durable
+                .as_deref()
+                .is_some_and(|durable| durable.is_closed)
+        {
             self.at_ms = self.at_ms.max(log.last_arrival_ms);
             self.push(EventKind::Closed, tail..tail, None);
         }
@@ -182,12 +222,20 @@ impl ChangeReader<'_> {
             self.at_ms = self.at_ms.max(last_ms);
             self.push(EventKind::Deleted, tail..tail, None);
         }
-        Ok(Changes { next: self.next, more_from_ms: None, last_ms })
+        Ok(Changes {
+            next: self.next,
+            more_from_ms: None,
+            last_ms,
+        })
     }
 
     /// Adds at least one event. Returns the sequence number after the last.
     async fn read_records(&mut self, mut from: u64, missing: Option<ObjectId>) -> Result<u64> {
-        let wanted = Wanted { from, until_ms: self.until_ms.load(Ordering::Relaxed), amount: self.amount };
+        let wanted = Wanted {
+            from,
+            until_ms: self.until_ms.load(Ordering::Relaxed),
+            amount: self.amount,
+        };
         let lost_to = match self.manifest.first_held() {
             first if from < first => first,
             _ => match self.stream.read_held(self.manifest, wanted, missing).await {
@@ -211,11 +259,16 @@ impl ChangeReader<'_> {
     }
 
     fn kind_of(&self, record: &SequencedRecord) -> EventKind {
-        let command = record.headers.first().filter(|header| header.name.is_empty());
+        let command = record
+            .headers
+            .first()
+            .filter(|header| header.name.is_empty());
         match command.map(|header| &*header.value) {
             Some(b"fence") => EventKind::Fence,
             Some(b"trim") => EventKind::Trim,
-            _ if self.manifest.cipher.is_some() || !self.feed.link.config.bodies => EventKind::Reference,
+            _ if self.manifest.cipher.is_some() || !self.feed.link.config.bodies => {
+                EventKind::Reference
+            }
             _ => EventKind::Record,
         }
     }
@@ -236,8 +289,8 @@ impl ChangeReader<'_> {
         };
         // A reference keeps the headers by which queries find it, unless they are encrypted.
         let is_queryable = form == EventForm::Headers && self.manifest.cipher.is_none();
-        let terms =
-            source.filter(|_| is_queryable && matches!(kind, EventKind::Record | EventKind::Reference));
+        let terms = source
+            .filter(|_| is_queryable && matches!(kind, EventKind::Record | EventKind::Reference));
         let reference = |event: &FeedEvent| event.encode(form, terms.map(terms_only).as_ref());
         let mut record = match kind {
             EventKind::Reference => reference(&event),
@@ -249,15 +302,24 @@ impl ChangeReader<'_> {
                 .filter(|record| record.metered_bytes() <= RECORD_METERED_BYTES_MAX)
                 .unwrap_or_else(|| event.encode(form, None));
         }
-        self.next.push(Change { at_ms: self.at_ms, event, record });
+        self.next.push(Change {
+            at_ms: self.at_ms,
+            event,
+            record,
+        });
     }
 }
 
 /// A record with only its type, tags and id. A placeholder also keeps its mark.
 fn terms_only(record: &SequencedRecord) -> SequencedRecord {
-    let headers = record
-        .headers
-        .iter()
-        .filter(|header| [TYPE, TAG, ID, "leat-lost"].iter().any(|name| header.name == name));
-    SequencedRecord { headers: headers.cloned().collect(), body: Bytes::new(), ..*record }
+    let headers = record.headers.iter().filter(|header| {
+        [TYPE, TAG, ID, "leat-lost"]
+            .iter()
+            .any(|name| header.name == name)
+    });
+    SequencedRecord {
+        headers: headers.cloned().collect(),
+        body: Bytes::new(),
+        ..*record
+    }
 }

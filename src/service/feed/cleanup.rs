@@ -62,15 +62,30 @@ pub(super) struct Cleanup {
 
 impl Cleanup {
     pub(super) fn new(feeds: &Feeds, feed: &Arc<Feed>) -> Self {
-        Self { feeds: feeds.clone(), feed: feed.clone() }
+        Self {
+            feeds: feeds.clone(),
+            feed: feed.clone(),
+        }
     }
 
-    pub(super) async fn run(&self, PendingCleanup { streams, journals, listed }: PendingCleanup) {
+    pub(super) async fn run(
+        &self,
+        PendingCleanup {
+            streams,
+            journals,
+            listed,
+        }: PendingCleanup,
+    ) {
         let feed = &*self.feed;
         let clear = |(hash, markers)| self.clear_markers(hash, markers, &listed).map(log_failure);
-        futures::stream::iter(streams).for_each_concurrent(STREAMS_AT_ONCE, clear).await;
+        futures::stream::iter(streams)
+            .for_each_concurrent(STREAMS_AT_ONCE, clear)
+            .await;
         for journal in journals {
-            self.feeds.context.remove_unused(&Marked::Journal(journal).key(feed.id())).await;
+            self.feeds
+                .context
+                .remove_unused(&Marked::Journal(journal).key(feed.id()))
+                .await;
         }
         if feed.ledger.needs_checkpoint(feed) {
             log_failure(feed.ledger.write_checkpoint(feed).await.map(drop));
@@ -91,7 +106,10 @@ impl Cleanup {
             .collect();
         all.sort_unstable();
         let old = all.partition_point(|(at_ms, _)| at_ms + POSITION_MS_MAX < feed.now_ms());
-        all.truncate(old.max(all.len().saturating_sub(feed.limit(POSITIONS_MAX))).min(SAVED_MAX));
+        all.truncate(
+            old.max(all.len().saturating_sub(feed.limit(POSITIONS_MAX)))
+                .min(SAVED_MAX),
+        );
         let save = |(_, name)| async move {
             let stream = feed.sibling(&name);
             // Often another process has saved it, so a GET is cheaper than a PUT that fails.
@@ -99,7 +117,9 @@ impl Cleanup {
                 log_failure(self.save(&stream).await);
             }
         };
-        futures::stream::iter(all).for_each_concurrent(STREAMS_AT_ONCE, save).await;
+        futures::stream::iter(all)
+            .for_each_concurrent(STREAMS_AT_ONCE, save)
+            .await;
     }
 
     async fn clear_markers(
@@ -109,7 +129,12 @@ impl Cleanup {
         listed: &MarkerCount,
     ) -> Result<()> {
         let feed = &*self.feed;
-        let mut found = match feed.engine.find_stream(&hash).await.map_err(|error| feed.error(error))? {
+        let mut found = match feed
+            .engine
+            .find_stream(&hash)
+            .await
+            .map_err(|error| feed.error(error))?
+        {
             FoundByHash::Stream(stream) => Some(stream),
             FoundByHash::Tombstone | FoundByHash::Nothing => None,
         };
@@ -117,10 +142,15 @@ impl Cleanup {
             let key = Marked::Stream(hash, id).key(feed.id());
             if found.is_none() {
                 let marker = load_marker(&*feed.store(), &key).await?;
-                found = marker.and_then(|marker| marker.stream).map(|identity| feed.engine.stream(&identity));
+                found = marker
+                    .and_then(|marker| marker.stream)
+                    .map(|identity| feed.engine.stream(&identity));
             }
             let Some(stream) = &found else { continue };
-            if stream.known().is_none_or(|known| known.doc.header.version <= id.base_version) {
+            if stream
+                .known()
+                .is_none_or(|known| known.doc.header.version <= id.base_version)
+            {
                 stream.reload().await.map_err(|error| feed.error(error))?;
             }
             if stream.known().is_some_and(|known| self.is_due(&known.doc)) {
@@ -133,13 +163,18 @@ impl Cleanup {
             if version < id.base_version {
                 // The manifest was lost, so no commit over the base can succeed. Nobody will put it back if the stream was
                 // deleted, or its name is in use again.
-                if is_abandoned && stream.known().is_none_or(|known| !names_marker(feed, &known.doc, id)) {
+                if is_abandoned
+                    && stream
+                        .known()
+                        .is_none_or(|known| !names_marker(feed, &known.doc, id))
+                {
                     feed.store().delete(&key).await?;
                 }
                 continue;
             }
-            let is_unused =
-                |now: &Manifest| now.header.version > id.base_version && !names_marker(feed, now, id);
+            let is_unused = |now: &Manifest| {
+                now.header.version > id.base_version && !names_marker(feed, now, id)
+            };
             if stream.known().is_some_and(|known| is_unused(&known.doc)) {
                 feed.store().delete(&key).await?;
                 listed.remove_one();
@@ -150,7 +185,10 @@ impl Cleanup {
 
     /// Whether a stream is unlikely to need its marker again.
     fn is_due(&self, manifest: &Manifest) -> bool {
-        let Some(used_ms) = self.feed.member(manifest).and_then(|member| manifest.marker_used_ms(member))
+        let Some(used_ms) = self
+            .feed
+            .member(manifest)
+            .and_then(|member| manifest.marker_used_ms(member))
         else {
             return false;
         };
@@ -162,9 +200,16 @@ impl Cleanup {
         let name = &stream.identity.name;
         if stream.known_live().is_err() {
             let entry = CatalogEntry::unknown(name.clone(), Incarnation::fresh());
-            return self.feeds.lifecycle.resolve_entry(stream, &entry, 0).await.map(drop);
+            return self
+                .feeds
+                .lifecycle
+                .resolve_entry(stream, &entry, 0)
+                .await
+                .map(drop);
         }
-        let updated = stream.update_stored(|now| (now.header.version == version).then(|| now.next())).await;
+        let updated = stream
+            .update_stored(|now| (now.header.version == version).then(|| now.next()))
+            .await;
         updated.map(drop).map_err(|error| stream_error(name, error))
     }
 
@@ -172,18 +217,32 @@ impl Cleanup {
     pub(super) async fn save(&self, stream: &Stream) -> Result<()> {
         let (feed, name) = (&*self.feed, &stream.identity.name);
         let failed = |error| stream_error(name, error);
-        let Some(position) = feed.ledger.position(name) else { return Ok(()) };
-        let member =
-            |of: &Manifest| feed.member(of).filter(|member| member.shown_as == position.shown_as).cloned();
+        let Some(position) = feed.ledger.position(name) else {
+            return Ok(());
+        };
+        let member = |of: &Manifest| {
+            feed.member(of)
+                .filter(|member| member.shown_as == position.shown_as)
+                .cloned()
+        };
         let version = match stream.known().filter(|known| member(&known.doc).is_some()) {
             // Only a version that is loaded after the event shows that its incarnation has ended.
-            None => stream.reload().await.map_err(failed)?.filter(|found| member(&found.doc).is_some()),
+            None => stream
+                .reload()
+                .await
+                .map_err(failed)?
+                .filter(|found| member(&found.doc).is_some()),
             known => known,
         };
         if let Some(version) = version {
             if version.doc.header.state == State::Deleting {
                 if position.next < end(&version.doc)
-                    || self.feeds.members().write_tombstone(stream, &version).await? == Attempt::Conflict
+                    || self
+                        .feeds
+                        .members()
+                        .write_tombstone(stream, &version)
+                        .await?
+                        == Attempt::Conflict
                 {
                     return Ok(());
                 }
@@ -191,7 +250,11 @@ impl Cleanup {
                 let saved = |now: &Manifest| {
                     let member = member(now).filter(|member| member.saved < position.next)?;
                     let marker = member.marker.filter(|_| position.next < end(now));
-                    Some(Membership { saved: position.next, marker, ..member })
+                    Some(Membership {
+                        saved: position.next,
+                        marker,
+                        ..member
+                    })
                 };
                 match stream.update_membership(saved).await {
                     // It was deleted, and may still need the position.
@@ -207,7 +270,8 @@ impl Cleanup {
 
 /// Whether a version names a marker.
 fn names_marker(feed: &Feed, manifest: &Manifest, marker: MarkerId) -> bool {
-    feed.member(manifest).is_some_and(|member| member.marker == Some(marker))
+    feed.member(manifest)
+        .is_some_and(|member| member.marker == Some(marker))
 }
 
 fn log_failure(outcome: Result<()>) {

@@ -60,7 +60,10 @@ pub(super) struct Collection {
 impl Collection {
     /// The cutoff must be chosen before any marker is listed (I-26).
     pub(super) fn new(cutoff_ms: u64) -> Self {
-        Self { cutoff_ms, ..Self::default() }
+        Self {
+            cutoff_ms,
+            ..Self::default()
+        }
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -74,18 +77,32 @@ impl Collection {
 
     /// Tries to append the oldest changes. Returns what can be cleaned up after that.
     pub(super) async fn step(&mut self, feed: &Feed) -> Result<PendingCleanup> {
-        let version =
-            if std::mem::take(&mut self.has_appended) { feed.known()? } else { feed.refresh().await? };
+        let version = if std::mem::take(&mut self.has_appended) {
+            feed.known()?
+        } else {
+            feed.refresh().await?
+        };
         let base = feed.ledger.update(feed, version).await?;
         let streams_max = feed.limit(STREAMS_MAX);
         while self.unlisted_ms
-            < self.queue.iter().nth(streams_max).map_or(u64::MAX, |(at_ms, _)| (*at_ms).max(1))
+            < self
+                .queue
+                .iter()
+                .nth(streams_max)
+                .map_or(u64::MAX, |(at_ms, _)| (*at_ms).max(1))
         {
             self.list(feed).await?;
         }
-        let taken: Vec<_> = std::iter::from_fn(|| self.queue.pop_first()).take(streams_max).collect();
+        let taken: Vec<_> = std::iter::from_fn(|| self.queue.pop_first())
+            .take(streams_max)
+            .collect();
         let streams: BTreeSet<_> = taken.iter().map(|(_, hash)| *hash).collect();
-        let Step { merge, bulk, held: _held, .. } = self.read(feed, &streams).await?;
+        let Step {
+            merge,
+            bulk,
+            held: _held,
+            ..
+        } = self.read(feed, &streams).await?;
         let ((changes, left), mut pending) = (merge.finish(), PendingCleanup::default());
         pending.listed = self.listed.clone();
         let has_changes = !changes.is_empty();
@@ -102,22 +119,34 @@ impl Collection {
         self.has_appended = has_changes;
         for hash in streams {
             match left.get(&hash) {
-                Some(&from_ms) if from_ms < self.cutoff_ms => drop(self.queue.insert((from_ms, hash))),
+                Some(&from_ms) if from_ms < self.cutoff_ms => {
+                    drop(self.queue.insert((from_ms, hash)))
+                }
                 // Its markers stay, so that it follows after its repair.
-                _ if self.damaged.contains(&Subject::Stream(hash)) => drop(self.unfinished.insert(hash)),
+                _ if self.damaged.contains(&Subject::Stream(hash)) => {
+                    drop(self.unfinished.insert(hash))
+                }
                 left => {
                     self.unfinished.extend(left.map(|_| hash));
                     let markers = self.hints.remove(&hash).map(|hints| hints.markers);
-                    pending
-                        .streams
-                        .extend(markers.filter(|markers| !markers.is_empty()).map(|markers| (hash, markers)));
+                    pending.streams.extend(
+                        markers
+                            .filter(|markers| !markers.is_empty())
+                            .map(|markers| (hash, markers)),
+                    );
                 }
             }
         }
         if self.is_finished() {
             pending.journals = journals::advance(feed, &self.journals, &self.unfinished);
             feed.obstacles.keep_only(&self.damaged);
-            if self.journals.iter().map(|journal| journal.streams.len()).sum::<usize>() > 2 * streams_max {
+            if self
+                .journals
+                .iter()
+                .map(|journal| journal.streams.len())
+                .sum::<usize>()
+                > 2 * streams_max
+            {
                 feed.ledger.ask_for_checkpoint();
             }
         }
@@ -134,18 +163,30 @@ impl Collection {
             })
         });
         let page = pages.next(&*feed.store()).await?.unwrap_or_default();
-        self.listed.add(page.iter().filter(|marker| !is_of_feed(marker)).count());
+        self.listed
+            .add(page.iter().filter(|marker| !is_of_feed(marker)).count());
         let (is_last, mut reads) = (pages.has_ended(), Vec::new());
-        for Listed { key, last_modified_ms, .. } in page {
+        for Listed {
+            key,
+            last_modified_ms,
+            ..
+        } in page
+        {
             match Marked::parse(&key) {
                 Some((_, Marked::Stream(hash, id))) => {
                     self.unlisted_ms = id.at_ms;
                     self.queue.insert((id.at_ms, hash));
                     let is_abandoned = last_modified_ms + ABANDONED_MS < feed.now_ms();
-                    self.hints.entry(hash).or_default().markers.push(ListedMarker { id, is_abandoned });
+                    self.hints
+                        .entry(hash)
+                        .or_default()
+                        .markers
+                        .push(ListedMarker { id, is_abandoned });
                 }
                 Some((_, Marked::Journal(id))) if !self.skips(feed, Subject::Journal(id)) => {
-                    reads.push(async move { (id, journals::read(feed, id, feed.limit(STREAMS_MAX)).await) });
+                    reads.push(async move {
+                        (id, journals::read(feed, id, feed.limit(STREAMS_MAX)).await)
+                    });
                 }
                 Some((_, Marked::Journal(_) | Marked::Feed(_))) | None => {}
             }
@@ -156,14 +197,22 @@ impl Collection {
         for (id, read) in futures::future::join_all(reads).await {
             match read {
                 Ok((journal, streams)) => {
-                    for Journaled { hash, entry, from_ms } in streams {
+                    for Journaled {
+                        hash,
+                        entry,
+                        from_ms,
+                    } in streams
+                    {
                         self.queue.insert((from_ms, hash));
                         self.hints.entry(hash).or_default().entry = Some(entry);
                     }
                     self.journals.push(journal);
                 }
                 Err(error) => {
-                    self.note_obstacle(feed, &Obstacle::new(feed, Subject::Journal(id), None, error))?;
+                    self.note_obstacle(
+                        feed,
+                        &Obstacle::new(feed, Subject::Journal(id), None, error),
+                    )?;
                 }
             }
         }
@@ -176,21 +225,34 @@ impl Collection {
         let mut step = Step::new(feed, others_ms.min(self.cutoff_ms - 1));
         // While one stream blocks the feed, loading the others would be wasted.
         let blocking = feed.obstacles.blocking_stream();
-        let wanted = streams.iter().filter(|hash| !self.skips(feed, Subject::Stream(**hash)));
+        let wanted = streams
+            .iter()
+            .filter(|hash| !self.skips(feed, Subject::Stream(**hash)));
         let (first, others) = wanted.partition(|hash| Some(**hash) == blocking);
         for part in [first, others] {
             step.read(feed, part, &self.hints).await;
         }
         // The last one decides whether the step can go on.
-        for (index, (hash, error)) in std::mem::take(&mut step.failed).into_iter().rev().enumerate() {
+        for (index, (hash, error)) in std::mem::take(&mut step.failed)
+            .into_iter()
+            .rev()
+            .enumerate()
+        {
             if !matches!(error, Error::Storage { .. } | Error::Unavailable { .. }) {
                 return Err(error);
             }
             let mut name = feed.obstacles.name_of(Subject::Stream(hash));
-            if let Some(hints) = self.hints.get(&hash).filter(|_| name.is_none() && index < NAMED_MAX) {
+            if let Some(hints) = self
+                .hints
+                .get(&hash)
+                .filter(|_| name.is_none() && index < NAMED_MAX)
+            {
                 name = hints.name(feed, hash).await;
             }
-            self.note_obstacle(feed, &Obstacle::new(feed, Subject::Stream(hash), name, error))?;
+            self.note_obstacle(
+                feed,
+                &Obstacle::new(feed, Subject::Stream(hash), name, error),
+            )?;
         }
         self.seen_ms = self.seen_ms.max(step.seen_ms);
         Ok(step)
@@ -206,26 +268,44 @@ impl Collection {
 
     /// Notes an obstacle, and fails if the collection cannot go on without its subject.
     fn note_obstacle(&mut self, feed: &Feed, obstacle: &Arc<Obstacle>) -> Result<()> {
-        feed.obstacles.note(feed, obstacle, self.newest_hint(obstacle.subject));
+        feed.obstacles
+            .note(feed, obstacle, self.newest_hint(obstacle.subject));
         self.damaged.insert(obstacle.subject);
-        if obstacle.blocks() { Err(obstacle.error()) } else { Ok(()) }
+        if obstacle.blocks() {
+            Err(obstacle.error())
+        } else {
+            Ok(())
+        }
     }
 
     fn newest_hint(&self, subject: Subject) -> NewestHint {
-        let Subject::Stream(hash) = subject else { return NewestHint::default() };
-        self.hints.get(&hash).map(ChangeHints::newest).unwrap_or_default()
+        let Subject::Stream(hash) = subject else {
+            return NewestHint::default();
+        };
+        self.hints
+            .get(&hash)
+            .map(ChangeHints::newest)
+            .unwrap_or_default()
     }
 }
 
 /// Appends events directly after those of `base` (I-25). Returns whether that is confirmed.
 async fn append(feed: &Feed, base: &Manifest, changes: Vec<Change>) -> Result<bool> {
-    let Some(oldest_ms) = changes.first().map(|change| change.at_ms) else { return Ok(true) };
-    let (events, records): (Vec<_>, _) =
-        changes.into_iter().map(|change| (change.event, change.record)).unzip();
+    let Some(oldest_ms) = changes.first().map(|change| change.at_ms) else {
+        return Ok(true);
+    };
+    let (events, records): (Vec<_>, _) = changes
+        .into_iter()
+        .map(|change| (change.event, change.record))
+        .unzip();
     let conditions = base.log.durable.as_ref().map(|_| Box::default());
     let input = AppendInput::for_feed(records, base.log.next_seq_num, conditions);
     let bytes = input.metered_bytes();
-    match feed.stream.append(Arc::new(input), Some(base.header.incarnation)).await {
+    match feed
+        .stream
+        .append(Arc::new(input), Some(base.header.incarnation))
+        .await
+    {
         Ok(_) => feed.ledger.count_bytes(bytes),
         // The next step finds out what the feed has, and whether it still exists.
         Err(
@@ -237,6 +317,8 @@ async fn append(feed: &Feed, base: &Manifest, changes: Vec<Change>) -> Result<bo
     let now_ms = feed.now_ms();
     metrics::counter!(FEED_EVENTS).increment(events.len() as u64);
     metrics::histogram!(FEED_DELAY).record(now_ms.saturating_sub(oldest_ms) as f64 / 1_000.0);
-    events.into_iter().for_each(|event| feed.ledger.add(event, now_ms));
+    events
+        .into_iter()
+        .for_each(|event| feed.ledger.add(event, now_ms));
     Ok(true)
 }

@@ -50,7 +50,13 @@ struct CollectorState {
 impl Default for Collector {
     fn default() -> Self {
         let (state, begun, covered, follower) = Default::default();
-        Self { state, begun, covered, follower, cleanups: Arc::new(Semaphore::new(CLEANUPS_MAX as usize)) }
+        Self {
+            state,
+            begun,
+            covered,
+            follower,
+            cleanups: Arc::new(Semaphore::new(CLEANUPS_MAX as usize)),
+        }
     }
 }
 
@@ -67,12 +73,19 @@ impl Collector {
 
     /// Makes one step, unless the steps of others make it needless. Returns whether a collection is under way after that.
     /// The step goes on if the future is dropped.
-    pub(super) async fn step(feeds: &Feeds, feed: &Arc<Feed>, is_needed: impl Fn() -> bool) -> Result<bool> {
+    pub(super) async fn step(
+        feeds: &Feeds,
+        feed: &Arc<Feed>,
+        is_needed: impl Fn() -> bool,
+    ) -> Result<bool> {
         let state = feed.collector.state.clone().lock_owned().await;
         if !is_needed() {
             return Ok(false);
         }
-        let step = feeds.context.tasks.spawn(run_step(feeds.clone(), feed.clone(), state).boxed());
+        let step = feeds
+            .context
+            .tasks
+            .spawn(run_step(feeds.clone(), feed.clone(), state).boxed());
         step.await.map_err(|error| Error::Unavailable {
             message: "collecting the feed was interrupted; try again".to_owned(),
             source: Arc::new(error),
@@ -95,14 +108,21 @@ impl Collector {
     pub(super) fn follow(feeds: &Feeds, feed: &Arc<Feed>) -> Arc<AbortOnDropHandle<()>> {
         let mut shared = feed.collector.follower.lock();
         shared.upgrade().unwrap_or_else(|| {
-            let task = Arc::new(AbortOnDropHandle::new(tokio::spawn(follow(feeds.clone(), feed.clone()))));
+            let task = Arc::new(AbortOnDropHandle::new(tokio::spawn(follow(
+                feeds.clone(),
+                feed.clone(),
+            ))));
             *shared = Arc::downgrade(&task);
             task
         })
     }
 }
 
-async fn run_step(feeds: Feeds, feed: Arc<Feed>, mut state: OwnedMutexGuard<CollectorState>) -> Result<bool> {
+async fn run_step(
+    feeds: Feeds,
+    feed: Arc<Feed>,
+    mut state: OwnedMutexGuard<CollectorState>,
+) -> Result<bool> {
     let collector = &feed.collector;
     let mut collection = match state.current.take() {
         Some(collection) => collection,
@@ -111,9 +131,15 @@ async fn run_step(feeds: Feeds, feed: Arc<Feed>, mut state: OwnedMutexGuard<Coll
             Collection::new(feed.engine.cutoff_ms(state.seen_ms).await)
         }
     };
-    let pending = collection.step(&feed).await.map_err(|error| Obstacle::of_step(&feed, error))?;
+    let pending = collection
+        .step(&feed)
+        .await
+        .map_err(|error| Obstacle::of_step(&feed, error))?;
     feed.obstacles.unblock();
-    let (permit, cleanup) = (collector.cleanups.clone().acquire_owned().await, Cleanup::new(&feeds, &feed));
+    let (permit, cleanup) = (
+        collector.cleanups.clone().acquire_owned().await,
+        Cleanup::new(&feeds, &feed),
+    );
     feeds.context.tasks.spawn(async move {
         cleanup.run(pending).boxed().await;
         drop(permit);
@@ -126,22 +152,36 @@ async fn run_step(feeds: Feeds, feed: Arc<Feed>, mut state: OwnedMutexGuard<Coll
     feed.refresh().await?;
     let number = collector.begun.load(Ordering::SeqCst);
     // A change after the cutoff may be an acknowledged one, from a clock that is ahead. The next cutoff includes it.
-    collector
-        .covered
-        .store(if collection.has_left_changes() { state.finished } else { number }, Ordering::SeqCst);
+    collector.covered.store(
+        if collection.has_left_changes() {
+            state.finished
+        } else {
+            number
+        },
+        Ordering::SeqCst,
+    );
     (state.finished, state.seen_ms, state.listed) = (number, collection.seen_ms, collection.listed);
     Ok(false)
 }
 
 async fn follow(feeds: Feeds, feed: Arc<Feed>) {
-    let tail = || feed.stream.known().map_or(0, |known| known.doc.log.next_seq_num);
+    let tail = || {
+        feed.stream
+            .known()
+            .map_or(0, |known| known.doc.log.next_seq_num)
+    };
     let (mut changes, mut every) = (feed.engine.feed_changes(), FOLLOW_EVERY);
     let (mut earliest, mut latest) = (Deadline::after(every), Deadline::after(every));
     loop {
         let before = tail();
         tokio::time::sleep(earliest.remaining()).await;
-        let own_change =
-            async { while changes.recv().await.is_ok_and(|of| of != feed.stream.identity.container) {} };
+        let own_change = async {
+            while changes
+                .recv()
+                .await
+                .is_ok_and(|of| of != feed.stream.identity.container)
+            {}
+        };
         let _ = tokio::time::timeout(latest.remaining(), own_change).await;
         changes = changes.resubscribe();
         (earliest, latest) = (Deadline::after(FOLLOW_EVERY), Deadline::after(every));

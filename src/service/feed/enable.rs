@@ -48,7 +48,8 @@ pub(crate) struct FeedSetup<'a> {
 impl FeedSetup<'_> {
     /// Returns the feed of a basin or bucket, if it has one.
     pub(crate) async fn feed(self, container: &ContainerName) -> Result<Option<FeedInfo>> {
-        let Some(Linked { link, identity }) = Linked::of(&self.open_header(container).await?.0) else {
+        let Some(Linked { link, identity }) = Linked::of(&self.open_header(container).await?.0)
+        else {
             return Ok(None);
         };
         let mut config = link.config;
@@ -56,7 +57,11 @@ impl FeedSetup<'_> {
         if let Some(events) = events.filter(|events| has_events_of(&events.doc, &link.feed)) {
             config.retention_policy = Some(events.doc.config.retention_policy);
         }
-        Ok(Some(FeedInfo { config, state: link.state, incarnation: link.feed.id }))
+        Ok(Some(FeedInfo {
+            config,
+            state: link.state,
+            incarnation: link.feed.id,
+        }))
     }
 
     /// Enables the feed of a basin or bucket, or changes its retention. If that takes longer than an append may, it fails as
@@ -76,17 +81,34 @@ impl FeedSetup<'_> {
                     return Err(ServiceError::TransactionConflict(config.name.to_string()).into());
                 }
                 let retention_policy = config.retention_policy.or(Some(default_retention));
-                let config = FeedConfig { retention_policy, ..config.clone() };
-                let (key, is_named) = self.begin_enabling(container, header, config, 0).boxed().await?;
+                let config = FeedConfig {
+                    retention_policy,
+                    ..config.clone()
+                };
+                let (key, is_named) = self
+                    .begin_enabling(container, header, config, 0)
+                    .boxed()
+                    .await?;
                 (marker, has_begun) = (Some(key), is_named);
                 continue;
             };
-            let FeedLink { config: existing, state, .. } = &linked.link;
-            let is_same =
-                *config == FeedConfig { retention_policy: config.retention_policy, ..existing.clone() };
+            let FeedLink {
+                config: existing,
+                state,
+                ..
+            } = &linked.link;
+            let is_same = *config
+                == FeedConfig {
+                    retention_policy: config.retention_policy,
+                    ..existing.clone()
+                };
             if !is_same && *state != FeedState::Removing {
                 let kind = "with another `name`, `bodies` or `history`, the feed";
-                return Err(ServiceError::AlreadyExists { kind, name: existing.name.to_string() }.into());
+                return Err(ServiceError::AlreadyExists {
+                    kind,
+                    name: existing.name.to_string(),
+                }
+                .into());
             }
             has_begun |= *state != FeedState::Removing;
             if *state != FeedState::Active {
@@ -97,10 +119,14 @@ impl FeedSetup<'_> {
                 self.context.remove_unused(&marker).await;
             }
             if let Some(retention) = config.retention_policy {
-                self.set_feed_retention(&header, &linked, retention).boxed().await?;
+                self.set_feed_retention(&header, &linked, retention)
+                    .boxed()
+                    .await?;
             }
-            if let Some(info) =
-                self.feed(container).await?.filter(|info| info.incarnation == linked.link.feed.id)
+            if let Some(info) = self
+                .feed(container)
+                .await?
+                .filter(|info| info.incarnation == linked.link.feed.id)
             {
                 return Ok(info);
             }
@@ -111,19 +137,25 @@ impl FeedSetup<'_> {
     /// Removes the feed of a basin or bucket with all its events. Returns whether there was one. It may take several calls, like
     /// enabling.
     pub(crate) async fn remove_feed(self, container: &ContainerName) -> Result<bool> {
-        Purpose::Reclaim.scope(self.end_feed(container).boxed()).await
+        Purpose::Reclaim
+            .scope(self.end_feed(container).boxed())
+            .await
     }
 
     async fn end_feed(self, container: &ContainerName) -> Result<bool> {
         let (deadline, (header, _)) = (self.context.deadline(), self.open_header(container).await?);
-        let Some(FeedLink { feed, .. }) = header.feed_link() else { return Ok(false) };
+        let Some(FeedLink { feed, .. }) = header.feed_link() else {
+            return Ok(false);
+        };
         Removal::Feed.check_header(&header, container)?;
         self.feeds.markers().mark_feed(feed).await?;
         let removing = |header: &DocumentHeader| {
             Removal::Feed.check_header(header, container)?;
-            Ok(header.feed_link().map(|link| match link.feed == *feed && link.state != FeedState::Removing {
-                true => in_state(link, FeedState::Removing),
-                false => link.clone(),
+            Ok(header.feed_link().map(|link| {
+                match link.feed == *feed && link.state != FeedState::Removing {
+                    true => in_state(link, FeedState::Removing),
+                    false => link.clone(),
+                }
             }))
         };
         self.change_link(container, removing).await?;
@@ -133,16 +165,26 @@ impl FeedSetup<'_> {
 
     /// Finishes enabling or removing a feed.
     pub(super) async fn continue_feed(self, feed: &FeedRef, deadline: Deadline) -> Result<()> {
-        while let Some(linked) =
-            self.feeds.load_link(&feed.container).await?.filter(|linked| linked.link.feed == *feed)
+        while let Some(linked) = self
+            .feeds
+            .load_link(&feed.container)
+            .await?
+            .filter(|linked| linked.link.feed == *feed)
         {
             match linked.link.state {
                 FeedState::Active => return Ok(()),
-                _ if deadline.has_passed() => return Err(unfinished(&feed.container, "being changed").into()),
+                _ if deadline.has_passed() => {
+                    return Err(unfinished(&feed.container, "being changed").into());
+                }
                 _ => self.advance_feed(&linked).boxed().await?,
             }
         }
-        Ok(self.feeds.members().clear_ended_feed(feed, deadline).boxed().await?)
+        Ok(self
+            .feeds
+            .members()
+            .clear_ended_feed(feed, deadline)
+            .boxed()
+            .await?)
     }
 
     /// The header of an open basin or bucket, and the retention of a new feed in it: that of its new streams.
@@ -155,11 +197,18 @@ impl FeedSetup<'_> {
                 let basin = self.containers.open_container::<BasinRecord>(name).await?;
                 (
                     basin.header,
-                    basin.config.default_stream_config.resolve(StorageClass::Standard).retention_policy,
+                    basin
+                        .config
+                        .default_stream_config
+                        .resolve(StorageClass::Standard)
+                        .retention_policy,
                 )
             }
             ContainerName::Bucket(name) => (
-                self.containers.open_container::<BucketRecord>(name).await?.header,
+                self.containers
+                    .open_container::<BucketRecord>(name)
+                    .await?
+                    .header,
                 RetentionPolicy::Infinite,
             ),
         })
@@ -193,7 +242,10 @@ impl FeedSetup<'_> {
                     let bucket = BucketRecord::check_open(current.cloned(), name)?;
                     Ok(next(&bucket.header)?.map(|header| BucketRecord { header, ..bucket }))
                 };
-                self.containers.change_container(name, change).await.map(|bucket: BucketRecord| bucket.header)
+                self.containers
+                    .change_container(name, change)
+                    .await
+                    .map(|bucket: BucketRecord| bucket.header)
             }
         }
     }
@@ -205,13 +257,20 @@ impl FeedSetup<'_> {
         header: &DocumentHeader,
         config: &FeedConfig,
     ) -> Result<()> {
-        let identity =
-            Identity { kind: container.into(), container: header.incarnation, name: config.name.clone() };
+        let identity = Identity {
+            kind: container.into(),
+            container: header.incarnation,
+            name: config.name.clone(),
+        };
         if live_version(&self.context.engine.stream(&identity))
             .await?
             .is_some_and(|found| !found.doc.is_feed())
         {
-            return Err(ServiceError::AlreadyExists { kind: "stream", name: config.name.to_string() }.into());
+            return Err(ServiceError::AlreadyExists {
+                kind: "stream",
+                name: config.name.to_string(),
+            }
+            .into());
         }
         Ok(())
     }
@@ -231,13 +290,29 @@ impl FeedSetup<'_> {
             since_version: header.version + 1,
         };
         let marker = self.feeds.markers().mark_feed(&feed).await?;
-        let link = FeedLink { feed, config, state: FeedState::Enabling, done_to: None, first_seq_num };
+        let link = FeedLink {
+            feed,
+            config,
+            state: FeedState::Enabling,
+            done_to: None,
+            first_seq_num,
+        };
         let stored = self
             .change_link(container, |now| {
-                Ok(if *now == header { Some(&link) } else { now.feed_link() }.cloned())
+                Ok(if *now == header {
+                    Some(&link)
+                } else {
+                    now.feed_link()
+                }
+                .cloned())
             })
             .await?;
-        Ok((marker, stored.feed_link().is_some_and(|named| named.feed == link.feed)))
+        Ok((
+            marker,
+            stored
+                .feed_link()
+                .is_some_and(|named| named.feed == link.feed),
+        ))
     }
 
     /// Makes one step of enabling or removing, and stores the progress.
@@ -262,17 +337,28 @@ impl FeedSetup<'_> {
             }
         };
         let change = |now: &DocumentHeader| {
-            Ok(if now.feed_link() == Some(link) { next.as_ref() } else { now.feed_link() }.cloned())
+            Ok(if now.feed_link() == Some(link) {
+                next.as_ref()
+            } else {
+                now.feed_link()
+            }
+            .cloned())
         };
-        self.change_link(&link.feed.container, change).await.map(drop)
+        self.change_link(&link.feed.container, change)
+            .await
+            .map(drop)
     }
 
     /// Streams that have joined after a removal had passed them would stay unreadable for earlier versions.
-    async fn undo_page_if_removed(self, passed: &Linked, entries: Vec<CatalogEntry>) -> ServiceResult<()> {
+    async fn undo_page_if_removed(
+        self,
+        passed: &Linked,
+        entries: Vec<CatalogEntry>,
+    ) -> ServiceResult<()> {
         let current = self.feeds.load_link(&passed.link.feed.container).await?;
-        if current
-            .is_none_or(|now| now.link.feed != passed.link.feed || now.link.state == FeedState::Removing)
-        {
+        if current.is_none_or(|now| {
+            now.link.feed != passed.link.feed || now.link.state == FeedState::Removing
+        }) {
             let mut removed = passed.clone();
             removed.link.state = FeedState::Removing;
             self.feeds.members().end_events(&removed).await?;
@@ -292,21 +378,42 @@ impl FeedSetup<'_> {
             cipher: None,
         };
         let fill = |first: &mut Manifest| {
-            let (retention_policy, timestamping_mode) =
-                (link.config.retention_policy, Some(TimestampingMode::Arrival));
-            first.config = StreamConfigLayer { retention_policy, timestamping_mode, ..Default::default() }
-                .resolve(StorageClass::Standard);
-            first.header.set_feed_role(Some(FeedRole::Events { feed: link.feed.clone(), kept_from: 0 }));
-            (first.log.trim_point, first.log.next_seq_num) = (link.first_seq_num, link.first_seq_num);
+            let (retention_policy, timestamping_mode) = (
+                link.config.retention_policy,
+                Some(TimestampingMode::Arrival),
+            );
+            first.config = StreamConfigLayer {
+                retention_policy,
+                timestamping_mode,
+                ..Default::default()
+            }
+            .resolve(StorageClass::Standard);
+            first.header.set_feed_role(Some(FeedRole::Events {
+                feed: link.feed.clone(),
+                kept_from: 0,
+            }));
+            (first.log.trim_point, first.log.next_seq_num) =
+                (link.first_seq_num, link.first_seq_num);
             if identity.kind == StreamKind::Durable {
                 let json = ContentType::new("application/json").expect("the content type is valid");
-                first.log.durable =
-                    Some(Box::new(DurableState::new(json, Lifetime::Unlimited, self.context.now_ms())));
+                first.log.durable = Some(Box::new(DurableState::new(
+                    json,
+                    Lifetime::Unlimited,
+                    self.context.now_ms(),
+                )));
             }
         };
         match &link.feed.container {
-            ContainerName::Basin(name) => self.feeds.try_create::<BasinRecord>(name, new, fill).await?,
-            ContainerName::Bucket(name) => self.feeds.try_create::<BucketRecord>(name, new, fill).await?,
+            ContainerName::Basin(name) => {
+                self.feeds
+                    .try_create::<BasinRecord>(name, new, fill)
+                    .await?
+            }
+            ContainerName::Bucket(name) => {
+                self.feeds
+                    .try_create::<BucketRecord>(name, new, fill)
+                    .await?
+            }
         };
         Ok(())
     }
@@ -323,10 +430,18 @@ impl FeedSetup<'_> {
             limit: PAGE_KEYS,
         };
         let page = self.context.engine.store_of(container).list(query).await?;
-        let entries: Vec<_> =
-            page.iter().filter_map(|listed| key::parse_catalog_entry(container, &listed.key)).collect();
+        let entries: Vec<_> = page
+            .iter()
+            .filter_map(|listed| key::parse_catalog_entry(container, &listed.key))
+            .collect();
         let after = page.get(PAGE_KEYS - 1);
-        Ok((entries, after.map(|last| FeedLink { done_to: Some(last.key.clone()), ..linked.link.clone() })))
+        Ok((
+            entries,
+            after.map(|last| FeedLink {
+                done_to: Some(last.key.clone()),
+                ..linked.link.clone()
+            }),
+        ))
     }
 
     /// Lets streams join or leave. After an error, it waits for the commits under way, so that they can be undone.
@@ -339,15 +454,23 @@ impl FeedSetup<'_> {
                 failure.get_or_init(|| error);
             }
         };
-        futures::stream::iter(entries).for_each_concurrent(STREAMS_AT_ONCE, pass).await;
+        futures::stream::iter(entries)
+            .for_each_concurrent(STREAMS_AT_ONCE, pass)
+            .await;
         failure.get().cloned().map_or(Ok(()), Err)
     }
 
     /// A creation that is under way may have read the container earlier. It is ended here, and starts over.
     async fn pass_entry(self, linked: &Linked, entry: CatalogEntry) -> ServiceResult<()> {
         let Linked { link, identity } = linked;
-        let stream = self.context.engine.stream(&Identity { name: entry.name.clone(), ..*identity });
-        match (self.lifecycle.resolve_entry(&stream, &entry, 0).await, link.state) {
+        let stream = self.context.engine.stream(&Identity {
+            name: entry.name.clone(),
+            ..*identity
+        });
+        match (
+            self.lifecycle.resolve_entry(&stream, &entry, 0).await,
+            link.state,
+        ) {
             (Ok(EntryState::Live(found)), FeedState::Removing) if found.doc.is_feed() => {
                 self.feeds.members().end_events(linked).await
             }
@@ -377,28 +500,51 @@ impl FeedSetup<'_> {
         linked: &Linked,
         retention_policy: RetentionPolicy,
     ) -> ServiceResult<()> {
-        let (stream, feed) = (self.context.engine.stream(&linked.identity), &linked.link.feed);
-        let found = live_version(&stream).await?.filter(|found| has_events_of(&found.doc, feed));
-        let Some(found) = found.filter(|found| found.doc.config.retention_policy != retention_policy) else {
+        let (stream, feed) = (
+            self.context.engine.stream(&linked.identity),
+            &linked.link.feed,
+        );
+        let found = live_version(&stream)
+            .await?
+            .filter(|found| has_events_of(&found.doc, feed));
+        let Some(found) =
+            found.filter(|found| found.doc.config.retention_policy != retention_policy)
+        else {
             return Ok(());
         };
-        let due = stream.schedule_visit(found.doc.header.incarnation, self.context.now_ms()).await?;
+        let due = stream
+            .schedule_visit(found.doc.header.incarnation, self.context.now_ms())
+            .await?;
         let mut allowed = Ok(());
         let change = |now: &Manifest| {
-            let shorter = retention_policy
-                .age_secs()
-                .filter(|new| now.config.retention_policy.age_secs().is_none_or(|old| *new < old));
-            allowed = shorter
-                .map_or(Ok(()), |secs| Removal::Retention(secs).check_header(container, &feed.container));
-            let config = StreamConfig { retention_policy, ..now.config };
+            let shorter = retention_policy.age_secs().filter(|new| {
+                now.config
+                    .retention_policy
+                    .age_secs()
+                    .is_none_or(|old| *new < old)
+            });
+            allowed = shorter.map_or(Ok(()), |secs| {
+                Removal::Retention(secs).check_header(container, &feed.container)
+            });
+            let config = StreamConfig {
+                retention_policy,
+                ..now.config
+            };
             (allowed.is_ok() && has_events_of(now, feed))
                 .then(|| now.reconfigured(config, Some(due.clone()), self.context.now_ms()))
         };
-        stream.update(change).await.map_err(|error| stream_error(&stream.identity.name, error))?;
+        stream
+            .update(change)
+            .await
+            .map_err(|error| stream_error(&stream.identity.name, error))?;
         allowed
     }
 }
 
 fn in_state(link: &FeedLink, state: FeedState) -> FeedLink {
-    FeedLink { state, done_to: None, ..link.clone() }
+    FeedLink {
+        state,
+        done_to: None,
+        ..link.clone()
+    }
 }

@@ -55,8 +55,16 @@ impl Notice {
             Self::Progress(timestamp) => ("progress", timestamp),
             Self::Expired(timestamp) => ("expired", timestamp),
         };
-        let headers = vec![Header { name: TYPE.into(), value: kind.into() }];
-        SequencedRecord { seq_num: next_seq_num.saturating_sub(1), timestamp, headers, body: Bytes::new() }
+        let headers = vec![Header {
+            name: TYPE.into(),
+            value: kind.into(),
+        }];
+        SequencedRecord {
+            seq_num: next_seq_num.saturating_sub(1),
+            timestamp,
+            headers,
+            body: Bytes::new(),
+        }
     }
 
     /// The records of a filtered batch without its notice.
@@ -73,19 +81,29 @@ impl Selection {
     pub(crate) fn new(mut filter: FeedFilter, hidden: &str) -> Arc<Self> {
         filter.prefix.insert_str(0, hidden);
         let hidden_json_bytes = serde_json::Value::from(hidden).to_string().len() - 2;
-        Arc::new(Self { filter, hidden_bytes: hidden.len(), hidden_json_bytes })
+        Arc::new(Self {
+            filter,
+            hidden_bytes: hidden.len(),
+            hidden_json_bytes,
+        })
     }
 
     /// Whether a query can only match events of the selected streams.
     pub(crate) fn includes_streams_of(&self, query: &Query) -> bool {
         let is_selected = |stream: &String| stream.starts_with(&self.filter.prefix);
         !query.items().is_empty()
-            && query.items().iter().all(|item| item.stream.as_ref().is_some_and(is_selected))
+            && query
+                .items()
+                .iter()
+                .all(|item| item.stream.as_ref().is_some_and(is_selected))
     }
 
     /// The text that is removed from the names of streams.
     pub(crate) fn hidden_prefix(&self) -> &str {
-        self.filter.prefix.get(..self.hidden_bytes).unwrap_or_default()
+        self.filter
+            .prefix
+            .get(..self.hidden_bytes)
+            .unwrap_or_default()
     }
 
     /// Looks for matches from the position of a reader on, without moving it. `limits` count the matches. They have at most
@@ -98,12 +116,19 @@ impl Selection {
     ) -> engine::Result<Scanned> {
         let start = from.next_seq_num();
         let mut reader = Reader::new(from.stream().clone(), from.version().clone(), start);
-        let mut found = Found { scanned: Scanned::default(), left: limits, bytes_left: bytes_max };
+        let mut found = Found {
+            scanned: Scanned::default(),
+            left: limits,
+            bytes_left: bytes_max,
+        };
         found.scanned.batch.next_seq_num = start;
         let deadline = Deadline::after(SCAN_TIME_MAX);
         for _ in 0..SCAN_BATCHES_MAX {
             let is_first = reader.next_seq_num() == start;
-            let batch = match reader.read(ReadLimits::default(), BATCH_METERED_BYTES_MAX).await {
+            let batch = match reader
+                .read(ReadLimits::default(), BATCH_METERED_BYTES_MAX)
+                .await
+            {
                 Ok(batch) => batch,
                 Err(error) if is_first => return Err(error),
                 // The next scan begins with the error.
@@ -120,7 +145,10 @@ impl Selection {
                 }
                 break;
             }
-            let takes_more = batch.records.iter().all(|record| found.add(record, self.select(record)));
+            let takes_more = batch
+                .records
+                .iter()
+                .all(|record| found.add(record, self.select(record)));
             reader.advance_to(found.scanned.batch.next_seq_num);
             if !takes_more || reader.is_at_tail() || deadline.has_passed() {
                 break;
@@ -148,7 +176,10 @@ impl Selection {
         let mut headers: Vec<_> = record
             .headers
             .iter()
-            .map(|own| Header { name: copy(&own.name), value: copy(&own.value) })
+            .map(|own| Header {
+                name: copy(&own.name),
+                value: copy(&own.value),
+            })
             .collect();
         let body = match headers.iter_mut().find(|header| header.name == STREAM) {
             Some(stream) => {
@@ -156,12 +187,21 @@ impl Selection {
                 copy(&record.body)
             }
             None => {
-                let field = record.body.windows(STREAM_FIELD.len()).position(|part| part == STREAM_FIELD)?;
+                let field = record
+                    .body
+                    .windows(STREAM_FIELD.len())
+                    .position(|part| part == STREAM_FIELD)?;
                 let (before, name) = record.body.split_at_checked(field + STREAM_FIELD.len())?;
-                [before, name.get(self.hidden_json_bytes..)?].concat().into()
+                [before, name.get(self.hidden_json_bytes..)?]
+                    .concat()
+                    .into()
             }
         };
-        Some(SequencedRecord { headers, body, ..*record })
+        Some(SequencedRecord {
+            headers,
+            body,
+            ..*record
+        })
     }
 }
 
@@ -179,12 +219,18 @@ impl Found {
     fn add(&mut self, record: &SequencedRecord, selected: Option<SequencedRecord>) -> bool {
         let Scanned { batch, notice } = &mut self.scanned;
         let bytes = selected.as_ref().map_or(0, SequencedRecord::metered_bytes);
-        batch.is_last = self.left.until.is_some_and(|until| record.timestamp >= until)
+        batch.is_last = self
+            .left
+            .until
+            .is_some_and(|until| record.timestamp >= until)
             || self.left.bytes.is_some_and(|left| bytes > left);
         let progress = Notice::Progress(record.timestamp);
         // A notice must fit into the batch, too.
-        let needed =
-            if notice.is_none() && selected.is_none() { progress.record(0).metered_bytes() } else { bytes };
+        let needed = if notice.is_none() && selected.is_none() {
+            progress.record(0).metered_bytes()
+        } else {
+            bytes
+        };
         if batch.is_last || (needed > self.bytes_left && !batch.records.is_empty()) {
             return false;
         }

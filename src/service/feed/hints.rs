@@ -38,7 +38,10 @@ pub(super) struct NewestHint {
 
 impl ChangeHints {
     pub(super) fn newest(&self) -> NewestHint {
-        NewestHint { marker: self.markers.last().map(|marker| marker.id), entry: self.entry }
+        NewestHint {
+            marker: self.markers.last().map(|marker| marker.id),
+            entry: self.entry,
+        }
     }
 
     /// The name of a stream whose manifest may be unreadable, if this process or a marker knows it.
@@ -50,8 +53,14 @@ impl ChangeHints {
         if let Some(stream) = feed.engine.recent_stream(&hash) {
             return Ok(Some(stream.identity.clone()));
         }
-        let Some(marker) = self.markers.last() else { return Ok(None) };
-        let marker = load_marker(&*feed.store(), &Marked::Stream(hash, marker.id).key(feed.id())).await?;
+        let Some(marker) = self.markers.last() else {
+            return Ok(None);
+        };
+        let marker = load_marker(
+            &*feed.store(),
+            &Marked::Stream(hash, marker.id).key(feed.id()),
+        )
+        .await?;
         Ok(marker.and_then(|marker| marker.stream))
     }
 
@@ -71,18 +80,26 @@ impl ChangeHints {
                 let entries = lost_stream::catalog_entries(store, &identity).await?;
                 match had_manifest {
                     true => !entries.is_empty(),
-                    false => LostStream::find_among(store, &identity, &entries, None).await?.is_some(),
+                    false => LostStream::find_among(store, &identity, &entries, None)
+                        .await?
+                        .is_some(),
                 }
             }
         };
         let why = || Damaged::new("manifest", "it is missing, although its stream has changed");
-        if is_lost { Err(storage::Error::damaged(key::manifest(&hash), why()).into()) } else { Ok(()) }
+        if is_lost {
+            Err(storage::Error::damaged(key::manifest(&hash), why()).into())
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// Loads a marker, unless it is gone or damaged. Collecting needs its key only.
 pub(super) async fn load_marker(store: &dyn Store, key: &str) -> Result<Option<FeedMarker>> {
-    let Some(object) = store.get(key).await? else { return Ok(None) };
+    let Some(object) = store.get(key).await? else {
+        return Ok(None);
+    };
     Ok(FeedMarker::decode(&object.bytes)
         .inspect_err(|error| tracing::error!(%error, key, "cannot read a marker"))
         .ok())

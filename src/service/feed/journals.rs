@@ -30,12 +30,21 @@ pub(super) async fn read(
     let (from, known) = {
         let collected = feed.ledger.collected();
         let from = collected.journals.get(&id).copied().unwrap_or(0);
-        (from, collected.journal_ends.get(&id).cloned().or_else(|| (from == 0).then(JournalEnd::default)))
+        (
+            from,
+            collected
+                .journal_ends
+                .get(&id)
+                .cloned()
+                .or_else(|| (from == 0).then(JournalEnd::default)),
+        )
     };
     let mut journal = JournalChanges::read(&feed.engine, id, from).await?;
     let mut arrivals = HashMap::new();
     if let Some(JournalEnd { end, unfinished }) = known {
-        journal.streams.retain(|(hash, newest)| *newest >= end || unfinished.contains(hash));
+        journal
+            .streams
+            .retain(|(hash, newest)| *newest >= end || unfinished.contains(hash));
         if journal.streams.len() > streams_max {
             arrivals = journal.first_arrivals(&feed.engine, end).await;
             arrivals.retain(|hash, _| !unfinished.contains(hash));
@@ -59,13 +68,27 @@ pub(super) fn advance(
     let (mut collected, mut finished) = (feed.ledger.collected(), Vec::new());
     collected.journals.clear();
     collected.journal_ends.clear();
-    for JournalChanges { id, streams, end, has_ended } in journals {
+    for JournalChanges {
+        id,
+        streams,
+        end,
+        has_ended,
+    } in journals
+    {
         let left = || streams.iter().filter(|(hash, _)| unfinished.contains(hash));
-        collected.journals.insert(*id, left().map(|(_, newest)| *newest).fold(*end, u64::min));
+        collected
+            .journals
+            .insert(*id, left().map(|(_, newest)| *newest).fold(*end, u64::min));
         let unfinished: BTreeSet<_> = left().map(|(hash, _)| *hash).collect();
         finished.extend((*has_ended && unfinished.is_empty()).then_some(*id));
         if unfinished.len() <= feed.limit(UNFINISHED_MAX) {
-            collected.journal_ends.insert(*id, JournalEnd { end: *end, unfinished });
+            collected.journal_ends.insert(
+                *id,
+                JournalEnd {
+                    end: *end,
+                    unfinished,
+                },
+            );
         }
     }
     finished

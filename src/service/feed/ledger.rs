@@ -27,7 +27,10 @@ const CHECKPOINT_EVENTS: usize = 1_000;
 /// Size of the events between two checkpoints.
 const CHECKPOINT_BYTES: u64 = 16 * 1024 * 1024;
 /// Events that are read at the same time.
-const REPLAYED_AT_ONCE: Amount = Amount { count: 4_000, bytes: 2 * 1024 * 1024 };
+const REPLAYED_AT_ONCE: Amount = Amount {
+    count: 4_000,
+    bytes: 2 * 1024 * 1024,
+};
 /// Attempts to read the events while a sweeper removes or merges them.
 const ATTEMPTS_MAX: usize = 8;
 
@@ -57,7 +60,11 @@ impl Ledger {
 
     /// Takes the next event of the feed.
     pub(super) fn add(&self, event: FeedEvent, collected_ms: u64) {
-        let position = Position { shown_as: event.incarnation, next: position_after(&event), collected_ms };
+        let position = Position {
+            shown_as: event.incarnation,
+            next: position_after(&event),
+            collected_ms,
+        };
         let mut collected = self.collected();
         collected.positions.insert(event.stream, position);
         collected.end += 1;
@@ -94,15 +101,24 @@ impl Ledger {
                 match self.replay(feed, &version, missing).await {
                     Err(engine::Error::Missing(id)) => missing = Some(id),
                     // The checkpoint may lie beyond the damage.
-                    Err(engine::Error::Unreadable { .. }) if !has_met_damage => has_met_damage = true,
+                    Err(engine::Error::Unreadable { .. }) if !has_met_damage => {
+                        has_met_damage = true
+                    }
                     // To go on after these events would collect their changes a second time.
                     Err(engine::Error::Unreadable { source, .. }) => return Err(source.into()),
-                    replayed => return replayed.map(|()| version).map_err(|error| feed.error(error)),
+                    replayed => {
+                        return replayed
+                            .map(|()| version)
+                            .map_err(|error| feed.error(error));
+                    }
                 }
             }
             version = feed.refresh().await?;
         }
-        Err(Error::from(damaged(feed, "its events do not continue its checkpoint")))
+        Err(Error::from(damaged(
+            feed,
+            "its events do not continue its checkpoint",
+        )))
     }
 
     async fn load_checkpoint(&self, feed: &Feed) -> Result<()> {
@@ -131,8 +147,14 @@ impl Ledger {
             if end == version.doc.log.next_seq_num {
                 return Ok(());
             }
-            let wanted = Wanted { from: end, until_ms: u64::MAX, amount: REPLAYED_AT_ONCE };
-            for Arrived { at_ms, record } in feed.stream.read_held(&version.doc, wanted, missing).await? {
+            let wanted = Wanted {
+                from: end,
+                until_ms: u64::MAX,
+                amount: REPLAYED_AT_ONCE,
+            };
+            for Arrived { at_ms, record } in
+                feed.stream.read_held(&version.doc, wanted, missing).await?
+            {
                 match FeedEvent::parse(&record) {
                     Some(event) => self.add(event, at_ms),
                     // The placeholder of a repair. Its change may be collected again.
@@ -187,10 +209,19 @@ impl Ledger {
             }
             Some(base) => base.header.next(id, State::Live),
             // A feed that was removed meanwhile must not get one again.
-            None => feed.refresh().await.map(|_| DocumentHeader::first(id, State::Live))?,
+            None => feed
+                .refresh()
+                .await
+                .map(|_| DocumentHeader::first(id, State::Live))?,
         };
         let next = Checkpoint { header, collected };
-        let commit = Commit { id: &id, base: base.as_ref(), next: &next, limits: &(), deadline };
+        let commit = Commit {
+            id: &id,
+            base: base.as_ref(),
+            next: &next,
+            limits: &(),
+            deadline,
+        };
         Ok(match commit.send(&*store, feed.engine.latency()).await? {
             Outcome::Committed(_) => next.collected.end,
             Outcome::Conflict(other) => other.doc.collected.end,

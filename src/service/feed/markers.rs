@@ -44,18 +44,35 @@ impl Markers<'_> {
 
     /// Leads the sweeper to a feed that is about to be enabled or removed. Returns the key of the marker.
     pub(crate) async fn mark_feed(self, feed: &FeedRef) -> Result<String> {
-        let (key, deadline) = (Marked::Feed(ObjectId::fresh()).key(feed.id), self.context.deadline());
-        self.context.store().put(key::ANY_FEED, bytes::Bytes::new()).await?;
-        self.context.store().put(&key, FeedMarker::encode(feed, None)).await?;
+        let (key, deadline) = (
+            Marked::Feed(ObjectId::fresh()).key(feed.id),
+            self.context.deadline(),
+        );
+        self.context
+            .store()
+            .put(key::ANY_FEED, bytes::Bytes::new())
+            .await?;
+        self.context
+            .store()
+            .put(&key, FeedMarker::encode(feed, None))
+            .await?;
         // After a long freeze, the sweeper may have removed it.
-        if deadline.has_passed() { Err(storage::Error::Expired { key }.into()) } else { Ok(key) }
+        if deadline.has_passed() {
+            Err(storage::Error::Expired { key }.into())
+        } else {
+            Ok(key)
+        }
     }
 
     pub(super) async fn first_markers(self, feed: Incarnation) -> Result<Vec<Listed>> {
         Ok(self
             .context
             .store()
-            .list(ListQuery { prefix: Marked::prefix(feed), start_after: None, limit: PAGE_KEYS })
+            .list(ListQuery {
+                prefix: Marked::prefix(feed),
+                start_after: None,
+                limit: PAGE_KEYS,
+            })
             .await?)
     }
 

@@ -36,7 +36,9 @@ impl Members<'_> {
         container: &DocumentHeader,
         first: &mut Manifest,
     ) -> Result<bool> {
-        let Some(linked) = Linked::of(container) else { return Ok(!first.is_feed()) };
+        let Some(linked) = Linked::of(container) else {
+            return Ok(!first.is_feed());
+        };
         let FeedLink { feed, state, .. } = &linked.link;
         if *state == FeedState::Removing {
             self.end_events(&linked).boxed().await?;
@@ -48,11 +50,19 @@ impl Members<'_> {
         if first.identity.as_ref() == Some(&linked.identity) {
             return Err(Error::read_only(&linked.identity.name));
         }
-        if first.identity.as_ref().is_some_and(|own| is_parked(&feed.container, &own.name)) {
+        if first
+            .identity
+            .as_ref()
+            .is_some_and(|own| is_parked(&feed.container, &own.name))
+        {
             return Ok(true);
         }
         let created_ms = self.context.engine.arrival_ms(&first.hash).await?;
-        first.header.set_feed_role(Some(FeedRole::Member(new_member(first, feed.clone(), created_ms))));
+        first.header.set_feed_role(Some(FeedRole::Member(new_member(
+            first,
+            feed.clone(),
+            created_ms,
+        ))));
         Ok(true)
     }
 
@@ -62,10 +72,21 @@ impl Members<'_> {
         let (has_history, mut unexpired) = (link.has_history_of(&stream.identity.name), 0);
         if has_history && found.doc.config.retention_policy.age_secs().is_some() {
             unexpired = match stream
-                .read_batch(&found, 0, ReadLimits { count: Some(1), ..ReadLimits::default() }, 1)
+                .read_batch(
+                    &found,
+                    0,
+                    ReadLimits {
+                        count: Some(1),
+                        ..ReadLimits::default()
+                    },
+                    1,
+                )
                 .await
             {
-                Ok(batch) => batch.records.first().map_or(batch.next_seq_num, |first| first.seq_num),
+                Ok(batch) => batch
+                    .records
+                    .first()
+                    .map_or(batch.next_seq_num, |first| first.seq_num),
                 Err(engine::Error::Unreadable { seq_num, .. }) => seq_num,
                 Err(error) => return Err(error),
             };
@@ -82,7 +103,9 @@ impl Members<'_> {
             }
             let mut member = new_member(now, link.feed.clone(), now.created_at_ms);
             match has_history && !is_unreadable(now, self.context.now_ms()) {
-                true => member.first_seq_num = now.log.trimmed_to(self.context.now_ms()).max(unexpired),
+                true => {
+                    member.first_seq_num = now.log.trimmed_to(self.context.now_ms()).max(unexpired)
+                }
                 false => member.saved = end(now),
             }
             let mut next = now.next();
@@ -94,7 +117,11 @@ impl Members<'_> {
 
     /// Takes a stream out of a feed whose events have ended.
     pub(super) async fn leave(self, stream: &Stream, feed: &FeedRef) -> Result<()> {
-        let is_member = |of: &Manifest| of.header.membership().is_some_and(|member| member.feed == *feed);
+        let is_member = |of: &Manifest| {
+            of.header
+                .membership()
+                .is_some_and(|member| member.feed == *feed)
+        };
         let left = |now: &Manifest| {
             let mut next = is_member(now).then(|| now.next())?;
             next.header.set_feed_role(None);
@@ -120,8 +147,12 @@ impl Members<'_> {
         };
         if let Some(found) = found.filter(|found| has_events_of(&found.doc, &link.feed)) {
             self.feeds.markers().mark_feed(&link.feed).await?;
-            self.lifecycle.end_stream(&stream, found.doc.header.incarnation, |_| true).await?;
-            self.context.remove_unused(&Checkpoint::key(&link.feed.id)).await;
+            self.lifecycle
+                .end_stream(&stream, found.doc.header.incarnation, |_| true)
+                .await?;
+            self.context
+                .remove_unused(&Checkpoint::key(&link.feed.id))
+                .await;
         }
         self.feeds.open.remove(&link.feed.id);
         Ok(())
@@ -135,39 +166,58 @@ impl Members<'_> {
     ) -> Result<Attempt> {
         let tombstone = deleting.doc.tombstone(deleting.doc.due.clone());
         // Clients see no difference, so an unknown outcome is none of theirs.
-        stream.commit(Some(deleting), &tombstone, self.context.deadline()).await.map_err(|error| match error
-            .into()
-        {
-            Error::Indefinite { source, .. } => Error::Unavailable {
-                message: "the object store does not answer; try again".to_owned(),
-                source,
-            },
-            error => error,
-        })
+        stream
+            .commit(Some(deleting), &tombstone, self.context.deadline())
+            .await
+            .map_err(|error| match error.into() {
+                Error::Indefinite { source, .. } => Error::Unavailable {
+                    message: "the object store does not answer; try again".to_owned(),
+                    source,
+                },
+                error => error,
+            })
     }
 
     /// Removes what is left of a feed that its container does not name. The sweeper goes on after the deadline.
     pub(super) async fn clear_ended_feed(self, feed: &FeedRef, deadline: Deadline) -> Result<()> {
         let markers = list_all(self.context.store(), Marked::prefix(feed.id)).await?;
         // Only this order shows that the feed of these markers has ended, and was not about to begin.
-        if self.feeds.load_link(&feed.container).await?.is_some_and(|linked| linked.link.feed == *feed) {
+        if self
+            .feeds
+            .load_link(&feed.container)
+            .await?
+            .is_some_and(|linked| linked.link.feed == *feed)
+        {
             return Ok(());
         }
-        if markers.iter().any(|marker| !is_of_feed(marker) || self.feeds.markers().is_old(marker)) {
-            self.context.store().delete(&Checkpoint::key(&feed.id)).await?;
+        if markers
+            .iter()
+            .any(|marker| !is_of_feed(marker) || self.feeds.markers().is_old(marker))
+        {
+            self.context
+                .store()
+                .delete(&Checkpoint::key(&feed.id))
+                .await?;
         }
         let clear = |marker: Listed| async move {
-            if deadline.has_passed() || is_of_feed(&marker) && !self.feeds.markers().is_old(&marker) {
+            if deadline.has_passed() || is_of_feed(&marker) && !self.feeds.markers().is_old(&marker)
+            {
                 return Ok(());
             }
             // No catalog lists a stream in state `Deleting`.
-            if let Some(FeedMarker { stream: Some(identity), .. }) =
-                load_marker(self.context.store(), &marker.key).await?
+            if let Some(FeedMarker {
+                stream: Some(identity),
+                ..
+            }) = load_marker(self.context.store(), &marker.key).await?
             {
-                self.leave(&self.context.engine.stream(&identity), feed).await?;
+                self.leave(&self.context.engine.stream(&identity), feed)
+                    .await?;
             }
             Ok(self.context.store().delete(&marker.key).await?)
         };
-        futures::stream::iter(markers).map(Ok).try_for_each_concurrent(STREAMS_AT_ONCE, clear).await
+        futures::stream::iter(markers)
+            .map(Ok)
+            .try_for_each_concurrent(STREAMS_AT_ONCE, clear)
+            .await
     }
 }

@@ -41,7 +41,13 @@ pub(super) struct Merge {
 
 impl Merge {
     pub(super) fn new(until_ms: u64, size: Amount) -> Self {
-        Self { until_ms, size, kept: BTreeMap::new(), metered_bytes: 0, left: BTreeMap::new() }
+        Self {
+            until_ms,
+            size,
+            kept: BTreeMap::new(),
+            metered_bytes: 0,
+            left: BTreeMap::new(),
+        }
     }
 
     /// Latest time that a kept change may have.
@@ -58,7 +64,13 @@ impl Merge {
         self.size = size;
     }
 
-    pub(super) fn add(&mut self, stream: StreamHash, Changes { next, more_from_ms, .. }: Changes) {
+    pub(super) fn add(
+        &mut self,
+        stream: StreamHash,
+        Changes {
+            next, more_from_ms, ..
+        }: Changes,
+    ) {
         for (index, change) in next.into_iter().enumerate() {
             self.metered_bytes += change.record.metered_bytes();
             self.kept.insert((change.at_ms, stream, index), change);
@@ -75,8 +87,15 @@ impl Merge {
     }
 
     fn has_too_much(&self) -> bool {
-        Amount { count: self.kept.len() as u64, bytes: self.metered_bytes }.exceeds(self.size)
-            || self.kept.last_key_value().is_some_and(|(_, last)| last.at_ms > self.until_ms)
+        Amount {
+            count: self.kept.len() as u64,
+            bytes: self.metered_bytes,
+        }
+        .exceeds(self.size)
+            || self
+                .kept
+                .last_key_value()
+                .is_some_and(|(_, last)| last.at_ms > self.until_ms)
     }
 
     fn leave(&mut self, stream: StreamHash, from_ms: u64) {

@@ -131,22 +131,34 @@ impl Feed {
 
     /// Another stream of the same basin or bucket.
     fn sibling(&self, name: &StreamName) -> Arc<Stream> {
-        self.engine.stream(&Identity { name: name.clone(), ..self.stream.identity })
+        self.engine.stream(&Identity {
+            name: name.clone(),
+            ..self.stream.identity
+        })
     }
 
     /// The state of a stream in this feed.
     fn member<'a>(&self, manifest: &'a Manifest) -> Option<&'a Membership> {
-        manifest.header.membership().filter(|member| member.feed.id == self.id())
+        manifest
+            .header
+            .membership()
+            .filter(|member| member.feed.id == self.id())
     }
 
     /// The current version of the stream with the events.
     async fn refresh(&self) -> Result<Arc<ManifestVersion>> {
-        self.stream.refresh().await.map_err(|error| self.error(error))?;
+        self.stream
+            .refresh()
+            .await
+            .map_err(|error| self.error(error))?;
         self.known()
     }
 
     pub(super) fn known(&self) -> Result<Arc<ManifestVersion>> {
-        let known = self.stream.known().filter(|known| has_events_of(&known.doc, &self.link.feed));
+        let known = self
+            .stream
+            .known()
+            .filter(|known| has_events_of(&known.doc, &self.link.feed));
         known.ok_or_else(|| self.error(engine::Error::NoStream))
     }
 
@@ -157,14 +169,24 @@ impl Feed {
 
 /// Whether a manifest is that of the stream with the events of a feed.
 fn has_events_of(manifest: &Manifest, feed: &FeedRef) -> bool {
-    manifest.is_feed() && manifest.header.feed_role().is_some_and(|role| role.feed() == feed)
+    manifest.is_feed()
+        && manifest
+            .header
+            .feed_role()
+            .is_some_and(|role| role.feed() == feed)
 }
 
 /// The error for work that takes longer than a request, and that a repetition continues.
 fn unfinished(container: &ContainerName, what: &str) -> Error {
-    let message =
-        format!("the feed of {} `{}` is still {what}; try again", container.kind(), container.as_str());
-    Error::Unavailable { message, source: Arc::new(Unfinished) }
+    let message = format!(
+        "the feed of {} `{}` is still {what}; try again",
+        container.kind(),
+        container.as_str()
+    );
+    Error::Unavailable {
+        message,
+        source: Arc::new(Unfinished),
+    }
 }
 
 /// A feed, as the record of its basin or bucket names it.
@@ -183,7 +205,11 @@ impl Linked {
         if kind == StreamKind::S2 && container.state == State::Deleting {
             link.state = FeedState::Removing;
         }
-        let identity = Identity { kind, container: container.incarnation, name: link.config.name.clone() };
+        let identity = Identity {
+            kind,
+            container: container.incarnation,
+            name: link.config.name.clone(),
+        };
         Some(Self { link, identity })
     }
 }
@@ -204,14 +230,26 @@ pub(crate) struct Feeds {
 impl Feeds {
     pub(crate) fn new(lifecycle: Arc<Lifecycle>) -> Self {
         let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
-        let (open, memory) =
-            (Arc::new(Cache::new(FEEDS_CACHED_MAX)), context.engine.options().memory.share());
-        Self { context, containers, lifecycle, open, memory, view: View::All }
+        let (open, memory) = (
+            Arc::new(Cache::new(FEEDS_CACHED_MAX)),
+            context.engine.options().memory.share(),
+        );
+        Self {
+            context,
+            containers,
+            lifecycle,
+            open,
+            memory,
+            view: View::All,
+        }
     }
 
     /// A handle for a caller with other rights.
     pub(crate) fn with_view(&self, view: View) -> Self {
-        Self { view, ..self.clone() }
+        Self {
+            view,
+            ..self.clone()
+        }
     }
 
     /// What the caller may see.
@@ -239,30 +277,49 @@ impl Feeds {
     }
 
     fn members(&self) -> Members<'_> {
-        Members { context: &self.context, lifecycle: &self.lifecycle, feeds: self }
+        Members {
+            context: &self.context,
+            lifecycle: &self.lifecycle,
+            feeds: self,
+        }
     }
 
     pub(crate) fn sweep(&self) -> FeedSweep<'_> {
-        FeedSweep { context: &self.context, feeds: self }
+        FeedSweep {
+            context: &self.context,
+            feeds: self,
+        }
     }
 
     pub(crate) fn markers(&self) -> Markers<'_> {
-        Markers { context: &self.context }
+        Markers {
+            context: &self.context,
+        }
     }
 
     /// Lets the feed collect the known version of a stream, so that it needs none of its records any more. A stream in state
     /// `Deleting` gets its tombstone. Sends no request for a stream outside a feed.
     pub(crate) fn settle_in_feed<'a>(&'a self, stream: &'a Stream) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let Some(known) = stream.known() else { return Ok(()) };
-            let Some(member) = known.doc.header.membership().filter(|member| member.saved < end(&known.doc))
+            let Some(known) = stream.known() else {
+                return Ok(());
+            };
+            let Some(member) = known
+                .doc
+                .header
+                .membership()
+                .filter(|member| member.saved < end(&known.doc))
             else {
                 return Ok(());
             };
             let feed = match self.current_feed(&member.feed).await {
                 // Enabling may have been interrupted.
                 Err(error)
-                    if self.setup().continue_feed(&member.feed, self.context.deadline()).await.is_err() =>
+                    if self
+                        .setup()
+                        .continue_feed(&member.feed, self.context.deadline())
+                        .await
+                        .is_err() =>
                 {
                     return Err(error);
                 }
@@ -273,7 +330,9 @@ impl Feeds {
                 return self.members().leave(stream, &member.feed).await;
             };
             let collected = feed.ledger.position(&stream.identity.name);
-            if collected.is_none_or(|of| of.shown_as != member.shown_as || of.next < end(&known.doc)) {
+            if collected
+                .is_none_or(|of| of.shown_as != member.shown_as || of.next < end(&known.doc))
+            {
                 feed.obstacles.retry_now(Subject::Stream(known.doc.hash));
                 match self.catch_up(&feed).await {
                     // The feed was just removed, which the next attempt finds.
@@ -294,14 +353,23 @@ impl Feeds {
     }
 
     /// Whether a name is that of the feed of a basin or bucket, by a request sent now.
-    pub(crate) async fn is_feed_name(&self, container: &ContainerName, name: &StreamName) -> Result<bool> {
-        Ok(self.load_link(container).await?.is_some_and(|linked| linked.identity.name == *name))
+    pub(crate) async fn is_feed_name(
+        &self,
+        container: &ContainerName,
+        name: &StreamName,
+    ) -> Result<bool> {
+        Ok(self
+            .load_link(container)
+            .await?
+            .is_some_and(|linked| linked.identity.name == *name))
     }
 
     /// A feed, by a request sent now. `None` if it has ended, so that its streams may leave it.
     async fn current_feed(&self, feed: &FeedRef) -> Result<Option<Arc<Feed>>> {
         let linked = self.load_link(&feed.container).await?;
-        let Some(linked) = linked.filter(|linked| linked.link.feed == *feed) else { return Ok(None) };
+        let Some(linked) = linked.filter(|linked| linked.link.feed == *feed) else {
+            return Ok(None);
+        };
         match linked.link.state {
             FeedState::Enabling => Err(unfinished(&feed.container, "being enabled")),
             FeedState::Active => Ok(Some(self.handle_of(linked))),
@@ -310,26 +378,37 @@ impl Feeds {
     }
 
     async fn load_link(&self, container: &ContainerName) -> Result<Option<Linked>> {
-        Ok(self.load_header(container).await?.as_ref().and_then(Linked::of))
+        Ok(self
+            .load_header(container)
+            .await?
+            .as_ref()
+            .and_then(Linked::of))
     }
 
     /// The header of a basin or bucket in any state, by a request sent now.
-    pub(crate) async fn load_header(&self, container: &ContainerName) -> Result<Option<DocumentHeader>> {
+    pub(crate) async fn load_header(
+        &self,
+        container: &ContainerName,
+    ) -> Result<Option<DocumentHeader>> {
         Ok(match container {
-            ContainerName::Basin(name) => {
-                load::<BasinRecord>(self.context.store(), name).await?.map(|of| of.doc.header)
-            }
-            ContainerName::Bucket(name) => {
-                load::<BucketRecord>(self.context.store(), name).await?.map(|of| of.doc.header)
-            }
+            ContainerName::Basin(name) => load::<BasinRecord>(self.context.store(), name)
+                .await?
+                .map(|of| of.doc.header),
+            ContainerName::Bucket(name) => load::<BucketRecord>(self.context.store(), name)
+                .await?
+                .map(|of| of.doc.header),
         })
     }
 
     fn handle_of(&self, Linked { link, identity }: Linked) -> Arc<Feed> {
         let id = link.feed.id;
         let Ok(feed) = self.open.get_or_insert_with(&id, || {
-            let (engine, stream) = (self.context.engine.clone(), self.context.engine.stream(&identity));
-            let ((ledger, collector, obstacles), memory) = (Default::default(), self.memory.clone());
+            let (engine, stream) = (
+                self.context.engine.clone(),
+                self.context.engine.stream(&identity),
+            );
+            let ((ledger, collector, obstacles), memory) =
+                (Default::default(), self.memory.clone());
             Ok::<_, std::convert::Infallible>(Arc::new(Feed {
                 engine,
                 link,
@@ -345,7 +424,9 @@ impl Feeds {
 
     /// Collects all changes that were acknowledged before this call. Yields the version of the feed that has them.
     pub(crate) async fn catch_up(&self, feed: &Arc<Feed>) -> Result<Arc<ManifestVersion>> {
-        FeedReading::new(self, feed.clone()).collect(u64::MAX, ReadLimits::default()).await
+        FeedReading::new(self, feed.clone())
+            .collect(u64::MAX, ReadLimits::default())
+            .await
     }
 
     /// Like [`Feeds::catch_up`], for a caller that can do with the stored events. Also yields why changes are missing.
@@ -353,7 +434,11 @@ impl Feeds {
         &self,
         feed: &Arc<Feed>,
     ) -> Result<(Arc<ManifestVersion>, Option<Error>)> {
-        let caught_up = match feed.obstacles.blocking().filter(|_| feed.obstacles.is_blocked()) {
+        let caught_up = match feed
+            .obstacles
+            .blocking()
+            .filter(|_| feed.obstacles.is_blocked())
+        {
             Some(obstacle) => Err(Obstacle::reword(obstacle.error(), self.view.naming())),
             None => self.catch_up(feed).await,
         };
@@ -364,7 +449,10 @@ impl Feeds {
     }
 
     /// Catches up if a stream is a feed. Otherwise yields `version`.
-    pub(crate) async fn caught_up(&self, version: Arc<ManifestVersion>) -> Result<Arc<ManifestVersion>> {
+    pub(crate) async fn caught_up(
+        &self,
+        version: Arc<ManifestVersion>,
+    ) -> Result<Arc<ManifestVersion>> {
         Ok(FeedReading::begin(self, version, u64::MAX).await?.0)
     }
 
@@ -378,18 +466,34 @@ impl Feeds {
         };
         let (version, failure) = self.try_catch_up(&reading.feed).await?;
         let damaged = reading.feed.obstacles.damaged(PROBLEMS_MAX);
-        let damaged = damaged.iter().map(|obstacle| obstacle.message(self.view.naming()));
-        Ok((version, failure.iter().map(Error::to_string).chain(damaged).collect()))
+        let damaged = damaged
+            .iter()
+            .map(|obstacle| obstacle.message(self.view.naming()));
+        Ok((
+            version,
+            failure
+                .iter()
+                .map(Error::to_string)
+                .chain(damaged)
+                .collect(),
+        ))
     }
 
     /// The active feed with this id, if it has markers or is known to this process.
     pub(crate) async fn feed_by_id(&self, id: Incarnation) -> Result<Option<Arc<Feed>>> {
         let named = match self.open.get(&id) {
             Some(feed) => Some(feed.link.feed.clone()),
-            None => self.markers().feed_of(&self.markers().first_markers(id).await?).await?,
+            None => {
+                self.markers()
+                    .feed_of(&self.markers().first_markers(id).await?)
+                    .await?
+            }
         };
         let Some(named) = named else { return Ok(None) };
-        Ok(self.open_feed(&named.container).await?.filter(|feed| feed.id() == id))
+        Ok(self
+            .open_feed(&named.container)
+            .await?
+            .filter(|feed| feed.id() == id))
     }
 
     /// Tries once to create a stream; `fill` completes its empty manifest. Yields `None` if another writer came first, the marker or
@@ -400,7 +504,10 @@ impl Feeds {
         new: NewStream<'_>,
         fill: impl FnOnce(&mut Manifest) + Send,
     ) -> std::result::Result<Option<Manifest>, C::Error> {
-        if new.tombstone.is_some_and(|earlier| earlier.doc.header.state == State::Deleting) {
+        if new
+            .tombstone
+            .is_some_and(|earlier| earlier.doc.header.state == State::Deleting)
+        {
             self.settle_in_feed(new.stream).await?;
             return Ok(None);
         }
@@ -410,7 +517,9 @@ impl Feeds {
         let is_accepted = async {
             Ok::<_, C::Error>(
                 pending.try_add_entry(new.tombstone).await?
-                    && self.try_admit::<C, C::Error>(container, &mut pending).await?,
+                    && self
+                        .try_admit::<C, C::Error>(container, &mut pending)
+                        .await?,
             )
         };
         match is_accepted.await {
@@ -420,7 +529,10 @@ impl Feeds {
                 return refused.map(|_| None);
             }
         }
-        Ok((pending.commit(new.tombstone).await? == Attempt::Committed).then_some(pending.manifest))
+        Ok(
+            (pending.commit(new.tombstone).await? == Attempt::Committed)
+                .then_some(pending.manifest),
+        )
     }
 
     /// Checks the container of a new stream whose catalog entry exists, and adds the stream to its feed. Returns whether the
@@ -430,7 +542,12 @@ impl Feeds {
         container: &C::Id,
         pending: &mut PendingStream<'_>,
     ) -> std::result::Result<bool, E> {
-        let Some(header) = pending.check_container::<C>(container).await? else { return Ok(false) };
-        Ok(self.members().join_at_creation(&header, &mut pending.manifest).await?)
+        let Some(header) = pending.check_container::<C>(container).await? else {
+            return Ok(false);
+        };
+        Ok(self
+            .members()
+            .join_at_creation(&header, &mut pending.manifest)
+            .await?)
     }
 }

@@ -109,21 +109,34 @@ pub(super) struct Obstacle {
 }
 
 impl Obstacle {
-    pub(super) fn new(feed: &Feed, subject: Subject, name: Option<StreamName>, cause: Error) -> Arc<Self> {
+    pub(super) fn new(
+        feed: &Feed,
+        subject: Subject,
+        name: Option<StreamName>,
+        cause: Error,
+    ) -> Arc<Self> {
         let place = match subject {
-            Subject::Stream(hash) => {
-                feed.engine.recent_stream(&hash).and_then(|stream| Some(stream.known()?.doc.place))
-            }
+            Subject::Stream(hash) => feed
+                .engine
+                .recent_stream(&hash)
+                .and_then(|stream| Some(stream.known()?.doc.place)),
             Subject::Journal(id) => Some(key::journal_place(id)),
             Subject::Feed => None,
         };
-        Arc::new(Self { subject, name, remedy: Remedy::of(&cause, place.unwrap_or(Place::Main)), cause })
+        Arc::new(Self {
+            subject,
+            name,
+            remedy: Remedy::of(&cause, place.unwrap_or(Place::Main)),
+            cause,
+        })
     }
 
     /// Notes the error of a step as an obstacle, unless it is one already or no failure of the store.
     pub(super) fn of_step(feed: &Feed, error: Error) -> Error {
         match &error {
-            Error::Unavailable { source, .. } | Error::Storage { source, .. } if !source.is::<Self>() => {
+            Error::Unavailable { source, .. } | Error::Storage { source, .. }
+                if !source.is::<Self>() =>
+            {
                 let obstacle = Self::new(feed, Subject::Feed, None, error);
                 feed.obstacles.note(feed, &obstacle, NewestHint::default());
                 obstacle.error()
@@ -148,7 +161,8 @@ impl Obstacle {
 
     /// Rewrites the message of an error, so that it names streams only if the caller may see them.
     pub(super) fn reword(mut error: Error, naming: Naming) -> Error {
-        if let Error::Unavailable { message, source } | Error::Storage { message, source } = &mut error
+        if let Error::Unavailable { message, source } | Error::Storage { message, source } =
+            &mut error
             && let Some(obstacle) = source.downcast_ref::<Self>()
         {
             *message = obstacle.message(naming);
@@ -205,9 +219,12 @@ impl Obstacles {
     /// Remembers an obstacle. One that blocks replaces any other that does.
     pub(super) fn note(&self, feed: &Feed, obstacle: &Arc<Obstacle>, hint: NewestHint) {
         let (mut all, container) = (self.0.lock(), feed.container().as_str());
-        let earlier =
-            all.remove(&obstacle.subject).filter(|earlier| earlier.obstacle.remedy == obstacle.remedy);
-        let pause = earlier.as_ref().map_or(Duration::ZERO, |earlier| earlier.next_pause);
+        let earlier = all
+            .remove(&obstacle.subject)
+            .filter(|earlier| earlier.obstacle.remedy == obstacle.remedy);
+        let pause = earlier
+            .as_ref()
+            .map_or(Duration::ZERO, |earlier| earlier.next_pause);
         if obstacle.blocks() {
             all.retain(|_, other| !other.obstacle.blocks());
         } else if earlier.is_none() && all.len() < NAMED_SERIES_MAX {
@@ -220,9 +237,22 @@ impl Obstacles {
         ];
         let gauge = metrics::gauge!(FEED_OBSTACLES, &labels);
         gauge.increment(1);
-        let until = Deadline::after(if obstacle.blocks() { BLOCKED_FOR } else { pause });
+        let until = Deadline::after(if obstacle.blocks() {
+            BLOCKED_FOR
+        } else {
+            pause
+        });
         let next_pause = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        all.insert(obstacle.subject, Noted { obstacle: obstacle.clone(), until, hint, next_pause, gauge });
+        all.insert(
+            obstacle.subject,
+            Noted {
+                obstacle: obstacle.clone(),
+                until,
+                hint,
+                next_pause,
+                gauge,
+            },
+        );
     }
 
     /// The name with which a stream is noted.
@@ -233,40 +263,64 @@ impl Obstacles {
     /// Whether something is damaged, and the time for the next attempt has not come.
     pub(super) fn is_paused(&self, subject: Subject, hint: NewestHint) -> bool {
         let all = self.0.lock();
-        all.get(&subject)
-            .is_some_and(|noted| !noted.obstacle.blocks() && noted.hint == hint && !noted.until.has_passed())
+        all.get(&subject).is_some_and(|noted| {
+            !noted.obstacle.blocks() && noted.hint == hint && !noted.until.has_passed()
+        })
     }
 
     /// Ends the pause of one subject.
     pub(super) fn retry_now(&self, subject: Subject) {
-        self.0.lock().entry(subject).and_modify(|noted| noted.until = Deadline::after(Duration::ZERO));
+        self.0
+            .lock()
+            .entry(subject)
+            .and_modify(|noted| noted.until = Deadline::after(Duration::ZERO));
     }
 
     /// Ends all pauses.
     pub(super) fn retry_all_now(&self) {
-        self.0.lock().values_mut().for_each(|noted| noted.until = Deadline::after(Duration::ZERO));
+        self.0
+            .lock()
+            .values_mut()
+            .for_each(|noted| noted.until = Deadline::after(Duration::ZERO));
     }
 
     /// What has stopped the last step, if anything.
     pub(super) fn blocking(&self) -> Option<Arc<Obstacle>> {
-        self.0.lock().values().find(|noted| noted.obstacle.blocks()).map(|noted| noted.obstacle.clone())
+        self.0
+            .lock()
+            .values()
+            .find(|noted| noted.obstacle.blocks())
+            .map(|noted| noted.obstacle.clone())
     }
 
     /// The stream that has stopped the last step, if any.
     pub(super) fn blocking_stream(&self) -> Option<StreamHash> {
-        self.blocking()
-            .and_then(|found| if let Subject::Stream(hash) = found.subject { Some(hash) } else { None })
+        self.blocking().and_then(|found| {
+            if let Subject::Stream(hash) = found.subject {
+                Some(hash)
+            } else {
+                None
+            }
+        })
     }
 
     /// Whether the last step was stopped a moment ago.
     pub(super) fn is_blocked(&self) -> bool {
-        self.0.lock().values().any(|noted| noted.obstacle.blocks() && !noted.until.has_passed())
+        self.0
+            .lock()
+            .values()
+            .any(|noted| noted.obstacle.blocks() && !noted.until.has_passed())
     }
 
     /// The first of the damaged streams and journals.
     pub(super) fn damaged(&self, count_max: usize) -> Vec<Arc<Obstacle>> {
         let all = self.0.lock();
-        all.values().map(|noted| &noted.obstacle).filter(|of| !of.blocks()).take(count_max).cloned().collect()
+        all.values()
+            .map(|noted| &noted.obstacle)
+            .filter(|of| !of.blocks())
+            .take(count_max)
+            .cloned()
+            .collect()
     }
 
     /// Forgets what blocked, after a step has succeeded.
@@ -289,5 +343,8 @@ fn stream_label(obstacle: &Obstacle) -> String {
         return String::new();
     }
     named.insert(hash);
-    obstacle.name.as_ref().map_or_else(|| hash.to_string(), StreamName::to_string)
+    obstacle
+        .name
+        .as_ref()
+        .map_or_else(|| hash.to_string(), StreamName::to_string)
 }

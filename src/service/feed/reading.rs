@@ -53,8 +53,13 @@ impl FeedReading {
         version: Arc<ManifestVersion>,
         from: u64,
     ) -> Result<(Arc<ManifestVersion>, Option<Box<Self>>)> {
-        let Some(mut reading) = Self::open(feeds, &version).await? else { return Ok((version, None)) };
-        Ok((reading.collect(from, ReadLimits::default()).await?, Some(reading)))
+        let Some(mut reading) = Self::open(feeds, &version).await? else {
+            return Ok((version, None));
+        };
+        Ok((
+            reading.collect(from, ReadLimits::default()).await?,
+            Some(reading),
+        ))
     }
 
     /// Like [`FeedReading::begin`], for a read with any start and limits.
@@ -63,29 +68,53 @@ impl FeedReading {
         version: Arc<ManifestVersion>,
         request: &ReadRequest,
     ) -> Result<(Arc<ManifestVersion>, Option<Box<Self>>)> {
-        let Some(mut reading) = Self::open(feeds, &version).await? else { return Ok((version, None)) };
+        let Some(mut reading) = Self::open(feeds, &version).await? else {
+            return Ok((version, None));
+        };
         let from = match request.start {
             ReadStart::SeqNum(from) => from,
-            ReadStart::Timestamp(_) => {
-                reading.feed.stream.resolve_start(&version, request).boxed().await.unwrap_or(u64::MAX)
-            }
+            ReadStart::Timestamp(_) => reading
+                .feed
+                .stream
+                .resolve_start(&version, request)
+                .boxed()
+                .await
+                .unwrap_or(u64::MAX),
             ReadStart::TailOffset(_) => u64::MAX,
         };
         Ok((reading.collect(from, request.limits).await?, Some(reading)))
     }
 
     /// Starts a read if a stream is a feed. Fails if the caller may not see the stream.
-    pub(crate) async fn open(feeds: &Feeds, version: &ManifestVersion) -> Result<Option<Box<Self>>> {
+    pub(crate) async fn open(
+        feeds: &Feeds,
+        version: &ManifestVersion,
+    ) -> Result<Option<Box<Self>>> {
         feeds.view.check(&version.doc)?;
-        let Some(role) = version.doc.header.feed_role().filter(|_| version.doc.is_feed()) else {
+        let Some(role) = version
+            .doc
+            .header
+            .feed_role()
+            .filter(|_| version.doc.is_feed())
+        else {
             return Ok(None);
         };
         let feed = match feeds.open.get(&role.feed().id) {
             None => feeds.current_feed(role.feed()).boxed().await?,
             known => known,
         };
-        let name = || version.doc.identity.iter().map(|identity| identity.name.as_str()).collect();
-        Ok(Some(Box::new(Self::new(feeds, feed.ok_or_else(|| Error::StreamNotFound(name()))?))))
+        let name = || {
+            version
+                .doc
+                .identity
+                .iter()
+                .map(|identity| identity.name.as_str())
+                .collect()
+        };
+        Ok(Some(Box::new(Self::new(
+            feeds,
+            feed.ok_or_else(|| Error::StreamNotFound(name()))?,
+        ))))
     }
 
     /// Whether the version of the reader may lack changes that were acknowledged before the read. Then its end is not that of
@@ -109,24 +138,47 @@ impl FeedReading {
 
     /// Keeps the feed up to date while the reader waits.
     pub(crate) fn follow(&mut self) {
-        self.follow.get_or_insert_with(|| Collector::follow(&self.feeds, &self.feed));
+        self.follow
+            .get_or_insert_with(|| Collector::follow(&self.feeds, &self.feed));
     }
 
     /// Collects until nothing is missing, or the stored events from `from` on must do for the next batch.
-    pub(super) async fn collect(&mut self, from: u64, limits: ReadLimits) -> Result<Arc<ManifestVersion>> {
+    pub(super) async fn collect(
+        &mut self,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<Arc<ManifestVersion>> {
         let (deadline, batch) = (self.feeds.context.deadline(), self.batch_size(limits));
-        let Self { feeds, feed, number, wait_until, .. } = self;
-        let is_needed = || !feed.collector.covers(*number) && !stored_from(feed, from).exceeds(batch);
+        let Self {
+            feeds,
+            feed,
+            number,
+            wait_until,
+            ..
+        } = self;
+        let is_needed =
+            || !feed.collector.covers(*number) && !stored_from(feed, from).exceeds(batch);
         while is_needed() {
-            let wait = if feed.obstacles.is_blocked() { Duration::ZERO } else { END_WAIT_MAX };
-            let (short, has_events) =
-                (*wait_until.get_or_insert(Deadline::after(wait)), stored_from(feed, from).count > 0);
+            let wait = if feed.obstacles.is_blocked() {
+                Duration::ZERO
+            } else {
+                END_WAIT_MAX
+            };
+            let (short, has_events) = (
+                *wait_until.get_or_insert(Deadline::after(wait)),
+                stored_from(feed, from).count > 0,
+            );
             if has_events && short.has_passed() {
                 break;
             }
-            let longest =
-                if has_events { short.remaining().min(deadline.remaining()) } else { deadline.remaining() };
-            let error = match tokio::time::timeout(longest, Collector::step(feeds, feed, is_needed)).await {
+            let longest = if has_events {
+                short.remaining().min(deadline.remaining())
+            } else {
+                deadline.remaining()
+            };
+            let error = match tokio::time::timeout(longest, Collector::step(feeds, feed, is_needed))
+                .await
+            {
                 Ok(Ok(_)) => continue,
                 Ok(Err(error)) => error,
                 Err(_elapsed) => feed.obstacles.blocking().map_or_else(
@@ -145,10 +197,15 @@ impl FeedReading {
 
     /// The largest batch that the reader can take. With a filter, its limits count only matches.
     fn batch_size(&self, limits: ReadLimits) -> Amount {
-        let ReadLimits { count, bytes, .. } =
-            if self.selection().is_some() { ReadLimits::default() } else { limits };
+        let ReadLimits { count, bytes, .. } = if self.selection().is_some() {
+            ReadLimits::default()
+        } else {
+            limits
+        };
         Amount {
-            count: count.unwrap_or(u64::MAX).min(self.feed.limit(BATCH_RECORDS_MAX) as u64),
+            count: count
+                .unwrap_or(u64::MAX)
+                .min(self.feed.limit(BATCH_RECORDS_MAX) as u64),
             bytes: bytes.unwrap_or(u64::MAX).min(BATCH_METERED_BYTES_MAX),
         }
     }
@@ -156,7 +213,16 @@ impl FeedReading {
 
 /// The events that the known version of a feed has from a sequence number on. Their size is an estimate.
 fn stored_from(feed: &Feed, from: u64) -> Amount {
-    let Ok(known) = feed.known() else { return Amount::default() };
-    let count = known.doc.log.next_seq_num.saturating_sub(from.max(known.doc.first_held()));
-    Amount { count, ..Amount::in_chunks(&known.doc, from, u64::MAX) }
+    let Ok(known) = feed.known() else {
+        return Amount::default();
+    };
+    let count = known
+        .doc
+        .log
+        .next_seq_num
+        .saturating_sub(from.max(known.doc.first_held()));
+    Amount {
+        count,
+        ..Amount::in_chunks(&known.doc, from, u64::MAX)
+    }
 }

@@ -37,6 +37,10 @@ pub(crate) async fn rebuild_feed(
             None => {}
         }
         let first_seq_num = feeds.context.now_ms() * EVENTS_PER_MS_MAX;
-        feeds.setup().begin_enabling(container, header, config.clone(), first_seq_num).boxed().await?;
+        feeds
+            .setup()
+            .begin_enabling(container, header, config.clone(), first_seq_num)
+            .boxed()
+            .await?;
     }
 }

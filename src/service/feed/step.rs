@@ -62,7 +62,19 @@ impl BulkStreams {
                 .known()
                 .filter(|known| (known.doc.first_held()..known.doc.tail_base()).contains(&from))?;
             Some(async move {
-                drop(stream.read_held(&version.doc, Wanted { from, until_ms: u64::MAX, amount }, None).await);
+                drop(
+                    stream
+                        .read_held(
+                            &version.doc,
+                            Wanted {
+                                from,
+                                until_ms: u64::MAX,
+                                amount,
+                            },
+                            None,
+                        )
+                        .await,
+                );
             })
         });
         futures::future::join_all(loads).map(drop)
@@ -83,7 +95,9 @@ impl Step {
 
     /// Whether a failure forbids the step to append anything.
     pub(super) fn is_blocked(&self) -> bool {
-        self.failed.last().is_some_and(|(_, error)| !matches!(error, Error::Storage { .. }))
+        self.failed
+            .last()
+            .is_some_and(|(_, error)| !matches!(error, Error::Storage { .. }))
     }
 
     /// Adds the next changes of some streams.
@@ -95,7 +109,9 @@ impl Step {
     ) {
         let (until_ms, mut in_chunks) = (&AtomicU64::new(self.merge.until_ms()), Vec::new());
         let load = |hash| async move { (hash, Backlog::load(feed, hash, hints.get(&hash)).await) };
-        let mut loads = futures::stream::iter(streams).map(load).buffer_unordered(4 * STREAMS_AT_ONCE);
+        let mut loads = futures::stream::iter(streams)
+            .map(load)
+            .buffer_unordered(4 * STREAMS_AT_ONCE);
         while !self.is_blocked()
             && let Some((hash, loaded)) = loads.next().await
         {
@@ -104,7 +120,11 @@ impl Step {
                 Ok(Some(backlog)) if backlog.has_chunks() => in_chunks.push((hash, backlog)),
                 // This needs no request.
                 Ok(Some(backlog)) => {
-                    self.add(hash, backlog.read(feed, Amount::BATCH, until_ms).await, until_ms);
+                    self.add(
+                        hash,
+                        backlog.read(feed, Amount::BATCH, until_ms).await,
+                        until_ms,
+                    );
                 }
                 Err(error) => self.failed.push((hash, error)),
             }
@@ -112,20 +132,35 @@ impl Step {
         drop(loads);
 
         let first_until_ms = self.merge.until_ms();
-        let total = in_chunks.iter().map(|(_, backlog)| backlog.in_chunks(first_until_ms)).sum();
+        let total = in_chunks
+            .iter()
+            .map(|(_, backlog)| backlog.in_chunks(first_until_ms))
+            .sum();
         self.grow(feed, total);
-        let (size, extra) =
-            (self.merge.size(), Amount { count: feed.limit(EXTRA_RECORDS) as u64, bytes: EXTRA_BYTES });
-        let amount_of = |backlog: &Backlog| backlog.in_chunks(first_until_ms).share(total, size) + extra;
+        let (size, extra) = (
+            self.merge.size(),
+            Amount {
+                count: feed.limit(EXTRA_RECORDS) as u64,
+                bytes: EXTRA_BYTES,
+            },
+        );
+        let amount_of =
+            |backlog: &Backlog| backlog.in_chunks(first_until_ms).share(total, size) + extra;
         if self.held.is_some() {
-            let amounts = in_chunks.iter().map(|(_, backlog)| (backlog.stream().clone(), amount_of(backlog)));
-            self.bulk.0.extend(amounts.filter(|(_, amount)| amount.exceeds(extra + extra)));
+            let amounts = in_chunks
+                .iter()
+                .map(|(_, backlog)| (backlog.stream().clone(), amount_of(backlog)));
+            self.bulk
+                .0
+                .extend(amounts.filter(|(_, amount)| amount.exceeds(extra + extra)));
         }
         let read = |(hash, backlog): (StreamHash, Backlog)| {
             let amount = amount_of(&backlog);
             async move { (hash, backlog.read(feed, amount, until_ms).await) }
         };
-        let mut reads = futures::stream::iter(in_chunks).map(read).buffer_unordered(CHUNK_READS_AT_ONCE);
+        let mut reads = futures::stream::iter(in_chunks)
+            .map(read)
+            .buffer_unordered(CHUNK_READS_AT_ONCE);
         while !self.is_blocked()
             && let Some((hash, changes)) = reads.next().await
         {
@@ -150,17 +185,24 @@ impl Step {
         let useful = BYTES_USUAL
             .saturating_add(waiting.bytes)
             .saturating_add(waiting.count.saturating_mul(BYTES_USUAL) / usual_size(feed).count);
-        let bytes = ((budget / 2 / MEMORY_PER_BYTE) as u64).min(BYTES_MAX).min(useful);
+        let bytes = ((budget / 2 / MEMORY_PER_BYTE) as u64)
+            .min(BYTES_MAX)
+            .min(useful);
         if self.held.is_none() && bytes > BYTES_USUAL && waiting.exceeds(usual_size(feed)) {
-            self.held =
-                usize::try_from(bytes).ok().and_then(|bytes| feed.memory.try_take(bytes * MEMORY_PER_BYTE));
+            self.held = usize::try_from(bytes)
+                .ok()
+                .and_then(|bytes| feed.memory.try_take(bytes * MEMORY_PER_BYTE));
             if self.held.is_some() {
-                self.merge.grow_to(usual_size(feed).scaled(bytes, BYTES_USUAL));
+                self.merge
+                    .grow_to(usual_size(feed).scaled(bytes, BYTES_USUAL));
             }
         }
     }
 }
 
 fn usual_size(feed: &Feed) -> Amount {
-    Amount { count: feed.limit(EVENTS_USUAL) as u64, bytes: BYTES_USUAL }
+    Amount {
+        count: feed.limit(EVENTS_USUAL) as u64,
+        bytes: BYTES_USUAL,
+    }
 }

@@ -36,7 +36,8 @@ pub(crate) struct FeedSweep<'a> {
 impl FeedSweep<'_> {
     /// Works on all feeds that have markers, for half of the time at most. Returns the number of failures.
     pub(crate) async fn sweep_feeds(self, deadline: Option<Deadline>) -> store::Result<u64> {
-        let deadline = Deadline::after(deadline.map_or(SWEEP_MAX, |deadline| deadline.remaining() / 2));
+        let deadline =
+            Deadline::after(deadline.map_or(SWEEP_MAX, |deadline| deadline.remaining() / 2));
         let mut pages = Pages::new(ListQuery {
             prefix: key::FEED_MARKERS.to_owned(),
             start_after: None,
@@ -44,7 +45,10 @@ impl FeedSweep<'_> {
         });
         let mut ids = Vec::new();
         while let Some(page) = pages.next(self.context.store()).await? {
-            ids.extend(page.iter().filter_map(|listed| Some(Marked::parse(&listed.key)?.0)));
+            ids.extend(
+                page.iter()
+                    .filter_map(|listed| Some(Marked::parse(&listed.key)?.0)),
+            );
             ids.dedup();
             // The other markers of the last feed are not needed.
             if let Some((id, _)) = page.last().and_then(|last| Marked::parse(&last.key)) {
@@ -64,8 +68,11 @@ impl FeedSweep<'_> {
                 }
             }
         };
-        let failures: Vec<u64> =
-            futures::stream::iter(ids).map(sweep).buffer_unordered(FEEDS_AT_ONCE).collect().await;
+        let failures: Vec<u64> = futures::stream::iter(ids)
+            .map(sweep)
+            .buffer_unordered(FEEDS_AT_ONCE)
+            .collect()
+            .await;
         Ok(failures.iter().sum())
     }
 
@@ -74,13 +81,21 @@ impl FeedSweep<'_> {
             return Ok(());
         }
         let markers = self.feeds.markers().first_markers(id).await?;
-        let Some(named) = self.feeds.markers().feed_of(&markers).await? else { return Ok(()) };
-        self.feeds.setup().continue_feed(&named, deadline).await?;
-        let Some(feed) = self.feeds.open_feed(&named.container).await?.filter(|feed| feed.id() == id) else {
+        let Some(named) = self.feeds.markers().feed_of(&markers).await? else {
             return Ok(());
         };
-        for marker in
-            markers.iter().filter(|marker| is_of_feed(marker) && self.feeds.markers().is_old(marker))
+        self.feeds.setup().continue_feed(&named, deadline).await?;
+        let Some(feed) = self
+            .feeds
+            .open_feed(&named.container)
+            .await?
+            .filter(|feed| feed.id() == id)
+        else {
+            return Ok(());
+        };
+        for marker in markers
+            .iter()
+            .filter(|marker| is_of_feed(marker) && self.feeds.markers().is_old(marker))
         {
             self.context.store().delete(&marker.key).await?;
         }
@@ -93,7 +108,10 @@ impl FeedSweep<'_> {
         feed.collector.wait_for_cleanups().await;
         Cleanup::new(self.feeds, &feed).save_oldest().boxed().await;
         feed.ledger.write_checkpoint(&feed).await?;
-        feed.obstacles.damaged(1).first().map_or(Ok(()), |obstacle| Err(obstacle.error().into()))
+        feed.obstacles
+            .damaged(1)
+            .first()
+            .map_or(Ok(()), |obstacle| Err(obstacle.error().into()))
     }
 
     /// Lets the sweeper remove the records of a stream that no collector needs any more.
@@ -101,14 +119,24 @@ impl FeedSweep<'_> {
         let Some(FeedRole::Events { feed: named, .. }) = found.header.feed_role() else {
             return self.feeds.settle_in_feed(stream).await;
         };
-        let Some(feed) = self.feeds.current_feed(named).await? else { return Ok(()) };
+        let Some(feed) = self.feeds.current_feed(named).await? else {
+            return Ok(());
+        };
         self.feeds.catch_up(&feed).await?;
         let end = feed.ledger.write_checkpoint(&feed).await?;
         let released = |now: &Manifest| {
-            let mut next = (has_events_of(now, named) && kept_from(now) < end).then(|| now.next())?;
-            next.header.set_feed_role(Some(FeedRole::Events { feed: named.clone(), kept_from: end }));
+            let mut next =
+                (has_events_of(now, named) && kept_from(now) < end).then(|| now.next())?;
+            next.header.set_feed_role(Some(FeedRole::Events {
+                feed: named.clone(),
+                kept_from: end,
+            }));
             Some(next)
         };
-        stream.update_stored(released).await.map(drop).map_err(|error| feed.error(error))
+        stream
+            .update_stored(released)
+            .await
+            .map(drop)
+            .map_err(|error| feed.error(error))
     }
 }

@@ -46,7 +46,11 @@ impl View {
 
     /// Whether an error of a feed may name any of its streams.
     pub(super) fn naming(&self) -> Naming {
-        if matches!(self, Self::All | Self::Filtered(_)) { Naming::Named } else { Naming::Anonymous }
+        if matches!(self, Self::All | Self::Filtered(_)) {
+            Naming::Named
+        } else {
+            Naming::Anonymous
+        }
     }
 
     /// Whether streams other than feeds are shown, and may be created.

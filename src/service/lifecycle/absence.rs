@@ -15,7 +15,9 @@ pub(crate) async fn check_nothing_lost(
     stream: &Identity,
     current: Option<&Manifest>,
 ) -> Result<()> {
-    let live = current.filter(|current| current.header.is_live()).map(|live| live.header.incarnation);
+    let live = current
+        .filter(|current| current.header.is_live())
+        .map(|live| live.header.incarnation);
     if live.is_some_and(|live| lifecycle.without_lost_predecessor.contains_key(&live)) {
         return Ok(());
     }
@@ -24,17 +26,27 @@ pub(crate) async fn check_nothing_lost(
     let entries = catalog_entries(&*store, stream).await?;
     if let Some(lost) = LostStream::find_among(&*store, stream, &entries, current).await? {
         let message = format!("a stream named `{name}` has lost its manifest: run `leat repair`");
-        return Err(Error::Storage { message, source: Arc::new(lost) });
+        return Err(Error::Storage {
+            message,
+            source: Arc::new(lost),
+        });
     }
     if let Some(live) = live {
         lifecycle.without_lost_predecessor.insert(live, ());
         return Ok(());
     }
     let ended = current.map(|tombstone| tombstone.header.incarnation);
-    for entry in entries.iter().filter(|entry| Some(entry.incarnation) != ended) {
+    for entry in entries
+        .iter()
+        .filter(|entry| Some(entry.incarnation) != ended)
+    {
         if key::is_restored(entry.incarnation) {
-            let message = format!("stream `{name}` is being restored: wait, or let `leat restore` finish it");
-            return Err(Error::Unavailable { message, source: Arc::new(Unfinished) });
+            let message =
+                format!("stream `{name}` is being restored: wait, or let `leat restore` finish it");
+            return Err(Error::Unavailable {
+                message,
+                source: Arc::new(Unfinished),
+            });
         }
     }
     Ok(())

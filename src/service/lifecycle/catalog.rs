@@ -16,10 +16,14 @@ pub(crate) async fn list_catalog(
     container: Incarnation,
     request: &ListRequest<StreamNamePart>,
 ) -> Result<Page<CatalogEntry>> {
-    let ListRequest { prefix, start_after, limit } = request;
+    let ListRequest {
+        prefix,
+        start_after,
+        limit,
+    } = request;
     let store = context.engine.store_of(container);
-    let start_after =
-        (!start_after.as_str().is_empty()).then(|| key::catalog_after(container, start_after.as_str()));
+    let start_after = (!start_after.as_str().is_empty())
+        .then(|| key::catalog_after(container, start_after.as_str()));
     let mut items: Vec<CatalogEntry> = Vec::new();
     // One more than requested shows whether more follow. Later pages are larger, because many keys may have another
     // prefix.
@@ -29,7 +33,10 @@ pub(crate) async fn list_catalog(
         limit: (limit + 1).min(LIST_PAGE_NAMES_MAX),
     });
     while let Some(listed) = pages.next(&*store).await? {
-        for entry in listed.iter().filter_map(|l| key::parse_catalog_entry(container, &l.key)) {
+        for entry in listed
+            .iter()
+            .filter_map(|l| key::parse_catalog_entry(container, &l.key))
+        {
             if !entry.name.as_str().starts_with(prefix.as_str()) {
                 continue;
             }
@@ -37,13 +44,21 @@ pub(crate) async fn list_catalog(
             match items.last_mut().filter(|last| last.name == entry.name) {
                 Some(last) if last.created_at_ms <= entry.created_at_ms => *last = entry,
                 Some(_) => {}
-                None if is_full => return Ok(Page { items, has_more: true }),
+                None if is_full => {
+                    return Ok(Page {
+                        items,
+                        has_more: true,
+                    });
+                }
                 None => items.push(entry),
             }
         }
         pages.set_limit(LIST_PAGE_NAMES_MAX);
     }
-    Ok(Page { items, has_more: false })
+    Ok(Page {
+        items,
+        has_more: false,
+    })
 }
 
 /// Passes the catalog entries of all streams of a container to `each`.

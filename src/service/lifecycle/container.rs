@@ -101,8 +101,15 @@ impl Containers {
 
     /// Names and incarnations of all cached basins and buckets.
     pub(crate) fn all_cached(&self) -> impl Iterator<Item = (ContainerName, Incarnation)> {
-        let basins = self.basins.iter().map(|(name, id)| (ContainerName::Basin(name), id));
-        basins.chain(self.buckets.iter().map(|(name, id)| (ContainerName::Bucket(name), id)))
+        let basins = self
+            .basins
+            .iter()
+            .map(|(name, id)| (ContainerName::Basin(name), id));
+        basins.chain(
+            self.buckets
+                .iter()
+                .map(|(name, id)| (ContainerName::Bucket(name), id)),
+        )
     }
 
     /// Removes a basin or bucket from the cache.
@@ -111,7 +118,10 @@ impl Containers {
     }
 
     /// Loads the record of an open container, by a request sent now.
-    pub(crate) async fn open_container<C: ContainerRecord>(&self, name: &C::Id) -> Result<C, C::Error> {
+    pub(crate) async fn open_container<C: ContainerRecord>(
+        &self,
+        name: &C::Id,
+    ) -> Result<C, C::Error> {
         let found = load::<C>(self.context.store(), name).await?;
         let opened = C::check_open(found.map(|found| found.doc), name);
         match &opened {
@@ -136,12 +146,21 @@ impl Containers {
             let Some(next) = change(base.as_ref().map(|base| &base.doc))? else {
                 return C::check_open(base.map(|base| base.doc), name);
             };
-            let commit = Commit { id: name, base: base.as_ref(), next: &next, limits: &(), deadline };
+            let commit = Commit {
+                id: name,
+                base: base.as_ref(),
+                next: &next,
+                limits: &(),
+                deadline,
+            };
             match commit.send(self.context.store(), latency).await? {
                 Outcome::Committed(_) => {
                     let incarnation = next.header().incarnation;
                     if base.is_none_or(|base| base.doc.header().incarnation != incarnation) {
-                        self.context.engine.meter().count(incarnation, &[(Counter::Created, 1)]);
+                        self.context
+                            .engine
+                            .meter()
+                            .count(incarnation, &[(Counter::Created, 1)]);
                     }
                     return Ok(next);
                 }
@@ -159,7 +178,11 @@ impl Containers {
         container: Incarnation,
         name: &StreamName,
     ) -> Arc<Stream> {
-        self.context.engine.stream(&Identity { kind: C::KIND, container, name: name.clone() })
+        self.context.engine.stream(&Identity {
+            kind: C::KIND,
+            container,
+            name: name.clone(),
+        })
     }
 
     /// The record of a container, if a stream does not exist in it (I-9). Requests the record beside the manifest, which saves a
@@ -169,7 +192,9 @@ impl Containers {
         container: &C::Id,
         name: &StreamName,
     ) -> Result<Option<C>, C::Error> {
-        let Some(incarnation) = C::cache(self).get(container) else { return Ok(None) };
+        let Some(incarnation) = C::cache(self).get(container) else {
+            return Ok(None);
+        };
         let stream = self.stream_in::<C>(incarnation, name);
         if stream.known().is_some() {
             return Ok(None);
@@ -182,7 +207,9 @@ impl Containers {
             Ok(_) => Err(Ok(None)),
         });
         let record = match try_join(is_missing, record).await {
-            Ok(((), record)) => Some(record?).filter(|record| record.header().incarnation == incarnation),
+            Ok(((), record)) => {
+                Some(record?).filter(|record| record.header().incarnation == incarnation)
+            }
             Err(outcome) => outcome?,
         };
         // Otherwise the call on the stream counts it.

@@ -51,7 +51,12 @@ impl<'a> NewStream<'a> {
         stream: &'a Stream,
         tombstone: Option<&'a ManifestVersion>,
     ) -> Self {
-        Self { stream, tombstone, incarnation: Incarnation::fresh(), cipher: basin.config.stream_cipher }
+        Self {
+            stream,
+            tombstone,
+            incarnation: Incarnation::fresh(),
+            cipher: basin.config.stream_cipher,
+        }
     }
 }
 
@@ -68,8 +73,14 @@ impl<'a> PendingStream<'a> {
     /// A creation with this first manifest. Sends no request.
     pub(crate) fn new(lifecycle: &'a Lifecycle, stream: &'a Stream, manifest: Manifest) -> Self {
         let identity = &stream.identity;
-        let entry_key = key::catalog_entry(identity.container, &manifest.catalog_entry(&identity.name));
-        Self { lifecycle, stream, manifest, entry_key }
+        let entry_key =
+            key::catalog_entry(identity.container, &manifest.catalog_entry(&identity.name));
+        Self {
+            lifecycle,
+            stream,
+            manifest,
+            entry_key,
+        }
     }
 
     /// Builds the first manifest, which `fill` completes, and writes the marker. Yields `None` if that took so long that the
@@ -79,18 +90,40 @@ impl<'a> PendingStream<'a> {
         new: &NewStream<'a>,
         fill: impl FnOnce(&mut Manifest) + Send,
     ) -> Result<Option<Self>, storage::Error> {
-        let (NewStream { stream, tombstone, incarnation, cipher }, engine) =
-            (*new, &lifecycle.context.engine);
-        let (identity, now_ms) = (&stream.identity, engine.arrival_ms(&stream.identity.hash()).await?);
-        let entry = CatalogEntry { name: identity.name.clone(), created_at_ms: now_ms, incarnation, cipher };
-        let manifest =
-            Manifest::new(identity, tombstone.map(|tombstone| &tombstone.doc), &entry, String::new());
+        let (
+            NewStream {
+                stream,
+                tombstone,
+                incarnation,
+                cipher,
+            },
+            engine,
+        ) = (*new, &lifecycle.context.engine);
+        let (identity, now_ms) = (
+            &stream.identity,
+            engine.arrival_ms(&stream.identity.hash()).await?,
+        );
+        let entry = CatalogEntry {
+            name: identity.name.clone(),
+            created_at_ms: now_ms,
+            incarnation,
+            cipher,
+        };
+        let manifest = Manifest::new(
+            identity,
+            tombstone.map(|tombstone| &tombstone.doc),
+            &entry,
+            String::new(),
+        );
         let mut pending = Self::new(lifecycle, stream, manifest);
         fill(&mut pending.manifest);
         stream.choose_place(&mut pending.manifest);
 
         let step = Stopwatch::start(engine.clock());
-        pending.manifest.due = pending.mark_creation().await.map_err(storage::Error::Store)?;
+        pending.manifest.due = pending
+            .mark_creation()
+            .await
+            .map_err(storage::Error::Store)?;
         Ok((!step.is_overdue()).then_some(pending))
     }
 
@@ -103,12 +136,17 @@ impl<'a> PendingStream<'a> {
                 at_ms if at_ms > now_ms + FIRST_VISIT_MS_MAX => now_ms + EXTRA_VISIT_MS,
                 at_ms => at_ms,
             };
-            return stream.schedule_visit(manifest.header.incarnation, key::due_not_before(at_ms)).await;
+            return stream
+                .schedule_visit(manifest.header.incarnation, key::due_not_before(at_ms))
+                .await;
         }
         let marker = CatalogMarker::of(stream.identity.container, now_ms);
         // Creations do not wait for each other: in an outage, each would wait for all before it.
         if self.lifecycle.catalog_markers.get(&marker).is_none() {
-            let (store, key) = (self.lifecycle.context.engine.store_of(marker.basin), marker.key());
+            let (store, key) = (
+                self.lifecycle.context.engine.store_of(marker.basin),
+                marker.key(),
+            );
             if store.get(&key).await?.is_none() {
                 store.put(&key, Bytes::new()).await?;
             }
@@ -122,15 +160,24 @@ impl<'a> PendingStream<'a> {
         &self,
         tombstone: Option<&ManifestVersion>,
     ) -> Result<bool, storage::Error> {
-        let store = self.lifecycle.context.engine.store_of(self.stream.identity.container);
-        let remove = self.lifecycle.remove_entry(self.stream, tombstone.map(|tombstone| &tombstone.doc));
+        let store = self
+            .lifecycle
+            .context
+            .engine
+            .store_of(self.stream.identity.container);
+        let remove = self
+            .lifecycle
+            .remove_entry(self.stream, tombstone.map(|tombstone| &tombstone.doc));
         let (added, removed) = join(store.create(&self.entry_key, Bytes::new()), remove).await;
         // The entry is sent once. A copy that arrives after the stream was deleted would pass for a lost manifest (I-20). So
         // without a clear answer, the creation starts over with another incarnation.
         if let Err(store::Error::Indefinite { .. } | store::Error::Conflict { .. }) = added {
             return Ok(false);
         }
-        added.and(removed).map(|()| true).map_err(storage::Error::Store)
+        added
+            .and(removed)
+            .map(|()| true)
+            .map_err(storage::Error::Store)
     }
 
     /// Loads the container after the catalog entry exists (I-10). Yields its header if it still accepts streams.
@@ -138,7 +185,12 @@ impl<'a> PendingStream<'a> {
         &self,
         name: &C::Id,
     ) -> Result<Option<DocumentHeader>, C::Error> {
-        C::accepts_streams(&self.lifecycle.containers, name, self.stream.identity.container).await
+        C::accepts_streams(
+            &self.lifecycle.containers,
+            name,
+            self.stream.identity.container,
+        )
+        .await
     }
 
     /// Commits the first manifest. If the outcome is indefinite, the sweeper is asked to find it out soon.
@@ -146,11 +198,18 @@ impl<'a> PendingStream<'a> {
         &self,
         tombstone: Option<&ManifestVersion>,
     ) -> Result<Attempt, storage::Error> {
-        let Self { stream, manifest, .. } = self;
-        let outcome = stream.create(tombstone, manifest, self.lifecycle.context.deadline()).await;
+        let Self {
+            stream, manifest, ..
+        } = self;
+        let outcome = stream
+            .create(tombstone, manifest, self.lifecycle.context.deadline())
+            .await;
         if outcome.as_ref().is_err_and(storage::Error::is_indefinite) {
             let visit = stream
-                .schedule_visit(manifest.header.incarnation, manifest.created_at_ms + UNKNOWN_VISIT_MS)
+                .schedule_visit(
+                    manifest.header.incarnation,
+                    manifest.created_at_ms + UNKNOWN_VISIT_MS,
+                )
                 .await;
             if let Err(error) = visit {
                 tracing::debug!(%error, "cannot ask the sweeper to check a creation soon");

@@ -105,9 +105,13 @@ impl Lifecycle {
 
     /// Ends a stream that cannot be loaded, because its manifest or its journal is damaged. Returns whether it was such a stream.
     pub(crate) async fn end_if_damaged(&self, stream: &Stream) -> Result<bool> {
-        let (store, now_ms) =
-            (self.context.engine.store_of(stream.identity.container), self.context.now_ms());
-        let Ok(found) = UnusableManifest::load(&*store, &stream.identity).await else { return Ok(false) };
+        let (store, now_ms) = (
+            self.context.engine.store_of(stream.identity.container),
+            self.context.now_ms(),
+        );
+        let Ok(found) = UnusableManifest::load(&*store, &stream.identity).await else {
+            return Ok(false);
+        };
         if !stream.reload().await.is_err_and(|error| error.is_damage()) {
             return Ok(false);
         }
@@ -122,10 +126,14 @@ impl Lifecycle {
     /// Removes the catalog entry of a stream that has ended.
     pub(crate) async fn unlist(&self, stream: &Stream, tombstone: &Manifest) -> Result<()> {
         let name = &stream.identity.name;
-        self.remove_entry(stream, Some(tombstone)).await.map_err(|source| Error::Indefinite {
-            message: format!("stream `{name}` is deleted, but may still be listed: delete it once more"),
-            source: Arc::new(source),
-        })
+        self.remove_entry(stream, Some(tombstone))
+            .await
+            .map_err(|source| Error::Indefinite {
+                message: format!(
+                    "stream `{name}` is deleted, but may still be listed: delete it once more"
+                ),
+                source: Arc::new(source),
+            })
     }
 
     /// Removes the catalog entry of a tombstone, if there is one. This comes before every commit over a tombstone (I-20).
@@ -134,9 +142,14 @@ impl Lifecycle {
         stream: &Stream,
         tombstone: Option<&Manifest>,
     ) -> store::Result<()> {
-        let Some(tombstone) = tombstone else { return Ok(()) };
+        let Some(tombstone) = tombstone else {
+            return Ok(());
+        };
         let entry = tombstone.catalog_entry(&stream.identity.name);
-        self.context.store().delete(&key::catalog_entry(stream.identity.container, &entry)).await
+        self.context
+            .store()
+            .delete(&key::catalog_entry(stream.identity.container, &entry))
+            .await
     }
 
     /// Finds out what a catalog entry stands for. A creation that is older than `abandoned_after_ms` is ended: a
@@ -149,7 +162,10 @@ impl Lifecycle {
     ) -> Result<EntryState> {
         let deadline = self.context.deadline();
         loop {
-            let found = stream.refresh().await.map_err(|error| stream_error(&entry.name, error))?;
+            let found = stream
+                .refresh()
+                .await
+                .map_err(|error| stream_error(&entry.name, error))?;
             let tombstone = match found {
                 Some(live) if live.doc.header.is_live() => return Ok(EntryState::Live(live)),
                 // No creation is based on a version in state `Deleting`.
@@ -167,14 +183,19 @@ impl Lifecycle {
                 return Ok(EntryState::BeingCreated);
             }
             let store = self.context.engine.store_of(stream.identity.container);
-            if let Some(lost) = LostStream::find(&*store, &stream.identity, entry.incarnation).await? {
+            if let Some(lost) =
+                LostStream::find(&*store, &stream.identity, entry.incarnation).await?
+            {
                 return Ok(EntryState::Lost(lost));
             }
             let due = stream.schedule_removal(entry.incarnation).await?;
             let earlier = tombstone.as_ref().map(|tombstone| &tombstone.doc);
             self.remove_entry(stream, earlier).await?;
             let fence = Manifest::tombstone_of_creation(&stream.identity, earlier, entry, due);
-            match stream.commit(tombstone.as_deref(), &fence, deadline).await? {
+            match stream
+                .commit(tombstone.as_deref(), &fence, deadline)
+                .await?
+            {
                 Attempt::Committed => return Ok(EntryState::Ended),
                 Attempt::Conflict if deadline.has_passed() => {
                     return Err(Error::TransactionConflict(entry.name.to_string()));
@@ -187,6 +208,9 @@ impl Lifecycle {
 
 /// The current version of a stream, if it exists.
 pub(crate) async fn live_version(stream: &Stream) -> Result<Option<Arc<ManifestVersion>>> {
-    let found = stream.refresh().await.map_err(|error| stream_error(&stream.identity.name, error))?;
+    let found = stream
+        .refresh()
+        .await
+        .map_err(|error| stream_error(&stream.identity.name, error))?;
     Ok(found.filter(|found| found.doc.header.is_live()))
 }

@@ -43,7 +43,15 @@ pub(crate) enum Removal {
 impl Removal {
     /// Fails if this record of a container is protected.
     pub(crate) fn check<C: ContainerRecord>(self, record: &C, name: &C::Id) -> Result<()> {
-        self.refuse(record.header(), if C::KIND == StreamKind::S2 { "basin" } else { "bucket" }, name)
+        self.refuse(
+            record.header(),
+            if C::KIND == StreamKind::S2 {
+                "basin"
+            } else {
+                "bucket"
+            },
+            name,
+        )
     }
 
     /// Fails if this header of a container record is protected.
@@ -51,45 +59,80 @@ impl Removal {
         self.refuse(header, name.kind(), name.as_str())
     }
 
-    fn refuse(self, header: &DocumentHeader, kind: &str, name: impl std::fmt::Display) -> Result<()> {
+    fn refuse(
+        self,
+        header: &DocumentHeader,
+        kind: &str,
+        name: impl std::fmt::Display,
+    ) -> Result<()> {
         if !header.is_protected() {
             return Ok(());
         }
-        Err(Error::protected(&format!("{kind} `{name}` is protected: {self}")))
+        Err(Error::protected(&format!(
+            "{kind} `{name}` is protected: {self}"
+        )))
     }
 
     /// Fails if a container is protected, by a request sent now.
-    pub(crate) async fn check_now<C: ContainerRecord>(self, store: &dyn Store, name: &C::Id) -> Result<()> {
-        load::<C>(store, name).await?.map_or(Ok(()), |found| self.check(&found.doc, name))
+    pub(crate) async fn check_now<C: ContainerRecord>(
+        self,
+        store: &dyn Store,
+        name: &C::Id,
+    ) -> Result<()> {
+        load::<C>(store, name)
+            .await?
+            .map_or(Ok(()), |found| self.check(&found.doc, name))
     }
 }
 
 /// Fails if a name is that of the feed of a basin or bucket.
 pub(crate) fn check_not_feed(container: &DocumentHeader, name: &StreamName) -> Result<()> {
-    let is_feed = container.feed_link().is_some_and(|link| link.config.name == *name);
-    if is_feed { Err(Error::read_only(name)) } else { Ok(()) }
+    let is_feed = container
+        .feed_link()
+        .is_some_and(|link| link.config.name == *name);
+    if is_feed {
+        Err(Error::read_only(name))
+    } else {
+        Ok(())
+    }
 }
 
 /// Fails if a basin is protected, and the new configuration of a stream removes anything sooner than the old one.
-pub(crate) fn check_stream_config(basin: &BasinRecord, old: StreamConfig, new: StreamConfig) -> Result<()> {
+pub(crate) fn check_stream_config(
+    basin: &BasinRecord,
+    old: StreamConfig,
+    new: StreamConfig,
+) -> Result<()> {
     // `None` is never.
-    let sooner = |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
+    let sooner =
+        |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
     let empty_secs =
         |config: StreamConfig| Some(config.delete_on_empty_min_age_secs).filter(|secs| *secs > 0);
-    let removal = sooner(old.retention_policy.age_secs(), new.retention_policy.age_secs())
-        .map(Removal::Retention)
-        .or(sooner(empty_secs(old), empty_secs(new)).map(|_| Removal::DeleteOnEmpty));
+    let removal = sooner(
+        old.retention_policy.age_secs(),
+        new.retention_policy.age_secs(),
+    )
+    .map(Removal::Retention)
+    .or(sooner(empty_secs(old), empty_secs(new)).map(|_| Removal::DeleteOnEmpty));
     removal.map_or(Ok(()), |removal| removal.check(basin, &basin.name))
 }
 
 /// Fails if a basin is protected, and its new defaults for streams remove anything sooner than the old ones.
 pub(crate) fn check_basin_config(basin: &BasinRecord, new: BasinConfig) -> Result<()> {
-    let defaults = |config: BasinConfig| config.default_stream_config.resolve(StorageClass::default());
+    let defaults = |config: BasinConfig| {
+        config
+            .default_stream_config
+            .resolve(StorageClass::default())
+    };
     check_stream_config(basin, defaults(basin.config), defaults(new))
 }
 
 /// Fails if a batch trims a stream of a protected basin. Other batches cost no request.
-pub(crate) async fn check_batch(store: &dyn Store, basin: &BasinName, input: &AppendInput) -> Result<()> {
+pub(crate) async fn check_batch(
+    store: &dyn Store,
+    basin: &BasinName,
+    input: &AppendInput,
+) -> Result<()> {
     match input.trim_point() {
         // Boxed, so that it does not enlarge the future of every append.
         Some(1..) => Box::pin(Removal::Trim.check_now::<BasinRecord>(store, basin)).await,
@@ -109,7 +152,11 @@ pub(crate) struct SessionGuard {
 impl SessionGuard {
     pub(crate) fn new(context: &Context, basin: &BasinName) -> Arc<Self> {
         let store = context.engine.store().clone();
-        Arc::new(Self { store, basin: basin.clone(), has_refused: AtomicBool::new(false) })
+        Arc::new(Self {
+            store,
+            basin: basin.clone(),
+            has_refused: AtomicBool::new(false),
+        })
     }
 
     /// See [`check_batch`].
@@ -120,7 +167,10 @@ impl SessionGuard {
     /// Takes the results of the checks in the order of the session, and refuses every batch after a refused one. Ending the
     /// session instead would also drop earlier batches that are still queued.
     pub(crate) fn admit(&self, checked: Result<()>) -> Result<()> {
-        if self.has_refused.fetch_or(checked.is_err(), Ordering::Relaxed) {
+        if self
+            .has_refused
+            .fetch_or(checked.is_err(), Ordering::Relaxed)
+        {
             return Err(Error::session_ended());
         }
         checked

@@ -56,7 +56,8 @@ impl ContainerRecord for BucketRecord {
     }
 
     fn check_open(record: Option<Self>, name: &BucketName) -> durable::Result<Self> {
-        let open = record.filter(|bucket| matches!(bucket.header.state, State::Live | State::Deleting));
+        let open =
+            record.filter(|bucket| matches!(bucket.header.state, State::Live | State::Deleting));
         open.ok_or_else(|| durable::Error::BucketNotFound(name.to_string()))
     }
 
@@ -85,16 +86,18 @@ pub(crate) async fn set_bucket_state(
     incarnation: Incarnation,
     state: State,
 ) -> durable::Result<BucketRecord> {
-    let changed = containers.change_container(name, |current: Option<&BucketRecord>| match current {
-        Some(bucket)
-            if bucket.header.incarnation == incarnation && bucket.header.state != State::Tombstone =>
-        {
-            if state != State::Live {
-                Removal::Container.check(bucket, name)?;
+    let changed =
+        containers.change_container(name, |current: Option<&BucketRecord>| match current {
+            Some(bucket)
+                if bucket.header.incarnation == incarnation
+                    && bucket.header.state != State::Tombstone =>
+            {
+                if state != State::Live {
+                    Removal::Container.check(bucket, name)?;
+                }
+                Ok((bucket.header.state != state).then(|| bucket.next(state)))
             }
-            Ok((bucket.header.state != state).then(|| bucket.next(state)))
-        }
-        _ => Err(durable::Error::BucketNotFound(name.to_string())),
-    });
+            _ => Err(durable::Error::BucketNotFound(name.to_string())),
+        });
     changed.await
 }

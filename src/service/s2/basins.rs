@@ -33,31 +33,57 @@ pub(crate) struct Basins {
 
 impl Basins {
     pub(crate) fn new(context: Arc<Context>, containers: Arc<Containers>) -> Self {
-        Self { context, containers, basin_catalog: BasinCatalog::default() }
+        Self {
+            context,
+            containers,
+            basin_catalog: BasinCatalog::default(),
+        }
     }
 
     /// Returns the protection of a basin.
     pub(crate) async fn basin_protection(&self, name: &BasinName) -> Result<Protection> {
-        Ok(self.containers.open_container::<BasinRecord>(name).await?.header.protection())
+        Ok(self
+            .containers
+            .open_container::<BasinRecord>(name)
+            .await?
+            .header
+            .protection())
     }
 
     /// Protects a basin, or lifts its protection.
-    pub(crate) async fn set_basin_protection(&self, name: &BasinName, wanted: Protection) -> Result<()> {
-        let changed = self.containers.change_container(name, |current: Option<&BasinRecord>| {
-            let next = BasinRecord::check_open(current.cloned(), name)?.next(State::Live);
-            let differs = next.header.protection() != wanted;
-            Ok(differs.then_some(BasinRecord { header: next.header.with_protection(wanted), ..next }))
-        });
+    pub(crate) async fn set_basin_protection(
+        &self,
+        name: &BasinName,
+        wanted: Protection,
+    ) -> Result<()> {
+        let changed = self
+            .containers
+            .change_container(name, |current: Option<&BasinRecord>| {
+                let next = BasinRecord::check_open(current.cloned(), name)?.next(State::Live);
+                let differs = next.header.protection() != wanted;
+                Ok(differs.then_some(BasinRecord {
+                    header: next.header.with_protection(wanted),
+                    ..next
+                }))
+            });
         changed.await.map(drop)
     }
 
     /// Lists one page of basins, including those that are being deleted.
-    pub(crate) async fn list_basins(&self, request: ListRequest<BasinNamePart>) -> Result<Page<BasinInfo>> {
+    pub(crate) async fn list_basins(
+        &self,
+        request: ListRequest<BasinNamePart>,
+    ) -> Result<Page<BasinInfo>> {
         self.complete_basin_catalog(0).await?;
-        let ListRequest { prefix, start_after, limit } = request;
+        let ListRequest {
+            prefix,
+            start_after,
+            limit,
+        } = request;
         let mut pages = Pages::new(ListQuery {
             prefix: format!("{}{prefix}", key::BASIN_ENTRIES),
-            start_after: (!start_after.as_str().is_empty()).then(|| key::basin_entries_after(&start_after)),
+            start_after: (!start_after.as_str().is_empty())
+                .then(|| key::basin_entries_after(&start_after)),
             // One more than requested shows whether more follow.
             limit: (limit + 1).min(LIST_PAGE_NAMES_MAX),
         });
@@ -65,33 +91,56 @@ impl Basins {
         while let Some(listed) = pages.next(self.context.store()).await? {
             let mut names: Vec<_> = listed
                 .iter()
-                .filter_map(|listed| Some((key::parse_basin_entry(&listed.key)?, listed.last_modified_ms)))
+                .filter_map(|listed| {
+                    Some((
+                        key::parse_basin_entry(&listed.key)?,
+                        listed.last_modified_ms,
+                    ))
+                })
                 .collect();
             // An interrupted creation may have left an entry of the same name.
             names.dedup_by(|(next, _), (name, _)| next == name);
-            let loads: Vec<_> =
-                names.into_iter().map(|(name, listed_ms)| self.load_listed(name, listed_ms)).collect();
-            let basins: Vec<_> = futures::stream::iter(loads).buffered(LOADS_AT_ONCE).try_collect().await?;
+            let loads: Vec<_> = names
+                .into_iter()
+                .map(|(name, listed_ms)| self.load_listed(name, listed_ms))
+                .collect();
+            let basins: Vec<_> = futures::stream::iter(loads)
+                .buffered(LOADS_AT_ONCE)
+                .try_collect()
+                .await?;
             for basin in basins.into_iter().flatten() {
                 if items.last().is_some_and(|last| last.name == basin.name) {
                     continue;
                 }
                 if items.len() == limit {
-                    return Ok(Page { items, has_more: true });
+                    return Ok(Page {
+                        items,
+                        has_more: true,
+                    });
                 }
                 items.push(basin);
             }
         }
-        Ok(Page { items, has_more: false })
+        Ok(Page {
+            items,
+            has_more: false,
+        })
     }
 
     /// Adds missing entries to the list of basins, unless a process has done so since this time.
     pub(crate) async fn complete_basin_catalog(&self, since_ms: u64) -> Result<()> {
-        Ok(self.basin_catalog.complete(self.context.store(), since_ms, self.context.now_ms()).await?)
+        Ok(self
+            .basin_catalog
+            .complete(self.context.store(), since_ms, self.context.now_ms())
+            .await?)
     }
 
     /// Loads a listed basin. Returns `None` if it was deleted, or never created.
-    fn load_listed(&self, name: BasinName, listed_ms: u64) -> BoxFuture<'_, Result<Option<BasinInfo>>> {
+    fn load_listed(
+        &self,
+        name: BasinName,
+        listed_ms: u64,
+    ) -> BoxFuture<'_, Result<Option<BasinInfo>>> {
         Box::pin(async move {
             match load::<BasinRecord>(self.context.store(), &name).await {
                 Ok(found) => {
@@ -101,7 +150,11 @@ impl Basins {
                 // A basin that is missing in the list would look deleted, although its streams still exist.
                 Err(error) if error.is_damaged() => {
                     tracing::error!(error = %describe(&error), "listing a basin whose record is damaged");
-                    Ok(Some(BasinInfo { name, created_at_ms: listed_ms, deleted_at_ms: None }))
+                    Ok(Some(BasinInfo {
+                        name,
+                        created_at_ms: listed_ms,
+                        deleted_at_ms: None,
+                    }))
                 }
                 Err(error) => Err(error.into()),
             }
@@ -128,10 +181,14 @@ impl Basins {
             stored.extend(stream_cipher.map(|cipher| cipher as u8));
             creation_digest(token.as_str(), &stored)
         });
-        let existing = |basin: &BasinRecord| match digest.is_some() && basin.creation_digest == digest {
-            true => Ok(None),
-            false => Err(Error::AlreadyExists { kind: "basin", name: name.to_string() }),
-        };
+        let existing =
+            |basin: &BasinRecord| match digest.is_some() && basin.creation_digest == digest {
+                true => Ok(None),
+                false => Err(Error::AlreadyExists {
+                    kind: "basin",
+                    name: name.to_string(),
+                }),
+            };
         self.provision_basin(name, config, digest, existing).await
     }
 
@@ -153,7 +210,8 @@ impl Basins {
         creation_digest: Option<[u8; 16]>,
         existing: impl Fn(&BasinRecord) -> Result<Option<BasinRecord>> + Send + Sync,
     ) -> Result<(BasinInfo, Provision)> {
-        self.context.check_class(config.default_stream_config.storage_class)?;
+        self.context
+            .check_class(config.default_stream_config.storage_class)?;
         let new = BasinRecord {
             header: DocumentHeader::of_new_incarnation(None, Incarnation::fresh(), State::Live),
             name: name.clone(),
@@ -167,11 +225,16 @@ impl Basins {
         let mut has_entry = false;
         loop {
             let mut provision = Provision::Noop;
-            let changed =
-                self.containers.change_container(name, |current: Option<&BasinRecord>| match current {
+            let changed = self.containers.change_container(
+                name,
+                |current: Option<&BasinRecord>| match current {
                     Some(basin) if basin.header.is_live() => {
                         let next = existing(basin)?;
-                        provision = if next.is_some() { Provision::Updated } else { Provision::Noop };
+                        provision = if next.is_some() {
+                            Provision::Updated
+                        } else {
+                            Provision::Noop
+                        };
                         Ok(next)
                     }
                     Some(basin) if basin.header.state == State::Deleting => {
@@ -180,10 +243,15 @@ impl Basins {
                     tombstone => {
                         provision = Provision::Created;
                         let tombstone = tombstone.map(|basin| &basin.header);
-                        let header = DocumentHeader::of_new_incarnation(tombstone, incarnation, State::Live);
-                        Ok(has_entry.then(|| BasinRecord { header, ..new.clone() }))
+                        let header =
+                            DocumentHeader::of_new_incarnation(tombstone, incarnation, State::Live);
+                        Ok(has_entry.then(|| BasinRecord {
+                            header,
+                            ..new.clone()
+                        }))
                     }
-                });
+                },
+            );
             match changed.await {
                 // It must be listed before it exists. Otherwise an interruption could leave a basin that nobody sees.
                 Err(Error::BasinNotFound(_)) if !has_entry => {
@@ -219,11 +287,18 @@ impl Basins {
         name: &BasinName,
         patch: BasinConfigPatch,
     ) -> Result<BasinConfig> {
-        self.context.check_class(patch.apply(BasinConfig::default()).default_stream_config.storage_class)?;
-        let basin = self.containers.change_container(name, |current: Option<&BasinRecord>| {
-            let basin = BasinRecord::check_open(current.cloned(), name)?;
-            reconfigured(&basin, patch.apply(basin.config))
-        });
+        self.context.check_class(
+            patch
+                .apply(BasinConfig::default())
+                .default_stream_config
+                .storage_class,
+        )?;
+        let basin = self
+            .containers
+            .change_container(name, |current: Option<&BasinRecord>| {
+                let basin = BasinRecord::check_open(current.cloned(), name)?;
+                reconfigured(&basin, patch.apply(basin.config))
+            });
         Ok(basin.await?.config)
     }
 }
@@ -231,7 +306,10 @@ impl Basins {
 /// The next version of a basin, unless it has this configuration.
 fn reconfigured(basin: &BasinRecord, config: BasinConfig) -> Result<Option<BasinRecord>> {
     check_basin_config(basin, config)?;
-    Ok((config != basin.config).then(|| BasinRecord { config, ..basin.next(State::Live) }))
+    Ok((config != basin.config).then(|| BasinRecord {
+        config,
+        ..basin.next(State::Live)
+    }))
 }
 
 fn info(basin: &BasinRecord) -> BasinInfo {

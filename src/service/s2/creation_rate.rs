@@ -25,7 +25,10 @@ pub(crate) struct CreationRate {
 
 impl CreationRate {
     pub(crate) fn new(clock: &Clock) -> Self {
-        Self { uptime: Stopwatch::start(clock), full_at: Mutex::default() }
+        Self {
+            uptime: Stopwatch::start(clock),
+            full_at: Mutex::default(),
+        }
     }
 
     /// Whether a read may create another stream in this basin. If so, the stream is counted.
@@ -36,7 +39,9 @@ impl CreationRate {
             full_at.retain(|_, at| *at > now);
         }
         let next = full_at.get(basin).map_or(now, |at| now.max(*at)) + INTERVAL;
-        if next > now + INTERVAL * BURST || (full_at.len() >= BASINS_MAX && !full_at.contains_key(basin)) {
+        if next > now + INTERVAL * BURST
+            || (full_at.len() >= BASINS_MAX && !full_at.contains_key(basin))
+        {
             return false;
         }
         full_at.insert(basin.clone(), next);
@@ -56,7 +61,14 @@ mod tests {
             let basin = BasinName::try_from(basin).expect("valid");
             (0..1_000).filter(|_| rate.allows(&basin)).count()
         };
-        assert_eq!((allowed("basin-one"), allowed("basin-one"), allowed("basin-two")), (100, 0, 100));
+        assert_eq!(
+            (
+                allowed("basin-one"),
+                allowed("basin-one"),
+                allowed("basin-two")
+            ),
+            (100, 0, 100)
+        );
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(allowed("basin-one"), 10);
         tokio::time::advance(Duration::from_secs(60)).await;

@@ -49,23 +49,41 @@ pub(crate) struct BasinDeletion {
 impl BasinDeletion {
     pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
         let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
-        Self { context, containers, lifecycle: lifecycle.clone(), feeds }
+        Self {
+            context,
+            containers,
+            lifecycle: lifecycle.clone(),
+            feeds,
+        }
     }
 
     /// Accepts the deletion of a basin and continues it in the background.
     pub(crate) async fn delete_basin(&self, name: &BasinName) -> Result<()> {
-        let incarnation = Purpose::Reclaim.scope(self.begin_basin_deletion(name)).await?;
+        let incarnation = Purpose::Reclaim
+            .scope(self.begin_basin_deletion(name))
+            .await?;
         let (deletion, name) = (self.clone(), name.clone());
-        self.context.tasks.spawn(async move { deletion.try_finish_basin_deletion(&name, incarnation).await });
+        self.context
+            .tasks
+            .spawn(async move { deletion.try_finish_basin_deletion(&name, incarnation).await });
         Ok(())
     }
 
     /// Accepts the deletion of a basin and works on it until the deadline, for processes in which nothing may run after
     /// the answer.
-    pub(crate) async fn delete_basin_within(&self, name: &BasinName, deadline: Deadline) -> Result<()> {
-        let incarnation = Purpose::Reclaim.scope(self.begin_basin_deletion(name)).await?;
+    pub(crate) async fn delete_basin_within(
+        &self,
+        name: &BasinName,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let incarnation = Purpose::Reclaim
+            .scope(self.begin_basin_deletion(name))
+            .await?;
         let work = self.try_finish_basin_deletion(name, incarnation);
-        if tokio::time::timeout(deadline.remaining(), work).await.is_err() {
+        if tokio::time::timeout(deadline.remaining(), work)
+            .await
+            .is_err()
+        {
             tracing::info!(basin = %name, "deleting a basin takes longer; the next DELETE or sweep continues");
         }
         Ok(())
@@ -74,21 +92,30 @@ impl BasinDeletion {
     /// Sets a basin to `Deleting`, unless it is already.
     async fn begin_basin_deletion(&self, name: &BasinName) -> Result<Incarnation> {
         let not_found = || Error::BasinNotFound(name.to_string());
-        let found = load::<BasinRecord>(self.context.store(), name).await?.ok_or_else(not_found)?.doc;
+        let found = load::<BasinRecord>(self.context.store(), name)
+            .await?
+            .ok_or_else(not_found)?
+            .doc;
         Removal::Container.check(&found, name)?;
         let incarnation = found.header.incarnation;
         match found.header.state {
             State::Deleting => {}
             State::Tombstone => return Err(not_found()),
             State::Live => {
-                let marker = DueMarker::Basin { name: name.clone(), incarnation };
-                let (key, step) =
-                    (marker.key(self.context.now_ms()), Stopwatch::start(self.context.engine.clock()));
+                let marker = DueMarker::Basin {
+                    name: name.clone(),
+                    incarnation,
+                };
+                let (key, step) = (
+                    marker.key(self.context.now_ms()),
+                    Stopwatch::start(self.context.engine.clock()),
+                );
                 self.context.store().put(&key, marker.encode()).await?;
                 if step.is_overdue() {
                     return Err(crate::storage::Error::Expired { key }.into());
                 }
-                self.move_basin(name, incarnation, State::Live, State::Deleting).await?;
+                self.move_basin(name, incarnation, State::Live, State::Deleting)
+                    .await?;
             }
         }
         self.containers.forget::<BasinRecord>(name);
@@ -104,15 +131,18 @@ impl BasinDeletion {
         to: State,
     ) -> Result<()> {
         let now_ms = self.context.now_ms();
-        let moved = self.containers.change_container(name, |current: Option<&BasinRecord>| {
-            let basin =
-                current.filter(|basin| basin.header.incarnation == incarnation && basin.header.state == from);
-            basin.map_or(Ok(()), |basin| Removal::Container.check(basin, name))?;
-            Ok(basin.map(|basin| BasinRecord {
-                deleted_at_ms: Some(basin.deleted_at_ms.unwrap_or(now_ms)),
-                ..basin.next(to)
-            }))
-        });
+        let moved = self
+            .containers
+            .change_container(name, |current: Option<&BasinRecord>| {
+                let basin = current.filter(|basin| {
+                    basin.header.incarnation == incarnation && basin.header.state == from
+                });
+                basin.map_or(Ok(()), |basin| Removal::Container.check(basin, name))?;
+                Ok(basin.map(|basin| BasinRecord {
+                    deleted_at_ms: Some(basin.deleted_at_ms.unwrap_or(now_ms)),
+                    ..basin.next(to)
+                }))
+            });
         match moved.await {
             Ok(_) | Err(Error::BasinDeletionPending(_) | Error::BasinNotFound(_)) => Ok(()),
             Err(error) => Err(error),
@@ -120,7 +150,10 @@ impl BasinDeletion {
     }
 
     async fn try_finish_basin_deletion(&self, name: &BasinName, incarnation: Incarnation) {
-        if let Err(error) = Purpose::Reclaim.scope(self.finish_basin_deletion(name, incarnation)).await {
+        if let Err(error) = Purpose::Reclaim
+            .scope(self.finish_basin_deletion(name, incarnation))
+            .await
+        {
             tracing::warn!(error = describe(&error), basin = %name, "deleting a basin failed; the next DELETE or sweep continues");
         }
     }
@@ -131,10 +164,15 @@ impl BasinDeletion {
         name: &BasinName,
         incarnation: Incarnation,
     ) -> Result<DeletionProgress> {
-        let found = load::<BasinRecord>(self.context.store(), name).await?.map(|found| found.doc.header);
+        let found = load::<BasinRecord>(self.context.store(), name)
+            .await?
+            .map(|found| found.doc.header);
         match found {
             Some(found) if found.incarnation != incarnation || found.state == State::Tombstone => {
-                self.context.store().delete(&key::basin_entry(name, incarnation)).await?;
+                self.context
+                    .store()
+                    .delete(&key::basin_entry(name, incarnation))
+                    .await?;
                 Ok(DeletionProgress::AlreadyCompleted)
             }
             Some(found) if found.state == State::Deleting => {
@@ -146,11 +184,17 @@ impl BasinDeletion {
     }
 
     /// Ends every stream of a basin in state `Deleting`, then the basin.
-    async fn finish_basin_deletion(&self, name: &BasinName, incarnation: Incarnation) -> Result<()> {
+    async fn finish_basin_deletion(
+        &self,
+        name: &BasinName,
+        incarnation: Incarnation,
+    ) -> Result<()> {
         let mut first = None;
         loop {
             // Every page begins at the start: ended streams are not listed any more.
-            let entries = list_catalog(&self.context, incarnation, &ListRequest::after(None)).await?.items;
+            let entries = list_catalog(&self.context, incarnation, &ListRequest::after(None))
+                .await?
+                .items;
             if entries.is_empty() {
                 break;
             }
@@ -159,11 +203,22 @@ impl BasinDeletion {
                 return Err(Error::TransactionConflict(name.to_string()));
             }
             first = entries.first().cloned();
-            let ends: Vec<_> = entries.into_iter().map(|entry| self.end_entry(incarnation, entry)).collect();
-            futures::stream::iter(ends).buffer_unordered(STREAMS_AT_ONCE).try_collect::<()>().await?;
+            let ends: Vec<_> = entries
+                .into_iter()
+                .map(|entry| self.end_entry(incarnation, entry))
+                .collect();
+            futures::stream::iter(ends)
+                .buffer_unordered(STREAMS_AT_ONCE)
+                .try_collect::<()>()
+                .await?;
         }
-        self.move_basin(name, incarnation, State::Deleting, State::Tombstone).await?;
-        Ok(self.context.store().delete(&key::basin_entry(name, incarnation)).await?)
+        self.move_basin(name, incarnation, State::Deleting, State::Tombstone)
+            .await?;
+        Ok(self
+            .context
+            .store()
+            .delete(&key::basin_entry(name, incarnation))
+            .await?)
     }
 
     /// Ends the stream of a catalog entry, or the creation that wrote the entry.
@@ -172,21 +227,31 @@ impl BasinDeletion {
         let deadline = self.context.deadline();
         loop {
             let state = self.lifecycle.resolve_entry(&stream, &entry, 0).await;
-            if matches!(state, Err(Error::Storage { .. })) && self.lifecycle.end_if_damaged(&stream).await? {
+            if matches!(state, Err(Error::Storage { .. }))
+                && self.lifecycle.end_if_damaged(&stream).await?
+            {
                 break;
             }
             match state? {
                 EntryState::Ended | EntryState::BeingCreated => break,
-                _ if deadline.has_passed() => return Err(Error::TransactionConflict(entry.name.to_string())),
+                _ if deadline.has_passed() => {
+                    return Err(Error::TransactionConflict(entry.name.to_string()));
+                }
                 EntryState::Live(found) => {
                     if let Some(FeedRole::Events { feed, .. }) = found.doc.header.feed_role() {
                         self.feeds.markers().mark_feed(feed).await?;
                     }
-                    self.lifecycle.end_stream(&stream, found.doc.header.incarnation, |_| true).await?;
+                    self.lifecycle
+                        .end_stream(&stream, found.doc.header.incarnation, |_| true)
+                        .await?;
                 }
                 EntryState::Lost(lost) => lost.remove(self.context.store()).await?,
             }
         }
-        Ok(self.context.store().delete(&key::catalog_entry(basin, &entry)).await?)
+        Ok(self
+            .context
+            .store()
+            .delete(&key::catalog_entry(basin, &entry))
+            .await?)
     }
 }

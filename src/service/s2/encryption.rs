@@ -49,7 +49,8 @@ pub(crate) struct BatchPlace {
 impl BatchPlace {
     /// Whether a record of `next` can follow one of this batch.
     fn may_precede(&self, next: &Self) -> bool {
-        let is_later = self.nonce != next.nonce && next.start >= self.start.saturating_add(self.count.into());
+        let is_later =
+            self.nonce != next.nonce && next.start >= self.start.saturating_add(self.count.into());
         self == next || is_later
     }
 }
@@ -82,13 +83,21 @@ impl RecordCipher {
     /// Encrypts the records of a batch, except commands.
     pub(crate) fn encrypt(&self, batch: &AppendInput) -> AppendInput {
         let records = match self {
-            Self::Aegis256(key) => encrypt_batch::<AEGIS_NONCE_BYTES>(batch, |nonce, associated, text| {
-                Aegis256::new(key, nonce).encrypt_in_place(text, associated)
-            }),
-            Self::Aes256Gcm(cipher) => encrypt_batch::<GCM_NONCE_BYTES>(batch, |nonce, associated, text| {
-                let tag = cipher.encrypt_inout_detached(&Nonce::from(*nonce), associated, text.into());
-                tag.expect("a record is far below 64 GiB").into()
-            }),
+            Self::Aegis256(key) => {
+                encrypt_batch::<AEGIS_NONCE_BYTES>(batch, |nonce, associated, text| {
+                    Aegis256::new(key, nonce).encrypt_in_place(text, associated)
+                })
+            }
+            Self::Aes256Gcm(cipher) => {
+                encrypt_batch::<GCM_NONCE_BYTES>(batch, |nonce, associated, text| {
+                    let tag = cipher.encrypt_inout_detached(
+                        &Nonce::from(*nonce),
+                        associated,
+                        text.into(),
+                    );
+                    tag.expect("a record is far below 64 GiB").into()
+                })
+            }
         };
         let (match_seq_num, token) = (batch.match_seq_num, batch.fencing_token.clone());
         AppendInput::encrypted(records, batch.metered_bytes(), match_seq_num, token)
@@ -96,7 +105,11 @@ impl RecordCipher {
 
     /// Decrypts the records of a read, up to the first that has another key, was changed, or is not in its place. `last` is
     /// the result of the previous call.
-    pub(crate) fn decrypt(&self, records: Vec<SequencedRecord>, mut last: Option<BatchPlace>) -> Decrypted {
+    pub(crate) fn decrypt(
+        &self,
+        records: Vec<SequencedRecord>,
+        mut last: Option<BatchPlace>,
+    ) -> Decrypted {
         let mut decrypted = Vec::with_capacity(records.len());
         for record in records {
             if is_command(&record.headers, &record.body) {
@@ -106,13 +119,17 @@ impl RecordCipher {
             let opened = match self {
                 Self::Aegis256(key) => {
                     decrypt_record::<AEGIS_NONCE_BYTES>(&record, |nonce, associated, text, tag| {
-                        Aegis256::new(key, nonce).decrypt_in_place(text, tag, associated).is_ok()
+                        Aegis256::new(key, nonce)
+                            .decrypt_in_place(text, tag, associated)
+                            .is_ok()
                     })
                 }
                 Self::Aes256Gcm(cipher) => {
                     decrypt_record::<GCM_NONCE_BYTES>(&record, |nonce, associated, text, tag| {
                         let (nonce, tag) = (Nonce::from(*nonce), Tag::from(*tag));
-                        cipher.decrypt_inout_detached(&nonce, associated, text.into(), &tag).is_ok()
+                        cipher
+                            .decrypt_inout_detached(&nonce, associated, text.into(), &tag)
+                            .is_ok()
                     })
                 }
             };
@@ -121,10 +138,20 @@ impl RecordCipher {
                     decrypted.push(opened);
                     last = Some(place);
                 }
-                None => return Decrypted { records: decrypted, last, failed: Some(record.seq_num) },
+                None => {
+                    return Decrypted {
+                        records: decrypted,
+                        last,
+                        failed: Some(record.seq_num),
+                    };
+                }
             }
         }
-        Decrypted { records: decrypted, last, failed: None }
+        Decrypted {
+            records: decrypted,
+            last,
+            failed: None,
+        }
     }
 }
 
@@ -136,13 +163,20 @@ impl fmt::Debug for RecordCipher {
 
 /// Number of bytes in one record that take as long to encrypt or decrypt as these records.
 pub(crate) fn work_bytes(records: usize, bytes: u64) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX).saturating_add(records * RECORD_WORK_BYTES)
+    usize::try_from(bytes)
+        .unwrap_or(usize::MAX)
+        .saturating_add(records * RECORD_WORK_BYTES)
 }
 
 /// Whether a record is a valid command. Others with headers do not belong into an encrypted stream.
 fn is_command(headers: &[Header], body: &Bytes) -> bool {
-    let record = || Record { timestamp: None, headers: headers.to_vec(), body: body.clone() };
-    matches!(headers, [header] if header.name.is_empty()) && matches!(record().command(), Ok(Some(_)))
+    let record = || Record {
+        timestamp: None,
+        headers: headers.to_vec(),
+        body: body.clone(),
+    };
+    matches!(headers, [header] if header.name.is_empty())
+        && matches!(record().command(), Ok(Some(_)))
 }
 
 /// The nonce that is `index` after this one. A batch has far fewer records than the last two bytes can count.
@@ -155,7 +189,11 @@ fn nonce_after<const N: usize>(mut nonce: [u8; N], index: u16) -> [u8; N] {
 
 /// Associated data of a record; `start` is the sequence number of the first record of its batch.
 fn associated_data(prefix: Prefix, start: u64) -> Vec<u8> {
-    let start = if prefix.is_fixed { &start.to_be_bytes()[..] } else { &[] };
+    let start = if prefix.is_fixed {
+        &start.to_be_bytes()[..]
+    } else {
+        &[]
+    };
     [&prefix.encode(), start].concat()
 }
 
@@ -175,7 +213,8 @@ fn encrypt_batch<const NONCE_BYTES: usize>(
         let run = run.finish();
         let prefix = Prefix {
             is_fixed: batch.match_seq_num.is_some(),
-            metered_bytes: u32::try_from(record.metered_bytes()).expect("a record has at most 1 MiB"),
+            metered_bytes: u32::try_from(record.metered_bytes())
+                .expect("a record has at most 1 MiB"),
             index: short(index),
             count,
         };
@@ -185,9 +224,17 @@ fn encrypt_batch<const NONCE_BYTES: usize>(
         body.put_slice(&nonce);
         body.put_slice(&run);
         let (_, text) = body.split_at_mut(Prefix::BYTES + NONCE_BYTES);
-        let tag = encrypt(&nonce, &associated_data(prefix, batch.match_seq_num.unwrap_or(0)), text);
+        let tag = encrypt(
+            &nonce,
+            &associated_data(prefix, batch.match_seq_num.unwrap_or(0)),
+            text,
+        );
         body.put_slice(&tag);
-        Record { timestamp: record.timestamp, headers: Vec::new(), body: body.freeze() }
+        Record {
+            timestamp: record.timestamp,
+            headers: Vec::new(),
+            body: body.freeze(),
+        }
     };
     batch.records().iter().enumerate().map(encrypt).collect()
 }
@@ -209,11 +256,22 @@ fn decrypt_record<const NONCE_BYTES: usize>(
         return None;
     }
     let plain = decode_run(&text.freeze(), 1).ok()?.pop()?;
-    let plain = SequencedRecord { headers: plain.headers, body: plain.body, ..record.clone() };
+    let plain = SequencedRecord {
+        headers: plain.headers,
+        body: plain.body,
+        ..record.clone()
+    };
     let mut first = [0; AEGIS_NONCE_BYTES];
     let nonce = nonce_after(*nonce, prefix.index.wrapping_neg());
-    first.iter_mut().zip(nonce).for_each(|(to, from)| *to = from);
-    let place = BatchPlace { nonce: first, start, count: prefix.count };
+    first
+        .iter_mut()
+        .zip(nonce)
+        .for_each(|(to, from)| *to = from);
+    let place = BatchPlace {
+        nonce: first,
+        start,
+        count: prefix.count,
+    };
     (plain.metered_bytes() == u64::from(prefix.metered_bytes)).then_some((plain, place))
 }
 
@@ -231,8 +289,15 @@ mod tests {
     }
 
     fn record(body: &'static str) -> Record {
-        let header = Header { name: "kind".into(), value: Bytes::from_static(&[0xff; 3]) };
-        Record { timestamp: Some(5), headers: vec![header], body: body.into() }
+        let header = Header {
+            name: "kind".into(),
+            value: Bytes::from_static(&[0xff; 3]),
+        };
+        Record {
+            timestamp: Some(5),
+            headers: vec![header],
+            body: body.into(),
+        }
     }
 
     fn batch(bodies: &[&'static str], match_seq_num: Option<u64>) -> AppendInput {
@@ -252,8 +317,14 @@ mod tests {
     }
 
     /// The same content in other places.
-    fn renumbered(records: impl IntoIterator<Item = SequencedRecord>, start: u64) -> Vec<SequencedRecord> {
-        (start..).zip(records).map(|(seq_num, record)| SequencedRecord { seq_num, ..record }).collect()
+    fn renumbered(
+        records: impl IntoIterator<Item = SequencedRecord>,
+        start: u64,
+    ) -> Vec<SequencedRecord> {
+        (start..)
+            .zip(records)
+            .map(|(seq_num, record)| SequencedRecord { seq_num, ..record })
+            .collect()
     }
 
     /// Index of the first record that cannot be decrypted.
@@ -264,9 +335,19 @@ mod tests {
 
     #[test]
     fn records_are_encrypted_except_commands() {
-        let name = Header { name: Bytes::new(), value: "fence".into() };
-        let fence = Record { timestamp: None, headers: vec![name], body: "writer-1".into() };
-        let large = Record { body: vec![b'x'; 1024 * 512].into(), ..Record::default() };
+        let name = Header {
+            name: Bytes::new(),
+            value: "fence".into(),
+        };
+        let fence = Record {
+            timestamp: None,
+            headers: vec![name],
+            body: "writer-1".into(),
+        };
+        let large = Record {
+            body: vec![b'x'; 1024 * 512].into(),
+            ..Record::default()
+        };
         let records = vec![record("secret"), fence.clone(), Record::default(), large];
         let token = FencingToken::new("t".to_owned()).expect("short");
         let plain = AppendInput::new(records, Some(3), Some(token)).expect("valid");
@@ -274,23 +355,37 @@ mod tests {
             let encrypted = cipher.encrypt(&plain);
             assert_eq!(encrypted.records()[1], fence);
             assert_eq!(encrypted.metered_bytes(), plain.metered_bytes());
-            assert_eq!((encrypted.match_seq_num, &encrypted.fencing_token), (Some(3), &plain.fencing_token));
+            assert_eq!(
+                (encrypted.match_seq_num, &encrypted.fencing_token),
+                (Some(3), &plain.fencing_token)
+            );
             for (stored, plain) in stored(&encrypted, 3).iter().zip(stored(&plain, 3)) {
                 assert_eq!(metered_bytes(stored), plain.metered_bytes());
                 let find = |text: &[u8]| stored.body.windows(text.len()).any(|part| part == text);
                 assert!(!find(b"secret") && !find(b"kind") && !find(b"xxxx"));
             }
             let decrypted = cipher.decrypt(stored(&encrypted, 3), None);
-            assert_eq!((decrypted.records, decrypted.failed), (stored(&plain, 3), None));
+            assert_eq!(
+                (decrypted.records, decrypted.failed),
+                (stored(&plain, 3), None)
+            );
         }
     }
 
     #[test]
     fn equal_records_have_different_ciphertexts() {
         for cipher in CIPHERS.map(cipher) {
-            let (first, second) =
-                (cipher.encrypt(&batch(&["a", "a"], None)), cipher.encrypt(&batch(&["a"], None)));
-            let bodies = || first.records().iter().chain(second.records()).map(|record| &record.body);
+            let (first, second) = (
+                cipher.encrypt(&batch(&["a", "a"], None)),
+                cipher.encrypt(&batch(&["a"], None)),
+            );
+            let bodies = || {
+                first
+                    .records()
+                    .iter()
+                    .chain(second.records())
+                    .map(|record| &record.body)
+            };
             for (index, body) in bodies().enumerate() {
                 assert_eq!(bodies().position(|other| other == body), Some(index));
             }
@@ -303,12 +398,21 @@ mod tests {
             for match_seq_num in [None, Some(4)] {
                 let whole = stored(&cipher.encrypt(&batch(&["body"], match_seq_num)), 4);
                 assert_eq!(failed(&cipher, whole.clone()), None);
-                let with = |body: Bytes| vec![SequencedRecord { body, ..whole[0].clone() }];
+                let with = |body: Bytes| {
+                    vec![SequencedRecord {
+                        body,
+                        ..whole[0].clone()
+                    }]
+                };
                 for at in 0..whole[0].body.len() {
                     let mut changed = whole[0].body.to_vec();
                     changed[at] ^= 1;
                     assert_eq!(failed(&cipher, with(changed.into())), Some(0), "byte {at}");
-                    assert_eq!(failed(&cipher, with(whole[0].body.slice(..at))), Some(0), "cut at {at}");
+                    assert_eq!(
+                        failed(&cipher, with(whole[0].body.slice(..at))),
+                        Some(0),
+                        "cut at {at}"
+                    );
                 }
             }
         }
@@ -316,10 +420,23 @@ mod tests {
 
     #[test]
     fn plain_records_do_not_belong_into_an_encrypted_stream() {
-        let header = |name: &'static str| Header { name: name.into(), value: "seal".into() };
+        let header = |name: &'static str| Header {
+            name: name.into(),
+            value: "seal".into(),
+        };
         for cipher in CIPHERS.map(cipher) {
-            for headers in [vec![], vec![header("a")], vec![header("")], vec![header(""), header("a")]] {
-                let plain = SequencedRecord { seq_num: 0, timestamp: 0, headers, body: "forged".into() };
+            for headers in [
+                vec![],
+                vec![header("a")],
+                vec![header("")],
+                vec![header(""), header("a")],
+            ] {
+                let plain = SequencedRecord {
+                    seq_num: 0,
+                    timestamp: 0,
+                    headers,
+                    body: "forged".into(),
+                };
                 assert_eq!(failed(&cipher, vec![plain]), Some(0));
             }
         }
@@ -332,7 +449,11 @@ mod tests {
             for other in [
                 RecordCipher::new(of, STREAM, &[8; 32]),
                 RecordCipher::new(of, Incarnation::from_bytes([2; 16]), &[7; 32]),
-                cipher(if of == Cipher::Aegis256 { Cipher::Aes256Gcm } else { Cipher::Aegis256 }),
+                cipher(if of == Cipher::Aegis256 {
+                    Cipher::Aes256Gcm
+                } else {
+                    Cipher::Aegis256
+                }),
             ] {
                 assert_eq!(failed(&other, records.clone()), Some(0));
             }
@@ -344,7 +465,8 @@ mod tests {
         for cipher in CIPHERS.map(cipher) {
             let one = stored(&cipher.encrypt(&batch(&["a", "b", "c"], None)), 0);
             let two = stored(&cipher.encrypt(&batch(&["d", "e", "f"], None)), 3);
-            let from = |records: &[&SequencedRecord]| renumbered(records.iter().copied().cloned(), 0);
+            let from =
+                |records: &[&SequencedRecord]| renumbered(records.iter().copied().cloned(), 0);
             let [a, b, c] = &one[..] else { panic!("three") };
             let [d, e, f] = &two[..] else { panic!("three") };
             assert_eq!(failed(&cipher, from(&[a, b, c, d, e, f])), None);
@@ -361,7 +483,12 @@ mod tests {
             // The next read continues where the last one ended.
             let last = cipher.decrypt(from(&[a, b]), None).last;
             assert!(cipher.decrypt(vec![c.clone()], last).failed.is_none());
-            assert!(cipher.decrypt(renumbered([d.clone()], 2), last).failed.is_some());
+            assert!(
+                cipher
+                    .decrypt(renumbered([d.clone()], 2), last)
+                    .failed
+                    .is_some()
+            );
         }
     }
 
@@ -371,7 +498,10 @@ mod tests {
         for cipher in CIPHERS.map(cipher) {
             let free = stored(&cipher.encrypt(&batch(&["a", "b"], None)), 10);
             let fixed = stored(&cipher.encrypt(&batch(&["c", "d"], Some(12))), 12);
-            assert_eq!(failed(&cipher, [free.clone(), fixed.clone()].concat()), None);
+            assert_eq!(
+                failed(&cipher, [free.clone(), fixed.clone()].concat()),
+                None
+            );
             assert_eq!(failed(&cipher, renumbered(free, 20)), None);
             assert_eq!(failed(&cipher, renumbered(fixed, 20)), Some(0));
         }
@@ -382,25 +512,38 @@ mod tests {
         let first = [0xff; 12];
         assert_eq!(nonce_after(first, 0), first);
         assert_eq!(nonce_after(first, 2)[9..], [0xff, 0, 1]);
-        assert_eq!(nonce_after(nonce_after(first, 999), 999_u16.wrapping_neg()), first);
+        assert_eq!(
+            nonce_after(nonce_after(first, 999), 999_u16.wrapping_neg()),
+            first
+        );
     }
 
     /// CPU time of encryption and decryption: run it in a release build.
     #[test]
     #[ignore = "a measurement"]
-    #[allow(clippy::print_stdout, clippy::disallowed_methods, reason = "prints measurements")]
+    #[allow(
+        clippy::print_stdout,
+        clippy::disallowed_methods,
+        reason = "prints measurements"
+    )]
     fn measure_encryption() {
         const BATCHES: u32 = 32;
-        for (of, bytes) in
-            CIPHERS.into_iter().flat_map(|of| [100, 1_024, 64 * 1_024].map(|bytes| (of, bytes)))
+        for (of, bytes) in CIPHERS
+            .into_iter()
+            .flat_map(|of| [100, 1_024, 64 * 1_024].map(|bytes| (of, bytes)))
         {
             let cipher = cipher(of);
-            let record = Record { body: vec![7; bytes - 8].into(), ..Record::default() };
+            let record = Record {
+                body: vec![7; bytes - 8].into(),
+                ..Record::default()
+            };
             let count = (1024 * 1024 / bytes).min(1_000);
             let plain = AppendInput::new(vec![record; count], None, None).expect("valid");
             let mib = plain.metered_bytes() as f64 / 1024.0 / 1024.0 * f64::from(BATCHES);
             let began = std::time::Instant::now();
-            let encrypted: Vec<_> = (0..BATCHES).map(|_| stored(&cipher.encrypt(&plain), 0)).collect();
+            let encrypted: Vec<_> = (0..BATCHES)
+                .map(|_| stored(&cipher.encrypt(&plain), 0))
+                .collect();
             let (encryption, began) = (began.elapsed(), std::time::Instant::now());
             for records in encrypted {
                 assert_eq!(failed(&cipher, records), None);

@@ -46,7 +46,12 @@ pub struct EventReader {
 }
 
 impl EventReader {
-    pub(super) fn new(events: Events, target: StreamRef, read: EventRead, opened: Option<Opened>) -> Self {
+    pub(super) fn new(
+        events: Events,
+        target: StreamRef,
+        read: EventRead,
+        opened: Option<Opened>,
+    ) -> Self {
         Self {
             events,
             target,
@@ -69,7 +74,9 @@ impl EventReader {
 
     /// Whether the stream is a feed.
     pub(crate) fn is_feed(&self) -> bool {
-        self.opened.as_ref().is_some_and(|opened| opened.feed.is_some())
+        self.opened
+            .as_ref()
+            .is_some_and(|opened| opened.feed.is_some())
     }
 
     /// The next page, with at most `limit` and at most 1,000 events. It takes about a second at most, so it may have fewer
@@ -91,7 +98,10 @@ impl EventReader {
         let tail = manifest.map_or(0, |manifest| manifest.log.next_seq_num);
         match self.read.after {
             Some(after) if after >= tail && !self.may_begin_beyond_end => {
-                Err(Declined::BeyondEnd { after, events: tail })
+                Err(Declined::BeyondEnd {
+                    after,
+                    events: tail,
+                })
             }
             _ => Ok(()),
         }
@@ -107,13 +117,26 @@ impl EventReader {
         }
         let Self { read, opened, .. } = self;
         let Some(opened) = opened else {
-            return Ok(Ok(EventPage { next: read.after, ..EventPage::default() }));
+            return Ok(Ok(EventPage {
+                next: read.after,
+                ..EventPage::default()
+            }));
         };
         let history = opened.reader.manifest().header.history();
         read.history = Some(history);
-        let limit = Limit { count: limit.min(BATCH_RECORDS_MAX), bytes: self.page_bytes_max };
+        let limit = Limit {
+            count: limit.min(BATCH_RECORDS_MAX),
+            bytes: self.page_bytes_max,
+        };
         let range = read.first_position()..read.before.unwrap_or(u64::MAX);
-        let (Page { records, rest, oldest }, is_behind) = opened.search(read, &range, limit).await?;
+        let (
+            Page {
+                records,
+                rest,
+                oldest,
+            },
+            is_behind,
+        ) = opened.search(read, &range, limit).await?;
         let manifest = opened.reader.manifest();
         // The search of a feed may have moved on to another version.
         if manifest.header.history() != history {
@@ -136,7 +159,10 @@ impl EventReader {
                 (end.checked_sub(1), read.before)
             }
         };
-        let events = records.into_iter().map(|record| StoredEvent::new(record, manifest.source())).collect();
+        let events = records
+            .into_iter()
+            .map(|record| StoredEvent::new(record, manifest.source()))
+            .collect();
         Ok(Ok(EventPage {
             events,
             head,
@@ -152,7 +178,8 @@ impl EventReader {
     #[must_use]
     pub fn has_reached_bound(&self) -> bool {
         let next = self.read.first_position();
-        self.read.direction == Direction::Backwards || self.read.before.is_some_and(|before| next >= before)
+        self.read.direction == Direction::Backwards
+            || self.read.before.is_some_and(|before| next >= before)
     }
 
     /// Waits until the stream has changed, at most for `longest`. Returns whether it has. The new events need not match.
@@ -164,32 +191,47 @@ impl EventReader {
                 match self.events.open(&self.target, &self.read).await? {
                     Called::Done(opened) => self.opened = Some(opened),
                     Called::NoStream(basin) => {
-                        self.events.check_counts_as_empty(&basin, &self.target.name, &self.read)?;
+                        self.events
+                            .check_counts_as_empty(&basin, &self.target.name, &self.read)?;
                     }
                 }
             }
             return Ok(self.opened.is_some());
         };
         feed.iter_mut().for_each(|feed| feed.follow());
-        reader.wait_for_change(longest).await.map_err(|error| stream_error(&self.target.name, error))
+        reader
+            .wait_for_change(longest)
+            .await
+            .map_err(|error| stream_error(&self.target.name, error))
     }
 }
 
 impl Opened {
     /// Searches a range. For a feed, it collects the changes that the page needs, and also returns whether some are still missing.
-    async fn search(&mut self, read: &EventRead, range: &Range<u64>, limit: Limit) -> Result<(Page, bool)> {
+    async fn search(
+        &mut self,
+        read: &EventRead,
+        range: &Range<u64>,
+        limit: Limit,
+    ) -> Result<(Page, bool)> {
         let deadline = Deadline::after(COLLECT_TIME_MAX);
         loop {
             let page = Box::pin(self.search_stored(read, range, limit)).await;
             let reader = &mut self.reader;
             let page = page.map_err(|error| stream_error(&reader.stream().identity.name, error))?;
             let tail = reader.manifest().log.next_seq_num;
-            let Some(feed) = self.feed.as_mut().filter(|feed| feed.is_behind() && range.end > tail) else {
+            let Some(feed) = self
+                .feed
+                .as_mut()
+                .filter(|feed| feed.is_behind() && range.end > tail)
+            else {
                 return Ok((page, false));
             };
             let is_forwards = read.direction == Direction::Forwards;
             if is_forwards
-                && (!page.rest.is_empty() || page.records.len() >= limit.count || deadline.has_passed())
+                && (!page.rest.is_empty()
+                    || page.records.len() >= limit.count
+                    || deadline.has_passed())
             {
                 return Ok((page, true));
             }
@@ -213,32 +255,69 @@ impl Opened {
         range: &Range<u64>,
         limit: Limit,
     ) -> engine::Result<Page> {
-        let (events, version, all) =
-            (engine::Events(self.reader.stream()), self.reader.version(), Query::all());
-        let Some(selection) =
-            self.feed.as_ref().and_then(|feed| feed.selection()).filter(|_| limit.count > 0)
+        let (events, version, all) = (
+            engine::Events(self.reader.stream()),
+            self.reader.version(),
+            Query::all(),
+        );
+        let Some(selection) = self
+            .feed
+            .as_ref()
+            .and_then(|feed| feed.selection())
+            .filter(|_| limit.count > 0)
         else {
             return events
-                .read(version, (Pattern::Query(&read.query), read.direction), range.clone(), limit)
+                .read(
+                    version,
+                    (Pattern::Query(&read.query), read.direction),
+                    range.clone(),
+                    limit,
+                )
                 .await;
         };
         // With the index, the ends of pages would show where the query matches events that the caller may not see.
-        let query =
-            if self.sees_all || selection.includes_streams_of(&read.query) { &read.query } else { &all };
-        let (mut page, mut bytes) = (Page { records: Vec::new(), rest: range.clone(), oldest: 0 }, 0);
+        let query = if self.sees_all || selection.includes_streams_of(&read.query) {
+            &read.query
+        } else {
+            &all
+        };
+        let (mut page, mut bytes) = (
+            Page {
+                records: Vec::new(),
+                rest: range.clone(),
+                oldest: 0,
+            },
+            0,
+        );
         let deadline = Deadline::after(SELECT_TIME_MAX);
         for _ in 0..SELECT_PAGES_MAX {
-            let whole = Limit { count: BATCH_RECORDS_MAX, bytes: BATCH_METERED_BYTES_MAX };
+            let whole = Limit {
+                count: BATCH_RECORDS_MAX,
+                bytes: BATCH_METERED_BYTES_MAX,
+            };
             let found = events
-                .read(version, (Pattern::Query(query), read.direction), page.rest.clone(), whole)
+                .read(
+                    version,
+                    (Pattern::Query(query), read.direction),
+                    page.rest.clone(),
+                    whole,
+                )
                 .await?;
             (page.rest, page.oldest) = (found.rest, found.oldest);
             let matches = |record: &&SequencedRecord| {
-                Header::terms(&record.headers, Source::Feed).is_some_and(|terms| read.query.matches(&terms))
+                Header::terms(&record.headers, Source::Feed)
+                    .is_some_and(|terms| read.query.matches(&terms))
             };
-            for record in found.records.iter().filter(matches).filter_map(|record| selection.select(record)) {
+            for record in found
+                .records
+                .iter()
+                .filter(matches)
+                .filter_map(|record| selection.select(record))
+            {
                 bytes += record.metered_bytes();
-                if page.records.len() == limit.count || bytes > limit.bytes && !page.records.is_empty() {
+                if page.records.len() == limit.count
+                    || bytes > limit.bytes && !page.records.is_empty()
+                {
                     match read.direction {
                         Direction::Forwards => page.rest.start = record.seq_num,
                         Direction::Backwards => page.rest.end = record.seq_num + 1,

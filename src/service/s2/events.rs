@@ -15,7 +15,9 @@ use crate::service::s2::{StreamRef, Streams};
 use crate::storage::format::basin::BasinRecord;
 use crate::types::config::{RetentionPolicy, StreamConfigLayer};
 use crate::types::error::Invalid;
-use crate::types::event::{Appended, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent};
+use crate::types::event::{
+    Appended, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent,
+};
 use crate::types::feed::FeedConfig;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Pattern, Query};
@@ -39,10 +41,13 @@ impl Events {
         events: Vec<NewEvent>,
         condition: Option<Condition>,
     ) -> Result<std::result::Result<Appended, Declined>> {
-        let input = to_input(events, condition.as_ref()).map_err(|Invalid(why)| Error::Invalid(why))?;
+        let input =
+            to_input(events, condition.as_ref()).map_err(|Invalid(why)| Error::Invalid(why))?;
         let outcome = self.append_input(target, &input, condition.as_ref()).await;
         let label = match &outcome {
-            Ok(Ok(Appended { is_repeat: false, .. })) => "stored",
+            Ok(Ok(Appended {
+                is_repeat: false, ..
+            })) => "stored",
             Ok(Ok(_)) => "repeated",
             Ok(Err(Declined::ConditionFailed { .. })) => "condition_failed",
             Ok(Err(_)) => "conflict",
@@ -54,7 +59,12 @@ impl Events {
 
     async fn append_input(
         &self,
-        StreamRef { basin, name, config, .. }: &StreamRef,
+        StreamRef {
+            basin,
+            name,
+            config,
+            ..
+        }: &StreamRef,
         input: &AppendInput,
         condition: Option<&Condition>,
     ) -> Result<std::result::Result<Appended, Declined>> {
@@ -62,14 +72,20 @@ impl Events {
             let deadline = self.0.context.deadline();
             let append = |stream| async move {
                 match Box::pin(engine::Events(&stream).append(input, condition, deadline)).await {
-                    Err(engine::Error::Rejected(Rejection::OtherEncryption)) => Ok(Err(encrypted(name))),
+                    Err(engine::Error::Rejected(Rejection::OtherEncryption)) => {
+                        Ok(Err(encrypted(name)))
+                    }
                     Err(engine::Error::Overloaded(_)) if is_being_indexed(&stream) => {
                         Ok(Err(being_indexed(name)))
                     }
                     outcome => outcome.map(Ok),
                 }
             };
-            let record = match self.0.containers.call_stream::<BasinRecord, _, _>(basin, name, append).await?
+            let record = match self
+                .0
+                .containers
+                .call_stream::<BasinRecord, _, _>(basin, name, append)
+                .await?
             {
                 Called::Done(outcome) => {
                     if let Some(outcome) = outcome? {
@@ -85,9 +101,16 @@ impl Events {
             Box::pin(self.check_never_stored(&record, name)).await?;
             self.check_creatable(&record, name)?;
             match condition {
-                Some(Condition { history: Some(_), .. }) => return Ok(Err(Declined::OtherHistory)),
-                Some(Condition { after: Some(after), .. }) => {
-                    return Ok(Err(Declined::BeyondEnd { after: *after, events: 0 }));
+                Some(Condition {
+                    history: Some(_), ..
+                }) => return Ok(Err(Declined::OtherHistory)),
+                Some(Condition {
+                    after: Some(after), ..
+                }) => {
+                    return Ok(Err(Declined::BeyondEnd {
+                        after: *after,
+                        events: 0,
+                    }));
                 }
                 _ => {}
             }
@@ -107,14 +130,25 @@ impl Events {
         if version.doc.header.has_default_retention() {
             self.0.keep_events(basin, name).await?;
         }
-        StreamIndex(&stream).start().await.map_err(|error| stream_error(name, error))
+        StreamIndex(&stream)
+            .start()
+            .await
+            .map_err(|error| stream_error(name, error))
     }
 
     /// Fails unless a stream that was not found has no events anywhere.
     async fn check_never_stored(&self, basin: &BasinRecord, name: &StreamName) -> Result<()> {
-        let stream = self.0.containers.stream_in::<BasinRecord>(basin.header.incarnation, name);
+        let stream = self
+            .0
+            .containers
+            .stream_in::<BasinRecord>(basin.header.incarnation, name);
         let known = stream.known();
-        check_nothing_lost(&self.0.lifecycle, &stream.identity, known.as_ref().map(|known| &known.doc)).await
+        check_nothing_lost(
+            &self.0.lifecycle,
+            &stream.identity,
+            known.as_ref().map(|known| &known.doc),
+        )
+        .await
     }
 
     /// Fails unless an append of events would create this stream.
@@ -122,19 +156,30 @@ impl Events {
         if !basin.config.create_stream_on_append || !self.0.feeds.view().has_streams() {
             return Err(Error::StreamNotFound(name.to_string()));
         }
-        if basin.config.stream_cipher.is_some() { Err(encrypted(name)) } else { Ok(()) }
+        if basin.config.stream_cipher.is_some() {
+            Err(encrypted(name))
+        } else {
+            Ok(())
+        }
     }
 
     /// Begins a read. A stream that the first append would create counts as empty until then.
     pub async fn read(&self, target: &StreamRef, mut read: EventRead) -> Result<EventReader> {
-        read.query.check().map_err(|Invalid(why)| Error::Invalid(why))?;
+        read.query
+            .check()
+            .map_err(|Invalid(why)| Error::Invalid(why))?;
         let opened = match self.open(target, &read).await? {
             Called::Done(opened) => {
                 let manifest = opened.reader.manifest();
                 // The S2 API creates a lost stream again. A stream with an index was checked before it got that.
                 if manifest.header.event_index().is_none() && !manifest.is_feed() {
                     let identity = &opened.reader.stream().identity;
-                    Box::pin(check_nothing_lost(&self.0.lifecycle, identity, Some(manifest))).await?;
+                    Box::pin(check_nothing_lost(
+                        &self.0.lifecycle,
+                        identity,
+                        Some(manifest),
+                    ))
+                    .await?;
                 }
                 Some(opened)
             }
@@ -157,7 +202,10 @@ impl Events {
         name: &StreamName,
         read: &EventRead,
     ) -> Result<()> {
-        let is_feed = basin.header.feed_link().is_some_and(|link| link.config.name == *name);
+        let is_feed = basin
+            .header
+            .feed_link()
+            .is_some_and(|link| link.config.name == *name);
         // The reader of a feed would take an empty page for an empty basin.
         if is_feed || *name == FeedConfig::default().name || read.query.names_stream() {
             return Err(Error::StreamNotFound(name.to_string()));
@@ -178,11 +226,15 @@ impl Events {
             }
             Ok((stream, version))
         };
-        let (stream, version) =
-            match self.0.containers.call_stream::<BasinRecord, _, _>(basin, name, load).await? {
-                Called::Done(found) => found,
-                Called::NoStream(record) => return Ok(Called::NoStream(record)),
-            };
+        let (stream, version) = match self
+            .0
+            .containers
+            .call_stream::<BasinRecord, _, _>(basin, name, load)
+            .await?
+        {
+            Called::Done(found) => found,
+            Called::NoStream(record) => return Ok(Called::NoStream(record)),
+        };
         let feed = FeedReading::open(&self.0.feeds, &version).await?;
         check_queryable(&version, name)?;
         if feed.is_none() {
@@ -207,7 +259,10 @@ impl Events {
             Box::pin(self.prepare(basin, name)).await?;
         }
         let work = async {
-            let completed = StreamIndex(&stream).complete(deadline).await?.ok_or(engine::Error::NoStream)?;
+            let completed = StreamIndex(&stream)
+                .complete(deadline)
+                .await?
+                .ok_or(engine::Error::NoStream)?;
             let is_complete = match completed.outcome {
                 // The sweeper has replaced a chunk.
                 Err(engine::Error::Missing(_))
@@ -222,8 +277,11 @@ impl Events {
             };
             let (version, indexed_to) = (&completed.version, completed.indexed_to);
             let has_references = is_complete && version.doc.is_feed();
-            let last_bare_reference =
-                if has_references { last_bare_reference(&stream, version).await? } else { None };
+            let last_bare_reference = if has_references {
+                last_bare_reference(&stream, version).await?
+            } else {
+                None
+            };
             Ok(IndexStatus {
                 indexed_to,
                 tail: version.doc.log.next_seq_num,
@@ -231,7 +289,9 @@ impl Events {
                 last_bare_reference,
             })
         };
-        Box::pin(work).await.map_err(|error| stream_error(name, error))
+        Box::pin(work)
+            .await
+            .map_err(|error| stream_error(name, error))
     }
 }
 
@@ -239,7 +299,9 @@ impl Events {
 fn knows_later_version(read: &EventRead, version: &ManifestVersion) -> bool {
     let tail = version.doc.log.next_seq_num;
     let has_later_end = read.before.is_some_and(|before| before > tail);
-    let has_other_history = read.history.is_some_and(|history| history != version.doc.header.history());
+    let has_other_history = read
+        .history
+        .is_some_and(|history| history != version.doc.header.history());
     read.first_position() > tail || has_later_end || has_other_history
 }
 
@@ -250,7 +312,9 @@ async fn last_bare_reference(
     let mut rest = 0..version.doc.log.next_seq_num;
     while !rest.is_empty() {
         let wanted = (Pattern::BareReference, Direction::Backwards);
-        let page = engine::Events(stream).read(version, wanted, rest, Limit { count: 1, bytes: 0 }).await?;
+        let page = engine::Events(stream)
+            .read(version, wanted, rest, Limit { count: 1, bytes: 0 })
+            .await?;
         if let Some(last) = page.records.first() {
             return Ok(Some(last.seq_num));
         }
@@ -263,7 +327,8 @@ fn to_input(
     events: Vec<NewEvent>,
     condition: Option<&Condition>,
 ) -> std::result::Result<AppendInput, Invalid> {
-    check_record_count(events.len()).map_err(|Invalid(why)| Invalid(why.replace("records", "events")))?;
+    check_record_count(events.len())
+        .map_err(|Invalid(why)| Invalid(why.replace("records", "events")))?;
     if let Some(condition) = condition {
         condition.fail_if_events_match.check()?;
         check_no_stream(&condition.fail_if_events_match)?;
@@ -272,7 +337,11 @@ fn to_input(
         Record::try_from(event).map_err(|Invalid(why)| Invalid(format!("event {index}: {why}")))
     };
     AppendInput::new(
-        events.into_iter().enumerate().map(record).collect::<std::result::Result<_, _>>()?,
+        events
+            .into_iter()
+            .enumerate()
+            .map(record)
+            .collect::<std::result::Result<_, _>>()?,
         None,
         None,
     )
@@ -280,13 +349,19 @@ fn to_input(
 
 fn check_no_stream(query: &Query) -> std::result::Result<(), Invalid> {
     match query.names_stream() {
-        true => Err(Invalid("only a query for a feed can name a `stream`: leave it out".to_owned())),
+        true => Err(Invalid(
+            "only a query for a feed can name a `stream`: leave it out".to_owned(),
+        )),
         false => Ok(()),
     }
 }
 
 fn check_queryable(version: &ManifestVersion, name: &StreamName) -> Result<()> {
-    if version.doc.cipher.is_some() { Err(encrypted(name)) } else { Ok(()) }
+    if version.doc.cipher.is_some() {
+        Err(encrypted(name))
+    } else {
+        Ok(())
+    }
 }
 
 fn encrypted(name: &StreamName) -> Error {
@@ -298,7 +373,10 @@ fn encrypted(name: &StreamName) -> Error {
 
 /// Whether searches must still read many records.
 fn is_being_indexed(stream: &Stream) -> bool {
-    stream.known().and_then(|known| known.doc.header.event_index()).is_some_and(|index| index.is_incomplete)
+    stream
+        .known()
+        .and_then(|known| known.doc.header.event_index())
+        .is_some_and(|index| index.is_incomplete)
 }
 
 fn being_indexed(name: &StreamName) -> Error {

@@ -58,7 +58,11 @@ pub struct ReadSession {
 }
 
 impl ReadSession {
-    pub(crate) fn new(reader: Reader, cipher: Option<Arc<RecordCipher>>, request: ReadRequest) -> Self {
+    pub(crate) fn new(
+        reader: Reader,
+        cipher: Option<Arc<RecordCipher>>,
+        request: ReadRequest,
+    ) -> Self {
         let idle_timeout = match request.wait_secs {
             Some(secs) => Some(Duration::from_secs(secs.into())),
             None if request.limits.is_unbounded() => None,
@@ -88,7 +92,10 @@ impl ReadSession {
 
     /// Whether the session leaves out events of a feed.
     pub(crate) fn is_filtered(&self) -> bool {
-        self.feed.as_deref().and_then(FeedReading::selection).is_some()
+        self.feed
+            .as_deref()
+            .and_then(FeedReading::selection)
+            .is_some()
     }
 
     /// The result of a [`first_batch`](Self::first_batch) that was dropped: how far a filter has got, or nothing.
@@ -99,7 +106,10 @@ impl ReadSession {
     /// Limits the size of batches. A batch is larger only if its first record alone is.
     #[must_use]
     pub fn in_batches_of(self, metered_bytes_max: u64) -> Self {
-        Self { batch_bytes_max: metered_bytes_max.min(BATCH_METERED_BYTES_MAX), ..self }
+        Self {
+            batch_bytes_max: metered_bytes_max.min(BATCH_METERED_BYTES_MAX),
+            ..self
+        }
     }
 
     /// The next event, or `None` at the regular end. The future may be dropped at any time.
@@ -124,11 +134,13 @@ impl ReadSession {
     pub async fn first_batch(&mut self) -> Result<ReadBatch> {
         loop {
             match self.next().await {
-                Some(Ok(ReadEvent::Batch(batch))) => match (self.notice, &*batch.records, batch.tail) {
-                    // Events that do not match a filter do not end the wait.
-                    (Some(Notice::Progress(_)), [_], Some(_)) => self.progress = batch,
-                    _ => return Ok(batch),
-                },
+                Some(Ok(ReadEvent::Batch(batch))) => {
+                    match (self.notice, &*batch.records, batch.tail) {
+                        // Events that do not match a filter do not end the wait.
+                        (Some(Notice::Progress(_)), [_], Some(_)) => self.progress = batch,
+                        _ => return Ok(batch),
+                    }
+                }
                 Some(Ok(ReadEvent::Heartbeat(_))) => {}
                 Some(Err(error)) => return Err(error),
                 None => return Ok(self.take_progress()),
@@ -187,8 +199,11 @@ impl ReadSession {
             if let Some(feed) = &mut self.feed {
                 feed.follow();
             }
-            self.idle_until.get_or_insert(idle_deadline(self.idle_timeout));
-            return Ok(Some(ReadEvent::Heartbeat(self.reader.manifest().tail_position())));
+            self.idle_until
+                .get_or_insert(idle_deadline(self.idle_timeout));
+            return Ok(Some(ReadEvent::Heartbeat(
+                self.reader.manifest().tail_position(),
+            )));
         } else {
             return self.wait().await;
         }
@@ -197,7 +212,10 @@ impl ReadSession {
 
     async fn read_batch(&mut self) -> Result<Option<ReadEvent>> {
         self.held = None;
-        let held = self.reader.hold_batch(self.batch_bytes_max, RECORD_METERED_BYTES_MAX).await;
+        let held = self
+            .reader
+            .hold_batch(self.batch_bytes_max, RECORD_METERED_BYTES_MAX)
+            .await;
         self.held = Some(held.map_err(|error| self.stream_error(error))?);
         let tail = self.reader.manifest().tail_position();
         let read = async {
@@ -230,22 +248,36 @@ impl ReadSession {
         }
         let is_behind = self.feed.as_deref().is_some_and(FeedReading::is_behind);
         let tail = (batch.next_seq_num >= tail.seq_num && !is_behind).then_some(tail);
-        batch.records.extend(notice.map(|notice| notice.record(batch.next_seq_num)));
-        Ok(Some(ReadEvent::Batch(ReadBatch { records: batch.records, tail })))
+        batch
+            .records
+            .extend(notice.map(|notice| notice.record(batch.next_seq_num)));
+        Ok(Some(ReadEvent::Batch(ReadBatch {
+            records: batch.records,
+            tail,
+        })))
     }
 
     /// Decrypts a batch, up to the first record for which that fails. If there is none before it, that is an error.
     async fn decrypt(&mut self, mut batch: Batch) -> Result<Batch> {
-        let Some(cipher) = self.cipher.clone() else { return Ok(batch) };
+        let Some(cipher) = self.cipher.clone() else {
+            return Ok(batch);
+        };
         let (encrypted, last) = (std::mem::take(&mut batch.records), self.last_batch);
-        let bytes = encrypted.iter().map(|record| record.body.len() as u64).sum();
+        let bytes = encrypted
+            .iter()
+            .map(|record| record.body.len() as u64)
+            .sum();
         let work = work_bytes(encrypted.len(), bytes);
         let decrypted = cpu::run(work, move || cipher.decrypt(encrypted, last)).await;
         self.last_batch = decrypted.last;
         batch.records = decrypted.records;
         match decrypted.failed {
             Some(seq_num) if batch.records.is_empty() => Err(Error::DecryptionFailed { seq_num }),
-            Some(next_seq_num) => Ok(Batch { next_seq_num, is_last: false, ..batch }),
+            Some(next_seq_num) => Ok(Batch {
+                next_seq_num,
+                is_last: false,
+                ..batch
+            }),
             None => Ok(batch),
         }
     }
@@ -257,7 +289,10 @@ impl ReadSession {
             (Some(_), Some(end)) => end.remaining(),
             _ => Duration::MAX,
         };
-        let has_changed = self.reader.wait_for_change(until_heartbeat.min(until_end)).await;
+        let has_changed = self
+            .reader
+            .wait_for_change(until_heartbeat.min(until_end))
+            .await;
         if has_changed.map_err(|error| self.stream_error(error))? {
             return Ok(None);
         }
@@ -265,7 +300,9 @@ impl ReadSession {
             self.is_done = true;
             return Ok(None);
         }
-        Ok(Some(ReadEvent::Heartbeat(self.reader.manifest().tail_position())))
+        Ok(Some(ReadEvent::Heartbeat(
+            self.reader.manifest().tail_position(),
+        )))
     }
 
     fn stream_error(&self, error: engine::Error) -> Error {

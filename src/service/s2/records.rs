@@ -22,7 +22,9 @@ use crate::types::encryption::{Cipher, EncryptionKey};
 use crate::types::error::Invalid;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, StreamName};
-use crate::types::record::{AppendAck, AppendInput, ReadRequest, ReadStart, Rejection, StreamPosition};
+use crate::types::record::{
+    AppendAck, AppendInput, ReadRequest, ReadStart, Rejection, StreamPosition,
+};
 use crate::types::time::Deadline;
 
 /// Attempts of a call whose stream is deleted after it was created for the call.
@@ -62,7 +64,12 @@ impl StreamRef {
     /// A stream without a key, and with the defaults of its basin.
     #[must_use]
     pub fn new(basin: BasinName, name: StreamName) -> Self {
-        Self { basin, name, config: StreamConfigLayer::default(), key: None }
+        Self {
+            basin,
+            name,
+            config: StreamConfigLayer::default(),
+            key: None,
+        }
     }
 }
 
@@ -89,7 +96,10 @@ impl AppendSession {
     /// Checks a batch against the protection of the basin, and encrypts it if the stream is encrypted.
     pub async fn prepare(&self, input: AppendInput) -> PreparedBatch {
         let checked = AssertUnwindSafe(self.guard.check(&input).await);
-        PreparedBatch(encrypt(self.cipher.as_ref(), &Arc::new(input)).await, checked)
+        PreparedBatch(
+            encrypt(self.cipher.as_ref(), &Arc::new(input)).await,
+            checked,
+        )
     }
 
     /// Queues a batch at once. The future yields its outcome. The memory is released with the batch, even if the future is
@@ -99,10 +109,10 @@ impl AppendSession {
         PreparedBatch(input, checked): PreparedBatch,
         memory: Option<Held>,
     ) -> impl Future<Output = Result<AppendAck>> + Send + 'static {
-        let submitted = self
-            .guard
-            .admit(checked.0)
-            .map(|()| self.stream.submit(input, Some(self.session.clone()), memory));
+        let submitted = self.guard.admit(checked.0).map(|()| {
+            self.stream
+                .submit(input, Some(self.session.clone()), memory)
+        });
         let stream = self.stream.clone();
         async move {
             let outcome = match submitted? {
@@ -133,7 +143,13 @@ pub(crate) struct Records {
 impl Records {
     pub(crate) fn new(streams: Streams, creations_by_reads: Arc<CreationRate>) -> Self {
         let (context, containers) = (streams.context.clone(), streams.containers.clone());
-        Self { context, containers, feeds: streams.feeds.clone(), streams, creations_by_reads }
+        Self {
+            context,
+            containers,
+            feeds: streams.feeds.clone(),
+            streams,
+            creations_by_reads,
+        }
     }
 
     /// A handle that shares the state of this one, and has the rights of `streams`.
@@ -149,15 +165,24 @@ impl Records {
         let input = Arc::new(input);
         // A batch for the first position is likely to create its stream.
         if input.match_seq_num == Some(0)
-            && let Some(basin) =
-                Box::pin(self.containers.find_missing::<BasinRecord>(&target.basin, &target.name)).await?
+            && let Some(basin) = Box::pin(
+                self.containers
+                    .find_missing::<BasinRecord>(&target.basin, &target.name),
+            )
+            .await?
         {
             return Box::pin(self.append_to_missing(basin, target, &input)).await;
         }
         let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
-        match self.containers.call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append).await? {
+        match self
+            .containers
+            .call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append)
+            .await?
+        {
             Called::Done(outcome) => outcome,
-            Called::NoStream(basin) => Box::pin(self.append_to_missing(basin, target, &input)).await,
+            Called::NoStream(basin) => {
+                Box::pin(self.append_to_missing(basin, target, &input)).await
+            }
         }
     }
 
@@ -174,7 +199,14 @@ impl Records {
         if let Some(ack) = self.create_with_batch(&basin, target, input).await? {
             return Ok(ack);
         }
-        let append = |stream| append(stream, target.key.clone(), input.clone(), self.context.deadline());
+        let append = |stream| {
+            append(
+                stream,
+                target.key.clone(),
+                input.clone(),
+                self.context.deadline(),
+            )
+        };
         Box::pin(self.call_or_create(target, Use::Append, append)).await?
     }
 
@@ -187,9 +219,14 @@ impl Records {
         input: &Arc<AppendInput>,
     ) -> Result<Option<AppendAck>> {
         self.context.check_class(target.config.storage_class)?;
-        let stream = self.containers.stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
+        let stream = self
+            .containers
+            .stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
         let known = stream.known();
-        if known.as_ref().is_some_and(|known| known.doc.header.is_live()) {
+        if known
+            .as_ref()
+            .is_some_and(|known| known.doc.header.is_live())
+        {
             return Ok(None);
         }
         let new = NewStream::in_basin(basin, &stream, known.as_deref());
@@ -198,8 +235,13 @@ impl Records {
             Err(_) => None,
         };
         let mut ack = None;
-        let fill = |first: &mut Manifest| ack = batch.and_then(|batch| stream.add_first_batch(first, batch));
-        let created = self.streams.try_create_in(basin, new, target.config, fill).await?;
+        let fill = |first: &mut Manifest| {
+            ack = batch.and_then(|batch| stream.add_first_batch(first, batch))
+        };
+        let created = self
+            .streams
+            .try_create_in(basin, new, target.config, fill)
+            .await?;
         Ok(created.and(ack))
     }
 
@@ -231,8 +273,13 @@ impl Records {
     }
 
     /// Opens a read session. Errors of the start position are reported at once.
-    pub(crate) async fn read_session(&self, target: &StreamRef, request: ReadRequest) -> Result<ReadSession> {
-        self.read_session_within(target, request, Duration::ZERO).await
+    pub(crate) async fn read_session(
+        &self,
+        target: &StreamRef,
+        request: ReadRequest,
+    ) -> Result<ReadSession> {
+        self.read_session_within(target, request, Duration::ZERO)
+            .await
     }
 
     /// Like [`Records::read_session`], but may miss what other processes have appended within `max_age`.
@@ -254,7 +301,8 @@ impl Records {
                 Ok(cipher) => cipher,
                 Err(error) => return Ok(Err(error)),
             };
-            let (version, feed) = match FeedReading::begin_at(&self.feeds, version, &request).await {
+            let (version, feed) = match FeedReading::begin_at(&self.feeds, version, &request).await
+            {
                 Ok(begun) => begun,
                 Err(error) => return Ok(Err(error)),
             };
@@ -263,7 +311,12 @@ impl Records {
             } else {
                 stream.resolve_start(&version, &request).await?
             };
-            Ok(Ok(ReadSession::new(Reader::new(stream, version, start), cipher, request).of_feed(feed)))
+            Ok(Ok(ReadSession::new(
+                Reader::new(stream, version, start),
+                cipher,
+                request,
+            )
+            .of_feed(feed)))
         };
         self.call_or_create(target, Use::Read, open).await?
     }
@@ -278,12 +331,22 @@ impl Records {
     where
         F: Future<Output = engine::Result<T>>,
     {
-        let StreamRef { basin, name, config, .. } = target;
+        let StreamRef {
+            basin,
+            name,
+            config,
+            ..
+        } = target;
         for _ in 0..ATTEMPTS_MAX {
-            match self.containers.call_stream::<BasinRecord, _, _>(basin, name, &call).await? {
+            match self
+                .containers
+                .call_stream::<BasinRecord, _, _>(basin, name, &call)
+                .await?
+            {
                 Called::Done(done) => return Ok(done),
                 Called::NoStream(record)
-                    if used_for.creates_stream(&record.config) && self.feeds.view().has_streams() =>
+                    if used_for.creates_stream(&record.config)
+                        && self.feeds.view().has_streams() =>
                 {
                     if used_for == Use::Read && !self.creations_by_reads.allows(basin) {
                         let why = format!(
@@ -309,13 +372,18 @@ async fn append(
     deadline: Deadline,
 ) -> engine::Result<Result<AppendAck>> {
     for _ in 0..ATTEMPTS_MAX {
-        let known = stream.known_live().ok().filter(|version| version.doc.cipher.is_some());
+        let known = stream
+            .known_live()
+            .ok()
+            .filter(|version| version.doc.cipher.is_some());
         let appended = match known {
             None => stream.append_until(deadline, input.clone(), None).await,
             Some(version) => match record_cipher(&version, key.as_ref()) {
                 Ok(cipher) => {
                     let batch = encrypt(cipher.as_ref(), &input).await;
-                    stream.append_until(deadline, batch, Some(version.doc.header.incarnation)).await
+                    stream
+                        .append_until(deadline, batch, Some(version.doc.header.incarnation))
+                        .await
                 }
                 // Perhaps the stream was replaced by one without a cipher.
                 Err(error) => match stream.refresh_live().await?.doc.header.incarnation {
@@ -325,11 +393,15 @@ async fn append(
             },
         };
         match appended {
-            Err(engine::Error::Rejected(Rejection::OtherEncryption | Rejection::StreamRecreated)) => {}
+            Err(engine::Error::Rejected(
+                Rejection::OtherEncryption | Rejection::StreamRecreated,
+            )) => {}
             outcome => return outcome.map(Ok),
         }
     }
-    Ok(Err(Error::TransactionConflict(stream.identity.name.to_string())))
+    Ok(Err(Error::TransactionConflict(
+        stream.identity.name.to_string(),
+    )))
 }
 
 /// The cipher for the records of a stream; `None` if it is not encrypted.
@@ -345,7 +417,9 @@ fn cipher_of(
     origin: Incarnation,
     key: Option<&EncryptionKey>,
 ) -> Result<Option<Arc<RecordCipher>>> {
-    let Some(cipher) = cipher else { return Ok(None) };
+    let Some(cipher) = cipher else {
+        return Ok(None);
+    };
     let key = key
         .ok_or_else(|| Invalid("there is no key: send 32 bytes in base64".to_owned()))
         .and_then(EncryptionKey::decode);
@@ -354,7 +428,9 @@ fn cipher_of(
 }
 
 async fn encrypt(cipher: Option<&Arc<RecordCipher>>, input: &Arc<AppendInput>) -> Arc<AppendInput> {
-    let Some(cipher) = cipher.cloned() else { return input.clone() };
+    let Some(cipher) = cipher.cloned() else {
+        return input.clone();
+    };
     let input = input.clone();
     let work = work_bytes(input.records().len(), input.metered_bytes());
     cpu::run(work, move || Arc::new(cipher.encrypt(&input))).await

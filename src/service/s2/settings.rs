@@ -23,12 +23,17 @@ pub(super) struct Defaults {
 
 impl Settings {
     pub(super) fn of(stream: &Manifest) -> Self {
-        Self { config: stream.config, has_default_retention: stream.header.has_default_retention() }
+        Self {
+            config: stream.config,
+            has_default_retention: stream.header.has_default_retention(),
+        }
     }
 
     pub(super) fn write_to(self, stream: &mut Manifest) {
         stream.config = self.config;
-        stream.header.set_has_default_retention(self.has_default_retention);
+        stream
+            .header
+            .set_has_default_retention(self.has_default_retention);
     }
 
     /// The settings with which a stream takes its first event.
@@ -52,7 +57,10 @@ impl Defaults {
     pub(super) fn create(self, request: StreamConfigLayer) -> Settings {
         let named = request.merge(self.of_basin);
         let has_default_retention = named.retention_policy.is_none();
-        Settings { config: named.resolve(self.storage_class), has_default_retention }
+        Settings {
+            config: named.resolve(self.storage_class),
+            has_default_retention,
+        }
     }
 
     /// The settings after a request that replaces them all. A stream of events keeps its retention unless the request names one.

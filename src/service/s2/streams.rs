@@ -34,7 +34,12 @@ pub(crate) struct Streams {
 impl Streams {
     pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
         let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
-        Self { context, containers, lifecycle: lifecycle.clone(), feeds }
+        Self {
+            context,
+            containers,
+            lifecycle: lifecycle.clone(),
+            feeds,
+        }
     }
 
     /// Lists one page of streams.
@@ -44,17 +49,31 @@ impl Streams {
         request: ListRequest<StreamNamePart>,
     ) -> Result<Page<StreamInfo>> {
         // A basin that is being deleted lists the streams that are left.
-        let found = load::<BasinRecord>(self.context.store(), basin).await?.map(|found| found.doc.header);
+        let found = load::<BasinRecord>(self.context.store(), basin)
+            .await?
+            .map(|found| found.doc.header);
         let found = found.filter(|header| matches!(header.state, State::Live | State::Deleting));
-        let incarnation = found.ok_or_else(|| Error::BasinNotFound(basin.to_string()))?.incarnation;
+        let incarnation = found
+            .ok_or_else(|| Error::BasinNotFound(basin.to_string()))?
+            .incarnation;
         let Page { items, has_more } = list_catalog(&self.context, incarnation, &request).await?;
         let items = items.into_iter();
-        let items = items.map(|CatalogEntry { name, created_at_ms, cipher, .. }| StreamInfo {
-            name,
-            created_at_ms,
-            cipher,
-        });
-        Ok(Page { items: items.collect(), has_more })
+        let items = items.map(
+            |CatalogEntry {
+                 name,
+                 created_at_ms,
+                 cipher,
+                 ..
+             }| StreamInfo {
+                name,
+                created_at_ms,
+                cipher,
+            },
+        );
+        Ok(Page {
+            items: items.collect(),
+            has_more,
+        })
     }
 
     /// Creates a stream. Repeating the request with the same token and configuration is a `Noop`.
@@ -68,7 +87,10 @@ impl Streams {
         let digest = token.map(|token| creation_digest(token.as_str(), &config.encode()));
         let (found, provision) = self.provision(basin, name, config, digest).await?;
         if provision == Provision::Noop && (digest.is_none() || found.creation_digest != digest) {
-            return Err(Error::AlreadyExists { kind: "stream", name: name.to_string() });
+            return Err(Error::AlreadyExists {
+                kind: "stream",
+                name: name.to_string(),
+            });
         }
         Ok((info(name, &found), provision))
     }
@@ -88,8 +110,13 @@ impl Streams {
             }
             let record = self.containers.open_container::<BasinRecord>(basin).await?;
             let defaults = self.defaults(&record);
-            match self.set_config(&record, name, |now| defaults.replace(now, config)).await {
-                Ok((manifest, provision)) => return Ok((info(name, &manifest), provision, manifest.config)),
+            match self
+                .set_config(&record, name, |now| defaults.replace(now, config))
+                .await
+            {
+                Ok((manifest, provision)) => {
+                    return Ok((info(name, &manifest), provision, manifest.config));
+                }
                 Err(Error::StreamNotFound(_)) if deadline.has_passed() => {
                     return Err(Error::TransactionConflict(name.to_string()));
                 }
@@ -101,7 +128,11 @@ impl Streams {
     }
 
     /// Returns the resolved configuration of a stream.
-    pub(crate) async fn stream_config(&self, basin: &BasinName, name: &StreamName) -> Result<StreamConfig> {
+    pub(crate) async fn stream_config(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+    ) -> Result<StreamConfig> {
         Ok(self.live_stream(basin, name).await?.1.doc.config)
     }
 
@@ -117,13 +148,19 @@ impl Streams {
         let defaults = self.defaults(&record);
         let apply = |now: &Manifest| defaults.patch(now, patch);
         // A shorter retention frees space.
-        Ok(Purpose::Reclaim.scope(self.set_config(&record, name, apply)).await?.0.config)
+        Ok(Purpose::Reclaim
+            .scope(self.set_config(&record, name, apply))
+            .await?
+            .0
+            .config)
     }
 
     /// Makes the retention of a stream infinite, unless somebody has chosen the one that it has.
     pub(super) async fn keep_events(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         let record = self.containers.open_container::<BasinRecord>(basin).await?;
-        self.set_config(&record, name, |now| Settings::of(now).for_events()).await.map(drop)
+        self.set_config(&record, name, |now| Settings::of(now).for_events())
+            .await
+            .map(drop)
     }
 
     fn defaults(&self, basin: &BasinRecord) -> Defaults {
@@ -135,7 +172,9 @@ impl Streams {
 
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
     pub(crate) async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
-        Purpose::Reclaim.scope(self.end_named_stream(basin, name)).await
+        Purpose::Reclaim
+            .scope(self.end_named_stream(basin, name))
+            .await
     }
 
     async fn end_named_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
@@ -146,16 +185,22 @@ impl Streams {
         let basin = record.header.incarnation;
         let stream = self.containers.stream_in::<BasinRecord>(basin, name);
         let found = match stream.refresh().await {
-            Err(error) if error.is_damage() && self.lifecycle.end_if_damaged(&stream).await? => return Ok(()),
-            found => found.map_err(|error| stream_error(name, error))?.ok_or_else(not_found)?,
+            Err(error) if error.is_damage() && self.lifecycle.end_if_damaged(&stream).await? => {
+                return Ok(());
+            }
+            found => found
+                .map_err(|error| stream_error(name, error))?
+                .ok_or_else(not_found)?,
         };
         if !found.doc.header.is_live() {
             // An earlier deletion may have been interrupted before it removed the catalog entry.
             self.lifecycle.unlist(&stream, &found.doc).await?;
             return Err(not_found());
         }
-        let has_ended =
-            self.lifecycle.end_stream(&stream, found.doc.header.incarnation, |now| !now.is_feed()).await?;
+        let has_ended = self
+            .lifecycle
+            .end_stream(&stream, found.doc.header.incarnation, |now| !now.is_feed())
+            .await?;
         if has_ended { Ok(()) } else { Err(not_found()) }
     }
 
@@ -171,8 +216,13 @@ impl Streams {
         let mut backoff = self.context.backoff();
         loop {
             let record = self.containers.open_container::<BasinRecord>(basin).await?;
-            let stream = self.containers.stream_in::<BasinRecord>(record.header.incarnation, name);
-            let found = stream.refresh().await.map_err(|error| stream_error(name, error))?;
+            let stream = self
+                .containers
+                .stream_in::<BasinRecord>(record.header.incarnation, name);
+            let found = stream
+                .refresh()
+                .await
+                .map_err(|error| stream_error(name, error))?;
             if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
                 return Ok((live.doc.clone(), Provision::Noop));
             }
@@ -200,7 +250,9 @@ impl Streams {
             self.defaults(basin).create(config).write_to(manifest);
             fill(manifest);
         };
-        self.feeds.try_create::<BasinRecord>(&basin.name, new, fill).await
+        self.feeds
+            .try_create::<BasinRecord>(&basin.name, new, fill)
+            .await
     }
 
     async fn set_config(
@@ -226,7 +278,9 @@ impl Streams {
                     false => check_stream_config(basin, manifest.config, config),
                 };
                 let needs_visit = !config.expires_like(&manifest.config);
-                let due = due.as_ref().filter(|(incarnation, _)| *incarnation == manifest.header.incarnation);
+                let due = due
+                    .as_ref()
+                    .filter(|(incarnation, _)| *incarnation == manifest.header.incarnation);
                 lacks_due = needs_visit && due.is_none();
                 if settings == Settings::of(manifest) || lacks_due || allowed.is_err() {
                     return None;
@@ -234,12 +288,19 @@ impl Streams {
                 let due = due.filter(|_| needs_visit).map(|(_, due)| due.clone());
                 replaced.clone_from(&manifest.due);
                 // A client sees no change if it only names the retention that the stream had by default.
-                provision = if config == manifest.config { Provision::Noop } else { Provision::Updated };
+                provision = if config == manifest.config {
+                    Provision::Noop
+                } else {
+                    Provision::Updated
+                };
                 let mut next = manifest.reconfigured(config, due, self.context.now_ms());
                 settings.write_to(&mut next);
                 Some(next)
             };
-            let updated = stream.update(change).await.map_err(|error| stream_error(name, error))?;
+            let updated = stream
+                .update(change)
+                .await
+                .map_err(|error| stream_error(name, error))?;
             allowed?;
             match updated {
                 Updated::Changed(manifest) => {
@@ -253,7 +314,9 @@ impl Streams {
                 }
                 Updated::Unchanged(found) if lacks_due => {
                     let incarnation = found.doc.header.incarnation;
-                    let key = stream.schedule_visit(incarnation, self.context.now_ms()).await?;
+                    let key = stream
+                        .schedule_visit(incarnation, self.context.now_ms())
+                        .await?;
                     due = Some((incarnation, key));
                 }
                 Updated::Unchanged(found) => return Ok((found.doc.clone(), Provision::Noop)),
@@ -271,7 +334,11 @@ impl Streams {
             let version = stream.refresh_live().await?;
             Ok((stream, version))
         };
-        match self.containers.call_stream::<BasinRecord, _, _>(basin, name, refresh).await? {
+        match self
+            .containers
+            .call_stream::<BasinRecord, _, _>(basin, name, refresh)
+            .await?
+        {
             Called::Done(found) => Ok(found),
             Called::NoStream(_) => Err(Error::StreamNotFound(name.to_string())),
         }
@@ -279,5 +346,9 @@ impl Streams {
 }
 
 fn info(name: &StreamName, manifest: &Manifest) -> StreamInfo {
-    StreamInfo { name: name.clone(), created_at_ms: manifest.created_at_ms, cipher: manifest.cipher }
+    StreamInfo {
+        name: name.clone(),
+        created_at_ms: manifest.created_at_ms,
+        cipher: manifest.cipher,
+    }
 }

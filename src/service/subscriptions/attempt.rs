@@ -49,7 +49,10 @@ impl<'a> Attempt<'a> {
         };
         let sent = tokio::time::timeout(timeout, Box::pin(attempt.send())).await;
         let late = |_| {
-            Err(Refusal::new(attempt.timeout_cause, format!("no answer within {} ms", timeout.as_millis())))
+            Err(Refusal::new(
+                attempt.timeout_cause,
+                format!("no answer within {} ms", timeout.as_millis()),
+            ))
         };
         let mut refusal = match sent.unwrap_or_else(late) {
             Ok(sent) => return sent,
@@ -57,7 +60,9 @@ impl<'a> Attempt<'a> {
         };
         refusal.collection_epoch = collection_epoch;
         let may_park = doc.settings.park_after.is_some()
-            && attempt.span.is_some_and(|span| span.events == 1 && !span.is_resent);
+            && attempt
+                .span
+                .is_some_and(|span| span.events == 1 && !span.is_resent);
         if refusal.cause == Cause::Unclear && may_park {
             refusal.cause = Box::pin(attempt.probe()).await;
         }
@@ -66,7 +71,11 @@ impl<'a> Attempt<'a> {
 
     /// Sends an empty batch. A receiver that takes it is up, so the event before it was the cause of its failure.
     async fn probe(&mut self) -> Cause {
-        let empty = Batch { events: Vec::new(), next: self.doc.progress.position, is_resent: false };
+        let empty = Batch {
+            events: Vec::new(),
+            next: self.doc.progress.position,
+            is_resent: false,
+        };
         let (body, _) = empty.encode(self.doc, 0..0, u64::MAX);
         match tokio::time::timeout(PROBE_TIMEOUT, self.call(body.into())).await {
             Ok(Ok(_)) => Cause::Content,
@@ -77,14 +86,19 @@ impl<'a> Attempt<'a> {
     async fn send(&mut self) -> std::result::Result<Sent, Refusal> {
         let (doc, subscriptions) = (self.doc, &self.source.subscriptions);
         if let Some(stream) = wake_stream(&doc.settings) {
-            let failed = |error| Error::invalid(format!("cannot append to the wake stream: {error}"));
+            let failed =
+                |error| Error::invalid(format!("cannot append to the wake stream: {error}"));
             self.append_wake_event(&stream).await.map_err(failed)?;
             return Ok(Sent::Woken(Phase::Announced));
         }
         if doc.settings.delivery() != Delivery::Events {
             let token = subscriptions.webhook_keys().await?.token(doc);
             let answer = self.call(payload::wake(doc, &token)).await?;
-            return Ok(if payload::is_done(&answer) { Sent::Done } else { Sent::Woken(Phase::Leased) });
+            return Ok(if payload::is_done(&answer) {
+                Sent::Done
+            } else {
+                Sent::Woken(Phase::Leased)
+            });
         }
         if let Some(queue) = &doc.settings.queue {
             let url = queues::resolve(subscriptions, queue)?;
@@ -112,14 +126,24 @@ impl<'a> Attempt<'a> {
             })
         };
         for (name, sealed) in &settings.headers {
-            headers.push((name.clone(), String::from_utf8_lossy(&open("headers", sealed)?).into_owned()));
+            headers.push((
+                name.clone(),
+                String::from_utf8_lossy(&open("headers", sealed)?).into_owned(),
+            ));
         }
         let hidden: Vec<_> = headers.iter().map(|(_, value)| value.clone()).collect();
         let signature = match &settings.secret {
-            None => subscriptions.webhook_keys().await?.sign(&body, subscriptions.context.now_ms()),
+            None => subscriptions
+                .webhook_keys()
+                .await?
+                .sign(&body, subscriptions.context.now_ms()),
             Some(sealed) => {
-                let (signature, signed) =
-                    sign_standard(self.doc, &open("secret", sealed)?, &body, subscriptions.context.now_ms());
+                let (signature, signed) = sign_standard(
+                    self.doc,
+                    &open("secret", sealed)?,
+                    &body,
+                    subscriptions.context.now_ms(),
+                );
                 headers.extend(signed);
                 signature
             }
@@ -127,7 +151,13 @@ impl<'a> Attempt<'a> {
         if !self.halfway.has_passed() {
             self.timeout_cause = Cause::Unclear;
         }
-        let call = Call { url: settings.url(), signature, headers, body, needs_answer: self.span.is_none() };
+        let call = Call {
+            url: settings.url(),
+            signature,
+            headers,
+            body,
+            needs_answer: self.span.is_none(),
+        };
         match subscriptions.webhooks()?.call(call).await {
             Ok(answer) if (200..300).contains(&answer.status) => Ok(answer.body),
             Ok(answer) => Err(Refusal::of_answer(answer, &hidden)),
@@ -156,11 +186,15 @@ impl<'a> Attempt<'a> {
             return Ok((body, span, Some(memory)));
         }
         drop(body);
-        let waited =
-            tokio::time::timeout(self.halfway.remaining(), shared.oversized_bytes.acquire_many(permits))
-                .await;
+        let waited = tokio::time::timeout(
+            self.halfway.remaining(),
+            shared.oversized_bytes.acquire_many(permits),
+        )
+        .await;
         let Ok(Ok(memory)) = waited else {
-            return Err(Error::invalid("not called: slow receivers hold all memory for large events"));
+            return Err(Error::invalid(
+                "not called: slow receivers hold all memory for large events",
+            ));
         };
         self.source.refresh().await?;
         let (body, span) = self.body(bytes_max).await?;
@@ -169,25 +203,47 @@ impl<'a> Attempt<'a> {
 
     async fn body(&self, bytes_max: u64) -> Result<(Bytes, Span)> {
         let batch = self.batch(bytes_max).await?;
-        let (body, count) =
-            batch.encode(self.doc, 0..batch.events.len(), self.doc.settings.batch_bytes.unwrap_or(u64::MAX));
+        let (body, count) = batch.encode(
+            self.doc,
+            0..batch.events.len(),
+            self.doc.settings.batch_bytes.unwrap_or(u64::MAX),
+        );
         Ok((body.into(), Span::of(&batch, count)))
     }
 
     /// A parked event that is due, or else the next events.
     async fn batch(&self, bytes_max: u64) -> Result<Batch> {
-        let Subscription { settings, progress, container, .. } = self.doc;
+        let Subscription {
+            settings,
+            progress,
+            container,
+            ..
+        } = self.doc;
         if let Some((position, copy)) = progress.batches.to_resend() {
-            let event = Box::pin(self.source.subscriptions.parking().load(container, position, copy)).await?;
-            return Ok(Batch { events: vec![event], next: progress.position, is_resent: true });
+            let event = Box::pin(
+                self.source
+                    .subscriptions
+                    .parking()
+                    .load(container, position, copy),
+            )
+            .await?;
+            return Ok(Batch {
+                events: vec![event],
+                next: progress.position,
+                is_resent: true,
+            });
         }
-        let page = self.source.read(settings, progress.position, bytes_max).await?;
+        let page = self
+            .source
+            .read(settings, progress.position, bytes_max)
+            .await?;
         let mut batch = Batch {
             next: page.next,
             events: page.into_events(progress.position).collect(),
             is_resent: false,
         };
-        let count = usize::try_from(progress.batches.events_max(settings.batch_events)).unwrap_or(usize::MAX);
+        let count = usize::try_from(progress.batches.events_max(settings.batch_events))
+            .unwrap_or(usize::MAX);
         batch.next = batch.next_after(count);
         batch.events.truncate(count);
         Ok(batch)
@@ -197,11 +253,22 @@ impl<'a> Attempt<'a> {
         let subscriptions = &self.source.subscriptions;
         let properties = subscriptions.durable.durable_properties(stream).await?;
         if !properties.content_type.is_json() {
-            return Err(Error::invalid("its content type must be `application/json`"));
+            return Err(Error::invalid(
+                "its content type must be `application/json`",
+            ));
         }
-        wake_streams::mark(subscriptions.context.store(), properties.incarnation, &self.doc.entry()).await?;
+        wake_streams::mark(
+            subscriptions.context.store(),
+            properties.incarnation,
+            &self.doc.entry(),
+        )
+        .await?;
         let body = payload::wake_event(self.doc, subscriptions.context.now_ms());
-        let append = Append { content_type: Some(properties.content_type), body, ..Append::default() };
+        let append = Append {
+            content_type: Some(properties.content_type),
+            body,
+            ..Append::default()
+        };
         subscriptions.durable.append(stream, append).await?;
         Ok(())
     }

@@ -30,7 +30,11 @@ pub(crate) struct Tuning {
 
 impl Tuning {
     /// Changes the settings, and checks that they fit together.
-    pub(crate) async fn apply(&self, subscriptions: &Subscriptions, settings: &mut Settings) -> Result<()> {
+    pub(crate) async fn apply(
+        &self,
+        subscriptions: &Subscriptions,
+        settings: &mut Settings,
+    ) -> Result<()> {
         if let Some(queue) = &self.queue {
             settings.queue = Some(queues::resolve(subscriptions, queue)?.to_owned());
         }
@@ -41,16 +45,22 @@ impl Tuning {
         settings.pause_on_gone = self.pause_on_gone.unwrap_or(settings.pause_on_gone);
         if let Some(headers) = &self.headers {
             let secrets = subscriptions.secrets().await?;
-            settings.headers =
-                headers.iter().map(|(name, value)| (name.clone(), secrets.seal(value.as_bytes()))).collect();
+            settings.headers = headers
+                .iter()
+                .map(|(name, value)| (name.clone(), secrets.seal(value.as_bytes())))
+                .collect();
         }
         match &self.secret {
             Patch::Keep => {}
             Patch::Clear => settings.secret = None,
-            Patch::Set(secret) => settings.secret = Some(subscriptions.secrets().await?.seal(secret)),
+            Patch::Set(secret) => {
+                settings.secret = Some(subscriptions.secrets().await?.seal(secret))
+            }
         }
         if settings.url.is_some() == settings.queue.is_some() {
-            return Err(Error::invalid("a subscription must have either a `url` or a `queue`"));
+            return Err(Error::invalid(
+                "a subscription must have either a `url` or a `queue`",
+            ));
         }
         if settings.queue.is_some()
             && (!settings.headers.is_empty() || settings.secret.is_some() || settings.pause_on_gone)
@@ -60,7 +70,9 @@ impl Tuning {
             ));
         }
         if settings.group_by_tag.is_some() && !queues::is_fifo(settings.queue()) {
-            return Err(Error::invalid("`group_by_tag` needs a `queue` whose name ends with `.fifo`"));
+            return Err(Error::invalid(
+                "`group_by_tag` needs a `queue` whose name ends with `.fifo`",
+            ));
         }
         Ok(())
     }
@@ -77,7 +89,9 @@ impl Chosen {
     /// Their positions. Fails if one is not parked.
     fn among(&self, doc: &Subscription) -> Result<BTreeSet<u64>> {
         let parked: BTreeSet<_> = doc.progress.batches.parked.keys().copied().collect();
-        let Self::Positions(positions) = self else { return Ok(parked) };
+        let Self::Positions(positions) = self else {
+            return Ok(parked);
+        };
         match positions.difference(&parked).next() {
             Some(position) => Err(Error::invalid(format!("event {position} is not parked"))),
             None => Ok(positions.clone()),
@@ -105,12 +119,18 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    pub(super) async fn apply(&self, source: &Source, mut doc: Subscription) -> Result<Subscription> {
+    pub(super) async fn apply(
+        &self,
+        source: &Source,
+        mut doc: Subscription,
+    ) -> Result<Subscription> {
         if !self.add.is_empty() || self.remove.is_some() {
             source.scan(&mut doc).await?;
             add_streams(&source.subscriptions, &mut doc, &self.add).await?;
         }
-        let Subscription { settings, progress, .. } = &mut doc;
+        let Subscription {
+            settings, progress, ..
+        } = &mut doc;
         if let Some(stream) = &self.remove {
             match progress.links.get_mut(stream) {
                 Some(link) if settings.matches(stream) => link.is_named = false,
@@ -120,17 +140,32 @@ impl Change {
         if let Some(position) = self.position {
             move_to(source, &mut doc, position).await?;
         }
-        if let Some(url) = self.url.as_ref().filter(|url| doc.settings.url.as_ref() != Some(url)) {
+        if let Some(url) = self
+            .url
+            .as_ref()
+            .filter(|url| doc.settings.url.as_ref() != Some(url))
+        {
             // Otherwise a client could have the secrets of another one sent to itself.
             if !doc.settings.headers.is_empty() && self.tuning.headers.is_none() {
-                return Err(Error::invalid("a new `url` needs the `headers` again, or `{}` to remove them"));
+                return Err(Error::invalid(
+                    "a new `url` needs the `headers` again, or `{}` to remove them",
+                ));
             }
-            let refused =
-                || Error::invalid("a subscription of type `pull-wake`, or with a `queue`, has no `url`");
-            doc.settings.url.as_mut().ok_or_else(refused)?.clone_from(url);
+            let refused = || {
+                Error::invalid(
+                    "a subscription of type `pull-wake`, or with a `queue`, has no `url`",
+                )
+            };
+            doc.settings
+                .url
+                .as_mut()
+                .ok_or_else(refused)?
+                .clone_from(url);
         }
         if doc.settings.delivery() == Delivery::Events {
-            self.tuning.apply(&source.subscriptions, &mut doc.settings).await?;
+            self.tuning
+                .apply(&source.subscriptions, &mut doc.settings)
+                .await?;
             Box::pin(self.apply_to_events(source, &mut doc)).await?;
         } else if self.tuning != Tuning::default()
             || self.skip.or(self.park).is_some()
@@ -155,21 +190,30 @@ impl Change {
             source.scan(doc).await?;
             let next = source.next_event(doc).await?.map(|event| event.position());
             if next != Some(position) {
-                let next =
-                    next.map_or_else(|| "no event waits".to_owned(), |next| format!("that is event {next}"));
+                let next = next.map_or_else(
+                    || "no event waits".to_owned(),
+                    |next| format!("that is event {next}"),
+                );
                 return Err(Error::invalid(format!(
                     "only the next event can be skipped or parked, and {next}; got {position}"
                 )));
             }
             if self.park.is_some() {
-                let copy = source.subscriptions.parking().copy(source, doc, position).await?;
+                let copy = source
+                    .subscriptions
+                    .parking()
+                    .copy(source, doc, position)
+                    .await?;
                 doc.progress.batches.parked.insert(position, copy);
             }
             doc.progress.pass(position);
         }
         if let Some(chosen) = &self.discard {
             let positions = chosen.among(doc)?;
-            doc.progress.batches.parked.retain(|position, _| !positions.contains(position));
+            doc.progress
+                .batches
+                .parked
+                .retain(|position, _| !positions.contains(position));
         }
         if let Some(chosen) = &self.resend {
             let positions = chosen.among(doc)?;
@@ -185,11 +229,14 @@ impl Change {
 
 /// Continues at the position of a client. Everything before it counts as acknowledged.
 async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Result<()> {
-    doc.progress.move_to(resolve_position(source, position).await?);
+    doc.progress
+        .move_to(resolve_position(source, position).await?);
     doc.progress.history = source.history()?;
     // The stored tails of the named streams lack the events that were skipped. So they begin at their ends again, and the
     // first event from the position on lowers the offset of its stream.
-    let named: Vec<String> = std::mem::take(&mut doc.progress.links).into_keys().collect();
+    let named: Vec<String> = std::mem::take(&mut doc.progress.links)
+        .into_keys()
+        .collect();
     add_streams(&source.subscriptions, doc, &named).await
 }
 
@@ -222,7 +269,10 @@ pub(super) fn check_named(
         )));
     }
     if settings.wake_bucket == bucket
-        && settings.wake_stream.as_ref().is_some_and(|own| streams.contains(own))
+        && settings
+            .wake_stream
+            .as_ref()
+            .is_some_and(|own| streams.contains(own))
     {
         return Err(Error::invalid(
             "`streams` must not contain the `wake_stream`: each wake would cause another",
@@ -238,9 +288,16 @@ pub(super) async fn add_streams(
     streams: &[String],
 ) -> Result<()> {
     let bucket = doc.container.as_str();
-    let others = doc.progress.links.iter().filter(|(name, link)| link.is_named && !streams.contains(name));
+    let others = doc
+        .progress
+        .links
+        .iter()
+        .filter(|(name, link)| link.is_named && !streams.contains(name));
     check_named(bucket, &doc.settings, streams, others.count())?;
-    let targets: Vec<_> = streams.iter().filter_map(|name| durable_ref(bucket, name)).collect();
+    let targets: Vec<_> = streams
+        .iter()
+        .filter_map(|name| durable_ref(bucket, name))
+        .collect();
     let loads = futures::stream::iter(targets).map(|target| async move {
         match Box::pin(subscriptions.durable.durable_properties(&target)).await {
             Err(durable::Error::StreamNotFound(_) | durable::Error::DeletedWithForks(_)) => {
@@ -249,10 +306,20 @@ pub(super) async fn add_streams(
             properties => properties.map(|properties| (target.name, properties.tail)),
         }
     });
-    for (name, tail) in loads.buffered(LOADS_AT_ONCE).try_collect::<Vec<_>>().await? {
-        let full =
-            || Error::invalid("the subscription tracks too many streams with pending work: acknowledge some");
-        doc.progress.link(name.as_str(), tail).ok_or_else(full)?.is_named = true;
+    for (name, tail) in loads
+        .buffered(LOADS_AT_ONCE)
+        .try_collect::<Vec<_>>()
+        .await?
+    {
+        let full = || {
+            Error::invalid(
+                "the subscription tracks too many streams with pending work: acknowledge some",
+            )
+        };
+        doc.progress
+            .link(name.as_str(), tail)
+            .ok_or_else(full)?
+            .is_named = true;
     }
     Ok(())
 }

@@ -47,11 +47,18 @@ impl Documents<'_> {
 
     /// Loads this incarnation.
     pub(super) async fn load_live(self, entry: &Entry) -> Result<Stored> {
-        let found = self.load(&entry.document()).await?.filter(|found| found.doc.is_live_as(entry));
+        let found = self
+            .load(&entry.document())
+            .await?
+            .filter(|found| found.doc.is_live_as(entry));
         found.ok_or_else(|| Error::NotFound(entry.name.clone()))
     }
 
-    async fn commit(self, base: Option<&Stored>, next: &Subscription) -> Result<Outcome<Subscription>> {
+    async fn commit(
+        self,
+        base: Option<&Stored>,
+        next: &Subscription,
+    ) -> Result<Outcome<Subscription>> {
         let commit = Commit {
             id: &next.entry().document(),
             base,
@@ -68,7 +75,10 @@ impl Documents<'_> {
         base: &Stored,
         next: &mut Subscription,
     ) -> Result<Outcome<Subscription>> {
-        next.header = base.doc.header.next(base.doc.header.incarnation, State::Live);
+        next.header = base
+            .doc
+            .header
+            .next(base.doc.header.incarnation, State::Live);
         self.commit(Some(base), next).await
     }
 
@@ -81,7 +91,9 @@ impl Documents<'_> {
         for _ in 0..ATTEMPTS_MAX {
             let base = self.load_live(entry).await?;
             let mut next = change(base.doc.clone()).await?;
-            if next == base.doc || matches!(self.replace(&base, &mut next).await?, Outcome::Committed(_)) {
+            if next == base.doc
+                || matches!(self.replace(&base, &mut next).await?, Outcome::Committed(_))
+            {
                 return Ok(next);
             }
         }
@@ -97,7 +109,9 @@ impl Documents<'_> {
         for _ in 0..ATTEMPTS_MAX {
             // The base is loaded before the entry exists, so any later commit makes this creation fail.
             let base = self.load(&new.entry().document()).await?;
-            if let Some(Versioned { doc, .. }) = base.as_ref().filter(|base| base.doc.header.is_live()) {
+            if let Some(Versioned { doc, .. }) =
+                base.as_ref().filter(|base| base.doc.header.is_live())
+            {
                 if self.0.source_of(doc).await?.is_some() {
                     return Ok(doc.clone());
                 }
@@ -105,8 +119,13 @@ impl Documents<'_> {
                 continue;
             }
             let tombstone = base.as_ref().map(|base| &base.doc.header);
-            new.header = DocumentHeader::of_new_incarnation(tombstone, Incarnation::fresh(), State::Live);
-            self.0.context.store().put(&new.entry().key(), Bytes::new()).await?;
+            new.header =
+                DocumentHeader::of_new_incarnation(tombstone, Incarnation::fresh(), State::Live);
+            self.0
+                .context
+                .store()
+                .put(&new.entry().key(), Bytes::new())
+                .await?;
             match self.commit(base.as_ref(), new).await? {
                 Outcome::Committed(_) => return Ok(new.clone()),
                 Outcome::Conflict(_) => self.0.context.store().delete(&new.entry().key()).await?,
@@ -121,11 +140,16 @@ impl Documents<'_> {
         let key = Subscription::key(&id);
         for _ in 0..ATTEMPTS_MAX {
             let found = store.get(&key).await?.map(|object| {
-                let doc = Subscription::decode(&object.bytes, &id).unwrap_or_else(|_damaged| Subscription {
-                    header: DocumentHeader::first(entry.incarnation, State::Live).restored(),
-                    ..entry.tombstone(None)
+                let doc = Subscription::decode(&object.bytes, &id).unwrap_or_else(|_damaged| {
+                    Subscription {
+                        header: DocumentHeader::first(entry.incarnation, State::Live).restored(),
+                        ..entry.tombstone(None)
+                    }
                 });
-                Versioned { doc, etag: object.etag }
+                Versioned {
+                    doc,
+                    etag: object.etag,
+                }
             });
             if self.end_version(entry, found.as_ref()).await?.is_some() {
                 return Ok(());
@@ -135,12 +159,18 @@ impl Documents<'_> {
     }
 
     /// Ends an incarnation or its creation, and removes its entry. `None` if `found` is not the current version any more.
-    pub(super) async fn end_version(self, entry: &Entry, found: Option<&Stored>) -> Result<Option<()>> {
+    pub(super) async fn end_version(
+        self,
+        entry: &Entry,
+        found: Option<&Stored>,
+    ) -> Result<Option<()>> {
         let header = found.map(|found| &found.doc.header);
         // Its own tombstone, or a live document of another incarnation.
-        let has_ended =
-            header.is_some_and(|header| header.is_live() != (header.incarnation == entry.incarnation));
-        if !has_ended && let Outcome::Conflict(_) = self.commit(found, &entry.tombstone(header)).await? {
+        let has_ended = header
+            .is_some_and(|header| header.is_live() != (header.incarnation == entry.incarnation));
+        if !has_ended
+            && let Outcome::Conflict(_) = self.commit(found, &entry.tombstone(header)).await?
+        {
             return Ok(None);
         }
         self.0.context.store().delete(&entry.key()).await?;
@@ -154,11 +184,24 @@ impl Documents<'_> {
         if changed.is_none() {
             return Ok(Arc::default());
         }
-        if let Some(known) = self.0.shared.listings.get(&key).filter(|known| known.changed == changed) {
+        if let Some(known) = self
+            .0
+            .shared
+            .listings
+            .get(&key)
+            .filter(|known| known.changed == changed)
+        {
             return Ok(known);
         }
-        let revised = store.get(&revised_key(container)).await?.map(|object| object.etag);
-        let listing = Arc::new(Listing { changed, revised, entries: entries(store, container).await? });
+        let revised = store
+            .get(&revised_key(container))
+            .await?
+            .map(|object| object.etag);
+        let listing = Arc::new(Listing {
+            changed,
+            revised,
+            entries: entries(store, container).await?,
+        });
         self.0.shared.listings.insert(key, listing.clone());
         Ok(listing)
     }
@@ -169,16 +212,21 @@ impl Documents<'_> {
         if topic.stream.is_none() {
             return Ok(());
         }
-        let Some(source) = self.0.source(topic).await? else { return Ok(()) };
+        let Some(source) = self.0.source(topic).await? else {
+            return Ok(());
+        };
         for _ in 0..ATTEMPTS_MAX {
-            let has_entries = !list_all(self.0.context.store(), topic.prefix()).await?.is_empty();
+            let has_entries = !list_all(self.0.context.store(), topic.prefix())
+                .await?
+                .is_empty();
             let mark = |now: &Manifest| {
                 let mut next = (now.header.is_followed() != has_entries).then(|| now.next())?;
                 next.header.toggle_followed();
                 Some(next)
             };
-            if let Updated::Unchanged(_) =
-                Box::pin(source.stream.update(mark)).await.map_err(|error| source.failed(error))?
+            if let Updated::Unchanged(_) = Box::pin(source.stream.update(mark))
+                .await
+                .map_err(|error| source.failed(error))?
             {
                 break;
             }
@@ -207,7 +255,11 @@ impl Documents<'_> {
     async fn touch(self, key: &str) {
         if let Err(error) = self.0.context.store().put(key, random_hex().into()).await {
             let error = describe(&error);
-            tracing::warn!(error, key, "a change of a subscription may take effect with the next sweep only");
+            tracing::warn!(
+                error,
+                key,
+                "a change of a subscription may take effect with the next sweep only"
+            );
         }
     }
 }

@@ -37,18 +37,27 @@ impl Error {
     }
 
     pub(crate) fn is_missing_stream(&self) -> bool {
-        matches!(self, Self::Other(durable::Error::Other(ServiceError::StreamNotFound(_))))
+        matches!(
+            self,
+            Self::Other(durable::Error::Other(ServiceError::StreamNotFound(_)))
+        )
     }
 
     pub(crate) fn is_missing_container(&self) -> bool {
         use ServiceError::{BasinDeletionPending, BasinNotFound};
         use durable::Error::{BucketNotFound, Other};
-        matches!(self, Self::Other(BucketNotFound(_) | Other(BasinNotFound(_) | BasinDeletionPending(_))))
+        matches!(
+            self,
+            Self::Other(BucketNotFound(_) | Other(BasinNotFound(_) | BasinDeletionPending(_)))
+        )
     }
 
     /// Whether stored data cannot be used.
     pub(super) fn is_damage(&self) -> bool {
-        matches!(self, Self::Other(durable::Error::Other(ServiceError::Storage { .. })))
+        matches!(
+            self,
+            Self::Other(durable::Error::Other(ServiceError::Storage { .. }))
+        )
     }
 }
 

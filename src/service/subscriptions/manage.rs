@@ -64,9 +64,16 @@ impl Management<'_> {
             false => Err(Error::Taken(name.clone())),
         };
         if let ContainerName::Bucket(bucket) = container
-            && self.subscriptions.source(&Topic::feed(container.clone())).await?.is_none()
+            && self
+                .subscriptions
+                .source(&Topic::feed(container.clone()))
+                .await?
+                .is_none()
         {
-            self.durable_subscription(name).await?.as_ref().map_or(Ok(()), check_is_same)?;
+            self.durable_subscription(name)
+                .await?
+                .as_ref()
+                .map_or(Ok(()), check_is_same)?;
             self.durable.buckets().ensure_bucket(bucket).await?;
             let begun = self
                 .feeds
@@ -82,12 +89,19 @@ impl Management<'_> {
             });
             Box::pin(self.feeds.setup().enable_feed(container, &config)).await?;
         }
-        let source = self.required_source(container, &settings).await?.collected().await?;
+        let source = self
+            .required_source(container, &settings)
+            .await?
+            .collected()
+            .await?;
         let tail = source.tail()?;
         // A new subscription that began at the end of the stored events would get changes from before its creation.
         if position.is_none()
             && source.failure.is_some()
-            && !self.subscription(container, name).await.is_ok_and(|found| found.feed == source.id)
+            && !self
+                .subscription(container, name)
+                .await
+                .is_ok_and(|found| found.feed == source.id)
         {
             source.check_is_complete()?;
         }
@@ -108,27 +122,46 @@ impl Management<'_> {
         add_streams(self.subscriptions, &mut new, &settings.streams).await?;
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         check_is_same(&stored)?;
-        let provision = if stored == new { Provision::Created } else { Provision::Noop };
+        let provision = if stored == new {
+            Provision::Created
+        } else {
+            Provision::Noop
+        };
         Documents(self.subscriptions).announce(&source.topic).await;
         Ok((Status::committed(&source, stored, tail).await, provision))
     }
 
     async fn check_receiver(self, url: Option<&str>) -> Result<()> {
         let Some(url) = url else { return Ok(()) };
-        self.subscriptions.webhooks()?.check(url).await.map_err(Error::UrlRejected)
+        self.subscriptions
+            .webhooks()?
+            .check(url)
+            .await
+            .map_err(Error::UrlRejected)
     }
 
     /// The feed or stream that these settings follow.
-    async fn required_source(self, container: &ContainerName, settings: &Settings) -> Result<Source> {
+    async fn required_source(
+        self,
+        container: &ContainerName,
+        settings: &Settings,
+    ) -> Result<Source> {
         let (ContainerName::Basin(basin), Some(name)) = (container, &settings.stream) else {
             return self.required_feed(container).await;
         };
-        let name =
-            StreamName::try_from(name.as_str()).map_err(|why| Error::invalid(format!("`stream`: {why}")))?;
+        let name = StreamName::try_from(name.as_str())
+            .map_err(|why| Error::invalid(format!("`stream`: {why}")))?;
         let containers = &self.subscriptions.containers;
-        let basin = containers.open_container::<BasinRecord>(basin).await?.header.incarnation;
+        let basin = containers
+            .open_container::<BasinRecord>(basin)
+            .await?
+            .header
+            .incarnation;
         let stream = containers.stream_in::<BasinRecord>(basin, &name);
-        let topic = Topic { container: container.clone(), stream: Some(stream.identity.hash()) };
+        let topic = Topic {
+            container: container.clone(),
+            stream: Some(stream.identity.hash()),
+        };
         let source = self
             .subscriptions
             .source(&topic)
@@ -146,7 +179,11 @@ impl Management<'_> {
     }
 
     async fn required_feed(self, container: &ContainerName) -> Result<Source> {
-        if let Some(source) = self.subscriptions.source(&Topic::feed(container.clone())).await? {
+        if let Some(source) = self
+            .subscriptions
+            .source(&Topic::feed(container.clone()))
+            .await?
+        {
             return Ok(source);
         }
         // Fails if the container is missing.
@@ -155,10 +192,21 @@ impl Management<'_> {
     }
 
     /// Finds a subscription of any bucket.
-    pub(crate) async fn durable_subscription(self, name: &SubscriptionName) -> Result<Option<Subscription>> {
-        let found = Documents(self.subscriptions).load(&SubscriptionKey::durable(name)).await?;
-        let Some(found) = found.filter(|found| found.doc.header.is_live()) else { return Ok(None) };
-        Ok(self.subscriptions.source_of(&found.doc).await?.map(|_| found.doc))
+    pub(crate) async fn durable_subscription(
+        self,
+        name: &SubscriptionName,
+    ) -> Result<Option<Subscription>> {
+        let found = Documents(self.subscriptions)
+            .load(&SubscriptionKey::durable(name))
+            .await?;
+        let Some(found) = found.filter(|found| found.doc.header.is_live()) else {
+            return Ok(None);
+        };
+        Ok(self
+            .subscriptions
+            .source_of(&found.doc)
+            .await?
+            .map(|_| found.doc))
     }
 
     /// Loads a subscription of this container. Its feed may have ended.
@@ -202,13 +250,18 @@ impl Management<'_> {
         after: &str,
         limit: usize,
     ) -> Result<Page<Status>> {
-        let mut page = Page { items: Vec::new(), has_more: false };
+        let mut page = Page {
+            items: Vec::new(),
+            has_more: false,
+        };
         let feed = match self.required_feed(container).await {
             Err(Error::NoFeed(_)) => None,
             feed => Some(feed?),
         };
         let mut entries = entries(self.context.store(), container).await?;
-        entries.retain(|entry| entry.name.as_str() > after && (entry.stream.is_some() || feed.is_some()));
+        entries.retain(|entry| {
+            entry.name.as_str() > after && (entry.stream.is_some() || feed.is_some())
+        });
         let feed = &match feed.filter(|_| entries.iter().any(|entry| entry.stream.is_none())) {
             Some(feed) => Some(feed.collected().await?),
             None => None,
@@ -221,7 +274,9 @@ impl Management<'_> {
                 status => status,
             }
         });
-        let found = loads.buffered(LOADS_AT_ONCE).try_filter_map(|status| std::future::ready(Ok(status)));
+        let found = loads
+            .buffered(LOADS_AT_ONCE)
+            .try_filter_map(|status| std::future::ready(Ok(status)));
         page.items = found.take(limit + 1).try_collect().await?;
         page.has_more = page.items.len() > limit;
         page.items.truncate(limit);
@@ -229,12 +284,23 @@ impl Management<'_> {
     }
 
     async fn listed_status(self, entry: &Entry, feed: Option<Source>) -> Result<Option<Status>> {
-        let Some(doc) = load_listed(self.context.store(), entry, feed.as_ref().map(|feed| feed.id)).await?
+        let Some(doc) = load_listed(
+            self.context.store(),
+            entry,
+            feed.as_ref().map(|feed| feed.id),
+        )
+        .await?
         else {
             return Ok(None);
         };
-        let source = if doc.stream.is_some() { self.subscriptions.source_of(&doc).await? } else { feed };
-        let Some(source) = source else { return Ok(None) };
+        let source = if doc.stream.is_some() {
+            self.subscriptions.source_of(&doc).await?
+        } else {
+            feed
+        };
+        let Some(source) = source else {
+            return Ok(None);
+        };
         Status::new(&source, doc).await.map(Some)
     }
 
@@ -253,11 +319,12 @@ impl Management<'_> {
         entries.truncate(SEARCHED_MAX);
         entries.dedup_by(|a, b| a.container == b.container);
         let loads = futures::stream::iter(entries).map(|first: Entry| async move {
-            let listed = match Box::pin(self.list_subscriptions(&first.container, "", SEARCHED_MAX)).await {
-                Err(error) if error.is_missing_container() => Vec::new(),
-                Err(error) if error.is_damage() => return Ok(vec![first]),
-                page => page?.items,
-            };
+            let listed =
+                match Box::pin(self.list_subscriptions(&first.container, "", SEARCHED_MAX)).await {
+                    Err(error) if error.is_missing_container() => Vec::new(),
+                    Err(error) if error.is_damage() => return Ok(vec![first]),
+                    page => page?.items,
+                };
             let failing = listed
                 .iter()
                 .map(|status| &status.doc)
@@ -265,22 +332,36 @@ impl Management<'_> {
             Ok::<_, Error>(failing.map(Subscription::entry).collect())
         });
         let found: Vec<_> = loads.buffered(LOADS_AT_ONCE).try_collect().await?;
-        Ok(Page { items: found.into_iter().flatten().collect(), has_more })
+        Ok(Page {
+            items: found.into_iter().flatten().collect(),
+            has_more,
+        })
     }
 
     /// Changes this incarnation of a subscription.
-    pub(crate) async fn change_subscription(self, doc: &Subscription, change: &Change) -> Result<Status> {
+    pub(crate) async fn change_subscription(
+        self,
+        doc: &Subscription,
+        change: &Change,
+    ) -> Result<Status> {
         self.check_receiver(change.url.as_deref()).await?;
         let source = self.subscriptions.collected_source(doc).await?;
         let tail = source.tail()?;
-        let changed =
-            Documents(self.subscriptions).change(&doc.entry(), |doc| change.apply(&source, doc)).await?;
-        Documents(self.subscriptions).announce_revision(&source.topic).await;
+        let changed = Documents(self.subscriptions)
+            .change(&doc.entry(), |doc| change.apply(&source, doc))
+            .await?;
+        Documents(self.subscriptions)
+            .announce_revision(&source.topic)
+            .await;
         Ok(Status::committed(&source, changed, tail).await)
     }
 
     /// Deletes a subscription if it exists.
-    pub(crate) async fn unsubscribe(self, container: &ContainerName, name: &SubscriptionName) -> Result<()> {
+    pub(crate) async fn unsubscribe(
+        self,
+        container: &ContainerName,
+        name: &SubscriptionName,
+    ) -> Result<()> {
         let ending = match self.subscription(container, name).await {
             Ok(doc) => vec![doc.entry()],
             Err(Error::NotFound(_)) => return Ok(()),
@@ -303,8 +384,8 @@ impl Management<'_> {
         saved: &Bytes,
         position: Option<u64>,
     ) -> Result<()> {
-        let mut new =
-            Subscription::decode_any(saved).map_err(|e| crate::storage::Error::damaged("backup", e))?;
+        let mut new = Subscription::decode_any(saved)
+            .map_err(|e| crate::storage::Error::damaged("backup", e))?;
         let source = self.required_source(container, &new.settings).await?;
         if new.settings.wake_bucket == new.container.as_str() {
             new.settings.wake_bucket = container.as_str().to_owned();
@@ -315,9 +396,15 @@ impl Management<'_> {
         // The receiver may have quoted an event that the restore has erased.
         new.progress.batches.forget_answer_before(u64::MAX);
         new.progress.is_paused = true;
-        position.into_iter().for_each(|position| new.progress.move_to(position));
+        position
+            .into_iter()
+            .for_each(|position| new.progress.move_to(position));
         new.progress.position = new.progress.position.min(source.refresh().await?);
         let stored = Documents(self.subscriptions).create(&mut new).await?;
-        if stored.container == *container { Ok(()) } else { Err(Error::Taken(new.name)) }
+        if stored.container == *container {
+            Ok(())
+        } else {
+            Err(Error::Taken(new.name))
+        }
     }
 }

@@ -157,12 +157,22 @@ pub(crate) struct Subscriptions {
 impl Subscriptions {
     pub(crate) fn new(lifecycle: &Lifecycle, feeds: Feeds, durable: DurableStreams) -> Self {
         let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
-        Self { shared: Arc::new(Shared::new(&context)), context, containers, feeds, durable }
+        Self {
+            shared: Arc::new(Shared::new(&context)),
+            context,
+            containers,
+            feeds,
+            durable,
+        }
     }
 
     /// A handle that shares the state of this one, and reads feeds and streams with the rights of another caller.
     pub(crate) fn with_readers(&self, feeds: Feeds, durable: DurableStreams) -> Self {
-        Self { feeds, durable, ..self.clone() }
+        Self {
+            feeds,
+            durable,
+            ..self.clone()
+        }
     }
 
     /// Does the part of a sweep that concerns subscriptions. Yields the number of failures.
@@ -171,11 +181,19 @@ impl Subscriptions {
     }
 
     pub(crate) fn manage(&self) -> Management<'_> {
-        Management { context: &self.context, feeds: &self.feeds, durable: &self.durable, subscriptions: self }
+        Management {
+            context: &self.context,
+            feeds: &self.feeds,
+            durable: &self.durable,
+            subscriptions: self,
+        }
     }
 
     pub(crate) fn workers(&self) -> Workers<'_> {
-        Workers { context: &self.context, subscriptions: self }
+        Workers {
+            context: &self.context,
+            subscriptions: self,
+        }
     }
 
     /// Sets how webhooks are sent. Only the first call counts, and `api::router` makes one, for public addresses.
@@ -198,16 +216,26 @@ impl Subscriptions {
     }
 
     /// The streams with copies of the parked events of a container, also of deleted subscriptions. They were loaded just now.
-    pub(crate) async fn parked_streams(&self, container: &ContainerName) -> ServiceResult<Vec<Arc<Stream>>> {
-        let ContainerName::Basin(basin) = container else { return Ok(Vec::new()) };
+    pub(crate) async fn parked_streams(
+        &self,
+        container: &ContainerName,
+    ) -> ServiceResult<Vec<Arc<Stream>>> {
+        let ContainerName::Basin(basin) = container else {
+            return Ok(Vec::new());
+        };
         let load = |stream: Arc<Stream>| async move { stream.refresh_live().await.map(|_| stream) };
-        let found = self.containers.call_stream::<BasinRecord, _, _>(basin, &parked_name(), load).await?;
+        let found = self
+            .containers
+            .call_stream::<BasinRecord, _, _>(basin, &parked_name(), load)
+            .await?;
         Ok(found.done().into_iter().collect())
     }
 
     /// Asks for a delivery of the followed streams to which this process has appended. For a process without a background.
     pub(crate) async fn announce_appends(&self) {
-        let Some(queue) = self.shared.queue.get() else { return };
+        let Some(queue) = self.shared.queue.get() else {
+            return;
+        };
         let mut appends = BTreeSet::new();
         loop {
             match self.shared.appends.lock().try_recv() {
@@ -225,9 +253,17 @@ impl Subscriptions {
 
     /// The feed or a stream of a container that this process has used.
     fn topic_of(&self, id: Incarnation, stream: Option<StreamHash>) -> Option<Topic> {
-        let find =
-            || self.containers.all_cached().find(|(_, cached)| *cached == id).map(|(name, _)| name).ok_or(());
-        Some(Topic { container: self.shared.names.get_or_insert_with(&id, find).ok()?, stream })
+        let find = || {
+            self.containers
+                .all_cached()
+                .find(|(_, cached)| *cached == id)
+                .map(|(name, _)| name)
+                .ok_or(())
+        };
+        Some(Topic {
+            container: self.shared.names.get_or_insert_with(&id, find).ok()?,
+            stream,
+        })
     }
 
     fn webhooks(&self) -> Result<&dyn Webhooks> {
@@ -243,13 +279,22 @@ impl Subscriptions {
 
     /// Derives the keys. Neither the store nor the root token alone is enough for that.
     pub(crate) async fn webhook_keys(&self) -> Result<Keys> {
-        let mut keys = Keys::derive(self.signing_seed().await?, &self.webhooks()?.root_keys().await);
-        self.shared.former_keys.add_to(&mut keys, &self.context).await;
+        let mut keys = Keys::derive(
+            self.signing_seed().await?,
+            &self.webhooks()?.root_keys().await,
+        );
+        self.shared
+            .former_keys
+            .add_to(&mut keys, &self.context)
+            .await;
         Ok(keys)
     }
 
     async fn signing_seed(&self) -> Result<&Bytes> {
-        self.shared.signing_seed.get_or_try_init(|| ensure_signing_seed(&self.context)).await
+        self.shared
+            .signing_seed
+            .get_or_try_init(|| ensure_signing_seed(&self.context))
+            .await
     }
 
     async fn secrets(&self) -> Result<Secrets> {
@@ -263,12 +308,19 @@ impl Subscriptions {
 
     /// The feed or stream of a subscription. Without it, the subscription has ended.
     async fn source_of(&self, doc: &Subscription) -> Result<Option<Source>> {
-        Ok(self.source(&doc.topic()).await?.filter(|source| source.id == doc.feed))
+        Ok(self
+            .source(&doc.topic())
+            .await?
+            .filter(|source| source.id == doc.feed))
     }
 
     /// The feed or stream of a subscription, after an attempt to collect all changes that were acknowledged until now.
     async fn collected_source(&self, doc: &Subscription) -> Result<Source> {
-        self.source_of(doc).await?.ok_or_else(|| Error::NotFound(doc.name.clone()))?.collected().await
+        self.source_of(doc)
+            .await?
+            .ok_or_else(|| Error::NotFound(doc.name.clone()))?
+            .collected()
+            .await
     }
 }
 
@@ -279,5 +331,9 @@ pub(crate) fn wake_stream(settings: &Settings) -> Option<DurableRef> {
 
 fn durable_ref(bucket: &str, name: &str) -> Option<DurableRef> {
     let (bucket, name) = (bucket.try_into().ok()?, name.try_into().ok()?);
-    Some(DurableRef { bucket, name, missing_bucket: MissingBucket::Refuse })
+    Some(DurableRef {
+        bucket,
+        name,
+        missing_bucket: MissingBucket::Refuse,
+    })
 }

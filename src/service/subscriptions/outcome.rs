@@ -70,7 +70,14 @@ impl Refusal {
     }
 
     /// An answer that is no success. It may quote the secret values of headers, which are removed.
-    pub(super) fn of_answer(Answer { status, body, retry_after }: Answer, secrets: &[String]) -> Self {
+    pub(super) fn of_answer(
+        Answer {
+            status,
+            body,
+            retry_after,
+        }: Answer,
+        secrets: &[String],
+    ) -> Self {
         let cause = match status {
             413 => Cause::Size,
             ..=399 | 401 | 402 | 405 | 407 | GONE | 429 | 503 => Cause::Outage,
@@ -84,14 +91,23 @@ impl Refusal {
             .iter()
             .flat_map(|value| value.split(|c: char| !c.is_ascii_alphanumeric()))
             .filter(|part| part.len() >= SECRET_PART_BYTES_MIN);
-        for secret in secrets.iter().map(String::as_str).filter(|value| !value.is_empty()).chain(parts) {
+        for secret in secrets
+            .iter()
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
+            .chain(parts)
+        {
             answer = answer.replace(secret, "…");
         }
         if matches!(status, 401 | 403 | 407) && !secrets.is_empty() {
             answer.clear();
         }
         answer.truncate(answer.floor_char_boundary(ANSWER_BYTES_MAX));
-        let note = if (300..400).contains(&status) { "; Leat follows no redirects" } else { "" };
+        let note = if (300..400).contains(&status) {
+            "; Leat follows no redirects"
+        } else {
+            ""
+        };
         let message = format!("the receiver answered with status {status}{note}");
         Self {
             message,
@@ -109,15 +125,33 @@ impl Refusal {
         let mut pause_ms = retry_pause_ms(progress.failures);
         match span {
             // It must not block the others a second time.
-            Some(Span { is_resent: true, first, .. }) if self.cause != Cause::Outage => {
-                progress.batches.parked.entry(first).and_modify(|copy| copy.is_due = false);
+            Some(Span {
+                is_resent: true,
+                first,
+                ..
+            }) if self.cause != Cause::Outage => {
+                progress
+                    .batches
+                    .parked
+                    .entry(first)
+                    .and_modify(|copy| copy.is_due = false);
                 let message = format!("event {first} stays parked: {}", self.message);
-                progress.last_error = Some(Failure { at_ms: now_ms, message });
+                progress.last_error = Some(Failure {
+                    at_ms: now_ms,
+                    message,
+                });
                 if self.cause.may_be_event() {
                     progress.end_wake();
                 }
             }
-            Some(Span { is_resent: false, first, last, events, expired, .. }) => {
+            Some(Span {
+                is_resent: false,
+                first,
+                last,
+                events,
+                expired,
+                ..
+            }) => {
                 let failed = FailedBatch {
                     first,
                     last,
@@ -130,13 +164,18 @@ impl Refusal {
                 };
                 let refusals = progress.batches.fail(failed, self.cause);
                 if self.cause.may_be_event() {
-                    pause_ms =
-                        if self.cause == Cause::Size && events > 1 { 0 } else { retry_pause_ms(refusals) };
+                    pause_ms = if self.cause == Cause::Size && events > 1 {
+                        0
+                    } else {
+                        retry_pause_ms(refusals)
+                    };
                 }
             }
             _ => {}
         }
-        progress.retry_at(now_ms + pause_ms.max(u64::try_from(self.retry_after.as_millis()).unwrap_or(0)));
+        progress.retry_at(
+            now_ms + pause_ms.max(u64::try_from(self.retry_after.as_millis()).unwrap_or(0)),
+        );
         progress.is_paused |= doc.settings.pause_on_gone && self.status == Some(GONE);
     }
 }
@@ -160,7 +199,12 @@ pub(super) enum Sent {
 
 impl Sent {
     /// Applies the outcome of the attempt in `sent` to the current version, unless its wake has ended.
-    pub(super) fn record(&self, sent: &Subscription, mut current: Subscription, now_ms: u64) -> Subscription {
+    pub(super) fn record(
+        &self,
+        sent: &Subscription,
+        mut current: Subscription,
+        now_ms: u64,
+    ) -> Subscription {
         let progress = &mut current.progress;
         if !sent
             .progress
@@ -171,7 +215,12 @@ impl Sent {
             return current;
         }
         match self {
-            Self::Batch(Span { is_resent: true, first, expired, .. }) => {
+            Self::Batch(Span {
+                is_resent: true,
+                first,
+                expired,
+                ..
+            }) => {
                 progress.batches.parked.remove(first);
                 progress.miss(*expired, now_ms);
                 progress.end_wake();

@@ -43,7 +43,12 @@ pub(crate) struct Parking<'a>(pub(super) &'a Subscriptions);
 
 impl Parking<'_> {
     /// Stores a copy of the next event of a subscription, which must have this position.
-    pub(super) async fn copy(self, source: &Source, doc: &Subscription, position: u64) -> Result<Parked> {
+    pub(super) async fn copy(
+        self,
+        source: &Source,
+        doc: &Subscription,
+        position: u64,
+    ) -> Result<Parked> {
         if doc.progress.batches.parked.len() >= PARKED_MAX {
             return Err(Error::invalid(format!(
                 "the subscription has {PARKED_MAX} parked events: resend or discard some"
@@ -51,7 +56,8 @@ impl Parking<'_> {
         }
         for _ in 0..ATTEMPTS_MAX {
             // An erasure changes the fencing token after it has erased the source. So the token is loaded before the event.
-            let Some((stream, version)) = Box::pin(self.try_ensure_stream(&doc.container)).await? else {
+            let Some((stream, version)) = Box::pin(self.try_ensure_stream(&doc.container)).await?
+            else {
                 continue;
             };
             source.refresh().await?;
@@ -60,17 +66,25 @@ impl Parking<'_> {
                 Some(Event::Expired { position: last, .. }) if last >= position => {
                     let count = (position + 1).saturating_sub(doc.progress.position);
                     let earlier_copy = doc.progress.batches.parked.get(&position).copied();
-                    return Ok(earlier_copy.unwrap_or(Parked::of_expired(count, self.0.context.now_ms())));
+                    return Ok(
+                        earlier_copy.unwrap_or(Parked::of_expired(count, self.0.context.now_ms()))
+                    );
                 }
                 event => event.filter(|event| event.position() == position),
             };
-            let not_next = || Error::invalid(format!("event {position} is not the next one any more"));
+            let not_next =
+                || Error::invalid(format!("event {position} is not the next one any more"));
             let event = event.ok_or_else(not_next)?;
             let reason = Record::default().with_header(REASON, reason(source, doc, &event));
             let room = RECORD_METERED_BYTES_MAX.saturating_sub(reason.metered_bytes());
-            let fits =
-                |event: &Event| matches!(event, Event::Change(_, record) if record.metered_bytes() <= room);
-            let Event::Change(event, SequencedRecord { mut headers, body, .. }) = event.shrunk(fits) else {
+            let fits = |event: &Event| matches!(event, Event::Change(_, record) if record.metered_bytes() <= room);
+            let Event::Change(
+                event,
+                SequencedRecord {
+                    mut headers, body, ..
+                },
+            ) = event.shrunk(fits)
+            else {
                 return Err(not_next());
             };
             // After a repair, the position can mean another event.
@@ -84,11 +98,18 @@ impl Parking<'_> {
             }
             headers.extend(reason.headers);
             let mut input = AppendInput::internal(
-                Record { timestamp: Some(self.0.context.now_ms()), headers, body },
+                Record {
+                    timestamp: Some(self.0.context.now_ms()),
+                    headers,
+                    body,
+                },
                 None,
             );
             input.fencing_token = Some(version.doc.log.fencing_token.clone());
-            match stream.append(Arc::new(input), Some(version.doc.header.incarnation)).await {
+            match stream
+                .append(Arc::new(input), Some(version.doc.header.incarnation))
+                .await
+            {
                 Ok(ack) => {
                     return Ok(Parked {
                         seq_num: ack.start.seq_num,
@@ -110,34 +131,62 @@ impl Parking<'_> {
         container: &ContainerName,
     ) -> Result<Option<(Arc<Stream>, Arc<ManifestVersion>)>> {
         let ContainerName::Basin(basin) = container else {
-            return Err(Error::invalid("only a subscription of a basin parks events"));
+            return Err(Error::invalid(
+                "only a subscription of a basin parks events",
+            ));
         };
-        let record = self.0.containers.open_container::<BasinRecord>(basin).await?;
-        let stream = self.0.containers.stream_in::<BasinRecord>(record.header.incarnation, &parked_name());
+        let record = self
+            .0
+            .containers
+            .open_container::<BasinRecord>(basin)
+            .await?;
+        let stream = self
+            .0
+            .containers
+            .stream_in::<BasinRecord>(record.header.incarnation, &parked_name());
         if let Some(version) = live_version(&stream).await? {
             return Ok(Some((stream, version)));
         }
         let tombstone = stream.known().filter(|known| !known.doc.header.is_live());
         // Events of encrypted streams are references.
-        let new = NewStream { cipher: None, ..NewStream::in_basin(&record, &stream, tombstone.as_deref()) };
+        let new = NewStream {
+            cipher: None,
+            ..NewStream::in_basin(&record, &stream, tombstone.as_deref())
+        };
         let config = StreamConfigLayer {
             retention_policy: Some(RetentionPolicy::Infinite),
             ..StreamConfigLayer::default()
         };
         let fill = |first: &mut Manifest| first.config = config.resolve(StorageClass::Standard);
-        self.0.feeds.try_create::<BasinRecord>(basin, new, fill).await?;
+        self.0
+            .feeds
+            .try_create::<BasinRecord>(basin, new, fill)
+            .await?;
         Ok(None)
     }
 
     /// Reads a parked event from the current version of the stream.
-    pub(super) async fn load(self, container: &ContainerName, position: u64, copy: Parked) -> Result<Event> {
+    pub(super) async fn load(
+        self,
+        container: &ContainerName,
+        position: u64,
+        copy: Parked,
+    ) -> Result<Event> {
         let stream = self.0.parked_streams(container).await?.pop();
         Ok(read(stream.as_deref(), position, copy).await?.event)
     }
 
     /// Lists the parked events of a subscription from a position on.
-    pub(crate) async fn list(self, doc: &Subscription, from: u64, limit: usize) -> Result<Page<ParkedEvent>> {
-        self.0.source_of(doc).await?.ok_or_else(|| Error::NotFound(doc.name.clone()))?;
+    pub(crate) async fn list(
+        self,
+        doc: &Subscription,
+        from: u64,
+        limit: usize,
+    ) -> Result<Page<ParkedEvent>> {
+        self.0
+            .source_of(doc)
+            .await?
+            .ok_or_else(|| Error::NotFound(doc.name.clone()))?;
         let stream = self.0.parked_streams(&doc.container).await?.pop();
         let (mut items, mut bytes) = (Vec::new(), 0);
         for (position, copy) in doc.progress.batches.parked.range(from..) {
@@ -146,11 +195,17 @@ impl Parking<'_> {
                 bytes += record.metered_bytes();
             }
             if items.len() >= limit || bytes > BATCH_METERED_BYTES_MAX {
-                return Ok(Page { items, has_more: true });
+                return Ok(Page {
+                    items,
+                    has_more: true,
+                });
             }
             items.push(item);
         }
-        Ok(Page { items, has_more: false })
+        Ok(Page {
+            items,
+            has_more: false,
+        })
     }
 }
 
@@ -174,7 +229,10 @@ fn reason(source: &Source, Subscription { progress, .. }: &Subscription, event: 
 /// Reads a copy. One that a client has trimmed or deleted counts as an expired event.
 async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<ParkedEvent> {
     let mut parked = ParkedEvent {
-        event: Event::Expired { position, count: copy.expired.unwrap_or(1) },
+        event: Event::Expired {
+            position,
+            count: copy.expired.unwrap_or(1),
+        },
         parked_at: rfc3339(copy.at_ms),
         reason: None,
         resending: copy.is_due,
@@ -182,16 +240,27 @@ async fn read(stream: Option<&Stream>, position: u64, copy: Parked) -> Result<Pa
     let version = stream
         .and_then(|stream| stream.known_live().ok())
         .filter(|known| copy.seq_num < known.doc.log.next_seq_num);
-    let Some((stream, version)) = stream.zip(version) else { return Ok(parked) };
+    let Some((stream, version)) = stream.zip(version) else {
+        return Ok(parked);
+    };
     let batch = Box::pin(stream.read_batch(&version, copy.seq_num, ReadLimits::default(), 1)).await;
-    let records = batch.map_err(|error| stream_error(&parked_name(), error))?.records;
-    if let Some(mut record) =
-        records.into_iter().find(|record| (record.seq_num, record.timestamp) == (copy.seq_num, copy.at_ms))
+    let records = batch
+        .map_err(|error| stream_error(&parked_name(), error))?
+        .records;
+    if let Some(mut record) = records
+        .into_iter()
+        .find(|record| (record.seq_num, record.timestamp) == (copy.seq_num, copy.at_ms))
         && let Some(event) = FeedEvent::parse(&record)
     {
         let reason = record.headers.pop_if(|last| last.name == REASON);
         parked.reason = reason.map(|header| String::from_utf8_lossy(&header.value).into_owned());
-        parked.event = Event::Change(event, SequencedRecord { seq_num: position, ..record });
+        parked.event = Event::Change(
+            event,
+            SequencedRecord {
+                seq_num: position,
+                ..record
+            },
+        );
     }
     Ok(parked)
 }

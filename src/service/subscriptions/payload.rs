@@ -35,26 +35,48 @@ impl Event {
 
     /// Makes a reference of an event that does not fit. It keeps type, tags and id if these fit.
     pub(super) fn shrunk(self, fits: impl Fn(&Self) -> bool) -> Self {
-        let Self::Change(event, record) = &self else { return self };
+        let Self::Change(event, record) = &self else {
+            return self;
+        };
         if !matches!(event.kind, EventKind::Record | EventKind::Reference) || fits(&self) {
             return self;
         }
-        let event = FeedEvent { kind: EventKind::Reference, ..event.clone() };
-        let with_headers = |names: &[&str]| {
-            let Record { mut headers, body, .. } = event.encode(EventForm::Headers, None);
-            headers.extend(
-                record.headers.iter().filter(|header| names.iter().any(|name| header.name == name)).cloned(),
-            );
-            Self::Change(event.clone(), SequencedRecord { headers, body, ..*record })
+        let event = FeedEvent {
+            kind: EventKind::Reference,
+            ..event.clone()
         };
-        Some(with_headers(&[TYPE, TAG, ID])).filter(fits).unwrap_or_else(|| with_headers(&[]))
+        let with_headers = |names: &[&str]| {
+            let Record {
+                mut headers, body, ..
+            } = event.encode(EventForm::Headers, None);
+            headers.extend(
+                record
+                    .headers
+                    .iter()
+                    .filter(|header| names.iter().any(|name| header.name == name))
+                    .cloned(),
+            );
+            Self::Change(
+                event.clone(),
+                SequencedRecord {
+                    headers,
+                    body,
+                    ..*record
+                },
+            )
+        };
+        Some(with_headers(&[TYPE, TAG, ID]))
+            .filter(fits)
+            .unwrap_or_else(|| with_headers(&[]))
     }
 
     /// The JSON, without the two characters that SQS refuses.
     fn to_json(&self) -> String {
         let json = serde_json::to_string(self).expect("all keys are text");
         match json.as_bytes().contains(&0xef) {
-            true => json.replace('\u{fffe}', r"\ufffe").replace('\u{ffff}', r"\uffff"),
+            true => json
+                .replace('\u{fffe}', r"\ufffe")
+                .replace('\u{ffff}', r"\uffff"),
             false => json,
         }
     }
@@ -63,7 +85,11 @@ impl Event {
 impl Serialize for Event {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            &Self::Expired { position, count } => Fields::Expired { position, r#type: "expired", count },
+            &Self::Expired { position, count } => Fields::Expired {
+                position,
+                r#type: "expired",
+                count,
+            },
             Self::Change(event, record) => Fields::new(event, record),
         }
         .serialize(serializer)
@@ -100,9 +126,16 @@ impl<'a> Fields<'a> {
         } else {
             usize::MAX
         };
-        let headers = record.headers.iter().skip(own).map(|header| [&header.name, &header.value]);
-        let is_text =
-            headers.clone().flatten().chain([&record.body]).all(|part| std::str::from_utf8(part).is_ok());
+        let headers = record
+            .headers
+            .iter()
+            .skip(own)
+            .map(|header| [&header.name, &header.value]);
+        let is_text = headers
+            .clone()
+            .flatten()
+            .chain([&record.body])
+            .all(|part| std::str::from_utf8(part).is_ok());
         let encode = |part: &'a Bytes| match is_text {
             true => String::from_utf8_lossy(part),
             false => BASE64_STANDARD.encode(part).into(),
@@ -138,8 +171,17 @@ impl Batch {
     }
 
     /// A body with the events in this range, or as many as fit, and their number. The first may become a reference.
-    pub(super) fn encode(&self, doc: &Subscription, range: Range<usize>, bytes_max: u64) -> (String, usize) {
-        let resent = if self.is_resent { r#""resent":true,"# } else { "" };
+    pub(super) fn encode(
+        &self,
+        doc: &Subscription,
+        range: Range<usize>,
+        bytes_max: u64,
+    ) -> (String, usize) {
+        let resent = if self.is_resent {
+            r#""resent":true,"#
+        } else {
+            ""
+        };
         // These names need no escapes.
         let (name, basin, feed) = (&doc.name, doc.container.as_str(), doc.feed);
         let body = |next: u64, events: &str| {
@@ -147,7 +189,9 @@ impl Batch {
                 r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}",{resent}"next_position":{next},"events":[{events}]}}"#
             )
         };
-        let room = usize::try_from(bytes_max).unwrap_or(usize::MAX).saturating_sub(body(self.next, "").len());
+        let room = usize::try_from(bytes_max)
+            .unwrap_or(usize::MAX)
+            .saturating_sub(body(self.next, "").len());
         let (mut events, mut count) = (String::new(), 0);
         for event in self.events.iter().take(range.end).skip(range.start) {
             let json = event.to_json();
@@ -155,7 +199,10 @@ impl Batch {
                 events = if json.len() <= room {
                     json
                 } else {
-                    event.clone().shrunk(|event| event.to_json().len() <= room).to_json()
+                    event
+                        .clone()
+                        .shrunk(|event| event.to_json().len() <= room)
+                        .to_json()
                 };
             } else if events.len() + json.len() < room {
                 events.extend([",", &json]);
@@ -180,7 +227,11 @@ fn stream(doc: &Subscription, name: &str, link: &Link, tail: u64) -> Value {
 
 /// All tracked streams.
 pub(crate) fn listed_streams(doc: &Subscription) -> Value {
-    doc.progress.links.iter().map(|(name, link)| stream(doc, name, link, link.tail)).collect()
+    doc.progress
+        .links
+        .iter()
+        .map(|(name, link)| stream(doc, name, link, link.tail))
+        .collect()
 }
 
 /// The streams of the current wake.
@@ -207,7 +258,11 @@ pub(super) fn wake(doc: &Subscription, token: &str) -> Bytes {
 
 /// The current wake, for a wake stream.
 pub(super) fn wake_event(doc: &Subscription, now_ms: u64) -> Bytes {
-    let pending = doc.progress.links.iter().find(|(_, link)| link.is_pending());
+    let pending = doc
+        .progress
+        .links
+        .iter()
+        .find(|(_, link)| link.is_pending());
     let event = json!({
         "type": "wake",
         "subscription_id": doc.name.as_str(),

@@ -17,9 +17,18 @@ const GROUP_BYTES_MAX: usize = 128;
 
 /// The URL of an allowed queue that a client has given by its name, URL or ARN.
 pub(super) fn resolve<'a>(subscriptions: &'a Subscriptions, queue: &str) -> Result<&'a str> {
-    let (allowed, url) = (subscriptions.shared.allowed_queues.get().into_iter().flatten(), queue_url(queue));
-    let mut found =
-        allowed.filter(|allowed| url.as_ref() == Some(allowed) || allowed.rsplit('/').next() == Some(queue));
+    let (allowed, url) = (
+        subscriptions
+            .shared
+            .allowed_queues
+            .get()
+            .into_iter()
+            .flatten(),
+        queue_url(queue),
+    );
+    let mut found = allowed.filter(|allowed| {
+        url.as_ref() == Some(allowed) || allowed.rsplit('/').next() == Some(queue)
+    });
     let refused = || {
         Error::invalid(
             "`queue` is not allowed; the operator can allow it with --subscription-queues, or SubscriptionQueues of the template",
@@ -46,8 +55,9 @@ pub(super) async fn send(
     deadline: Deadline,
 ) -> std::result::Result<usize, Refusal> {
     let failed = |cause, why| Refusal::new(cause, format!("cannot send to the queue: {why}"));
-    let client =
-        Box::pin(QueueClient::new(url)).await.map_err(|error| failed(Cause::Outage, describe(&*error)))?;
+    let client = Box::pin(QueueClient::new(url))
+        .await
+        .map_err(|error| failed(Cause::Outage, describe(&*error)))?;
     let mut sent = 0;
     while sent < batch.events.len() && (sent == 0 || !deadline.has_passed()) {
         let messages = next_request(doc, batch, sent);
@@ -57,7 +67,11 @@ pub(super) async fn send(
             Err(unsent) if sent + unsent.index > 0 => return Ok(sent + unsent.index),
             Err(unsent) => {
                 return Err(failed(
-                    if unsent.is_invalid { Cause::Content } else { Cause::Outage },
+                    if unsent.is_invalid {
+                        Cause::Content
+                    } else {
+                        Cause::Outage
+                    },
                     unsent.why,
                 ));
             }
@@ -68,10 +82,18 @@ pub(super) async fn send(
 
 /// The messages for the events from an index on. SQS can fail a message and take the next, so no two have the same group.
 fn next_request(doc: &Subscription, batch: &Batch, from: usize) -> Vec<QueueMessage> {
-    let (is_fifo, bytes_max) =
-        (is_fifo(doc.settings.queue()), doc.settings.batch_bytes.unwrap_or(BYTES_MAX).min(BYTES_MAX));
+    let (is_fifo, bytes_max) = (
+        is_fifo(doc.settings.queue()),
+        doc.settings.batch_bytes.unwrap_or(BYTES_MAX).min(BYTES_MAX),
+    );
     let (mut messages, mut bytes) = (Vec::<QueueMessage>::new(), 0);
-    for (index, event) in batch.events.iter().enumerate().skip(from).take(MESSAGES_MAX) {
+    for (index, event) in batch
+        .events
+        .iter()
+        .enumerate()
+        .skip(from)
+        .take(MESSAGES_MAX)
+    {
         let group = is_fifo.then(|| group_of(doc, event));
         if is_fifo && messages.iter().any(|earlier| earlier.group == group) {
             break;
@@ -81,8 +103,14 @@ fn next_request(doc: &Subscription, batch: &Batch, from: usize) -> Vec<QueueMess
         if bytes > BYTES_MAX && !messages.is_empty() {
             break;
         }
-        let id = is_fifo
-            .then(|| format!("{}-{}-{}", doc.header.incarnation, doc.progress.moves, event.position()));
+        let id = is_fifo.then(|| {
+            format!(
+                "{}-{}-{}",
+                doc.header.incarnation,
+                doc.progress.moves,
+                event.position()
+            )
+        });
         messages.push(QueueMessage { body, group, id });
     }
     messages
@@ -91,10 +119,18 @@ fn next_request(doc: &Subscription, batch: &Batch, from: usize) -> Vec<QueueMess
 /// The chosen tag of an event or else its stream, as a hash if SQS would not take it.
 fn group_of(doc: &Subscription, event: &Event) -> String {
     let group = match event {
-        Event::Expired { .. } => doc.settings.stream.as_deref().unwrap_or("expired").as_bytes(),
+        Event::Expired { .. } => doc
+            .settings
+            .stream
+            .as_deref()
+            .unwrap_or("expired")
+            .as_bytes(),
         Event::Change(event, record) => {
-            let mut tags =
-                record.headers.iter().filter(|header| header.name == TAG).map(|header| &*header.value);
+            let mut tags = record
+                .headers
+                .iter()
+                .filter(|header| header.name == TAG)
+                .map(|header| &*header.value);
             let chosen = doc
                 .settings
                 .group_by_tag

@@ -76,7 +76,10 @@ impl Remaining {
     /// Time until the next call, for a caller that polls at this interval.
     #[must_use]
     pub fn pause(self, poll_interval: Duration) -> Option<Duration> {
-        self.due.into_iter().chain(self.needs_poll.then_some(poll_interval)).min()
+        self.due
+            .into_iter()
+            .chain(self.needs_poll.then_some(poll_interval))
+            .min()
     }
 }
 
@@ -89,14 +92,24 @@ pub(crate) async fn deliver(
     deadline: Deadline,
 ) -> durable::Result<Remaining> {
     let listing = Documents(subscriptions).listing(container).await?;
-    let topics: BTreeMap<_, _> = listing.entries.iter().map(|entry| (entry.stream, entry.topic())).collect();
+    let topics: BTreeMap<_, _> = listing
+        .entries
+        .iter()
+        .map(|entry| (entry.stream, entry.topic()))
+        .collect();
     let mut all = Remaining::default();
-    for remaining in
-        join_all(topics.values().map(|topic| deliver_topic(subscriptions, topic, deadline))).await
+    for remaining in join_all(
+        topics
+            .values()
+            .map(|topic| deliver_topic(subscriptions, topic, deadline)),
+    )
+    .await
     {
         let Remaining { due, needs_poll } = remaining?;
-        all =
-            Remaining { due: all.due.into_iter().chain(due).min(), needs_poll: all.needs_poll || needs_poll };
+        all = Remaining {
+            due: all.due.into_iter().chain(due).min(),
+            needs_poll: all.needs_poll || needs_poll,
+        };
     }
     Ok(all)
 }
@@ -109,9 +122,19 @@ pub(crate) async fn deliver_topic(
 ) -> durable::Result<Remaining> {
     let mut scheduler = Scheduler::new(subscriptions.clone(), topic.clone());
     Box::pin(scheduler.finish(deadline)).await?;
-    let due = scheduler.next_sender().map(|due| due.saturating_duration_since(monotonic()));
-    let Some(source @ Source { feed: Some(feed), .. }) = scheduler.active_source() else {
-        return Ok(Remaining { due, needs_poll: false });
+    let due = scheduler
+        .next_sender()
+        .map(|due| due.saturating_duration_since(monotonic()));
+    let Some(
+        source @ Source {
+            feed: Some(feed), ..
+        },
+    ) = scheduler.active_source()
+    else {
+        return Ok(Remaining {
+            due,
+            needs_poll: false,
+        });
     };
     // Appends to a stream that has a marker cause no notification. Another process may have collected them meanwhile.
     let needs_poll = feed.has_markers().await || source.refresh().await? > scheduler.tail;
@@ -143,8 +166,13 @@ impl Scheduler {
                 let tail = self.tail;
                 if let Err(error) = self.round().await {
                     tracing::warn!(error = describe(&error), container = %self.topic.container, "cannot deliver subscriptions");
-                    errors = if self.tail > tail { 1 } else { errors.saturating_add(1) };
-                    self.next_round = Some(monotonic() + Duration::from_millis(retry_pause_ms(errors)));
+                    errors = if self.tail > tail {
+                        1
+                    } else {
+                        errors.saturating_add(1)
+                    };
+                    self.next_round =
+                        Some(monotonic() + Duration::from_millis(retry_pause_ms(errors)));
                 } else {
                     errors = 0;
                 }
@@ -163,21 +191,28 @@ impl Scheduler {
                 },
             }
         }
-        if self.finish(Deadline::after(LAST_ATTEMPTS)).await.is_err() || self.next_sender().is_some() {
+        if self.finish(Deadline::after(LAST_ATTEMPTS)).await.is_err()
+            || self.next_sender().is_some()
+        {
             self.subscriptions.request_delivery(&self.topic).await;
         }
     }
 
     /// Runs until no sender has anything to do at once.
     async fn finish(&mut self, deadline: Deadline) -> Result<()> {
-        let mut outcome = if self.next_round.take().is_some() { self.round().await } else { Ok(()) };
+        let mut outcome = if self.next_round.take().is_some() {
+            self.round().await
+        } else {
+            Ok(())
+        };
         let mut poll = monotonic() + POLL_INTERVAL;
         while !deadline.has_passed() {
             self.start_senders();
             if self.running.is_empty() {
                 break;
             }
-            self.wait(self.next_sender().map_or(poll, |due| due.min(poll))).await;
+            self.wait(self.next_sender().map_or(poll, |due| due.min(poll)))
+                .await;
             if poll <= monotonic() {
                 outcome = self.round().await;
                 poll = monotonic() + POLL_INTERVAL;
@@ -195,11 +230,15 @@ impl Scheduler {
 
     /// Finds the subscriptions, collects, and makes their senders due.
     async fn round(&mut self) -> Result<()> {
-        let listing = Documents(&self.subscriptions).listing(&self.topic.container).await?;
+        let listing = Documents(&self.subscriptions)
+            .listing(&self.topic.container)
+            .await?;
         if listing.changed != self.listed {
             self.list(&listing).await?;
         }
-        let Some(source) = self.active_source() else { return Ok(()) };
+        let Some(source) = self.active_source() else {
+            return Ok(());
+        };
         let collected = source.collect().await;
         let tail = source.tail();
         let now = monotonic();
@@ -216,12 +255,24 @@ impl Scheduler {
         collected.map(drop)
     }
 
-    async fn list(&mut self, Listing { changed, revised, entries }: &Listing) -> Result<()> {
-        let entries: Vec<_> =
-            entries.iter().filter(|entry| entry.stream == self.topic.stream).cloned().collect();
+    async fn list(
+        &mut self,
+        Listing {
+            changed,
+            revised,
+            entries,
+        }: &Listing,
+    ) -> Result<()> {
+        let entries: Vec<_> = entries
+            .iter()
+            .filter(|entry| entry.stream == self.topic.stream)
+            .cloned()
+            .collect();
         self.source = if entries.is_empty() {
             // The deletion of the last one may have been interrupted.
-            Documents(&self.subscriptions).mark_stream(&self.topic).await?;
+            Documents(&self.subscriptions)
+                .mark_stream(&self.topic)
+                .await?;
             None
         } else {
             self.subscriptions.source(&self.topic).await?
@@ -233,7 +284,13 @@ impl Scheduler {
                 Some(slot) if *revised == self.revised && slot.next != Next::OnChange => slot,
                 slot => {
                     let is_running = slot.is_some_and(|slot| slot.is_running);
-                    Slot { entry, sender: None, is_running, next: Next::OnEvent, due: None }
+                    Slot {
+                        entry,
+                        sender: None,
+                        is_running,
+                        next: Next::OnEvent,
+                        due: None,
+                    }
                 }
             };
             self.slots.insert(slot.entry.incarnation, slot);
@@ -244,26 +301,41 @@ impl Scheduler {
 
     /// The feed, if a subscription waits for its events.
     fn active_source(&self) -> Option<&Source> {
-        self.source.as_ref().filter(|_| self.slots.values().any(|slot| slot.next != Next::OnChange))
+        self.source
+            .as_ref()
+            .filter(|_| self.slots.values().any(|slot| slot.next != Next::OnChange))
     }
 
     fn next_sender(&self) -> Option<Instant> {
-        self.slots.values().filter(|slot| !slot.is_running).filter_map(|slot| slot.due).min()
+        self.slots
+            .values()
+            .filter(|slot| !slot.is_running)
+            .filter_map(|slot| slot.due)
+            .min()
     }
 
     fn start_senders(&mut self) {
         while let Some(ran) = self.running.try_join_next() {
             self.note(ran);
         }
-        let (Some(source), now) = (&self.source, monotonic()) else { return };
+        let (Some(source), now) = (&self.source, monotonic()) else {
+            return;
+        };
         for (&subscription, slot) in &mut self.slots {
             if !slot.is_running && slot.due.take_if(|due| *due <= now).is_some() {
                 (slot.is_running, slot.next) = (true, Next::OnEvent);
                 let new = || Box::new(Sender::new(source.clone(), slot.entry.clone()));
-                let (mut sender, listed) = (slot.sender.take().unwrap_or_else(new), self.listed.clone());
+                let (mut sender, listed) =
+                    (slot.sender.take().unwrap_or_else(new), self.listed.clone());
                 let revised = self.revised.clone();
                 self.running.spawn(async move {
-                    Ran { next: sender.run().await, subscription, sender, listed, revised }
+                    Ran {
+                        next: sender.run().await,
+                        subscription,
+                        sender,
+                        listed,
+                        revised,
+                    }
                 });
             }
         }
@@ -279,13 +351,21 @@ impl Scheduler {
     }
 
     fn note(&mut self, ran: std::result::Result<Ran, tokio::task::JoinError>) {
-        let Ran { subscription, sender, next, listed, revised } = match ran {
+        let Ran {
+            subscription,
+            sender,
+            next,
+            listed,
+            revised,
+        } = match ran {
             Ok(ran) => ran,
             // The next signal starts a new scheduler.
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_cancelled) => return,
         };
-        let Some(slot) = self.slots.get_mut(&subscription) else { return };
+        let Some(slot) = self.slots.get_mut(&subscription) else {
+            return;
+        };
         slot.is_running = false;
         // Otherwise a client has changed something that the sender may not have seen.
         if revised == self.revised && (listed == self.listed || next != Next::OnChange) {

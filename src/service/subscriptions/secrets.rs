@@ -13,9 +13,11 @@ pub(super) struct Secrets {
 
 impl Secrets {
     pub(super) fn derive(seed: &[u8]) -> Self {
-        let derive = |purpose: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), purpose.as_bytes());
-        let key =
-            UnboundKey::new(&AES_256_GCM, derive("leat secrets").as_ref()).expect("the key has 32 bytes");
+        let derive = |purpose: &str| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), purpose.as_bytes())
+        };
+        let key = UnboundKey::new(&AES_256_GCM, derive("leat secrets").as_ref())
+            .expect("the key has 32 bytes");
         Self {
             cipher: LessSafeKey::new(key),
             nonces: hmac::Key::new(hmac::HMAC_SHA256, derive("leat nonces").as_ref()),
@@ -24,11 +26,17 @@ impl Secrets {
 
     /// The nonce, followed by the encrypted text. Equal secrets have equal results, so that a repeated creation is recognised.
     pub(super) fn seal(&self, secret: &[u8]) -> Vec<u8> {
-        let nonce =
-            *hmac::sign(&self.nonces, secret).as_ref().first_chunk::<NONCE_LEN>().expect("it has 32 bytes");
+        let nonce = *hmac::sign(&self.nonces, secret)
+            .as_ref()
+            .first_chunk::<NONCE_LEN>()
+            .expect("it has 32 bytes");
         let mut sealed = secret.to_vec();
         self.cipher
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                Aad::empty(),
+                &mut sealed,
+            )
             .expect("a secret is short");
         [&nonce, &*sealed].concat()
     }
@@ -38,7 +46,11 @@ impl Secrets {
         let (nonce, rest) = sealed.split_first_chunk()?;
         Some(
             self.cipher
-                .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut rest.to_vec())
+                .open_in_place(
+                    Nonce::assume_unique_for_key(*nonce),
+                    Aad::empty(),
+                    &mut rest.to_vec(),
+                )
                 .ok()?
                 .to_vec(),
         )

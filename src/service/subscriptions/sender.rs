@@ -10,7 +10,9 @@ use crate::service::subscriptions::outcome::Sent;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{Subscriptions, queues};
 use crate::storage::cas::commit::Outcome;
-use crate::storage::format::subscription::{Entry, Failure, Phase, Settings, Subscription, retry_pause_ms};
+use crate::storage::format::subscription::{
+    Entry, Failure, Phase, Settings, Subscription, retry_pause_ms,
+};
 use crate::types::{error::describe, time::Deadline};
 
 /// Time for the two commits of an attempt, after which other processes may repeat it.
@@ -57,7 +59,14 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) fn new(source: Source, entry: Entry) -> Self {
-        Self { source, entry, idle: None, has_reached_tail: false, errors: 0, allowed_receiver: None }
+        Self {
+            source,
+            entry,
+            idle: None,
+            has_reached_tail: false,
+            errors: 0,
+            allowed_receiver: None,
+        }
     }
 
     /// Delivers what the feed has.
@@ -82,13 +91,16 @@ impl Sender {
     }
 
     fn log(&self, error: &str) {
-        let Entry { container, name, .. } = &self.entry;
+        let Entry {
+            container, name, ..
+        } = &self.entry;
         tracing::warn!(error, %container, subscription = %name, "a delivery failed and will be repeated");
     }
 
     /// Makes at most one attempt.
     async fn step(&mut self) -> Result<Next> {
-        let (mut idle, had_reached_tail) = (self.idle.take(), std::mem::take(&mut self.has_reached_tail));
+        let (mut idle, had_reached_tail) =
+            (self.idle.take(), std::mem::take(&mut self.has_reached_tail));
         if let Some((base, scanned)) = &mut idle
             && self.source.scan(scanned).await?.is_none()
             && self.can_stay_idle(base, scanned)?
@@ -100,7 +112,8 @@ impl Sender {
         let documents = Documents(&subscriptions);
         let mut permit = subscriptions.shared.loads.acquire().await;
         // A process that has collected during the last attempt has left its events to this one.
-        let (base, _) = futures::try_join!(documents.load_live(&self.entry), self.source.refresh())?;
+        let (base, _) =
+            futures::try_join!(documents.load_live(&self.entry), self.source.refresh())?;
         if base.doc.feed != self.source.id || base.doc.progress.is_paused {
             return Ok(Next::OnChange);
         }
@@ -109,15 +122,19 @@ impl Sender {
             Some(wake) if wake.phase() == Phase::Announced => return Ok(Next::OnEvent),
             Some(wake) if wake.due_ms > now_ms => {
                 let pause = Duration::from_millis(wake.due_ms - now_ms);
-                return Ok(if wake.has_failed { Next::Retry(pause) } else { Next::After(pause) });
+                return Ok(if wake.has_failed {
+                    Next::Retry(pause)
+                } else {
+                    Next::After(pause)
+                });
             }
             _ => {}
         }
         let scanned = idle.filter(|(known, _)| known.etag == base.etag);
         let mut next = scanned.map_or_else(|| base.doc.clone(), |(_, scanned)| scanned);
         next.progress.expire_lease(now_ms);
-        let has_work =
-            self.source.scan(&mut next).await?.is_some() || next.progress.batches.to_resend().is_some();
+        let has_work = self.source.scan(&mut next).await?.is_some()
+            || next.progress.batches.to_resend().is_some();
         if has_work && self.allowed_receiver.as_ref() != receiver(&next.settings) {
             // Resolving a name can take seconds, which must not delay other subscriptions.
             drop(permit);
@@ -131,7 +148,8 @@ impl Sender {
             return Ok(Next::After(BATCH_PAUSE));
         } else if has_work {
             let now_ms = subscriptions.context.now_ms();
-            next.progress.start_attempt(now_ms, now_ms + next.settings.timeout_ms + COMMITS_MS);
+            next.progress
+                .start_attempt(now_ms, now_ms + next.settings.timeout_ms + COMMITS_MS);
         } else if self.can_stay_idle(&base, &next)? {
             self.idle = Some((base, next));
             return Ok(Next::OnEvent);
@@ -139,7 +157,11 @@ impl Sender {
             next.progress.end_wake();
             next.progress.batches.end_search();
         }
-        if matches!(documents.replace(&base, &mut next).await?, Outcome::Committed(_)) && has_work {
+        if matches!(
+            documents.replace(&base, &mut next).await?,
+            Outcome::Committed(_)
+        ) && has_work
+        {
             drop(permit);
             self.attempt(&next).await?;
         }
@@ -153,8 +175,10 @@ impl Sender {
         let message = format!("a process cannot send to the receiver: {why}");
         self.log(&message);
         let progress = &base.doc.progress;
-        let shown =
-            progress.last_error.as_ref().filter(|error| progress.failures > 0 && error.message == message);
+        let shown = progress
+            .last_error
+            .as_ref()
+            .filter(|error| progress.failures > 0 && error.message == message);
         if let Some(shown) = shown {
             // So the pause doubles, also in a function, which has a new sender for each message.
             let pause = Duration::from_millis(now_ms.saturating_sub(shown.at_ms));
@@ -162,7 +186,10 @@ impl Sender {
         }
         let mut next = base.doc.clone();
         next.progress.failures = progress.failures.max(1);
-        next.progress.last_error = Some(Failure { at_ms: now_ms, message });
+        next.progress.last_error = Some(Failure {
+            at_ms: now_ms,
+            message,
+        });
         // After a conflict, another process is at work.
         Documents(subscriptions).replace(base, &mut next).await?;
         Ok(Next::Retry(CHECK_PAUSE_MIN))
@@ -171,7 +198,10 @@ impl Sender {
     /// Whether a subscription without work needs neither a commit nor another scan.
     fn can_stay_idle(&self, base: &Stored, scanned: &Subscription) -> Result<bool> {
         let (stored, position) = (&base.doc.progress, scanned.progress.position);
-        let expires_soon = self.source.retention_secs()?.is_some_and(|secs| secs < SHORT_RETENTION_SECS);
+        let expires_soon = self
+            .source
+            .retention_secs()?
+            .is_some_and(|secs| secs < SHORT_RETENTION_SECS);
         Ok(stored.wake.is_none()
             && position >= self.source.tail()?
             && position < stored.position + if expires_soon { 1 } else { SKIPPED_MAX })
@@ -181,8 +211,8 @@ impl Sender {
     async fn attempt(&mut self, doc: &Subscription) -> Result<()> {
         let tail = self.source.tail()?;
         let sent = Attempt::run(&self.source, doc).await;
-        self.has_reached_tail =
-            doc.stream.is_some() && matches!(sent, Sent::Batch(span) if span.next >= tail && !span.is_resent);
+        self.has_reached_tail = doc.stream.is_some()
+            && matches!(sent, Sent::Batch(span) if span.next >= tail && !span.is_resent);
         let outcome = if let Sent::Failed(refusal, _) = &sent {
             self.log(&refusal.message);
             "failed"
@@ -191,8 +221,13 @@ impl Sender {
         };
         metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => outcome).increment(1);
         let subscriptions = &self.source.subscriptions;
-        let record =
-            |current| std::future::ready(Ok(sent.record(doc, current, subscriptions.context.now_ms())));
+        let record = |current| {
+            std::future::ready(Ok(sent.record(
+                doc,
+                current,
+                subscriptions.context.now_ms(),
+            )))
+        };
         let stored = Documents(subscriptions).change(&self.entry, record).await?;
         match sent {
             Sent::Failed(refusal, _) if refusal.cause.may_be_event() => {
@@ -205,14 +240,22 @@ impl Sender {
     /// Parks the next event if it has failed often enough.
     async fn park_if_due(&self, doc: &Subscription) -> Result<()> {
         let due = |current: &Subscription| {
-            let position = current.progress.batches.to_park(current.settings.park_after?)?;
+            let position = current
+                .progress
+                .batches
+                .to_park(current.settings.park_after?)?;
             // Expired events have the position of the last of them, which can lie ahead.
-            let is_next =
-                current.progress.position == doc.progress.position && position >= doc.progress.position;
+            let is_next = current.progress.position == doc.progress.position
+                && position >= doc.progress.position;
             is_next.then_some(position)
         };
-        let (Some(position), subscriptions) = (due(doc), &self.source.subscriptions) else { return Ok(()) };
-        let copy = subscriptions.parking().copy(&self.source, doc, position).await?;
+        let (Some(position), subscriptions) = (due(doc), &self.source.subscriptions) else {
+            return Ok(());
+        };
+        let copy = subscriptions
+            .parking()
+            .copy(&self.source, doc, position)
+            .await?;
         let park = |mut current: Subscription| {
             if due(&current) == Some(position) {
                 current.progress.batches.park(position, copy);
@@ -220,7 +263,13 @@ impl Sender {
             }
             std::future::ready(Ok(current))
         };
-        if Documents(subscriptions).change(&self.entry, park).await?.progress.batches.parked.get(&position)
+        if Documents(subscriptions)
+            .change(&self.entry, park)
+            .await?
+            .progress
+            .batches
+            .parked
+            .get(&position)
             == Some(&copy)
         {
             tracing::warn!(position, container = %doc.container, subscription = %doc.name, "an event was parked");
@@ -241,7 +290,11 @@ async fn check_receiver(subscriptions: &Subscriptions, settings: &Settings) -> R
         queues::resolve(subscriptions, queue)?;
     }
     if let Some(url) = &settings.url {
-        subscriptions.webhooks()?.check(url).await.map_err(Error::UrlRejected)?;
+        subscriptions
+            .webhooks()?
+            .check(url)
+            .await
+            .map_err(Error::UrlRejected)?;
     }
     Ok(())
 }

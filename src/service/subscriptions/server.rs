@@ -42,10 +42,14 @@ impl Schedulers {
     fn signal(&mut self, topic: Topic) {
         let key = topic.prefix();
         let sent = self.signals.get(&key).map(|signal| signal.try_send(()));
-        if matches!(sent, None | Some(Err(mpsc::error::TrySendError::Closed(())))) {
+        if matches!(
+            sent,
+            None | Some(Err(mpsc::error::TrySendError::Closed(())))
+        ) {
             let (signal, signals) = mpsc::channel(1);
             self.signals.insert(key, signal);
-            self.tasks.spawn(Scheduler::new(self.subscriptions.clone(), topic).serve(signals));
+            self.tasks
+                .spawn(Scheduler::new(self.subscriptions.clone(), topic).serve(signals));
         }
     }
 }
@@ -64,7 +68,11 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
     let mut changes = subscriptions.context.engine.feed_changes();
     let mut appends = subscriptions.context.engine.followed_appends();
     let (signals, tasks) = Default::default();
-    let mut schedulers = Schedulers { subscriptions: subscriptions.clone(), signals, tasks };
+    let mut schedulers = Schedulers {
+        subscriptions: subscriptions.clone(),
+        signals,
+        tasks,
+    };
     let unknown_change = Notify::new();
     let mut search = std::pin::pin!(search_subscriptions(subscriptions, &unknown_change));
     loop {
@@ -96,7 +104,10 @@ async fn search_subscriptions(subscriptions: &Subscriptions, again: &Notify) {
     loop {
         match list_all(subscriptions.context.store(), ENTRIES.to_owned()).await {
             Ok(listed) => {
-                for entry in listed.into_iter().filter_map(|listed| Entry::parse(&listed.key)) {
+                for entry in listed
+                    .into_iter()
+                    .filter_map(|listed| Entry::parse(&listed.key))
+                {
                     subscriptions.request_delivery(&entry.topic()).await;
                 }
             }

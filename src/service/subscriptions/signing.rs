@@ -33,7 +33,10 @@ pub(crate) struct Ticket {
 impl Ticket {
     /// The signed text. That of a webhook begins with a digit.
     fn message(&self) -> String {
-        format!("wake/{}/{}/{}", self.name, self.incarnation, self.generation)
+        format!(
+            "wake/{}/{}/{}",
+            self.name, self.incarnation, self.generation
+        )
     }
 }
 
@@ -51,8 +54,12 @@ fn public(key: &SigningKey) -> String {
 impl From<String> for PublishedKey {
     fn from(key: String) -> Self {
         // The thumbprint of RFC 7638.
-        let thumbprint = short_id(format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{key}"}}"#).as_bytes());
-        Self { id: format!("ds_{thumbprint}"), key }
+        let thumbprint =
+            short_id(format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{key}"}}"#).as_bytes());
+        Self {
+            id: format!("ds_{thumbprint}"),
+            key,
+        }
     }
 }
 
@@ -86,12 +93,20 @@ impl FormerKeys {
             let updated = list.update(&own, context).await;
             (list.own, list.loaded_ms) = (own, context.now_ms());
             if let Err(error) = updated {
-                tracing::warn!(error = describe(&error), "cannot update the list of signing keys");
+                tracing::warn!(
+                    error = describe(&error),
+                    "cannot update the list of signing keys"
+                );
             }
         }
-        let published =
-            list.until_ms.iter().filter(|(_, until_ms)| until_ms.is_none_or(|until_ms| until_ms > now_ms));
-        keys.former = published.map(|(key, _)| key.clone()).filter(|key| !list.own.contains(key)).collect();
+        let published = list
+            .until_ms
+            .iter()
+            .filter(|(_, until_ms)| until_ms.is_none_or(|until_ms| until_ms > now_ms));
+        keys.former = published
+            .map(|(key, _)| key.clone())
+            .filter(|key| !list.own.contains(key))
+            .collect();
     }
 }
 
@@ -99,15 +114,23 @@ impl KeyList {
     /// If another process overwrites the change, the next update repeats it.
     async fn update(&mut self, own: &[String], context: &Context) -> store::Result<()> {
         let object = context.store().get(PUBLIC_KEYS).await?;
-        self.until_ms =
-            object.and_then(|object| serde_json::from_slice(&object.bytes).ok()).unwrap_or_default();
+        self.until_ms = object
+            .and_then(|object| serde_json::from_slice(&object.bytes).ok())
+            .unwrap_or_default();
         let (stored, now_ms) = (self.until_ms.clone(), context.now_ms());
-        self.until_ms.retain(|_, until_ms| *until_ms.get_or_insert(now_ms + FORMER_KEY_MS) > now_ms);
-        self.until_ms.extend(own.iter().map(|key| (key.clone(), None)));
+        self.until_ms
+            .retain(|_, until_ms| *until_ms.get_or_insert(now_ms + FORMER_KEY_MS) > now_ms);
+        self.until_ms
+            .extend(own.iter().map(|key| (key.clone(), None)));
         if self.until_ms != stored {
             context
                 .store()
-                .put(PUBLIC_KEYS, serde_json::to_vec(&self.until_ms).expect("all keys are text").into())
+                .put(
+                    PUBLIC_KEYS,
+                    serde_json::to_vec(&self.until_ms)
+                        .expect("all keys are text")
+                        .into(),
+                )
                 .await?;
         }
         Ok(())
@@ -122,13 +145,24 @@ pub(super) fn sign_standard(
     body: &[u8],
     now_ms: u64,
 ) -> (String, [(String, String); 2]) {
-    let call = format!("{}-{}-{}", doc.header.incarnation, doc.progress.moves, short_id(body));
+    let call = format!(
+        "{}-{}-{}",
+        doc.header.incarnation,
+        doc.progress.moves,
+        short_id(body)
+    );
     let (id, seconds) = (format!("msg_{}", short_id(call.as_bytes())), now_ms / 1_000);
     let mut signer = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
     signer.update(format!("{id}.{seconds}.").as_bytes());
     signer.update(body);
-    let headers = [("webhook-id".to_owned(), id), ("webhook-timestamp".to_owned(), seconds.to_string())];
-    (format!("v1,{}", BASE64_STANDARD.encode(signer.sign())), headers)
+    let headers = [
+        ("webhook-id".to_owned(), id),
+        ("webhook-timestamp".to_owned(), seconds.to_string()),
+    ];
+    (
+        format!("v1,{}", BASE64_STANDARD.encode(signer.sign())),
+        headers,
+    )
 }
 
 /// The SHA-256 of some bytes, in base64url.
@@ -155,9 +189,17 @@ impl Keys {
     /// Derives one key from each root key and the seed of the store.
     pub(super) fn derive(seed: &[u8], roots: &[SigningKey]) -> Self {
         let message = [b"leat webhooks\0", seed].concat();
-        let mut keys = roots.iter().map(|root| SigningKey::of_token(&root.sign(&message)));
-        let current = keys.next().unwrap_or_else(|| SigningKey::of_token(&message));
-        Self { current, others: keys.collect(), former: Vec::new() }
+        let mut keys = roots
+            .iter()
+            .map(|root| SigningKey::of_token(&root.sign(&message)));
+        let current = keys
+            .next()
+            .unwrap_or_else(|| SigningKey::of_token(&message));
+        Self {
+            current,
+            others: keys.collect(),
+            former: Vec::new(),
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = &SigningKey> {
@@ -170,29 +212,53 @@ impl Keys {
     }
 
     pub(crate) fn published(&self) -> impl Iterator<Item = PublishedKey> {
-        self.all().map(public).chain(self.former.clone()).map(PublishedKey::from)
+        self.all()
+            .map(public)
+            .chain(self.former.clone())
+            .map(PublishedKey::from)
     }
 
     /// Value of the header `webhook-signature`.
     pub(super) fn sign(&self, body: &[u8], now_ms: u64) -> String {
         let seconds = now_ms / 1_000;
-        let signature = self.current.sign(&[format!("{seconds}.").as_bytes(), body].concat());
-        format!("t={seconds},kid={},ed25519={}", self.current_id(), BASE64.encode(signature))
+        let signature = self
+            .current
+            .sign(&[format!("{seconds}.").as_bytes(), body].concat());
+        format!(
+            "t={seconds},kid={},ed25519={}",
+            self.current_id(),
+            BASE64.encode(signature)
+        )
     }
 
     /// Token of the current wake.
     pub(super) fn token(&self, doc: &Subscription) -> String {
         let (incarnation, generation) = (doc.header.incarnation, doc.progress.generation);
-        let message = Ticket { name: doc.name.clone(), incarnation, generation }.message();
-        format!("{incarnation}.{generation}.{}", BASE64.encode(self.current.sign(message.as_bytes())))
+        let message = Ticket {
+            name: doc.name.clone(),
+            incarnation,
+            generation,
+        }
+        .message();
+        format!(
+            "{incarnation}.{generation}.{}",
+            BASE64.encode(self.current.sign(message.as_bytes()))
+        )
     }
 
     /// Checks that a token was issued for a subscription of this name.
     pub(crate) fn verify(&self, name: &SubscriptionName, token: &[u8]) -> Result<Ticket> {
         let verify = || {
             let mut parts = std::str::from_utf8(token).ok()?.splitn(3, '.');
-            let (incarnation, generation) = (Incarnation::parse(parts.next()?)?, parts.next()?.parse().ok()?);
-            let ticket = Ticket { name: name.clone(), incarnation, generation };
+            let (incarnation, generation) = (
+                Incarnation::parse(parts.next()?)?,
+                parts.next()?.parse().ok()?,
+            );
+            let ticket = Ticket {
+                name: name.clone(),
+                incarnation,
+                generation,
+            };
             let (message, signature) = (ticket.message(), BASE64.decode(parts.next()?).ok()?);
             self.all()
                 .any(|key| key.public_key().has_signed(message.as_bytes(), &signature))

@@ -36,9 +36,15 @@ pub(super) struct Page {
 impl Page {
     /// The events as a receiver gets them, if the page begins at this position.
     pub(super) fn into_events(self, from: u64) -> impl Iterator<Item = Event> {
-        let expired = (self.expired > 0)
-            .then(|| Event::Expired { position: from + self.expired - 1, count: self.expired });
-        expired.into_iter().chain(self.events.into_iter().map(|(event, record)| Event::Change(event, record)))
+        let expired = (self.expired > 0).then(|| Event::Expired {
+            position: from + self.expired - 1,
+            count: self.expired,
+        });
+        expired.into_iter().chain(
+            self.events
+                .into_iter()
+                .map(|(event, record)| Event::Change(event, record)),
+        )
     }
 }
 
@@ -71,14 +77,24 @@ impl Source {
         };
         // The name is in the manifest that cannot be read.
         let unnamed = |error| {
-            stream_error(&StreamName::try_from(&*hash.to_string()).expect("a hash is a valid name"), error)
+            stream_error(
+                &StreamName::try_from(&*hash.to_string()).expect("a hash is a valid name"),
+                error,
+            )
         };
-        let FoundByHash::Stream(stream) =
-            subscriptions.context.engine.find_stream(hash).await.map_err(unnamed)?
+        let FoundByHash::Stream(stream) = subscriptions
+            .context
+            .engine
+            .find_stream(hash)
+            .await
+            .map_err(unnamed)?
         else {
             return Ok(None);
         };
-        let found = stream.refresh().await.map_err(|error| stream_error(&stream.identity.name, error))?;
+        let found = stream
+            .refresh()
+            .await
+            .map_err(|error| stream_error(&stream.identity.name, error))?;
         Ok(found
             .filter(|found| found.doc.header.is_live())
             .map(|live| new(stream, live.doc.header.incarnation, None)))
@@ -86,25 +102,42 @@ impl Source {
 
     /// Makes all acknowledged changes known. Yields the tail.
     pub(super) async fn collect(&self) -> Result<u64> {
-        let Some(feed) = &self.feed else { return self.refresh().await };
-        Ok(self.subscriptions.feeds.catch_up(feed).boxed().await?.doc.log.next_seq_num)
+        let Some(feed) = &self.feed else {
+            return self.refresh().await;
+        };
+        Ok(self
+            .subscriptions
+            .feeds
+            .catch_up(feed)
+            .boxed()
+            .await?
+            .doc
+            .log
+            .next_seq_num)
     }
 
     /// Tries to add all acknowledged changes to a feed that was just opened, for a request that can do with the stored events.
     pub(super) async fn collected(self) -> Result<Self> {
-        let Some(feed) = &self.feed else { return Ok(self) };
+        let Some(feed) = &self.feed else {
+            return Ok(self);
+        };
         let (_, failure) = self.subscriptions.feeds.try_catch_up(feed).boxed().await?;
         Ok(Self { failure, ..self })
     }
 
     /// Fails if the request needs the true end of the feed after all, and that is not known.
     pub(super) fn check_is_complete(&self) -> Result<()> {
-        self.failure.clone().map_or(Ok(()), |failure| Err(failure.into()))
+        self.failure
+            .clone()
+            .map_or(Ok(()), |failure| Err(failure.into()))
     }
 
     /// Loads what other processes have collected. Yields the tail.
     pub(super) async fn refresh(&self) -> Result<u64> {
-        self.stream.refresh().await.map_err(|error| self.failed(error))?;
+        self.stream
+            .refresh()
+            .await
+            .map_err(|error| self.failed(error))?;
         self.tail()
     }
 
@@ -116,19 +149,28 @@ impl Source {
     pub(super) fn version(&self) -> Result<Arc<ManifestVersion>> {
         let known = match &self.feed {
             Some(feed) => feed.known().ok(),
-            None => self.stream.known_live().ok().filter(|known| known.doc.header.incarnation == self.id),
+            None => self
+                .stream
+                .known_live()
+                .ok()
+                .filter(|known| known.doc.header.incarnation == self.id),
         };
         known.ok_or_else(|| self.failed(engine::Error::NoStream))
     }
 
     /// What the positions of a followed stream mean. A feed that loses events gets another id instead.
     pub(super) fn history(&self) -> Result<u64> {
-        Ok(if self.feed.is_some() { 0 } else { self.version()?.doc.header.history().0 })
+        Ok(if self.feed.is_some() {
+            0
+        } else {
+            self.version()?.doc.header.history().0
+        })
     }
 
     /// Grows whenever events are erased. 0 if the feed or stream has ended.
     pub(super) fn collection_epoch(&self) -> u64 {
-        self.version().map_or(0, |version| version.doc.collection_epoch)
+        self.version()
+            .map_or(0, |version| version.doc.collection_epoch)
     }
 
     /// Seconds after which events expire.
@@ -138,19 +180,30 @@ impl Source {
 
     pub(super) fn failed(&self, error: engine::Error) -> Error {
         match error {
-            engine::Error::NoStream if self.feed.is_some() => Error::NoFeed(self.topic.container.clone()),
+            engine::Error::NoStream if self.feed.is_some() => {
+                Error::NoFeed(self.topic.container.clone())
+            }
             error => stream_error(&self.stream.identity.name, error).into(),
         }
     }
 
     /// Reads the events that these settings select, from a position before the tail.
-    pub(super) async fn read(&self, settings: &Settings, from: u64, bytes_max: u64) -> Result<Page> {
+    pub(super) async fn read(
+        &self,
+        settings: &Settings,
+        from: u64,
+        bytes_max: u64,
+    ) -> Result<Page> {
         if self.feed.is_none() {
             return Box::pin(self.read_stream(settings, from, bytes_max)).await;
         }
-        let (mut page, selects) = (Box::pin(self.read_feed(from, bytes_max)).await?, settings.selector());
+        let (mut page, selects) = (
+            Box::pin(self.read_feed(from, bytes_max)).await?,
+            settings.selector(),
+        );
         // An earlier release may have added the parked events to the feed.
-        page.events.retain(|event| selects(event) && !is_parked(&self.topic.container, &event.0.stream));
+        page.events
+            .retain(|event| selects(event) && !is_parked(&self.topic.container, &event.0.stream));
         Ok(page)
     }
 
@@ -160,23 +213,45 @@ impl Source {
         if from >= self.tail()? {
             return Ok(None);
         }
-        Ok(self.read(&doc.settings, from, 1).await?.into_events(from).next())
+        Ok(self
+            .read(&doc.settings, from, 1)
+            .await?
+            .into_events(from)
+            .next())
     }
 
     async fn read_stream(&self, settings: &Settings, from: u64, bytes: u64) -> Result<Page> {
         let (version, query) = (self.version()?, settings.to_query());
-        let (tail, limit) = (version.doc.log.next_seq_num, Limit { count: BATCH_RECORDS_MAX, bytes });
+        let (tail, limit) = (
+            version.doc.log.next_seq_num,
+            Limit {
+                count: BATCH_RECORDS_MAX,
+                bytes,
+            },
+        );
         let read = engine::Events(&self.stream).read(
             &version,
             (Pattern::Query(&query), Direction::Forwards),
             from..tail,
             limit,
         );
-        let engine::Page { records, rest, oldest } = read.await.map_err(|error| self.failed(error))?;
-        let kind = if version.doc.cipher.is_some() { EventKind::Reference } else { EventKind::Record };
+        let engine::Page {
+            records,
+            rest,
+            oldest,
+        } = read.await.map_err(|error| self.failed(error))?;
+        let kind = if version.doc.cipher.is_some() {
+            EventKind::Reference
+        } else {
+            EventKind::Record
+        };
         let to_event = |record: SequencedRecord| {
-            let (SequencedRecord { seq_num, timestamp, .. }, stream) =
-                (&record, self.stream.identity.name.clone());
+            let (
+                SequencedRecord {
+                    seq_num, timestamp, ..
+                },
+                stream,
+            ) = (&record, self.stream.identity.name.clone());
             let event = FeedEvent {
                 kind,
                 stream,
@@ -185,9 +260,18 @@ impl Source {
                 next_seq_num: seq_num + 1,
                 timestamp: *timestamp,
             };
-            let Record { headers, body, .. } =
-                event.encode(EventForm::Headers, (kind == EventKind::Record).then_some(&record));
-            (event, SequencedRecord { headers, body, ..record })
+            let Record { headers, body, .. } = event.encode(
+                EventForm::Headers,
+                (kind == EventKind::Record).then_some(&record),
+            );
+            (
+                event,
+                SequencedRecord {
+                    headers,
+                    body,
+                    ..record
+                },
+            )
         };
         Ok(Page {
             expired: oldest.min(tail).saturating_sub(from),
@@ -198,13 +282,28 @@ impl Source {
 
     async fn read_feed(&self, from: u64, bytes_max: u64) -> Result<Page> {
         let version = self.version()?;
-        let read = self.stream.read_batch(&version, from, ReadLimits::default(), bytes_max).await;
+        let read = self
+            .stream
+            .read_batch(&version, from, ReadLimits::default(), bytes_max)
+            .await;
         let batch = read.map_err(|error| self.failed(error))?;
         // What a repair has put in the place of lost events counts as expired, so a page ends before it.
-        let parsed = batch.records.into_iter().map(|record| Some((FeedEvent::parse(&record)?, record)));
-        let events: Vec<_> = parsed.skip_while(Option::is_none).map_while(|event| event).collect();
-        let first = events.first().map_or(batch.next_seq_num, |(_, first)| first.seq_num);
-        Ok(Page { expired: first.saturating_sub(from), next: first + events.len() as u64, events })
+        let parsed = batch
+            .records
+            .into_iter()
+            .map(|record| Some((FeedEvent::parse(&record)?, record)));
+        let events: Vec<_> = parsed
+            .skip_while(Option::is_none)
+            .map_while(|event| event)
+            .collect();
+        let first = events
+            .first()
+            .map_or(batch.next_seq_num, |(_, first)| first.seq_num);
+        Ok(Page {
+            expired: first.saturating_sub(from),
+            next: first + events.len() as u64,
+            events,
+        })
     }
 
     /// Advances a subscription towards the tail, as far as that needs no delivery. Yields the time since which work waits.
@@ -220,13 +319,21 @@ impl Source {
                 break;
             }
             let _permit = self.subscriptions.shared.scans.acquire().await;
-            let page = self.read(&doc.settings, doc.progress.position, BATCH_METERED_BYTES_MAX).await?;
+            let page = self
+                .read(
+                    &doc.settings,
+                    doc.progress.position,
+                    BATCH_METERED_BYTES_MAX,
+                )
+                .await?;
             if doc.settings.delivery() != Delivery::Events {
                 self.track(doc, &page).await?;
             } else if page.expired > 0 {
                 // They are at least as old as the retention.
                 let age_ms = self.retention_secs()?.unwrap_or(0).saturating_mul(1_000);
-                return Ok(Some(self.subscriptions.context.now_ms().saturating_sub(age_ms)));
+                return Ok(Some(
+                    self.subscriptions.context.now_ms().saturating_sub(age_ms),
+                ));
             } else if let Some((_, record)) = page.events.first() {
                 doc.progress.position = record.seq_num;
                 return Ok(Some(record.timestamp));
@@ -244,9 +351,14 @@ impl Source {
 
     /// Records the tails of the streams in a page. The position stops at a stream for which there is no room.
     async fn track(&self, doc: &mut Subscription, page: &Page) -> Result<()> {
-        let Subscription { settings, progress, .. } = doc;
+        let Subscription {
+            settings, progress, ..
+        } = doc;
         let has_messages = |event: &FeedEvent| {
-            matches!(event.kind, EventKind::Record | EventKind::Reference | EventKind::Lost)
+            matches!(
+                event.kind,
+                EventKind::Record | EventKind::Reference | EventKind::Lost
+            )
         };
         let mut matches = BTreeMap::new();
         for (event, _) in &page.events {
@@ -257,7 +369,10 @@ impl Source {
         let matches = self.without_wake_streams(matches).await?;
         progress.miss(page.expired, self.subscriptions.context.now_ms());
         for (event, record) in &page.events {
-            let is_named = progress.links.get(event.stream.as_str()).is_some_and(|link| link.is_named);
+            let is_named = progress
+                .links
+                .get(event.stream.as_str())
+                .is_some_and(|link| link.is_named);
             if event.kind == EventKind::Deleted {
                 progress.reset(event.stream.as_str());
             } else if has_messages(event)
@@ -277,9 +392,15 @@ impl Source {
         &self,
         streams: BTreeMap<Incarnation, StreamName>,
     ) -> Result<BTreeSet<Incarnation>> {
-        let (store, bucket) = (self.subscriptions.context.store(), self.topic.container.as_str());
+        let (store, bucket) = (
+            self.subscriptions.context.store(),
+            self.topic.container.as_str(),
+        );
         let lookups = futures::stream::iter(streams).map(|(stream, name)| async move {
-            Ok(wake_streams::find_sender(store, bucket, &name, stream).await?.is_none().then_some(stream))
+            Ok(wake_streams::find_sender(store, bucket, &name, stream)
+                .await?
+                .is_none()
+                .then_some(stream))
         });
         lookups
             .buffered(LOOKUPS_AT_ONCE)

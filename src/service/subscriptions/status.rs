@@ -23,33 +23,59 @@ impl Status {
         tracing::error!(error = describe(error), subscription = %entry.name, "listing a damaged subscription");
         let mut doc = entry.tombstone(None);
         let message = match entry.stream {
-            Some(_) => "it or its stream is damaged: run `leat repair`, or delete it and create it again",
+            Some(_) => {
+                "it or its stream is damaged: run `leat repair`, or delete it and create it again"
+            }
             None => "it is damaged: delete it and create it again",
         };
         doc.progress.fail(message, now_ms);
-        Self { doc, tail: 0, lag_ms: 0 }
+        Self {
+            doc,
+            tail: 0,
+            lag_ms: 0,
+        }
     }
 
     /// The status after a commit, which nothing may turn into an error.
     pub(super) async fn committed(source: &Source, doc: Subscription, tail: u64) -> Self {
-        Self::new(source, doc.clone()).await.unwrap_or(Self { doc, tail, lag_ms: 0 })
+        Self::new(source, doc.clone()).await.unwrap_or(Self {
+            doc,
+            tail,
+            lag_ms: 0,
+        })
     }
 
     pub(super) async fn new(source: &Source, mut doc: Subscription) -> Result<Self> {
-        doc.progress.batches.forget_answer_before(source.collection_epoch());
+        doc.progress
+            .batches
+            .forget_answer_before(source.collection_epoch());
         let (now_ms, mut scanned) = (source.subscriptions.context.now_ms(), doc.clone());
         // A feed that only needs more time has not failed.
-        let blocked = source.failure.as_ref().filter(|error| !error.is_unfinished()).map(ToString::to_string);
+        let blocked = source
+            .failure
+            .as_ref()
+            .filter(|error| !error.is_unfinished())
+            .map(ToString::to_string);
         let (since_ms, problem) = match source.scan(&mut scanned).await {
             // The operator needs the subscription to move it past events that are damaged or refused.
-            Err(error @ Error::Other(_)) if source.feed.is_none() => (None, Some(error.to_string())),
-            Err(error @ Error::Other(durable::Error::Other(_))) => (None, Some(format!("feed: {error}"))),
+            Err(error @ Error::Other(_)) if source.feed.is_none() => {
+                (None, Some(error.to_string()))
+            }
+            Err(error @ Error::Other(durable::Error::Other(_))) => {
+                (None, Some(format!("feed: {error}")))
+            }
             // An earlier failure of the receiver comes first.
-            since_ms => (since_ms?, blocked.filter(|_| scanned.progress.failures == 0)),
+            since_ms => (
+                since_ms?,
+                blocked.filter(|_| scanned.progress.failures == 0),
+            ),
         };
         if let Some(message) = problem {
             scanned.progress.failures += 1;
-            scanned.progress.last_error = Some(Failure { at_ms: now_ms, message });
+            scanned.progress.last_error = Some(Failure {
+                at_ms: now_ms,
+                message,
+            });
         }
         let lag_ms = lag_ms(source, &scanned, since_ms).await;
         if !doc.progress.is_paused {
@@ -70,13 +96,19 @@ pub(super) async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option
         Some(arrived_ms) if source.feed.is_none() || arrived_ms < since_ms => arrived_ms,
         _ => since_ms,
     };
-    source.subscriptions.context.now_ms().saturating_sub(since_ms)
+    source
+        .subscriptions
+        .context
+        .now_ms()
+        .saturating_sub(since_ms)
 }
 
 /// Arrival time of the oldest change that waits, if it can still be read.
 async fn arrival_ms(source: &Source, doc: &Subscription) -> Option<u64> {
     let (name, from) = if doc.settings.delivery() == Delivery::Events {
-        let Event::Change(event, _) = source.next_event(doc).await.ok()?? else { return None };
+        let Event::Change(event, _) = source.next_event(doc).await.ok()?? else {
+            return None;
+        };
         if event.next_seq_num == event.seq_num {
             return Some(event.timestamp);
         }
@@ -90,13 +122,20 @@ async fn arrival_ms(source: &Source, doc: &Subscription) -> Option<u64> {
             .min_by_key(|(_, link)| link.since_ms)?;
         (StreamName::try_from(name.as_str()).ok()?, link.acked)
     };
-    let stream = source.subscriptions.context.engine.stream(&Identity { name, ..source.stream.identity });
+    let stream = source.subscriptions.context.engine.stream(&Identity {
+        name,
+        ..source.stream.identity
+    });
     let version = stream
         .refresh_live()
         .await
         .ok()
         .filter(|now| (now.doc.first_held()..now.doc.log.next_seq_num).contains(&from))?;
-    let wanted = Wanted { from, until_ms: u64::MAX, amount: Amount { count: 1, bytes: 1 } };
+    let wanted = Wanted {
+        from,
+        until_ms: u64::MAX,
+        amount: Amount { count: 1, bytes: 1 },
+    };
     // The inherited records of a fork arrive with its creation.
     Some(
         stream

@@ -33,11 +33,17 @@ struct Found {
 impl Found {
     fn failure(error: &Error, what: &str) -> Self {
         tracing::error!(error = describe(error), "cannot sweep {what}");
-        Self { failures: 1, ..Self::default() }
+        Self {
+            failures: 1,
+            ..Self::default()
+        }
     }
 
     async fn sum(visits: Vec<impl Future<Output = Self>>) -> Self {
-        let found: Vec<_> = futures::stream::iter(visits).buffer_unordered(VISITS_AT_ONCE).collect().await;
+        let found: Vec<_> = futures::stream::iter(visits)
+            .buffer_unordered(VISITS_AT_ONCE)
+            .collect()
+            .await;
         Self {
             lag_ms: found.iter().map(|found| found.lag_ms).max().unwrap_or(0),
             needs_delivery: found.iter().any(|found| found.needs_delivery),
@@ -48,11 +54,19 @@ impl Found {
 
 /// Ends subscriptions without their feed or stream, stores positions, reports the lag, and asks for the deliveries that are left.
 /// Yields the number of failures.
-pub(crate) async fn sweep_subscriptions(subscriptions: &Subscriptions, deadline: Option<Deadline>) -> u64 {
+pub(crate) async fn sweep_subscriptions(
+    subscriptions: &Subscriptions,
+    deadline: Option<Deadline>,
+) -> u64 {
     // The rest of the sweep needs time, too.
-    let time = deadline.map_or(Duration::MAX, |deadline| (deadline.remaining() / 2).max(TIME_MIN));
-    let late = |_| Found::failure(&Error::invalid("the time is over"), "all subscriptions").failures;
-    tokio::time::timeout(time, visit_subscriptions(subscriptions)).await.unwrap_or_else(late)
+    let time = deadline.map_or(Duration::MAX, |deadline| {
+        (deadline.remaining() / 2).max(TIME_MIN)
+    });
+    let late =
+        |_| Found::failure(&Error::invalid("the time is over"), "all subscriptions").failures;
+    tokio::time::timeout(time, visit_subscriptions(subscriptions))
+        .await
+        .unwrap_or_else(late)
 }
 
 async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
@@ -67,17 +81,25 @@ async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
     entries.sort_by_cached_key(|(entry, _)| entry.topic().prefix());
     let mut visits = Vec::new();
     for entries in entries.chunk_by(|a, b| a.0.topic() == b.0.topic()) {
-        let Some((first @ Entry { container, .. }, _)) = entries.first() else { continue };
+        let Some((first @ Entry { container, .. }, _)) = entries.first() else {
+            continue;
+        };
         visits.push(Box::pin(async move {
             let found = visit_topic(subscriptions, &first.topic(), entries).await;
-            found.unwrap_or_else(|error| Found::failure(&error, &format!("the subscriptions of {container}")))
+            found.unwrap_or_else(|error| {
+                Found::failure(&error, &format!("the subscriptions of {container}"))
+            })
         }));
     }
     let found = Found::sum(visits).await;
     let subscription_lag_seconds = found.lag_ms / 1_000;
     metrics::gauge!(SUBSCRIPTION_LAG).set(subscription_lag_seconds as f64);
     if !entries.is_empty() {
-        tracing::info!(subscriptions = entries.len(), subscription_lag_seconds, "swept subscriptions");
+        tracing::info!(
+            subscriptions = entries.len(),
+            subscription_lag_seconds,
+            "swept subscriptions"
+        );
     }
     found.failures
 }
@@ -109,26 +131,35 @@ async fn visit_topic(
             .store()
             .get(&record)
             .await?
-            .ok_or_else(|| Error::invalid(format!("object `{record}` is missing: run `leat repair`")))?;
+            .ok_or_else(|| {
+                Error::invalid(format!("object `{record}` is missing: run `leat repair`"))
+            })?;
     }
     let mut visits = Vec::new();
     for (entry, written_ms) in entries {
         visits.push(async move {
             let found = Box::pin(visit(subscriptions, source, entry, *written_ms)).await;
             found.unwrap_or_else(|error| {
-                Found::failure(&error, &format!("subscription `{}` of {container}", entry.name))
+                Found::failure(
+                    &error,
+                    &format!("subscription `{}` of {container}", entry.name),
+                )
             })
         });
     }
     let found = Found::sum(visits).await;
-    let lacks_mark = topic
-        .stream
-        .and(source)
-        .is_some_and(|source| source.version().is_ok_and(|known| !known.doc.header.is_followed()));
+    let lacks_mark = topic.stream.and(source).is_some_and(|source| {
+        source
+            .version()
+            .is_ok_and(|known| !known.doc.header.is_followed())
+    });
     if found.needs_delivery || lacks_mark {
         Documents(subscriptions).announce_revision(topic).await;
     }
-    Ok(Found { failures: found.failures + failures, ..found })
+    Ok(Found {
+        failures: found.failures + failures,
+        ..found
+    })
 }
 
 async fn visit(
@@ -138,7 +169,9 @@ async fn visit(
     written_ms: u64,
 ) -> Result<Found> {
     let documents = Documents(subscriptions);
-    let Some(source) = source else { return documents.end(entry).await.map(|()| Found::default()) };
+    let Some(source) = source else {
+        return documents.end(entry).await.map(|()| Found::default());
+    };
     let base = match documents.load(&entry.document()).await? {
         Some(base) if base.doc.is_live_as(entry) && base.doc.feed == source.id => base,
         found => {
@@ -149,7 +182,9 @@ async fn visit(
         }
     };
     let mut next = base.doc.clone();
-    next.progress.batches.forget_answer_before(source.collection_epoch());
+    next.progress
+        .batches
+        .forget_answer_before(source.collection_epoch());
     if next.progress.is_paused {
         if next != base.doc {
             documents.replace(&base, &mut next).await?;
@@ -158,12 +193,9 @@ async fn visit(
     }
     let waits_since_ms = source.scan(&mut next).await?;
     // The worker that has read the wake event may have died before its claim.
-    if next
-        .progress
-        .wake
-        .as_ref()
-        .is_some_and(|wake| wake.phase() == Phase::Announced && wake.due_ms < subscriptions.context.now_ms())
-    {
+    if next.progress.wake.as_ref().is_some_and(|wake| {
+        wake.phase() == Phase::Announced && wake.due_ms < subscriptions.context.now_ms()
+    }) {
         next.progress.enter(Phase::Sending, 0);
     }
     if next != base.doc {
@@ -175,7 +207,10 @@ async fn visit(
         || next.progress.position < source.tail()?;
     Ok(Found {
         lag_ms: lag_ms(source, &next, waits_since_ms).await,
-        needs_delivery: next.progress.phase().map_or(has_work, |phase| phase != Phase::Announced),
+        needs_delivery: next
+            .progress
+            .phase()
+            .map_or(has_work, |phase| phase != Phase::Announced),
         failures: 0,
     })
 }

@@ -25,19 +25,27 @@ pub(super) async fn find_sender(
     stream: Incarnation,
 ) -> Result<Option<Entry>> {
     let key = wake_stream_key(stream);
-    let Some(mark) = store.get(&key).await? else { return Ok(None) };
+    let Some(mark) = store.get(&key).await? else {
+        return Ok(None);
+    };
     if let Some(entry) = str::from_utf8(&mark.bytes).ok().and_then(Entry::parse)
         && store.get(&entry.key()).await?.is_some()
     {
         return Ok(Some(entry));
     }
     for listed in list_all(store, ENTRIES.to_owned()).await? {
-        let Some(entry) = Entry::parse(&listed.key) else { continue };
+        let Some(entry) = Entry::parse(&listed.key) else {
+            continue;
+        };
         let found = match load::<Subscription>(store, &entry.document()).await {
             Err(error) if error.is_damaged() => None,
-            found => found?.filter(|found| found.doc.is_live_as(&entry)).map(|found| found.doc.settings),
+            found => found?
+                .filter(|found| found.doc.is_live_as(&entry))
+                .map(|found| found.doc.settings),
         };
-        if found.is_some_and(|found| found.wake_bucket == bucket && found.wake_stream() == name.as_str()) {
+        if found.is_some_and(|found| {
+            found.wake_bucket == bucket && found.wake_stream() == name.as_str()
+        }) {
             store.put(&key, listed.key.into()).await?;
             return Ok(Some(entry));
         }

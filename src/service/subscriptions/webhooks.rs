@@ -38,7 +38,11 @@ impl Answer {
     /// An answer that asks for no pause.
     #[must_use]
     pub fn new(status: u16, body: Bytes) -> Self {
-        Self { status, body, retry_after: None }
+        Self {
+            status,
+            body,
+            retry_after: None,
+        }
     }
 }
 
@@ -59,6 +63,9 @@ pub trait Webhooks: fmt::Debug + Send + Sync {
         if !call.headers.is_empty() {
             return Err("this process cannot send headers".to_owned());
         }
-        Ok(Answer::new(200, self.post(call.url, &call.signature, call.body).await?))
+        Ok(Answer::new(
+            200,
+            self.post(call.url, &call.signature, call.body).await?,
+        ))
     }
 }

@@ -33,7 +33,11 @@ impl Report {
         let is_current = self.ticket.incarnation == doc.header.incarnation
             && self.ticket.generation == self.generation
             && doc.progress.is_in_wake(self.generation, &self.wake_id);
-        if is_current { Ok(()) } else { Err(Error::Fenced) }
+        if is_current {
+            Ok(())
+        } else {
+            Err(Error::Fenced)
+        }
     }
 
     /// Stores the offsets. `tail` is that of the feed after the request arrived.
@@ -41,8 +45,12 @@ impl Report {
         for (DurableRef { bucket, name, .. }, offset) in &self.acks {
             let (path, name) = (stream_path(bucket.as_str(), name.as_str()), name.as_str());
             let link = doc.progress.links.get(name);
-            if bucket.as_str() != doc.container.as_str() || (link.is_none() && !doc.settings.matches(name)) {
-                return Err(Error::invalid(format!("stream `{path}` is not part of this subscription")));
+            if bucket.as_str() != doc.container.as_str()
+                || (link.is_none() && !doc.settings.matches(name))
+            {
+                return Err(Error::invalid(format!(
+                    "stream `{path}` is not part of this subscription"
+                )));
             }
             if doc.progress.position >= tail
                 && link.is_some_and(|link| link.woken_tail.is_some() && *offset > link.tail)
@@ -66,15 +74,28 @@ pub(crate) struct Workers<'a> {
 
 impl Workers<'_> {
     /// Gives the lease of a subscription to a worker. Yields the subscription, and the token of its wake.
-    pub(crate) async fn claim_wake(self, doc: &Subscription, worker: &str) -> Result<(Subscription, String)> {
+    pub(crate) async fn claim_wake(
+        self,
+        doc: &Subscription,
+        worker: &str,
+    ) -> Result<(Subscription, String)> {
         if doc.settings.delivery() != Delivery::PullWake {
-            return Err(Error::invalid("only a subscription of type `pull-wake` can be claimed"));
+            return Err(Error::invalid(
+                "only a subscription of type `pull-wake` can be claimed",
+            ));
         }
-        let (source, keys) =
-            (&self.subscriptions.collected_source(doc).await?, self.subscriptions.webhook_keys().await?);
+        let (source, keys) = (
+            &self.subscriptions.collected_source(doc).await?,
+            self.subscriptions.webhook_keys().await?,
+        );
         let claim = |mut doc: Subscription| async move {
             doc.progress.expire_lease(self.context.now_ms());
-            if let Some(wake) = doc.progress.wake.as_ref().filter(|wake| wake.phase() == Phase::Leased) {
+            if let Some(wake) = doc
+                .progress
+                .wake
+                .as_ref()
+                .filter(|wake| wake.phase() == Phase::Leased)
+            {
                 return Err(Error::Claimed {
                     worker: wake.worker.clone(),
                     generation: doc.progress.generation,
@@ -85,16 +106,21 @@ impl Workers<'_> {
                 // This claim may have used up the wake event, so later work needs another.
                 doc.progress.end_wake();
             } else {
-                doc.progress.claim(worker, self.context.now_ms(), doc.settings.lease_ms);
+                doc.progress
+                    .claim(worker, self.context.now_ms(), doc.settings.lease_ms);
             }
             Ok(doc)
         };
-        let claimed = Documents(self.subscriptions).change(&doc.entry(), claim).await;
+        let claimed = Documents(self.subscriptions)
+            .change(&doc.entry(), claim)
+            .await;
         // A lease needs a timer, even if the outcome is unknown.
         if !matches!(claimed, Err(Error::Claimed { .. })) {
             self.subscriptions.request_delivery(&doc.topic()).await;
         }
-        let claimed = Some(claimed?).filter(|doc| doc.progress.wake.is_some()).ok_or(Error::NoWork)?;
+        let claimed = Some(claimed?)
+            .filter(|doc| doc.progress.wake.is_some())
+            .ok_or(Error::NoWork)?;
         let token = keys.token(&claimed);
         Ok((claimed, token))
     }
@@ -102,7 +128,9 @@ impl Workers<'_> {
     /// Applies the report of a worker in one commit. Yields the subscription.
     pub(crate) async fn report_wake(self, report: &Report) -> Result<Subscription> {
         let (name, arrived_ms) = (&report.ticket.name, self.context.now_ms());
-        let found = Documents(self.subscriptions).load(&SubscriptionKey::durable(name)).await?;
+        let found = Documents(self.subscriptions)
+            .load(&SubscriptionKey::durable(name))
+            .await?;
         let mut doc = found
             .filter(|found| found.doc.header.is_live())
             .ok_or_else(|| Error::NotFound(name.clone()))?
@@ -110,7 +138,11 @@ impl Workers<'_> {
         report.check_is_current(&mut doc, arrived_ms)?;
         let source = &self.subscriptions.collected_source(&doc).await?;
         // Without the end of the feed, any offset may be that of a message which is not collected yet.
-        let tail = if source.failure.is_some() { u64::MAX } else { source.tail()? };
+        let tail = if source.failure.is_some() {
+            u64::MAX
+        } else {
+            source.tail()?
+        };
         let apply = |mut doc: Subscription| async move {
             report.check_is_current(&mut doc, arrived_ms)?;
             source.scan(&mut doc).await?;
@@ -119,13 +151,16 @@ impl Workers<'_> {
             source.scan(&mut doc).await?;
             match report.lease {
                 Lease::Extend => {
-                    doc.progress.enter(Phase::Leased, self.context.now_ms() + doc.settings.lease_ms);
+                    doc.progress
+                        .enter(Phase::Leased, self.context.now_ms() + doc.settings.lease_ms);
                 }
                 Lease::End => doc.progress.end_wake(),
             }
             Ok(doc)
         };
-        let applied = Documents(self.subscriptions).change(&doc.entry(), apply).await;
+        let applied = Documents(self.subscriptions)
+            .change(&doc.entry(), apply)
+            .await;
         // The timer of the former lease finds the new one.
         if report.lease == Lease::End {
             self.subscriptions.request_delivery(&doc.topic()).await;

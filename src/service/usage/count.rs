@@ -32,7 +32,9 @@ pub(crate) async fn count_container(
     };
     let counted = count_streams(context, kind, container, at_secs).await;
     counted
-        .inspect_err(|error| tracing::warn!(%name, error = %describe(error), "cannot count stored data"))
+        .inspect_err(
+            |error| tracing::warn!(%name, error = %describe(error), "cannot count stored data"),
+        )
         .ok()
 }
 
@@ -47,7 +49,11 @@ async fn count_streams(
     let Sample { items, added, .. } = sample;
     let (loaded, at_ms) = (items.len().max(1) as i128, at_secs * 1_000);
     let loads = futures::stream::iter(items).map(|name| async move {
-        let identity = Identity { kind, container, name };
+        let identity = Identity {
+            kind,
+            container,
+            name,
+        };
         let found = match context.engine.load_stream(&identity).await {
             Err(error) if error.is_damage() => return Ok(None),
             found => found.map_err(|error| stream_error(&identity.name, error))?,
@@ -68,5 +74,9 @@ async fn count_streams(
         }
     }
     let of_all = |sum: i128| i64::try_from(sum * i128::from(added) / loaded).unwrap_or(i64::MAX);
-    Ok(Contents { bytes: of_all(bytes), streams: of_all(existing), counted_secs: at_secs })
+    Ok(Contents {
+        bytes: of_all(bytes),
+        streams: of_all(existing),
+        counted_secs: at_secs,
+    })
 }

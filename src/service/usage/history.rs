@@ -87,16 +87,25 @@ impl History {
                     continue;
                 }
                 self.used.insert(incarnation);
-                let sums = self.amounts.entry(self.interval.start_of(start_secs)).or_default();
+                let sums = self
+                    .amounts
+                    .entry(self.interval.start_of(start_secs))
+                    .or_default();
                 for (counter, amount) in amounts {
                     *sums.entry(counter).or_default() += amount;
                 }
             }
         }
-        let known = self.containers.values().filter(|(_, contents)| contents.counted_secs > 0);
-        let bytes = known.map(|(_, contents)| contents.bytes).reduce(|sum, bytes| sum + bytes);
+        let known = self
+            .containers
+            .values()
+            .filter(|(_, contents)| contents.counted_secs > 0);
+        let bytes = known
+            .map(|(_, contents)| contents.bytes)
+            .reduce(|sum, bytes| sum + bytes);
         if let (true, Some(bytes)) = (is_within, bytes) {
-            self.sizes.insert(Interval::Hour.start_of(written_secs), bytes);
+            self.sizes
+                .insert(Interval::Hour.start_of(written_secs), bytes);
         }
     }
 
@@ -120,7 +129,11 @@ impl History {
 
     /// Stored bytes at the end of each hour, since they are known.
     pub fn sizes(&self) -> impl Iterator<Item = (u64, u64)> {
-        let before = self.sizes.range(..self.period.start).next_back().map(|(_, bytes)| *bytes);
+        let before = self
+            .sizes
+            .range(..self.period.start)
+            .next_back()
+            .map(|(_, bytes)| *bytes);
         let hours = Interval::Hour.start_of(self.period.start)..self.last_secs + 1;
         let hours = hours.step_by(usize::try_from(Interval::Hour.secs()).unwrap_or(usize::MAX));
         let sizes = hours.scan(before, |bytes, hour_secs| {
@@ -137,7 +150,9 @@ impl History {
             contents.streams > 0 || self.used.contains(incarnation)
         };
         let active = self.containers.iter().filter(is_active);
-        active.filter_map(|(_, (name, _))| name.as_ref().map(ContainerName::as_str)).collect()
+        active
+            .filter_map(|(_, (name, _))| name.as_ref().map(ContainerName::as_str))
+            .collect()
     }
 }
 
@@ -155,14 +170,25 @@ mod tests {
     fn usage(number: u8, name: &str, secs: u64, appends: i64) -> Usage {
         let mut usage = Usage::default();
         let id = Incarnation::from_bytes([number; 16]);
-        usage.count(id, secs, &[(Counter::StandardAppends, appends), (Counter::StoredBytes, appends * 10)]);
+        usage.count(
+            id,
+            secs,
+            &[
+                (Counter::StandardAppends, appends),
+                (Counter::StoredBytes, appends * 10),
+            ],
+        );
         let name = BasinName::try_from(name).ok().map(ContainerName::Basin);
         usage.0.get_mut(&id).expect("counted").name = name;
         usage
     }
 
     fn appends(history: &History) -> Vec<(u64, i64)> {
-        history.amounts().iter().map(|(start, of)| (start - DAY, of[&Counter::StandardAppends])).collect()
+        history
+            .amounts()
+            .iter()
+            .map(|(start, of)| (start - DAY, of[&Counter::StandardAppends]))
+            .collect()
     }
 
     fn fill(mut history: History) -> History {
@@ -177,21 +203,46 @@ mod tests {
     fn amounts_are_summed_up_by_intervals() {
         let scope = || Scope::Container("first-basin".to_owned());
         let of = |period: Range<u64>, interval| {
-            appends(&fill(History::new(scope(), &(DAY + period.start..DAY + period.end), interval)))
+            appends(&fill(History::new(
+                scope(),
+                &(DAY + period.start..DAY + period.end),
+                interval,
+            )))
         };
-        assert_eq!(of(0..HOUR, Interval::Minute), [(0, 1), (60, 2), (HOUR - 60, 4)]);
+        assert_eq!(
+            of(0..HOUR, Interval::Minute),
+            [(0, 1), (60, 2), (HOUR - 60, 4)]
+        );
         assert_eq!(of(59..60, Interval::Minute), [(0, 1)]);
-        assert_eq!(of(60..60, Interval::Minute), [(60, 2)], "the interval of a moment");
-        assert_eq!(of(HOUR / 2..HOUR + 1, Interval::Hour), [(0, 7), (HOUR, 8)], "whole intervals");
-        assert_eq!(of(0..25 * HOUR + 1, Interval::Day), [(0, 15), (24 * HOUR, 16)]);
-        let all = fill(History::new(Scope::Store, &(DAY..DAY + HOUR), Interval::Hour));
+        assert_eq!(
+            of(60..60, Interval::Minute),
+            [(60, 2)],
+            "the interval of a moment"
+        );
+        assert_eq!(
+            of(HOUR / 2..HOUR + 1, Interval::Hour),
+            [(0, 7), (HOUR, 8)],
+            "whole intervals"
+        );
+        assert_eq!(
+            of(0..25 * HOUR + 1, Interval::Day),
+            [(0, 15), (24 * HOUR, 16)]
+        );
+        let all = fill(History::new(
+            Scope::Store,
+            &(DAY..DAY + HOUR),
+            Interval::Hour,
+        ));
         assert_eq!(appends(&all), [(0, 307)]);
     }
 
     #[test]
     fn a_basin_is_found_by_its_incarnation_once_its_name_is_known() {
-        let mut history =
-            History::new(Scope::Container("first-basin".to_owned()), &(DAY..DAY + HOUR), Interval::Hour);
+        let mut history = History::new(
+            Scope::Container("first-basin".to_owned()),
+            &(DAY..DAY + HOUR),
+            Interval::Hour,
+        );
         history.add(DAY, usage(1, "first-basin", DAY, 1));
         history.add(DAY + 60, usage(1, "", DAY + 60, 2));
         history.add(DAY + 60, usage(2, "", DAY + 60, 4));
@@ -202,16 +253,37 @@ mod tests {
     #[test]
     fn sizes_stay_until_they_change() {
         let id = Incarnation::from_bytes([1; 16]);
-        let mut history = History::new(Scope::Store, &(DAY + 2 * HOUR..DAY + 6 * HOUR), Interval::Hour);
+        let mut history = History::new(
+            Scope::Store,
+            &(DAY + 2 * HOUR..DAY + 6 * HOUR),
+            Interval::Hour,
+        );
         for (hour, bytes, streams) in [(0, 50, 1), (4, 70, 1), (9, 90, 0)] {
-            let contents = Some(Contents { bytes, streams, counted_secs: 60 });
-            let name = BasinName::try_from("first-basin").ok().map(ContainerName::Basin);
-            let container = ContainerUsage { name, contents, ..ContainerUsage::default() };
+            let contents = Some(Contents {
+                bytes,
+                streams,
+                counted_secs: 60,
+            });
+            let name = BasinName::try_from("first-basin")
+                .ok()
+                .map(ContainerName::Basin);
+            let container = ContainerUsage {
+                name,
+                contents,
+                ..ContainerUsage::default()
+            };
             history.add(DAY + hour * HOUR, Usage(BTreeMap::from([(id, container)])));
         }
-        let sizes: Vec<_> = history.sizes().map(|(start, bytes)| ((start - DAY) / HOUR, bytes)).collect();
+        let sizes: Vec<_> = history
+            .sizes()
+            .map(|(start, bytes)| ((start - DAY) / HOUR, bytes))
+            .collect();
         assert_eq!(sizes, [(2, 50), (3, 50), (4, 70), (5, 70)]);
-        assert_eq!(history.active(), BTreeSet::from(["first-basin"]), "it had a stream");
+        assert_eq!(
+            history.active(),
+            BTreeSet::from(["first-basin"]),
+            "it had a stream"
+        );
         let before = History::new(Scope::Store, &(DAY..DAY + HOUR), Interval::Hour);
         assert_eq!(before.sizes().count(), 0);
     }

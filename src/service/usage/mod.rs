@@ -54,12 +54,25 @@ impl Usage {
         interval: Duration,
         prices: Prices,
     ) -> Self {
-        let writer = Arc::new(UsageWriter::new(context.clone(), containers.clone(), interval));
-        Self { context, containers, writer, prices }
+        let writer = Arc::new(UsageWriter::new(
+            context.clone(),
+            containers.clone(),
+            interval,
+        ));
+        Self {
+            context,
+            containers,
+            writer,
+            prices,
+        }
     }
 
     pub(crate) fn query(&self) -> UsageQuery<'_> {
-        UsageQuery { context: &self.context, containers: &self.containers, writer: &self.writer }
+        UsageQuery {
+            context: &self.context,
+            containers: &self.containers,
+            writer: &self.writer,
+        }
     }
 
     /// Counts a request of a client: for a basin or bucket that was just used, or for the account.
@@ -68,7 +81,10 @@ impl Usage {
             ContainerName::Basin(name) => self.containers.cached::<BasinRecord>(name),
             ContainerName::Bucket(name) => self.containers.cached::<BucketRecord>(name),
         });
-        self.context.engine.meter().count(container.unwrap_or(INTERNAL), &[(counter, 1)]);
+        self.context
+            .engine
+            .meter()
+            .count(container.unwrap_or(INTERNAL), &[(counter, 1)]);
     }
 
     /// Prices of requests and storage.

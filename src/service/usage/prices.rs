@@ -26,8 +26,13 @@ pub struct Prices {
 
 impl Prices {
     /// S3 Standard in the region us-east-1.
-    pub const S3_STANDARD: Self =
-        Self { million_writes: 5.0, million_reads: 0.4, gb_written: 0.0, gb_read: 0.0, gb_month: 0.023 };
+    pub const S3_STANDARD: Self = Self {
+        million_writes: 5.0,
+        million_reads: 0.4,
+        gb_written: 0.0,
+        gb_read: 0.0,
+        gb_month: 0.023,
+    };
     /// S3 Express One Zone in the region us-east-1.
     pub const S3_EXPRESS: Self = Self {
         million_writes: 1.13,
@@ -54,25 +59,44 @@ impl Prices {
 
     /// Costs by name and start of the interval. `total` contains all others.
     #[must_use]
-    pub fn costs(&self, history: &History, now_secs: u64) -> BTreeMap<&'static str, BTreeMap<u64, f64>> {
+    pub fn costs(
+        &self,
+        history: &History,
+        now_secs: u64,
+    ) -> BTreeMap<&'static str, BTreeMap<u64, f64>> {
         let mut costs: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         let mut add = |name, start_secs, cost: f64| {
             if cost > 0.0 {
                 for name in [name, "total"] {
-                    *costs.entry(name).or_default().entry(start_secs).or_default() += cost;
+                    *costs
+                        .entry(name)
+                        .or_default()
+                        .entry(start_secs)
+                        .or_default() += cost;
                 }
             }
         };
         for (start_secs, amounts) in history.amounts() {
             for (counter, amount) in amounts {
-                add(counter.as_str(), *start_secs, *amount as f64 * self.of(*counter));
+                add(
+                    counter.as_str(),
+                    *start_secs,
+                    *amount as f64 * self.of(*counter),
+                );
             }
         }
         for (hour_secs, bytes) in history.sizes() {
             // The present hour is not over.
-            let part = now_secs.saturating_sub(hour_secs).min(Interval::Hour.secs()) as f64;
-            let gb_months = bytes as f64 / GB * part / Interval::Hour.secs() as f64 / HOURS_PER_MONTH;
-            add("storage", history.interval().start_of(hour_secs), gb_months * self.gb_month);
+            let part = now_secs
+                .saturating_sub(hour_secs)
+                .min(Interval::Hour.secs()) as f64;
+            let gb_months =
+                bytes as f64 / GB * part / Interval::Hour.secs() as f64 / HOURS_PER_MONTH;
+            add(
+                "storage",
+                history.interval().start_of(hour_secs),
+                gb_months * self.gb_month,
+            );
         }
         costs
     }
@@ -91,9 +115,18 @@ mod tests {
                 "LIST, per million | ${:.2} | ${:.2} (PUT)",
                 standard.million_writes, express.million_writes
             ),
-            format!("GET, per million | ${:.2} | ${:.2}", standard.million_reads, express.million_reads),
-            format!("GB written / read | free | ${} / ${}", express.gb_written, express.gb_read),
-            format!("GB stored for a month | ${} | ${}", standard.gb_month, express.gb_month),
+            format!(
+                "GET, per million | ${:.2} | ${:.2}",
+                standard.million_reads, express.million_reads
+            ),
+            format!(
+                "GB written / read | free | ${} / ${}",
+                express.gb_written, express.gb_read
+            ),
+            format!(
+                "GB stored for a month | ${} | ${}",
+                standard.gb_month, express.gb_month
+            ),
         ] {
             assert!(list.contains(&row), "{row}");
         }

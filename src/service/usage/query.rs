@@ -31,7 +31,12 @@ pub(crate) struct UsageQuery<'a> {
 
 impl UsageQuery<'_> {
     /// The usage of a period, in seconds since the Unix epoch.
-    pub(crate) async fn usage(self, scope: Scope, period: Range<u64>, interval: Interval) -> Result<History> {
+    pub(crate) async fn usage(
+        self,
+        scope: Scope,
+        period: Range<u64>,
+        interval: Interval,
+    ) -> Result<History> {
         let mut history = History::new(scope, &period, interval);
         let read = async {
             // Until the end, nothing moves from the pending usage to the stream.
@@ -46,35 +51,54 @@ impl UsageQuery<'_> {
             history.add(self.context.now_ms() / 1_000, pending);
             Ok(())
         };
-        read.await.map_err(|error| stream_error(&UsageStream::Minutes.identity().name, error))?;
+        read.await
+            .map_err(|error| stream_error(&UsageStream::Minutes.identity().name, error))?;
         Ok(history)
     }
 
     /// Adds hourly sums. Returns the first record of `minutes` after them.
     async fn add_hours(self, history: &mut History) -> engine::Result<Option<u64>> {
-        let Some(hours) = read_usage(self.context, UsageStream::Hours).await? else { return Ok(Some(0)) };
-        let first = hours.first_since(history.period().start).await?.min(hours.end().saturating_sub(1));
-        let Some((_, first)) = hours.record(first).await? else { return Ok(Some(0)) };
+        let Some(hours) = read_usage(self.context, UsageStream::Hours).await? else {
+            return Ok(Some(0));
+        };
+        let first = hours
+            .first_since(history.period().start)
+            .await?
+            .min(hours.end().saturating_sub(1));
+        let Some((_, first)) = hours.record(first).await? else {
+            return Ok(Some(0));
+        };
         let mut summed_up_to = 0;
         let add = |at: RecordAt, record: UsageRecord| {
             summed_up_to = record.summed_up_to;
             history.add(Interval::Hour.start_of(at.secs), record.usage);
         };
         // What the basins contain is known from there on.
-        hours.scan(first.complete_at, ReadLimits::default(), add).await?;
+        hours
+            .scan(first.complete_at, ReadLimits::default(), add)
+            .await?;
         Ok(Some(summed_up_to))
     }
 
     /// Adds usage by minute, from a record on or from the start of the period.
     async fn add_minutes(self, from: Option<u64>, history: &mut History) -> engine::Result<()> {
-        let Some(minutes) = read_usage(self.context, UsageStream::Minutes).await? else { return Ok(()) };
+        let Some(minutes) = read_usage(self.context, UsageStream::Minutes).await? else {
+            return Ok(());
+        };
         let from = match from {
             Some(from) => from,
             None => minutes.first_since(history.period().start).await?,
         };
         let until_secs = history.period().end.saturating_add(2 * LATE_SECS_MAX);
-        let limits = ReadLimits { until: Some(until_secs.saturating_mul(1_000)), ..ReadLimits::default() };
-        minutes.scan(from, limits, |at, record| history.add(at.secs, record.usage)).await?;
+        let limits = ReadLimits {
+            until: Some(until_secs.saturating_mul(1_000)),
+            ..ReadLimits::default()
+        };
+        minutes
+            .scan(from, limits, |at, record| {
+                history.add(at.secs, record.usage)
+            })
+            .await?;
         Ok(())
     }
 
@@ -94,14 +118,21 @@ impl UsageQuery<'_> {
         if let (None, Ok(bucket)) = (&found, BucketName::try_from(container)) {
             found = self.find_stream::<BucketRecord>(&bucket, stream).await?;
         }
-        let Some(manifest) = found else { return Ok(Vec::new()) };
+        let Some(manifest) = found else {
+            return Ok(Vec::new());
+        };
         view.check(&manifest)?;
         let now_ms = self.context.now_ms();
         let arrivals = Arrivals::of_readable(&manifest, now_ms);
         let since_secs = Interval::Minute.start_of(size_known_since_ms(&manifest, now_ms) / 1_000);
-        let last_secs = period.end.saturating_sub(1).max(period.start).min(now_ms / 1_000);
+        let last_secs = period
+            .end
+            .saturating_sub(1)
+            .max(period.start)
+            .min(now_ms / 1_000);
         let minutes = Interval::Minute.start_of(period.start).max(since_secs)..last_secs + 1;
-        let minutes = minutes.step_by(usize::try_from(Interval::Minute.secs()).unwrap_or(usize::MAX));
+        let minutes =
+            minutes.step_by(usize::try_from(Interval::Minute.secs()).unwrap_or(usize::MAX));
         let size = |start_secs: u64| {
             let end_ms = (start_secs + Interval::Minute.secs()) * 1_000;
             (start_secs, arrivals.bytes_at(end_ms.min(now_ms + 1)))
@@ -114,12 +145,21 @@ impl UsageQuery<'_> {
         container: &C::Id,
         name: &StreamName,
     ) -> Result<Option<Manifest>> {
-        let found = load::<C>(self.context.store(), container).await.map_err(ServiceError::from)?;
+        let found = load::<C>(self.context.store(), container)
+            .await
+            .map_err(ServiceError::from)?;
         let Some(found) = found.filter(|found| found.doc.header().state != State::Tombstone) else {
             return Ok(None);
         };
-        let stream = self.containers.stream_in::<C>(found.doc.header().incarnation, name);
-        let version = stream.refresh().await.map_err(|error| stream_error(name, error))?;
-        Ok(version.filter(|version| version.doc.header.is_live()).map(|version| version.doc.clone()))
+        let stream = self
+            .containers
+            .stream_in::<C>(found.doc.header().incarnation, name);
+        let version = stream
+            .refresh()
+            .await
+            .map_err(|error| stream_error(name, error))?;
+        Ok(version
+            .filter(|version| version.doc.header.is_live())
+            .map(|version| version.doc.clone()))
     }
 }

@@ -49,7 +49,11 @@ pub(crate) async fn append_usage(
 ) -> engine::Result<()> {
     let stream = context.engine.stream(&to.identity());
     let timestamp = expected.map(|at| at.secs * 1_000);
-    let record = Record { timestamp, headers: Vec::new(), body: record.encode() };
+    let record = Record {
+        timestamp,
+        headers: Vec::new(),
+        body: record.encode(),
+    };
     let input = Arc::new(AppendInput::internal(record, expected.map(|at| at.seq_num)));
     match stream.append(input.clone(), None).await {
         Err(engine::Error::NoStream) => {
@@ -61,25 +65,52 @@ pub(crate) async fn append_usage(
 }
 
 /// Creates a usage stream, unless another process does.
-async fn create_usage_stream(context: &Context, stream: &Stream, which: UsageStream) -> engine::Result<()> {
-    let tombstone = stream.refresh().await?.filter(|found| !found.doc.header.is_live());
+async fn create_usage_stream(
+    context: &Context,
+    stream: &Stream,
+    which: UsageStream,
+) -> engine::Result<()> {
+    let tombstone = stream
+        .refresh()
+        .await?
+        .filter(|found| !found.doc.header.is_live());
     let (name, created_at_ms) = (stream.identity.name.clone(), context.now_ms());
-    let entry = CatalogEntry { name, created_at_ms, incarnation: Incarnation::fresh(), cipher: None };
+    let entry = CatalogEntry {
+        name,
+        created_at_ms,
+        incarnation: Incarnation::fresh(),
+        cipher: None,
+    };
     let earlier = tombstone.as_ref().map(|tombstone| &tombstone.doc);
     let mut manifest = Manifest::new(&stream.identity, earlier, &entry, String::new());
-    manifest.config = StreamConfig { retention_policy: retention(which), ..StreamConfig::default() };
+    manifest.config = StreamConfig {
+        retention_policy: retention(which),
+        ..StreamConfig::default()
+    };
     let visit_at_ms = key::due_not_before(next_visit_ms(&manifest, created_at_ms));
-    manifest.due = stream.schedule_visit(entry.incarnation, visit_at_ms).await?;
-    if stream.commit(tombstone.as_deref(), &manifest, context.deadline()).await? == Attempt::Conflict {
+    manifest.due = stream
+        .schedule_visit(entry.incarnation, visit_at_ms)
+        .await?;
+    if stream
+        .commit(tombstone.as_deref(), &manifest, context.deadline())
+        .await?
+        == Attempt::Conflict
+    {
         context.remove_unused(&manifest.due).await;
     }
     Ok(())
 }
 
 /// Opens a usage stream for reading. Yields `None` if nothing was written to it yet.
-pub(crate) async fn read_usage(context: &Context, from: UsageStream) -> engine::Result<Option<UsageReader>> {
+pub(crate) async fn read_usage(
+    context: &Context,
+    from: UsageStream,
+) -> engine::Result<Option<UsageReader>> {
     let stream = context.engine.stream(&from.identity());
-    let version = stream.refresh().await?.filter(|found| found.doc.header.is_live());
+    let version = stream
+        .refresh()
+        .await?
+        .filter(|found| found.doc.header.is_live());
     Ok(version.map(|version| UsageReader { stream, version }))
 }
 
@@ -101,12 +132,21 @@ impl UsageReader {
     }
 
     /// The record with this sequence number, or the first one after it that has not expired.
-    pub(crate) async fn record(&self, from: u64) -> engine::Result<Option<(RecordAt, UsageRecord)>> {
+    pub(crate) async fn record(
+        &self,
+        from: u64,
+    ) -> engine::Result<Option<(RecordAt, UsageRecord)>> {
         if from >= self.end() {
             return Ok(None);
         }
-        let one = ReadLimits { count: Some(1), ..ReadLimits::default() };
-        let batch = self.stream.read_batch(&self.version, from, one, BATCH_METERED_BYTES_MAX).await?;
+        let one = ReadLimits {
+            count: Some(1),
+            ..ReadLimits::default()
+        };
+        let batch = self
+            .stream
+            .read_batch(&self.version, from, one, BATCH_METERED_BYTES_MAX)
+            .await?;
         batch.records.first().map(decode).transpose()
     }
 
@@ -120,9 +160,16 @@ impl UsageReader {
     ) -> engine::Result<u64> {
         let mut next = from;
         while next < self.end() && !limits.is_zero() {
-            let batch = self.stream.read_batch(&self.version, next, limits, BATCH_METERED_BYTES_MAX).await;
+            let batch = self
+                .stream
+                .read_batch(&self.version, next, limits, BATCH_METERED_BYTES_MAX)
+                .await;
             let batch = match batch {
-                Err(engine::Error::Unreadable { seq_num, resume_at, source }) if resume_at > next => {
+                Err(engine::Error::Unreadable {
+                    seq_num,
+                    resume_at,
+                    source,
+                }) if resume_at > next => {
                     tracing::error!(seq_num, resume_at, error = %source, "usage records cannot be read");
                     next = resume_at;
                     continue;
@@ -132,7 +179,11 @@ impl UsageReader {
             if batch.records.is_empty() {
                 break;
             }
-            for record in batch.records.iter().filter(|record| !record.body.is_empty()) {
+            for record in batch
+                .records
+                .iter()
+                .filter(|record| !record.body.is_empty())
+            {
                 let (at, record) = decode(record)?;
                 each(at, record);
             }
@@ -148,10 +199,13 @@ impl UsageReader {
 
 /// Decodes a record. If it fails, a newer version of Leat has written it.
 fn decode(record: &SequencedRecord) -> engine::Result<(RecordAt, UsageRecord)> {
-    let at = RecordAt { seq_num: record.seq_num, secs: record.timestamp / 1_000 };
+    let at = RecordAt {
+        seq_num: record.seq_num,
+        secs: record.timestamp / 1_000,
+    };
     let decoded = UsageRecord::decode(&record.body);
-    let decoded =
-        decoded.map_err(|error| storage::Error::damaged(format!("usage record {}", at.seq_num), error));
+    let decoded = decoded
+        .map_err(|error| storage::Error::damaged(format!("usage record {}", at.seq_num), error));
     match decoded {
         // `leat repair` has put it in the place of a lost one.
         Err(error) if record.body.is_empty() => Err(engine::Error::Unreadable {

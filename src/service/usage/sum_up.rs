@@ -47,7 +47,9 @@ struct Hour {
 
 /// Sums up the usage of all hours that are over.
 pub(crate) async fn sum_up_usage(context: &Context) -> engine::Result<()> {
-    let Some(minutes) = read_usage(context, UsageStream::Minutes).await? else { return Ok(()) };
+    let Some(minutes) = read_usage(context, UsageStream::Minutes).await? else {
+        return Ok(());
+    };
     let mut sums = load_sums(context).await?;
     while let Some(hour) = next_hour(context, &minutes, sums.summed_up_to).await? {
         let at = RecordAt {
@@ -72,7 +74,9 @@ pub(crate) async fn sum_up_usage(context: &Context) -> engine::Result<()> {
 
 async fn load_sums(context: &Context) -> engine::Result<Sums> {
     let mut sums = Sums::default();
-    let Some(hours) = read_usage(context, UsageStream::Hours).await? else { return Ok(sums) };
+    let Some(hours) = read_usage(context, UsageStream::Hours).await? else {
+        return Ok(sums);
+    };
     let mut back = 1;
     let last = loop {
         match hours.record(hours.end().saturating_sub(back)).await {
@@ -83,31 +87,48 @@ async fn load_sums(context: &Context) -> engine::Result<Sums> {
     };
     if let Some((_, last)) = last {
         let add = |at: RecordAt, record| sums.add(at.seq_num, record);
-        hours.scan(last.complete_at, ReadLimits::default(), add).await?;
+        hours
+            .scan(last.complete_at, ReadLimits::default(), add)
+            .await?;
     }
     sums.next_seq_num = hours.end();
     Ok(sums)
 }
 
 /// The first hour from this record of `minutes` on, if it is over.
-async fn next_hour(context: &Context, minutes: &UsageReader, mut from: u64) -> engine::Result<Option<Hour>> {
+async fn next_hour(
+    context: &Context,
+    minutes: &UsageReader,
+    mut from: u64,
+) -> engine::Result<Option<Hour>> {
     let first = loop {
         match minutes.record(from).await {
-            Err(engine::Error::Unreadable { resume_at, .. }) if resume_at > from => from = resume_at,
+            Err(engine::Error::Unreadable { resume_at, .. }) if resume_at > from => {
+                from = resume_at
+            }
             first => break first?,
         }
     };
-    let Some((first, _)) = first else { return Ok(None) };
+    let Some((first, _)) = first else {
+        return Ok(None);
+    };
     let start_secs = Interval::Hour.start_of(first.secs);
     let end_secs = start_secs + Interval::Hour.secs();
     if end_secs > context.now_ms() / 1_000 {
         return Ok(None);
     }
     let mut usage = Usage::default();
-    let limits = ReadLimits { until: Some(end_secs * 1_000), ..ReadLimits::default() };
+    let limits = ReadLimits {
+        until: Some(end_secs * 1_000),
+        ..ReadLimits::default()
+    };
     let add = |_, record: UsageRecord| usage.add(record.usage, Interval::Minute);
     let end = minutes.scan(first.seq_num, limits, add).await?;
-    Ok(Some(Hour { start_secs, usage, end }))
+    Ok(Some(Hour {
+        start_secs,
+        usage,
+        end,
+    }))
 }
 
 /// Counts what the containers contain for which that is unknown, or was counted long ago. Later hours continue.
@@ -115,7 +136,9 @@ async fn count_contents(context: &Context, usage: &mut Usage) {
     let now_secs = Interval::Minute.start_of(context.now_ms() / 1_000);
     let mut left = STREAMS_COUNTED_MAX;
     for (incarnation, ContainerUsage { name, contents, .. }) in &mut usage.0 {
-        let (Some(name), Some(contents)) = (name, contents) else { continue };
+        let (Some(name), Some(contents)) = (name, contents) else {
+            continue;
+        };
         if left <= 0 || now_secs.saturating_sub(contents.counted_secs) < COUNT_EVERY_SECS {
             continue;
         }
@@ -129,14 +152,32 @@ async fn count_contents(context: &Context, usage: &mut Usage) {
 
 impl Sums {
     /// The record for the next hour.
-    fn record(&self, Hour { usage: by_minute, end, .. }: Hour) -> UsageRecord {
-        let is_complete = self.next_seq_num == 0 || self.next_seq_num >= self.complete_at + COMPLETE_EVERY;
+    fn record(
+        &self,
+        Hour {
+            usage: by_minute,
+            end,
+            ..
+        }: Hour,
+    ) -> UsageRecord {
+        let is_complete =
+            self.next_seq_num == 0 || self.next_seq_num >= self.complete_at + COMPLETE_EVERY;
         let mut usage = Usage::default();
         if is_complete {
-            let with_streams = self.containers.iter().filter(|(_, (_, of))| of.streams > 0 || of.bytes > 0);
+            let with_streams = self
+                .containers
+                .iter()
+                .filter(|(_, (_, of))| of.streams > 0 || of.bytes > 0);
             for (incarnation, (name, contents)) in with_streams {
                 let (name, contents) = (name.clone(), Some(*contents));
-                usage.0.insert(*incarnation, ContainerUsage { name, contents, ..ContainerUsage::default() });
+                usage.0.insert(
+                    *incarnation,
+                    ContainerUsage {
+                        name,
+                        contents,
+                        ..ContainerUsage::default()
+                    },
+                );
             }
         }
         for (incarnation, mut container) in by_minute.0 {
@@ -150,10 +191,21 @@ impl Sums {
                     counted: container.counted,
                 };
             }
-            usage.add(Usage(BTreeMap::from([(incarnation, container)])), Interval::Hour);
+            usage.add(
+                Usage(BTreeMap::from([(incarnation, container)])),
+                Interval::Hour,
+            );
         }
-        let complete_at = if is_complete { self.next_seq_num } else { self.complete_at };
-        UsageRecord { usage, summed_up_to: end, complete_at }
+        let complete_at = if is_complete {
+            self.next_seq_num
+        } else {
+            self.complete_at
+        };
+        UsageRecord {
+            usage,
+            summed_up_to: end,
+            complete_at,
+        }
     }
 
     /// Continues with the state after a record.

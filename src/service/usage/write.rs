@@ -31,10 +31,20 @@ pub(crate) struct UsageWriter {
 }
 
 impl UsageWriter {
-    pub(super) fn new(context: Arc<Context>, containers: Arc<Containers>, interval: Duration) -> Self {
+    pub(super) fn new(
+        context: Arc<Context>,
+        containers: Arc<Containers>,
+        interval: Duration,
+    ) -> Self {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
         let next_ms = AtomicU64::new(context.now_ms().saturating_add(interval_ms));
-        Self { context, containers, interval_ms, next_ms, writing: RwLock::default() }
+        Self {
+            context,
+            containers,
+            interval_ms,
+            next_ms,
+            writing: RwLock::default(),
+        }
     }
 
     /// Writes the usage of this process regularly, forever.
@@ -50,7 +60,9 @@ impl UsageWriter {
                 self.context.engine.meter().move_late(late_secs);
             }
             let next_ms = self.next_ms.load(Ordering::Relaxed);
-            pause_ms = next_ms.saturating_sub(self.context.now_ms()).max(self.interval_ms);
+            pause_ms = next_ms
+                .saturating_sub(self.context.now_ms())
+                .max(self.interval_ms);
         }
     }
 
@@ -58,9 +70,17 @@ impl UsageWriter {
     /// between requests.
     pub(crate) fn write_usage_if_due(self: &Arc<Self>) {
         let is_due = self.context.now_ms() >= self.next_ms.load(Ordering::Relaxed);
-        if is_due && self.context.engine.meter().is_worth_writing(self.late_secs()) {
+        if is_due
+            && self
+                .context
+                .engine
+                .meter()
+                .is_worth_writing(self.late_secs())
+        {
             let writer = self.clone();
-            self.context.tasks.spawn(async move { writer.write_usage().await });
+            self.context
+                .tasks
+                .spawn(async move { writer.write_usage().await });
         }
     }
 
@@ -75,12 +95,16 @@ impl UsageWriter {
         if !meter.is_worth_writing(began_ms / 1_000) {
             return;
         }
-        self.next_ms.store(began_ms.saturating_add(self.interval_ms), Ordering::Relaxed);
+        self.next_ms
+            .store(began_ms.saturating_add(self.interval_ms), Ordering::Relaxed);
         let mut usage = meter.take();
         usage.move_late(self.late_secs());
         self.name_containers(&mut usage);
         usage.limit(CONTAINERS_MAX);
-        let record = UsageRecord { usage, ..UsageRecord::default() };
+        let record = UsageRecord {
+            usage,
+            ..UsageRecord::default()
+        };
         match append_usage(&self.context, UsageStream::Minutes, &record, None).await {
             Ok(()) => {}
             Err(error @ engine::Error::Indefinite { .. }) => {
@@ -93,7 +117,8 @@ impl UsageWriter {
         }
         let now_ms = self.context.now_ms();
         let pause_ms = now_ms.saturating_sub(began_ms).saturating_mul(WRITING_PART);
-        self.next_ms.fetch_max(now_ms.saturating_add(pause_ms), Ordering::Relaxed);
+        self.next_ms
+            .fetch_max(now_ms.saturating_add(pause_ms), Ordering::Relaxed);
     }
 
     /// Adds the names of the basins and buckets that this process knows.

@@ -20,7 +20,11 @@ impl Backoff {
     /// The first pause takes up to twice the `unit`.
     #[must_use]
     pub fn new(unit: Duration, deadline: Deadline) -> Self {
-        Self { deadline, unit, attempts: 0 }
+        Self {
+            deadline,
+            unit,
+            attempts: 0,
+        }
     }
 
     /// Pauses before the next attempt; false, without a pause, once the deadline has passed.
@@ -35,8 +39,12 @@ impl Backoff {
     /// Pauses, at most until the deadline.
     pub async fn pause(&mut self) {
         self.attempts += 1;
-        let unit_ms = u64::try_from(self.unit.as_millis()).unwrap_or(u64::MAX).max(1);
-        let longest_ms = unit_ms.saturating_mul(1 << self.attempts.min(10)).min(PAUSE_MS_MAX);
+        let unit_ms = u64::try_from(self.unit.as_millis())
+            .unwrap_or(u64::MAX)
+            .max(1);
+        let longest_ms = unit_ms
+            .saturating_mul(1 << self.attempts.min(10))
+            .min(PAUSE_MS_MAX);
         let pause = Duration::from_millis(1 + random_below(longest_ms));
         tokio::time::sleep(pause.min(self.deadline.remaining())).await;
     }

@@ -55,7 +55,10 @@ impl<D: Document> Commit<'_, D> {
             Some(base) => base.doc.check_next(self.next, self.limits),
             None => self.next.check_first(),
         };
-        checked.map_err(|why| Error::Invariant { key: key.clone(), why })?;
+        checked.map_err(|why| Error::Invariant {
+            key: key.clone(),
+            why,
+        })?;
         if let Some(base) = self.base {
             check_writer(&base.doc, self.id)?;
         }
@@ -64,14 +67,29 @@ impl<D: Document> Commit<'_, D> {
             return Err(Error::Expired { key });
         }
         let bytes = self.next.encode();
-        Put { store, key, bytes, hedge_after: latency.hedge_after(), commit: self }.run().await
+        Put {
+            store,
+            key,
+            bytes,
+            hedge_after: latency.hedge_after(),
+            commit: self,
+        }
+        .run()
+        .await
     }
 }
 
 /// Checks that this version of Leat may replace a document.
 pub fn check_writer<D: Document>(base: &D, id: &D::Id) -> Result<(), Error> {
     let min_writer = base.header().min_writer;
-    if min_writer > base.writer() { Err(Error::NewerFormat { key: D::key(id), min_writer }) } else { Ok(()) }
+    if min_writer > base.writer() {
+        Err(Error::NewerFormat {
+            key: D::key(id),
+            min_writer,
+        })
+    } else {
+        Ok(())
+    }
 }
 
 /// The conditional PUT of a commit, however often it is sent.
@@ -133,7 +151,9 @@ impl<D: Document> Put<'_, D> {
                         backoff.pause().await;
                     }
                     if deadline.has_passed() {
-                        return Err(self.indefinite("no clear answer before the deadline", last_error));
+                        return Err(
+                            self.indefinite("no clear answer before the deadline", last_error)
+                        );
                     }
                     if sends.len() < SENDS_AT_ONCE_MAX {
                         is_refused = false;
@@ -166,7 +186,10 @@ impl<D: Document> Put<'_, D> {
             return None;
         }
         let timeout = self.hedge_after.min(self.commit.deadline.remaining());
-        tokio::time::timeout(timeout, sends.next()).await.ok().flatten()
+        tokio::time::timeout(timeout, sends.next())
+            .await
+            .ok()
+            .flatten()
     }
 
     /// Loads the current version and applies the rules. Even if the store has answered the only PUT with a conflict, our
@@ -174,7 +197,9 @@ impl<D: Document> Put<'_, D> {
     async fn resolve(&self, is_refused: bool) -> Result<Resolved<D>, store::Error> {
         let remaining = self.commit.deadline.remaining();
         let Ok(found) = tokio::time::timeout(remaining, self.store.get(&self.key)).await else {
-            return Ok(Resolved::Unknown("the document could not be read before the deadline"));
+            return Ok(Resolved::Unknown(
+                "the document could not be read before the deadline",
+            ));
         };
         let Some(Object { bytes, etag, .. }) = found? else {
             return Ok(match self.commit.base {
@@ -216,7 +241,11 @@ impl<D: Document> Put<'_, D> {
     }
 
     fn indefinite(&self, why: &'static str, source: Option<store::Error>) -> Error {
-        Error::Indefinite { key: self.key.clone(), why, source: source.map(Box::new) }
+        Error::Indefinite {
+            key: self.key.clone(),
+            why,
+            source: source.map(Box::new),
+        }
     }
 }
 
@@ -235,7 +264,9 @@ impl PutLatency {
     /// An estimate that begins here.
     #[must_use]
     pub fn new(usual: Duration) -> Self {
-        Self { micros: AtomicU64::new(u64::try_from(usual.as_micros()).unwrap_or(u64::MAX)) }
+        Self {
+            micros: AtomicU64::new(u64::try_from(usual.as_micros()).unwrap_or(u64::MAX)),
+        }
     }
 
     /// Estimated median.
@@ -246,7 +277,8 @@ impl PutLatency {
 
     /// Takes the duration of a PUT that was sent at `sent`: the estimate moves towards it by a tenth of itself.
     pub fn observe(&self, sent: Instant) {
-        let took = u64::try_from(monotonic().saturating_duration_since(sent).as_micros()).unwrap_or(u64::MAX);
+        let took = u64::try_from(monotonic().saturating_duration_since(sent).as_micros())
+            .unwrap_or(u64::MAX);
         let estimate = self.micros.load(Ordering::Relaxed);
         let step = (estimate / 10).max(10);
         let next = if took > estimate {

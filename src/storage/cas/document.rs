@@ -23,11 +23,19 @@ pub enum Reloaded<D> {
 }
 
 /// Loads a document in any state, or `None` if its key was never written: one request.
-pub async fn load<D: Document>(store: &dyn Store, id: &D::Id) -> Result<Option<Versioned<D>>, Error> {
+pub async fn load<D: Document>(
+    store: &dyn Store,
+    id: &D::Id,
+) -> Result<Option<Versioned<D>>, Error> {
     let key = D::key(id);
-    let Some(object) = store.get(&key).await.map_err(Error::Store)? else { return Ok(None) };
+    let Some(object) = store.get(&key).await.map_err(Error::Store)? else {
+        return Ok(None);
+    };
     let doc = D::decode(&object.bytes, id).map_err(|source| Error::damaged(key, source))?;
-    Ok(Some(Versioned { doc, etag: object.etag }))
+    Ok(Some(Versioned {
+        doc,
+        etag: object.etag,
+    }))
 }
 
 /// Loads a document unless it still is the `known` version: one request.
@@ -36,14 +44,23 @@ pub async fn reload<D: Document>(
     id: &D::Id,
     known: Option<&ETag>,
 ) -> Result<Reloaded<D>, Error> {
-    let Some(known) = known else { return load(store, id).await.map(Reloaded::Current) };
+    let Some(known) = known else {
+        return load(store, id).await.map(Reloaded::Current);
+    };
     let key = D::key(id);
-    match store.get_if_changed(&key, known).await.map_err(Error::Store)? {
+    match store
+        .get_if_changed(&key, known)
+        .await
+        .map_err(Error::Store)?
+    {
         Fetched::Unchanged => Ok(Reloaded::Unchanged),
         Fetched::Absent => Ok(Reloaded::Current(None)),
         Fetched::Changed(object) => {
             let doc = D::decode(&object.bytes, id).map_err(|source| Error::damaged(key, source))?;
-            Ok(Reloaded::Current(Some(Versioned { doc, etag: object.etag })))
+            Ok(Reloaded::Current(Some(Versioned {
+                doc,
+                etag: object.etag,
+            })))
         }
     }
 }

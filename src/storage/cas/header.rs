@@ -66,7 +66,9 @@ pub enum State {
 
 impl State {
     fn from_number(number: i32) -> Option<Self> {
-        [Self::Live, Self::Deleting, Self::Tombstone].into_iter().find(|state| *state as i32 == number)
+        [Self::Live, Self::Deleting, Self::Tombstone]
+            .into_iter()
+            .find(|state| *state as i32 == number)
     }
 }
 
@@ -159,7 +161,13 @@ impl DocumentHeader {
     #[must_use]
     pub fn next(&self, incarnation: Incarnation, state: State) -> Self {
         let skip = (self.ring.len() + 1).saturating_sub(RING_COMMITS_MAX);
-        let ring = self.ring.iter().skip(skip).copied().chain([CommitId::fresh()]).collect();
+        let ring = self
+            .ring
+            .iter()
+            .skip(skip)
+            .copied()
+            .chain([CommitId::fresh()])
+            .collect();
         let origin = self.origin.filter(|_| state != State::Tombstone);
         let feed_role = self.feed_role.clone().filter(|_| state != State::Tombstone);
         let event_index = self.event_index.filter(|_| state != State::Tombstone);
@@ -217,9 +225,15 @@ impl DocumentHeader {
 
     /// Header of a new incarnation, over nothing or over the tombstone of an earlier one.
     #[must_use]
-    pub fn of_new_incarnation(tombstone: Option<&Self>, incarnation: Incarnation, state: State) -> Self {
-        tombstone
-            .map_or_else(|| Self::first(incarnation, state), |tombstone| tombstone.next(incarnation, state))
+    pub fn of_new_incarnation(
+        tombstone: Option<&Self>,
+        incarnation: Incarnation,
+        state: State,
+    ) -> Self {
+        tombstone.map_or_else(
+            || Self::first(incarnation, state),
+            |tombstone| tombstone.next(incarnation, state),
+        )
     }
 
     /// Header for an earlier version that replaces newer ones, which were lost. It is newer than all of them, and a writer cannot
@@ -320,17 +334,29 @@ impl DocumentHeader {
 
     /// The feed of a basin or bucket.
     pub(crate) fn feed_link(&self) -> Option<&FeedLink> {
-        if let FeedRole::Container(link) = self.feed_role()? { Some(link) } else { None }
+        if let FeedRole::Container(link) = self.feed_role()? {
+            Some(link)
+        } else {
+            None
+        }
     }
 
     /// The state of a stream in its feed.
     pub(crate) fn membership(&self) -> Option<&Membership> {
-        if let FeedRole::Member(member) = self.feed_role()? { Some(member) } else { None }
+        if let FeedRole::Member(member) = self.feed_role()? {
+            Some(member)
+        } else {
+            None
+        }
     }
 
     /// Format of a document with this header, if its content needs the format `of_content`.
     pub(crate) fn format(&self, of_content: u8) -> u8 {
-        if self.feed_role.is_some() { of_content.max(6) } else { of_content }
+        if self.feed_role.is_some() {
+            of_content.max(6)
+        } else {
+            of_content
+        }
     }
 
     /// This header without what each commit changes.
@@ -350,7 +376,10 @@ impl DocumentHeader {
     /// Commit id of this version.
     #[must_use]
     pub fn commit_id(&self) -> CommitId {
-        *self.ring.last().expect("the ring holds at least the id of its own version")
+        *self
+            .ring
+            .last()
+            .expect("the ring holds at least the id of its own version")
     }
 
     /// Whether `id` is among the recent commits.
@@ -374,7 +403,10 @@ impl DocumentHeader {
     /// Checks that `self` may replace `old` (I-1).
     pub fn check_follows(&self, old: &Self) -> Result<(), String> {
         if self.version != old.version + 1 {
-            return Err(format!("version {} cannot follow version {}", self.version, old.version));
+            return Err(format!(
+                "version {} cannot follow version {}",
+                self.version, old.version
+            ));
         }
         if !self.contains(old.commit_id()) || old.contains(self.commit_id()) {
             return Err("the ring of commit ids is not continued".to_owned());
@@ -398,21 +430,34 @@ impl DocumentHeader {
             version: self.version,
             incarnation: Bytes::copy_from_slice(self.incarnation.as_bytes()),
             state: self.state as i32,
-            ring: self.ring.iter().flat_map(|id| id.as_bytes().iter().copied()).collect(),
+            ring: self
+                .ring
+                .iter()
+                .flat_map(|id| id.as_bytes().iter().copied())
+                .collect(),
             is_protected: self.protection.protected,
             allows_erasure: self.protection.allows_erasure,
             is_followed: self.is_followed,
             feed_role: self.feed_role().map(FeedRole::to_proto),
-            origin: self.origin.map(|origin| Bytes::copy_from_slice(origin.as_bytes())).unwrap_or_default(),
+            origin: self
+                .origin
+                .map(|origin| Bytes::copy_from_slice(origin.as_bytes()))
+                .unwrap_or_default(),
             event_index: self.event_index.map(EventIndex::to_proto),
             shortenings: self.shortenings,
             has_default_retention: self.has_default_retention,
-            lineage: self.lineage.map(|id| Bytes::copy_from_slice(id.as_bytes())).unwrap_or_default(),
+            lineage: self
+                .lineage
+                .map(|id| Bytes::copy_from_slice(id.as_bytes()))
+                .unwrap_or_default(),
         }
     }
 
     /// Reads the stored form.
-    pub fn from_proto(proto: Option<&DocumentHeaderProto>, min_writer: u8) -> Result<Self, Damaged> {
+    pub fn from_proto(
+        proto: Option<&DocumentHeaderProto>,
+        min_writer: u8,
+    ) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("document header", why);
         let DocumentHeaderProto {
             version,
@@ -429,13 +474,19 @@ impl DocumentHeader {
             shortenings,
             has_default_retention,
         } = proto.ok_or_else(|| damaged("missing"))?;
-        let ring: Option<Vec<_>> = ring.chunks(CommitId::BYTES).map(CommitId::from_slice).collect();
-        let ring = ring.filter(|ring| !ring.is_empty()).ok_or_else(|| damaged("invalid commit ids"))?;
-        let feed_role =
-            feed_role.as_ref().map(|role| FeedRole::from_proto(role).ok_or_else(|| damaged("invalid feed")));
-        let event_index = event_index
+        let ring: Option<Vec<_>> = ring
+            .chunks(CommitId::BYTES)
+            .map(CommitId::from_slice)
+            .collect();
+        let ring = ring
+            .filter(|ring| !ring.is_empty())
+            .ok_or_else(|| damaged("invalid commit ids"))?;
+        let feed_role = feed_role
             .as_ref()
-            .map(|index| EventIndex::from_proto(index).ok_or_else(|| damaged("invalid event index")));
+            .map(|role| FeedRole::from_proto(role).ok_or_else(|| damaged("invalid feed")));
+        let event_index = event_index.as_ref().map(|index| {
+            EventIndex::from_proto(index).ok_or_else(|| damaged("invalid event index"))
+        });
         Ok(Self {
             event_index: event_index.transpose()?,
             shortenings: *shortenings,
@@ -446,7 +497,10 @@ impl DocumentHeader {
             state: State::from_number(*state).ok_or_else(|| damaged("unknown state"))?,
             min_writer,
             ring,
-            protection: Protection { protected: *is_protected, allows_erasure: *allows_erasure },
+            protection: Protection {
+                protected: *is_protected,
+                allows_erasure: *allows_erasure,
+            },
             is_followed: *is_followed,
             origin: Incarnation::from_slice(origin),
             feed_role: feed_role.transpose()?.map(Arc::new),
@@ -472,16 +526,29 @@ mod tests {
         assert!(header.contains(first) && header.covers_since(0));
         header = header.next(incarnation, State::Live);
         assert!(!header.contains(first) && !header.covers_since(0) && header.covers_since(1));
-        assert_eq!(DocumentHeader::from_proto(Some(&header.to_proto()), WRITER), Ok(header));
+        assert_eq!(
+            DocumentHeader::from_proto(Some(&header.to_proto()), WRITER),
+            Ok(header)
+        );
     }
 
     #[test]
     fn a_new_incarnation_needs_a_tombstone_before_it() {
         let live = DocumentHeader::first(Incarnation::fresh(), State::Live);
-        assert!(live.next(Incarnation::fresh(), State::Live).check_follows(&live).is_err());
+        assert!(
+            live.next(Incarnation::fresh(), State::Live)
+                .check_follows(&live)
+                .is_err()
+        );
         let dead = live.next(live.incarnation, State::Tombstone);
         dead.check_follows(&live).expect("an incarnation may end");
-        assert!(dead.next(dead.incarnation, State::Live).check_follows(&dead).is_err());
-        dead.next(Incarnation::fresh(), State::Live).check_follows(&dead).expect("a name may be used again");
+        assert!(
+            dead.next(dead.incarnation, State::Live)
+                .check_follows(&dead)
+                .is_err()
+        );
+        dead.next(Incarnation::fresh(), State::Live)
+            .check_follows(&dead)
+            .expect("a name may be used again");
     }
 }

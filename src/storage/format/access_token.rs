@@ -47,16 +47,28 @@ struct NamesProto {
 fn to_proto(names: &Names) -> Option<NamesProto> {
     match names {
         Names::None => None,
-        Names::Exact(text) => Some(NamesProto { is_prefix: false, text: text.clone() }),
-        Names::Prefix(text) => Some(NamesProto { is_prefix: true, text: text.clone() }),
+        Names::Exact(text) => Some(NamesProto {
+            is_prefix: false,
+            text: text.clone(),
+        }),
+        Names::Prefix(text) => Some(NamesProto {
+            is_prefix: true,
+            text: text.clone(),
+        }),
     }
 }
 
 fn from_proto(names: Option<NamesProto>) -> Names {
     match names {
         None => Names::None,
-        Some(NamesProto { is_prefix: false, text }) => Names::Exact(text),
-        Some(NamesProto { is_prefix: true, text }) => Names::Prefix(text),
+        Some(NamesProto {
+            is_prefix: false,
+            text,
+        }) => Names::Exact(text),
+        Some(NamesProto {
+            is_prefix: true,
+            text,
+        }) => Names::Prefix(text),
     }
 }
 
@@ -64,7 +76,12 @@ impl IssuedToken {
     /// Stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let AccessToken { id, expires_at_ns, auto_prefix_streams, scope } = &self.token;
+        let AccessToken {
+            id,
+            expires_at_ns,
+            auto_prefix_streams,
+            scope,
+        } = &self.token;
         let proto = TokenProto {
             id: id.as_str().to_owned(),
             public_key: Bytes::copy_from_slice(&self.public_key.0),
@@ -97,7 +114,8 @@ impl IssuedToken {
                     streams: from_proto(proto.streams),
                     access_tokens: from_proto(proto.access_tokens),
                     groups: Groups::from_bits(proto.groups),
-                    operations: Operations::from_bits(proto.operations).with_erasing(proto.may_erase),
+                    operations: Operations::from_bits(proto.operations)
+                        .with_erasing(proto.may_erase),
                 },
             },
             public_key: PublicKey(public_key),
@@ -119,11 +137,21 @@ mod tests {
             streams: Names::Prefix(String::new()),
             access_tokens: Names::None,
             groups: Groups::ALL,
-            operations: [Operation::ListBasins, Operation::SetDefaultLocation].into_iter().collect(),
+            operations: [Operation::ListBasins, Operation::SetDefaultLocation]
+                .into_iter()
+                .collect(),
         };
         let id = TokenId::try_from("é/x").expect("valid");
-        let token = AccessToken { id, expires_at_ns: Some(0), auto_prefix_streams: true, scope };
-        let stored = IssuedToken { token, public_key: PublicKey([7; 32]) };
+        let token = AccessToken {
+            id,
+            expires_at_ns: Some(0),
+            auto_prefix_streams: true,
+            scope,
+        };
+        let stored = IssuedToken {
+            token,
+            public_key: PublicKey([7; 32]),
+        };
         assert_eq!(IssuedToken::decode(&stored.encode()), Ok(stored));
     }
 

@@ -16,18 +16,26 @@ pub(crate) struct Amount {
 
 impl Amount {
     /// The largest batch of a read.
-    pub(crate) const BATCH: Self = Self { count: BATCH_RECORDS_MAX as u64, bytes: BATCH_METERED_BYTES_MAX };
+    pub(crate) const BATCH: Self = Self {
+        count: BATCH_RECORDS_MAX as u64,
+        bytes: BATCH_METERED_BYTES_MAX,
+    };
 
     /// The records of a chunk or index page from a sequence number on. The size of a part is an estimate.
     pub(crate) fn of_ref(r: &Ref, from: u64) -> Self {
-        Self { count: r.count, bytes: r.metered_bytes }
-            .scaled(r.end_seq().saturating_sub(from).min(r.count), r.count)
+        Self {
+            count: r.count,
+            bytes: r.metered_bytes,
+        }
+        .scaled(r.end_seq().saturating_sub(from).min(r.count), r.count)
     }
 
     /// The records in the chunks of a stream from a sequence number on, without chunks that have arrived after `until_ms`.
     pub(crate) fn in_chunks(manifest: &Manifest, from: u64, until_ms: u64) -> Self {
         let refs = manifest.levels.iter().rev().flatten();
-        refs.filter(|r| r.first_arrival_ms <= until_ms).map(|r| Self::of_ref(r, from)).sum()
+        refs.filter(|r| r.first_arrival_ms <= until_ms)
+            .map(|r| Self::of_ref(r, from))
+            .sum()
     }
 
     /// This amount times `numerator / denominator`.
@@ -36,19 +44,28 @@ impl Amount {
             let scaled = u128::from(value) * u128::from(numerator) / u128::from(denominator.max(1));
             u64::try_from(scaled).unwrap_or(u64::MAX)
         };
-        Self { count: scale(self.count), bytes: scale(self.bytes) }
+        Self {
+            count: scale(self.count),
+            bytes: scale(self.bytes),
+        }
     }
 
     /// What is left of this part of `total`, if all parts shrink alike until they fit into `limit`.
     pub(crate) fn share(self, total: Self, limit: Self) -> Self {
         let by_count = self.scaled(limit.count.min(total.count), total.count);
         let by_bytes = self.scaled(limit.bytes.min(total.bytes), total.bytes);
-        Self { count: by_count.count.min(by_bytes.count), bytes: by_count.bytes.min(by_bytes.bytes) }
+        Self {
+            count: by_count.count.min(by_bytes.count),
+            bytes: by_count.bytes.min(by_bytes.bytes),
+        }
     }
 
     /// What is left after some records.
     pub(crate) fn less(self, other: Self) -> Self {
-        Self { count: self.count.saturating_sub(other.count), bytes: self.bytes.saturating_sub(other.bytes) }
+        Self {
+            count: self.count.saturating_sub(other.count),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
     }
 
     /// Whether the number or the size is at least that of a limit.
@@ -66,7 +83,10 @@ impl Add for Amount {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        Self { count: self.count.saturating_add(other.count), bytes: self.bytes.saturating_add(other.bytes) }
+        Self {
+            count: self.count.saturating_add(other.count),
+            bytes: self.bytes.saturating_add(other.bytes),
+        }
     }
 }
 
@@ -82,9 +102,51 @@ mod tests {
 
     #[test]
     fn shares_shrink_until_the_tighter_limit_holds() {
-        let (part, total) = (Amount { count: 10, bytes: 9_000 }, Amount { count: 1_000, bytes: 10_000 });
-        assert_eq!(part.share(total, Amount { count: 5_000, bytes: 50_000 }), part);
-        assert_eq!(part.share(total, Amount { count: 500, bytes: 1_000 }), Amount { count: 1, bytes: 900 });
-        assert_eq!(part.share(total, Amount { count: 500, bytes: 9_000 }), Amount { count: 5, bytes: 4_500 });
+        let (part, total) = (
+            Amount {
+                count: 10,
+                bytes: 9_000,
+            },
+            Amount {
+                count: 1_000,
+                bytes: 10_000,
+            },
+        );
+        assert_eq!(
+            part.share(
+                total,
+                Amount {
+                    count: 5_000,
+                    bytes: 50_000
+                }
+            ),
+            part
+        );
+        assert_eq!(
+            part.share(
+                total,
+                Amount {
+                    count: 500,
+                    bytes: 1_000
+                }
+            ),
+            Amount {
+                count: 1,
+                bytes: 900
+            }
+        );
+        assert_eq!(
+            part.share(
+                total,
+                Amount {
+                    count: 500,
+                    bytes: 9_000
+                }
+            ),
+            Amount {
+                count: 5,
+                bytes: 4_500
+            }
+        );
     }
 }

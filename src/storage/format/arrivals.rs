@@ -29,7 +29,11 @@ impl Part {
     /// Metered bytes that arrived before a time.
     fn before(&self, ms: u64) -> u64 {
         let period_ms = self.last_ms.saturating_sub(self.first_ms) + 1;
-        share(self.bytes, ms.saturating_sub(self.first_ms).min(period_ms), period_ms)
+        share(
+            self.bytes,
+            ms.saturating_sub(self.first_ms).min(period_ms),
+            period_ms,
+        )
     }
 }
 
@@ -54,19 +58,39 @@ impl Arrivals {
     /// Records from a sequence number on.
     fn since(manifest: &Manifest, start: u64) -> Self {
         let refs = manifest.levels.iter().rev().flatten();
-        let refs = refs.map(|r| (r.count, r.first_arrival_ms, r.last_arrival_ms, r.metered_bytes));
+        let refs = refs.map(|r| {
+            (
+                r.count,
+                r.first_arrival_ms,
+                r.last_arrival_ms,
+                r.metered_bytes,
+            )
+        });
         let inline = manifest.tail.0.iter();
         let inline = inline.map(|of| (of.count, of.arrival_ms, of.arrival_ms, of.metered_bytes));
         let (mut parts, mut before, mut end_seq) = (Vec::new(), 0, manifest.first_held());
         for (count, first_ms, last_ms, metered_bytes) in refs.chain(inline) {
             end_seq += count;
-            let bytes = share(metered_bytes, end_seq.saturating_sub(start).min(count), count);
+            let bytes = share(
+                metered_bytes,
+                end_seq.saturating_sub(start).min(count),
+                count,
+            );
             if bytes > 0 {
-                parts.push(Part { first_ms, last_ms, before, bytes });
+                parts.push(Part {
+                    first_ms,
+                    last_ms,
+                    before,
+                    bytes,
+                });
                 before += bytes;
             }
         }
-        let age_ms = manifest.config.retention_policy.age_secs().map(|secs| secs.saturating_mul(1_000));
+        let age_ms = manifest
+            .config
+            .retention_policy
+            .age_secs()
+            .map(|secs| secs.saturating_mul(1_000));
         Self { parts, age_ms }
     }
 
@@ -85,7 +109,8 @@ impl Arrivals {
     #[must_use]
     pub fn bytes_at(&self, ms: u64) -> u64 {
         let expired_ms = self.age_ms.map_or(0, |age_ms| ms.saturating_sub(age_ms));
-        self.arrived_before(ms).saturating_sub(self.arrived_before(expired_ms))
+        self.arrived_before(ms)
+            .saturating_sub(self.arrived_before(expired_ms))
     }
 }
 
@@ -93,15 +118,26 @@ impl Arrivals {
 #[must_use]
 pub fn size_known_since_ms(manifest: &Manifest, now_ms: u64) -> u64 {
     let log = &manifest.log;
-    let oldest = manifest.levels.iter().rev().flatten().next().map(|r| r.first_arrival_ms);
+    let oldest = manifest
+        .levels
+        .iter()
+        .rev()
+        .flatten()
+        .next()
+        .map(|r| r.first_arrival_ms);
     let oldest = oldest.or_else(|| manifest.tail.0.first().map(|commit| commit.arrival_ms));
-    let age_ms = manifest.config.retention_policy.age_secs().map(|secs| secs.saturating_mul(1_000));
+    let age_ms = manifest
+        .config
+        .retention_policy
+        .age_secs()
+        .map(|secs| secs.saturating_mul(1_000));
     match age_ms {
         _ if log.trimmed_to(now_ms) == 0 => manifest.created_at_ms,
         // Older records had expired by then.
-        Some(age_ms) if log.trimmed_to(now_ms) <= manifest.first_held() => {
-            oldest.unwrap_or(log.last_arrival_ms).saturating_add(age_ms).min(now_ms)
-        }
+        Some(age_ms) if log.trimmed_to(now_ms) <= manifest.first_held() => oldest
+            .unwrap_or(log.last_arrival_ms)
+            .saturating_add(age_ms)
+            .min(now_ms),
         // Nobody knows when records were trimmed.
         _ => now_ms,
     }
@@ -121,15 +157,30 @@ mod tests {
     /// A stream with a chunk of 100 records from second 10 to 19 and a commit of 10 records in second 30.
     fn stream(retention_policy: RetentionPolicy) -> Manifest {
         let name = StreamName::try_from("s").expect("valid");
-        let identity = Identity { kind: StreamKind::S2, container: Incarnation::fresh(), name: name.clone() };
-        let entry =
-            CatalogEntry { name, created_at_ms: 5_000, incarnation: Incarnation::fresh(), cipher: None };
+        let identity = Identity {
+            kind: StreamKind::S2,
+            container: Incarnation::fresh(),
+            name: name.clone(),
+        };
+        let entry = CatalogEntry {
+            name,
+            created_at_ms: 5_000,
+            incarnation: Incarnation::fresh(),
+            cipher: None,
+        };
         let mut manifest = Manifest::new(&identity, None, &entry, "due".to_owned());
         manifest.config.retention_policy = retention_policy;
         let (class, footer_crc, writer) = (DataClass::Infinite, None, None);
         manifest.push_chunk(Ref {
             id: ObjectId::fresh(),
-            target: Target::Chunk { class, first: 0, footer_at: 0, footer_crc, bytes: 0, writer },
+            target: Target::Chunk {
+                class,
+                first: 0,
+                footer_at: 0,
+                footer_crc,
+                bytes: 0,
+                writer,
+            },
             base_seq: 0,
             count: 100,
             timestamp_floor: 0,
@@ -152,7 +203,10 @@ mod tests {
     }
 
     fn sizes(arrivals: &Arrivals, seconds: &[u64]) -> Vec<u64> {
-        seconds.iter().map(|second| arrivals.bytes_at(second * 1_000)).collect()
+        seconds
+            .iter()
+            .map(|second| arrivals.bytes_at(second * 1_000))
+            .collect()
     }
 
     #[test]
@@ -160,13 +214,19 @@ mod tests {
         let manifest = stream(RetentionPolicy::Infinite);
         let arrivals = Arrivals::of_readable(&manifest, 60_000);
         assert_eq!(size_known_since_ms(&manifest, 60_000), 5_000);
-        assert_eq!(sizes(&arrivals, &[0, 10, 15, 20, 30, 31, 60]), [0, 0, 500, 1_000, 1_000, 1_100, 1_100]);
+        assert_eq!(
+            sizes(&arrivals, &[0, 10, 15, 20, 30, 31, 60]),
+            [0, 0, 500, 1_000, 1_000, 1_100, 1_100]
+        );
     }
 
     #[test]
     fn expired_records_do_not_count() {
         let arrivals = Arrivals::of_readable(&stream(RetentionPolicy::Age(20)), 60_000);
-        assert_eq!(sizes(&arrivals, &[20, 35, 40, 50, 51]), [1_000, 600, 100, 100, 0]);
+        assert_eq!(
+            sizes(&arrivals, &[20, 35, 40, 50, 51]),
+            [1_000, 600, 100, 100, 0]
+        );
     }
 
     #[test]
@@ -179,7 +239,10 @@ mod tests {
         trimmed.log.trim_later(50, 40_000);
         let before = Arrivals::of_readable(&trimmed, 41_000);
         let after = Arrivals::of_readable(&trimmed, 60_000);
-        assert_eq!((before.bytes_at(41_000), after.bytes_at(60_000)), (1_100, 600));
+        assert_eq!(
+            (before.bytes_at(41_000), after.bytes_at(60_000)),
+            (1_100, 600)
+        );
         assert_eq!(Arrivals::of_held(&trimmed).arrived_before(60_000), 1_100);
         assert_eq!(size_known_since_ms(&trimmed, 60_000), 60_000);
     }

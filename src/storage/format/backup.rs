@@ -109,8 +109,9 @@ impl Generation {
     /// Time at which the run began. It names the generation.
     pub(crate) fn began_ms(&self) -> u64 {
         // Earlier releases have no `clock_ms`, but the true end.
-        let by_end =
-            self.finished_ms.filter(|finished_ms| finished_ms + CLOCK_ERROR_MS_MAX < self.started_ms);
+        let by_end = self
+            .finished_ms
+            .filter(|finished_ms| finished_ms + CLOCK_ERROR_MS_MAX < self.started_ms);
         self.clock_ms.or(by_end).unwrap_or(self.started_ms)
     }
 
@@ -121,23 +122,37 @@ impl Generation {
 
     /// Whether its damage may concern the row with this key, or its basin or bucket.
     pub(crate) fn may_have_damage(&self, key: &str) -> bool {
-        let is_of_container = |damage: &Damage| damage.key.ends_with('\0') && key.starts_with(&damage.key);
+        let is_of_container =
+            |damage: &Damage| damage.key.ends_with('\0') && key.starts_with(&damage.key);
         self.may_have_older_row(key) || self.damage.iter().any(is_of_container)
     }
 
     /// Whether it reports damage in the basin or bucket with this key, or may do so.
     pub(crate) fn has_damage_in(&self, container: &str) -> bool {
-        self.damage.iter().any(|damage| damage.key.starts_with(container)) || self.may_have_damage(container)
+        self.damage
+            .iter()
+            .any(|damage| damage.key.starts_with(container))
+            || self.may_have_damage(container)
     }
 
     /// Whether the row with this key may come from an earlier generation, because the run could not read its subject.
     pub(crate) fn may_have_older_row(&self, key: &str) -> bool {
         self.damage.iter().any(|damage| damage.key == key)
-            || self.damage.get(DAMAGE_MAX).is_some_and(|rest| *rest.key <= *key)
+            || self
+                .damage
+                .get(DAMAGE_MAX)
+                .is_some_and(|rest| *rest.key <= *key)
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        encode(self, if self.kept.is_empty() { VERSION_WITHOUT_KEPT } else { VERSION })
+        encode(
+            self,
+            if self.kept.is_empty() {
+                VERSION_WITHOUT_KEPT
+            } else {
+                VERSION
+            },
+        )
     }
 
     pub(crate) fn packs(&self) -> impl Iterator<Item = &PackRef> {
@@ -149,7 +164,9 @@ impl Generation {
 /// that they keep (I-29).
 pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
     let complete = || all.iter().filter(|generation| generation.is_complete());
-    let compared: BTreeSet<_> = complete().flat_map(|of| of.predecessors().chain(&of.superseded)).collect();
+    let compared: BTreeSet<_> = complete()
+        .flat_map(|of| of.predecessors().chain(&of.superseded))
+        .collect();
     let newest = complete().filter(|generation| !compared.contains(&generation.key()));
     // If a kept one is gone, the one before it may have its records.
     let or_earlier = |of: &Generation, kept: &String| {
@@ -160,7 +177,12 @@ pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
             .max()
     };
     newest
-        .flat_map(|of| of.kept.iter().filter_map(move |kept| or_earlier(of, kept)).chain([of.key()]))
+        .flat_map(|of| {
+            of.kept
+                .iter()
+                .filter_map(move |kept| or_earlier(of, kept))
+                .chain([of.key()])
+        })
         .collect()
 }
 
@@ -185,12 +207,21 @@ impl RestoreMarker {
 
     /// Key of the marker that the restores of single streams in a basin or bucket share.
     pub(crate) fn key_of_streams(container: &ContainerName) -> String {
-        format!("{}-stream-in-{}-{}", key::RESTORE, container.kind(), container.as_str())
+        format!(
+            "{}-stream-in-{}-{}",
+            key::RESTORE,
+            container.kind(),
+            container.as_str()
+        )
     }
 
     /// Keys of the markers of all restores that can add streams to a basin or bucket.
     pub(crate) fn keys_concerning(container: &ContainerName) -> [String; 3] {
-        [key::RESTORE.to_owned(), Self::key_of_container(container), Self::key_of_streams(container)]
+        [
+            key::RESTORE.to_owned(),
+            Self::key_of_container(container),
+            Self::key_of_streams(container),
+        ]
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -201,7 +232,10 @@ impl RestoreMarker {
     pub(crate) fn decode(bytes: &[u8], last_modified_ms: u64) -> Self {
         let text = String::from_utf8_lossy(bytes);
         let (generation, time) = text.split_once('\n').unwrap_or((&text, ""));
-        Self { generation: generation.to_owned(), written_ms: time.parse().unwrap_or(last_modified_ms) }
+        Self {
+            generation: generation.to_owned(),
+            written_ms: time.parse().unwrap_or(last_modified_ms),
+        }
     }
 
     /// Whether its restore may still run, or be continued by the same command.
@@ -294,7 +328,11 @@ pub(crate) struct Row {
 impl Row {
     /// A row without records.
     pub(crate) fn new(key: String, document: &[u8]) -> Self {
-        Self { key, document: document.to_vec(), ..Self::default() }
+        Self {
+            key,
+            document: document.to_vec(),
+            ..Self::default()
+        }
     }
 
     /// Approximate size in memory.
@@ -312,14 +350,26 @@ impl Row {
 
     /// The chunks of its manifest, with their keys in the backup.
     pub(crate) fn chunks(&self, manifest: &Manifest) -> Vec<(Ref, String)> {
-        chunks(manifest).zip(&self.runs).map(|(chunk, run)| (chunk, object_key(run, chunk.id))).collect()
+        chunks(manifest)
+            .zip(&self.runs)
+            .map(|(chunk, run)| (chunk, object_key(run, chunk.id)))
+            .collect()
     }
 }
 
 /// The chunks of a manifest without index pages: those with records, then side objects.
 pub(crate) fn chunks(manifest: &Manifest) -> impl Iterator<Item = Ref> {
-    let side_objects = manifest.log.durable.iter().flat_map(|durable| durable.objects());
-    manifest.levels.iter().flatten().copied().chain(side_objects)
+    let side_objects = manifest
+        .log
+        .durable
+        .iter()
+        .flat_map(|durable| durable.objects());
+    manifest
+        .levels
+        .iter()
+        .flatten()
+        .copied()
+        .chain(side_objects)
 }
 
 /// Key of a pack or chunk. No run writes a key of another one, so that a late DELETE cannot remove what is in use.
@@ -353,7 +403,9 @@ impl Subject {
     pub(crate) fn key(&self) -> String {
         match self {
             Self::Container(name) => format!("{}/{}\0", name.kind(), name.as_str()),
-            Self::Stream(container, name) => format!("{}{name}", Self::Container(container.clone()).key()),
+            Self::Stream(container, name) => {
+                format!("{}{name}", Self::Container(container.clone()).key())
+            }
             Self::Token(key) => key.clone(),
         }
     }
@@ -371,7 +423,11 @@ impl Subject {
                 name => Self::Stream(container, StreamName::try_from(name).ok()?),
             })
         };
-        let subject = if key.starts_with(key::TOKENS) { Some(Self::Token(key.to_owned())) } else { parse() };
+        let subject = if key.starts_with(key::TOKENS) {
+            Some(Self::Token(key.to_owned()))
+        } else {
+            parse()
+        };
         subject.ok_or_else(|| Damaged::new("backup", format!("unknown row {key:?}")))
     }
 
@@ -396,14 +452,19 @@ fn encode(message: &impl Message, version: u8) -> Bytes {
     let compressed = zstd::bulk::compress(&message.encode_to_vec(), COMPRESSION_LEVEL);
     let compressed = compressed.expect("compression into memory does not fail");
     let crc = crc32c::crc32c_append(crc32c::crc32c(&[version]), &compressed);
-    [&MAGIC[..], &[version], &crc.to_le_bytes(), &compressed].concat().into()
+    [&MAGIC[..], &[version], &crc.to_le_bytes(), &compressed]
+        .concat()
+        .into()
 }
 
 /// Reads the stored form of a generation or pack.
 pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Damaged> {
     let damaged = |why: &str| Damaged::new("backup", why);
-    let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<5>);
-    let (&[version, ref crc @ ..], compressed) = parts.ok_or_else(|| damaged("not an object of a backup"))?;
+    let parts = bytes
+        .strip_prefix(MAGIC)
+        .and_then(<[u8]>::split_first_chunk::<5>);
+    let (&[version, ref crc @ ..], compressed) =
+        parts.ok_or_else(|| damaged("not an object of a backup"))?;
     if crc32c::crc32c_append(crc32c::crc32c(&[version]), compressed).to_le_bytes() != *crc {
         return Err(damaged("checksum mismatch"));
     }
@@ -420,10 +481,24 @@ pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Damaged> {
 /// documents in the rows.
 pub(crate) fn decode_corrected<M: Message + Default>(bytes: &[u8]) -> Result<M, Damaged> {
     let corrected = || {
-        let (&[version, ref crc @ ..], compressed) = bytes.get(MAGIC.len()..)?.split_first_chunk::<5>()?;
-        let data = original_up_to(usize::MAX, [&[version], compressed].concat(), u32::from_le_bytes(*crc))?;
+        let (&[version, ref crc @ ..], compressed) =
+            bytes.get(MAGIC.len()..)?.split_first_chunk::<5>()?;
+        let data = original_up_to(
+            usize::MAX,
+            [&[version], compressed].concat(),
+            u32::from_le_bytes(*crc),
+        )?;
         let (version, compressed) = data.split_at_checked(1)?;
-        decode(&[MAGIC, version, &crc32c::crc32c(&data).to_le_bytes(), compressed].concat()).ok()
+        decode(
+            &[
+                MAGIC,
+                version,
+                &crc32c::crc32c(&data).to_le_bytes(),
+                compressed,
+            ]
+            .concat(),
+        )
+        .ok()
     };
     decode(bytes).or_else(|why| corrected().ok_or(why))
 }
@@ -434,21 +509,32 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_cut_is_noticed_and_the_bit_can_be_corrected() {
-        let pack = Pack { key: "objects/a".to_owned(), rows: vec![Row::new("tokens/a".to_owned(), b"b")] };
+        let pack = Pack {
+            key: "objects/a".to_owned(),
+            rows: vec![Row::new("tokens/a".to_owned(), b"b")],
+        };
         let bytes = Pack::encode(&pack);
         assert_eq!(decode(&bytes).as_ref(), Ok(&pack));
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode::<Pack>(&flipped).is_err() && decode::<Pack>(&bytes[..bit / 8]).is_err(), "{bit}");
+            assert!(
+                decode::<Pack>(&flipped).is_err() && decode::<Pack>(&bytes[..bit / 8]).is_err(),
+                "{bit}"
+            );
             assert_eq!(decode_corrected(&flipped).as_ref(), Ok(&pack), "{bit}");
         }
     }
 
     #[test]
     fn row_keys_sort_in_the_order_of_a_walk() {
-        let keys =
-            ["basin/orders-1\0", "basin/orders-1\0~/é", "basin/orders-1-b\0", "bucket/aaaa\0a", "tokens/0"];
+        let keys = [
+            "basin/orders-1\0",
+            "basin/orders-1\0~/é",
+            "basin/orders-1-b\0",
+            "bucket/aaaa\0a",
+            "tokens/0",
+        ];
         assert!(keys.is_sorted());
         for key in keys {
             assert_eq!(Subject::parse(key).unwrap().key(), key);

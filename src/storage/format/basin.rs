@@ -57,7 +57,10 @@ impl BasinRecord {
     /// The next version, in another state.
     #[must_use]
     pub fn next(&self, state: State) -> Self {
-        Self { header: self.header.next(self.header.incarnation, state), ..self.clone() }
+        Self {
+            header: self.header.next(self.header.incarnation, state),
+            ..self.clone()
+        }
     }
 }
 
@@ -104,8 +107,10 @@ impl Document for BasinRecord {
         if proto.name != name.as_str() {
             return Err(damaged(format!("it belongs to basin {:?}", proto.name)));
         }
-        let default_stream_config =
-            proto.default_stream_config.map(StreamConfigLayer::try_from).transpose()?;
+        let default_stream_config = proto
+            .default_stream_config
+            .map(StreamConfigLayer::try_from)
+            .transpose()?;
         Ok(Self {
             header: DocumentHeader::from_proto(proto.header.as_ref(), opened.min_writer)?,
             name: name.clone(),
@@ -143,7 +148,10 @@ mod tests {
     use crate::types::id::Incarnation;
 
     fn layer() -> impl Strategy<Value = StreamConfigLayer> {
-        let class = prop::option::of(prop_oneof![Just(StorageClass::Standard), Just(StorageClass::Express)]);
+        let class = prop::option::of(prop_oneof![
+            Just(StorageClass::Standard),
+            Just(StorageClass::Express)
+        ]);
         let age = prop::option::of(prop_oneof![
             Just(RetentionPolicy::Infinite),
             (1u64..).prop_map(RetentionPolicy::Age)
@@ -153,15 +161,20 @@ mod tests {
             Just(TimestampingMode::ClientRequire),
             Just(TimestampingMode::Arrival)
         ]);
-        (class, age, mode, any::<Option<bool>>(), any::<Option<u64>>()).prop_map(|(c, r, m, u, d)| {
-            StreamConfigLayer {
+        (
+            class,
+            age,
+            mode,
+            any::<Option<bool>>(),
+            any::<Option<u64>>(),
+        )
+            .prop_map(|(c, r, m, u, d)| StreamConfigLayer {
                 storage_class: c,
                 retention_policy: r,
                 timestamping_mode: m,
                 timestamping_uncapped: u,
                 delete_on_empty_min_age_secs: d,
-            }
-        })
+            })
     }
 
     fn cipher() -> impl Strategy<Value = Option<Cipher>> {

@@ -37,7 +37,10 @@ impl BucketRecord {
     /// The next version, in another state.
     #[must_use]
     pub fn next(&self, state: State) -> Self {
-        Self { header: self.header.next(self.header.incarnation, state), ..self.clone() }
+        Self {
+            header: self.header.next(self.header.incarnation, state),
+            ..self.clone()
+        }
     }
 }
 
@@ -87,7 +90,10 @@ impl Document for BucketRecord {
     fn check_next(&self, next: &Self, (): &()) -> Result<(), String> {
         next.header.check_follows(&self.header)?;
         if next.header.state == State::Tombstone && self.header.state != State::Deleting {
-            return Err(format!("a bucket in state {:?} cannot end", self.header.state));
+            return Err(format!(
+                "a bucket in state {:?} cannot end",
+                self.header.state
+            ));
         }
         if next.name != self.name {
             return Err("a bucket cannot change its name".to_owned());
@@ -109,13 +115,26 @@ mod tests {
             name: name.clone(),
             created_at_ms: 5,
         };
-        assert_eq!(BucketRecord::decode(&record.encode(), &name).as_ref(), Ok(&record));
+        assert_eq!(
+            BucketRecord::decode(&record.encode(), &name).as_ref(),
+            Ok(&record)
+        );
         let other = BucketName::try_from("other_bucket").expect("valid");
         assert!(BucketRecord::decode(&record.encode(), &other).is_err());
         let deleting = record.next(State::Deleting);
-        record.check_next(&deleting, &()).expect("its deletion may begin");
-        deleting.check_next(&deleting.next(State::Live), &()).expect("it may return");
-        deleting.check_next(&deleting.next(State::Tombstone), &()).expect("it may end");
-        assert!(record.check_next(&record.next(State::Tombstone), &()).is_err());
+        record
+            .check_next(&deleting, &())
+            .expect("its deletion may begin");
+        deleting
+            .check_next(&deleting.next(State::Live), &())
+            .expect("it may return");
+        deleting
+            .check_next(&deleting.next(State::Tombstone), &())
+            .expect("it may end");
+        assert!(
+            record
+                .check_next(&record.next(State::Tombstone), &())
+                .is_err()
+        );
     }
 }

@@ -25,8 +25,13 @@ pub(crate) struct CatalogMarker {
 impl CatalogMarker {
     /// The marker for a stream that is created at this time.
     pub(crate) fn of(basin: Incarnation, created_at_ms: u64) -> Self {
-        let due_ms = (created_at_ms - created_at_ms % WEEK_MS).saturating_add(WEEK_MS + CREATION_MS_MAX);
-        Self { basin, due_ms, step: 0 }
+        let due_ms =
+            (created_at_ms - created_at_ms % WEEK_MS).saturating_add(WEEK_MS + CREATION_MS_MAX);
+        Self {
+            basin,
+            due_ms,
+            step: 0,
+        }
     }
 
     /// Whether it stands for the streams that were created at this time.
@@ -36,16 +41,28 @@ impl CatalogMarker {
 
     /// The marker for the rest of the catalog.
     pub(crate) fn next_step(self) -> Self {
-        Self { step: self.step.wrapping_add(1), ..self }
+        Self {
+            step: self.step.wrapping_add(1),
+            ..self
+        }
     }
 
     pub(crate) fn key(self) -> String {
-        format!("{DUE_CATALOGS}{:010}/{}-{}", self.due_ms / DUE_SLOT_MS, self.basin, self.step)
+        format!(
+            "{DUE_CATALOGS}{:010}/{}-{}",
+            self.due_ms / DUE_SLOT_MS,
+            self.basin,
+            self.step
+        )
     }
 
     /// `None` if the key is not that of a catalog marker.
     pub(crate) fn parse(key: &str) -> Option<Self> {
-        let (basin, step) = key.strip_prefix(DUE_CATALOGS)?.split_once('/')?.1.split_once('-')?;
+        let (basin, step) = key
+            .strip_prefix(DUE_CATALOGS)?
+            .split_once('/')?
+            .1
+            .split_once('-')?;
         Some(Self {
             basin: Incarnation::parse(basin)?,
             due_ms: key::due_at_ms(key)?,

@@ -97,7 +97,14 @@ impl Encoded {
     pub fn target(&self, class: DataClass) -> Target {
         let bytes = self.bytes.len() as u64;
         let (footer_at, footer_crc) = (self.footer_at, Some(self.footer_crc));
-        Target::Chunk { class, first: 0, footer_at, footer_crc, bytes, writer: None }
+        Target::Chunk {
+            class,
+            first: 0,
+            footer_at,
+            footer_crc,
+            bytes,
+            writer: None,
+        }
     }
 }
 
@@ -107,8 +114,19 @@ impl ChunkWriter {
     pub fn new(incarnation: Incarnation) -> Self {
         let mut out = BytesMut::new();
         out.put_slice(HEAD);
-        let footer = Footer { incarnation, blocks: Vec::new(), commits: Vec::new() };
-        Self { out, run: RunWriter::default(), run_timestamps: (0, 0), footer, count: 0, blocks_crc: 0 }
+        let footer = Footer {
+            incarnation,
+            blocks: Vec::new(),
+            commits: Vec::new(),
+        };
+        Self {
+            out,
+            run: RunWriter::default(),
+            run_timestamps: (0, 0),
+            footer,
+            count: 0,
+            blocks_crc: 0,
+        }
     }
 
     /// Begins a commit. The arrival time must not be before that of the last one.
@@ -118,7 +136,12 @@ impl ChunkWriter {
 
     /// Begins a commit, unless the last one has this arrival time.
     pub(crate) fn continue_at(&mut self, arrival_ms: u64) {
-        if self.footer.commits.last().is_none_or(|(_, last_ms)| *last_ms != arrival_ms) {
+        if self
+            .footer
+            .commits
+            .last()
+            .is_none_or(|(_, last_ms)| *last_ms != arrival_ms)
+        {
             self.begin_commit(arrival_ms);
         }
     }
@@ -140,7 +163,9 @@ impl ChunkWriter {
     pub fn push_commit(&mut self, commit: &InlineCommit) -> Result<u64, Damaged> {
         self.begin_commit(commit.arrival_ms);
         let is_new_block = self.run.is_empty();
-        let first = self.run.push_run(&commit.run, commit.count, commit.last_timestamp)?;
+        let first = self
+            .run
+            .push_run(&commit.run, commit.count, commit.last_timestamp)?;
         if is_new_block {
             self.run_timestamps.0 = first;
         }
@@ -180,13 +205,22 @@ impl ChunkWriter {
         let footer_at = self.out.len();
         self.footer.encode(&mut self.out);
         self.out.put_u32_le(self.blocks_crc);
-        let footer = self.out.get(footer_at..).expect("the footer was just written");
+        let footer = self
+            .out
+            .get(footer_at..)
+            .expect("the footer was just written");
         let (len, crc) = (footer.len(), crc32c::crc32c(footer));
-        self.out.put_u32_le(u32::try_from(len).expect("a footer is far below 4 GiB"));
+        self.out
+            .put_u32_le(u32::try_from(len).expect("a footer is far below 4 GiB"));
         self.out.put_u32_le(crc);
         self.out.put_slice(END);
         let footer_at = footer_at as u64;
-        Encoded { bytes: self.out.freeze(), footer_at, footer_crc: crc, count: self.count }
+        Encoded {
+            bytes: self.out.freeze(),
+            footer_at,
+            footer_crc: crc,
+            count: self.count,
+        }
     }
 }
 
@@ -213,9 +247,16 @@ impl Footer {
 
     /// Reads the footer, given the end of the object from the footer's position on. `footer_crc` is the checksum in the
     /// ref.
-    pub fn decode(bytes: &Bytes, incarnation: Incarnation, footer_crc: Option<u32>) -> Result<Self, Damaged> {
+    pub fn decode(
+        bytes: &Bytes,
+        incarnation: Incarnation,
+        footer_crc: Option<u32>,
+    ) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("chunk footer", why);
-        let len = bytes.len().checked_sub(TRAILER_BYTES).ok_or_else(|| damaged("it is cut off"))?;
+        let len = bytes
+            .len()
+            .checked_sub(TRAILER_BYTES)
+            .ok_or_else(|| damaged("it is cut off"))?;
         let mut rest = bytes.slice(..len);
         let mut trailer = bytes.slice(len..);
         if trailer.get_u32_le() as usize != len {
@@ -237,15 +278,23 @@ impl Footer {
         let mut commits = Vec::new();
         let (mut first, mut arrival) = (0u64, 0u64);
         for _ in 0..get_varint(&mut rest)? {
-            first = first.checked_add(get_varint(&mut rest)?).ok_or_else(|| damaged("overflow"))?;
-            arrival = arrival.checked_add(get_varint(&mut rest)?).ok_or_else(|| damaged("overflow"))?;
+            first = first
+                .checked_add(get_varint(&mut rest)?)
+                .ok_or_else(|| damaged("overflow"))?;
+            arrival = arrival
+                .checked_add(get_varint(&mut rest)?)
+                .ok_or_else(|| damaged("overflow"))?;
             commits.push((first, arrival));
         }
         // Older chunks lack the checksum of the blocks.
         if !matches!(rest.remaining(), 0 | CRC_BYTES) {
             return Err(damaged("it has an unexpected length"));
         }
-        Ok(Self { incarnation, blocks, commits })
+        Ok(Self {
+            incarnation,
+            blocks,
+            commits,
+        })
     }
 
     fn decode_blocks(rest: &mut Bytes) -> Result<Vec<Block>, Damaged> {
@@ -258,9 +307,20 @@ impl Footer {
             let first_timestamp = first_timestamp.ok_or_else(|| damaged("timestamp overflow"))?;
             let last_timestamp = first_timestamp.checked_add(get_varint(rest)?);
             let last_timestamp = last_timestamp.ok_or_else(|| damaged("timestamp overflow"))?;
-            blocks.push(Block { first, count, at, len, first_timestamp, last_timestamp });
-            first = first.checked_add(count).ok_or_else(|| damaged("count overflow"))?;
-            at = at.checked_add(len).ok_or_else(|| damaged("position overflow"))?;
+            blocks.push(Block {
+                first,
+                count,
+                at,
+                len,
+                first_timestamp,
+                last_timestamp,
+            });
+            first = first
+                .checked_add(count)
+                .ok_or_else(|| damaged("count overflow"))?;
+            at = at
+                .checked_add(len)
+                .ok_or_else(|| damaged("position overflow"))?;
             timestamp = last_timestamp;
         }
         Ok(blocks)
@@ -268,22 +328,35 @@ impl Footer {
 
     /// Blocks that hold any of these records, with their index.
     pub fn blocks_of(&self, records: Range<u64>) -> impl Iterator<Item = (usize, &Block)> {
-        let from = self.blocks.partition_point(move |b| b.first + b.count <= records.start);
-        self.blocks.iter().enumerate().skip(from).take_while(move |(_, b)| b.first < records.end)
+        let from = self
+            .blocks
+            .partition_point(move |b| b.first + b.count <= records.start);
+        self.blocks
+            .iter()
+            .enumerate()
+            .skip(from)
+            .take_while(move |(_, b)| b.first < records.end)
     }
 
     /// Arrival time of a record.
     #[must_use]
     pub fn arrival_ms(&self, record: u64) -> u64 {
         let after = self.commits.partition_point(|(first, _)| *first <= record);
-        after.checked_sub(1).and_then(|at| self.commits.get(at)).map_or(0, |(_, arrival)| *arrival)
+        after
+            .checked_sub(1)
+            .and_then(|at| self.commits.get(at))
+            .map_or(0, |(_, arrival)| *arrival)
     }
 
     /// Index of the first record that arrived at or after this time, or the number of records if there is none.
     #[must_use]
     pub fn first_arrived_at(&self, arrival_ms: u64) -> u64 {
-        let at = self.commits.partition_point(|(_, arrival)| *arrival < arrival_ms);
-        self.commits.get(at).map_or_else(|| self.count(), |(first, _)| *first)
+        let at = self
+            .commits
+            .partition_point(|(_, arrival)| *arrival < arrival_ms);
+        self.commits
+            .get(at)
+            .map_or_else(|| self.count(), |(first, _)| *first)
     }
 
     /// Number of records.
@@ -295,8 +368,10 @@ impl Footer {
 
 /// Checks the checksum of a block and returns its run.
 pub fn open_block(bytes: &Bytes) -> Result<Bytes, Damaged> {
-    let len =
-        bytes.len().checked_sub(CRC_BYTES).ok_or_else(|| Damaged::new("chunk block", "it is cut off"))?;
+    let len = bytes
+        .len()
+        .checked_sub(CRC_BYTES)
+        .ok_or_else(|| Damaged::new("chunk block", "it is cut off"))?;
     let run = bytes.slice(..len);
     if bytes.slice(len..).get_u32_le() != crc32c::crc32c(&run) {
         return Err(Damaged::new("chunk block", "checksum mismatch"));
@@ -318,7 +393,13 @@ pub fn read_records(
     mut each: impl FnMut(u64, StampedRecord),
 ) -> Result<(), Damaged> {
     let damaged = |why: String| Damaged::new("chunk", why);
-    let Target::Chunk { first, footer_at, footer_crc, .. } = r.target else {
+    let Target::Chunk {
+        first,
+        footer_at,
+        footer_crc,
+        ..
+    } = r.target
+    else {
         return Err(damaged("the reference names an index page".to_owned()));
     };
     let part = |from: u64, to: u64| {
@@ -335,7 +416,13 @@ pub fn read_records(
         for (index, record) in (block.first..).zip(decode_block(&open_block(&bytes)?, block)?) {
             if wanted.contains(&index) {
                 let timestamp = record.timestamp.max(r.timestamp_floor);
-                each(footer.arrival_ms(index).max(r.first_arrival_ms), StampedRecord { timestamp, ..record });
+                each(
+                    footer.arrival_ms(index).max(r.first_arrival_ms),
+                    StampedRecord {
+                        timestamp,
+                        ..record
+                    },
+                );
                 count += 1;
             }
         }
@@ -343,16 +430,35 @@ pub fn read_records(
     if count == r.count {
         Ok(())
     } else {
-        Err(damaged(format!("it has {count} records instead of {}", r.count)))
+        Err(damaged(format!(
+            "it has {count} records instead of {}",
+            r.count
+        )))
     }
 }
 
 /// Whether an intact chunk has more records than its ref names, such as those of refused batches.
 pub(crate) fn has_unnamed_records(object: &Bytes, r: &Ref, incarnation: Incarnation) -> bool {
-    let Target::Chunk { footer_at, footer_crc, .. } = r.target else { return false };
-    let Some(at) = usize::try_from(footer_at).ok().filter(|at| *at <= object.len()) else { return false };
-    Footer::decode(&object.slice(at..), r.target.written_by(incarnation), footer_crc)
-        .is_ok_and(|footer| footer.count() > r.count)
+    let Target::Chunk {
+        footer_at,
+        footer_crc,
+        ..
+    } = r.target
+    else {
+        return false;
+    };
+    let Some(at) = usize::try_from(footer_at)
+        .ok()
+        .filter(|at| *at <= object.len())
+    else {
+        return false;
+    };
+    Footer::decode(
+        &object.slice(at..),
+        r.target.written_by(incarnation),
+        footer_crc,
+    )
+    .is_ok_and(|footer| footer.count() > r.count)
 }
 
 #[cfg(test)]
@@ -373,14 +479,24 @@ mod tests {
         writer.finish()
     }
 
-    fn read_all(encoded: &Encoded, incarnation: Incarnation) -> Result<Vec<StampedRecord>, Damaged> {
+    fn read_all(
+        encoded: &Encoded,
+        incarnation: Incarnation,
+    ) -> Result<Vec<StampedRecord>, Damaged> {
         let at = usize::try_from(encoded.footer_at).expect("small");
-        let footer = Footer::decode(&encoded.bytes.slice(at..), incarnation, Some(encoded.footer_crc))?;
+        let footer = Footer::decode(
+            &encoded.bytes.slice(at..),
+            incarnation,
+            Some(encoded.footer_crc),
+        )?;
         let mut all = Vec::new();
         for (_, block) in footer.blocks_of(0..footer.count()) {
             let range = usize::try_from(block.at).expect("small")
                 ..usize::try_from(block.at + block.len).expect("small");
-            all.extend(decode_block(&open_block(&encoded.bytes.slice(range))?, block)?);
+            all.extend(decode_block(
+                &open_block(&encoded.bytes.slice(range))?,
+                block,
+            )?);
         }
         Ok(all)
     }
@@ -393,19 +509,39 @@ mod tests {
             headers: vec![],
             body: Bytes::from(vec![n; 50_000]),
         };
-        let commits = vec![(5, (0..3).map(record).collect()), (9, (3..7).map(record).collect())];
+        let commits = vec![
+            (5, (0..3).map(record).collect()),
+            (9, (3..7).map(record).collect()),
+        ];
         let encoded = encode(&commits, incarnation);
         assert_eq!(encoded.count, 7);
         let at = usize::try_from(encoded.footer_at).expect("small");
         let footer = Footer::decode(&encoded.bytes.slice(at..), incarnation, None).expect("whole");
         assert_eq!(footer.blocks.len(), 4);
-        assert_eq!((footer.arrival_ms(2), footer.arrival_ms(3), footer.arrival_ms(6)), (5, 9, 9));
         assert_eq!(
-            (footer.first_arrived_at(0), footer.first_arrived_at(6), footer.first_arrived_at(10)),
+            (
+                footer.arrival_ms(2),
+                footer.arrival_ms(3),
+                footer.arrival_ms(6)
+            ),
+            (5, 9, 9)
+        );
+        assert_eq!(
+            (
+                footer.first_arrived_at(0),
+                footer.first_arrived_at(6),
+                footer.first_arrived_at(10)
+            ),
             (0, 3, 7)
         );
-        assert_eq!(footer.blocks_of(1..2).map(|(i, _)| i).collect::<Vec<_>>(), [0]);
-        assert_eq!(footer.blocks_of(1..3).map(|(i, _)| i).collect::<Vec<_>>(), [0, 1]);
+        assert_eq!(
+            footer.blocks_of(1..2).map(|(i, _)| i).collect::<Vec<_>>(),
+            [0]
+        );
+        assert_eq!(
+            footer.blocks_of(1..3).map(|(i, _)| i).collect::<Vec<_>>(),
+            [0, 1]
+        );
         let all: Vec<_> = commits.into_iter().flat_map(|(_, r)| r).collect();
         assert_eq!(read_all(&encoded, incarnation).expect("whole"), all);
     }
@@ -415,13 +551,32 @@ mod tests {
         let incarnation = Incarnation::fresh();
         let chunk = |body: &'static str| {
             encode(
-                &[(5, vec![StampedRecord { timestamp: 1, headers: vec![], body: body.into() }])],
+                &[(
+                    5,
+                    vec![StampedRecord {
+                        timestamp: 1,
+                        headers: vec![],
+                        body: body.into(),
+                    }],
+                )],
                 incarnation,
             )
         };
         let (one, other) = (chunk("one"), chunk("two"));
-        assert_eq!((one.footer_at, one.bytes.len()), (other.footer_at, other.bytes.len()));
-        assert!(read_all(&Encoded { bytes: other.bytes, ..one }, incarnation).is_err());
+        assert_eq!(
+            (one.footer_at, one.bytes.len()),
+            (other.footer_at, other.bytes.len())
+        );
+        assert!(
+            read_all(
+                &Encoded {
+                    bytes: other.bytes,
+                    ..one
+                },
+                incarnation
+            )
+            .is_err()
+        );
     }
 
     proptest! {

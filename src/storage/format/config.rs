@@ -35,8 +35,15 @@ impl StreamConfigLayer {
 }
 
 fn class_from_number(number: u32) -> Result<StorageClass, Damaged> {
-    let found = [StorageClass::Standard, StorageClass::Express].into_iter().find(|c| *c as u32 == number);
-    found.ok_or_else(|| Damaged::new("stream configuration", format!("unknown storage class {number}")))
+    let found = [StorageClass::Standard, StorageClass::Express]
+        .into_iter()
+        .find(|c| *c as u32 == number);
+    found.ok_or_else(|| {
+        Damaged::new(
+            "stream configuration",
+            format!("unknown storage class {number}"),
+        )
+    })
 }
 
 /// Reads the cipher of a stream or basin; 0 is none.
@@ -44,7 +51,10 @@ pub(crate) fn cipher_from_number(number: u32) -> Result<Option<Cipher>, Damaged>
     match (number, Cipher::from_number(number)) {
         (0, _) => Ok(None),
         (_, Some(cipher)) => Ok(Some(cipher)),
-        (_, None) => Err(Damaged::new("cipher", format!("unknown number {number}: update Leat"))),
+        (_, None) => Err(Damaged::new(
+            "cipher",
+            format!("unknown number {number}: update Leat"),
+        )),
     }
 }
 
@@ -53,7 +63,10 @@ fn mode_from_number(number: u32) -> Result<TimestampingMode, Damaged> {
         1 => Ok(TimestampingMode::ClientPrefer),
         2 => Ok(TimestampingMode::ClientRequire),
         3 => Ok(TimestampingMode::Arrival),
-        _ => Err(Damaged::new("stream configuration", format!("unknown timestamping mode {number}"))),
+        _ => Err(Damaged::new(
+            "stream configuration",
+            format!("unknown timestamping mode {number}"),
+        )),
     }
 }
 

@@ -36,7 +36,10 @@ enum Difference {
 impl Draft {
     /// A draft without changes. `tail` is a copy of the inline tail of `base`.
     pub(crate) fn of(base: &Manifest, tail: Tail) -> Self {
-        Self { next: Box::new(base.next_with_tail(tail)), difference: Difference::None }
+        Self {
+            next: Box::new(base.next_with_tail(tail)),
+            difference: Difference::None,
+        }
     }
 
     /// Appends records to the inline tail.
@@ -57,8 +60,16 @@ impl Draft {
 
     /// The addition, if it is the only change.
     pub(crate) fn addition(&self) -> Option<Addition> {
-        let commit = self.next.tail.0.last().filter(|_| self.difference == Difference::OneAddition)?;
-        Some(Addition { commit: commit.clone(), log: self.next.log.clone() })
+        let commit = self
+            .next
+            .tail
+            .0
+            .last()
+            .filter(|_| self.difference == Difference::OneAddition)?;
+        Some(Addition {
+            commit: commit.clone(),
+            log: self.next.log.clone(),
+        })
     }
 
     /// Puts the version in the express store. That is a change only the first time.
@@ -80,7 +91,11 @@ impl Draft {
         self.next.journal = Some(journal);
         let (header, tail) = (base.header.clone(), std::mem::take(&mut self.next.tail));
         let version = self.next.with_header_and_tail(header, tail);
-        Manifest { journal: Some(journal), place: base.place, ..version }
+        Manifest {
+            journal: Some(journal),
+            place: base.place,
+            ..version
+        }
     }
 
     /// The manifest as it was committed.
@@ -91,7 +106,10 @@ impl Draft {
 
 impl From<Manifest> for Draft {
     fn from(next: Manifest) -> Self {
-        Self { next: Box::new(next), difference: Difference::Unknown }
+        Self {
+            next: Box::new(next),
+            difference: Difference::Unknown,
+        }
     }
 }
 
@@ -113,15 +131,38 @@ mod tests {
 
     fn unchanged() -> Draft {
         let name = StreamName::try_from("s").expect("valid");
-        let identity = Identity { kind: StreamKind::S2, container: Incarnation::fresh(), name: name.clone() };
-        let entry = CatalogEntry { name, created_at_ms: 0, incarnation: Incarnation::fresh(), cipher: None };
-        Draft::of(&Manifest::new(&identity, None, &entry, "due".to_owned()), Tail::default())
+        let identity = Identity {
+            kind: StreamKind::S2,
+            container: Incarnation::fresh(),
+            name: name.clone(),
+        };
+        let entry = CatalogEntry {
+            name,
+            created_at_ms: 0,
+            incarnation: Incarnation::fresh(),
+            cipher: None,
+        };
+        Draft::of(
+            &Manifest::new(&identity, None, &entry, "due".to_owned()),
+            Tail::default(),
+        )
     }
 
     fn addition() -> Addition {
-        let commit =
-            InlineCommit { arrival_ms: 1, last_timestamp: 1, count: 1, metered_bytes: 9, run: "r".into() };
-        Addition { commit, log: LogState { next_seq_num: 1, ..LogState::default() } }
+        let commit = InlineCommit {
+            arrival_ms: 1,
+            last_timestamp: 1,
+            count: 1,
+            metered_bytes: 9,
+            run: "r".into(),
+        };
+        Addition {
+            commit,
+            log: LogState {
+                next_seq_num: 1,
+                ..LogState::default()
+            },
+        }
     }
 
     #[test]
@@ -134,7 +175,13 @@ mod tests {
             draft.addition().is_some()
         };
         assert!(has_addition(&[add]));
-        for steps in [&[][..], &[add, add], &[edit, add], &[add, edit], &[add, Draft::set_express]] {
+        for steps in [
+            &[][..],
+            &[add, add],
+            &[edit, add],
+            &[add, edit],
+            &[add, Draft::set_express],
+        ] {
             assert!(!has_addition(steps));
         }
     }

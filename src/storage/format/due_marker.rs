@@ -66,17 +66,35 @@ impl DueMarker {
     /// A visit to an incarnation of a stream.
     #[must_use]
     pub fn stream(identity: &Identity, incarnation: Incarnation, is_final: bool) -> Self {
-        let Identity { kind, container, name } = identity.clone();
-        Self::Stream { kind, container, name, incarnation, is_final }
+        let Identity {
+            kind,
+            container,
+            name,
+        } = identity.clone();
+        Self::Stream {
+            kind,
+            container,
+            name,
+            incarnation,
+            is_final,
+        }
     }
 
     /// A new key for a visit that is due at this time.
     #[must_use]
     pub fn key(&self, at_ms: u64) -> String {
         match self {
-            Self::Stream { kind, container, name, incarnation, .. } => {
-                key::due_stream(at_ms, &StreamHash::new(*kind, *container, name.as_str()), *incarnation)
-            }
+            Self::Stream {
+                kind,
+                container,
+                name,
+                incarnation,
+                ..
+            } => key::due_stream(
+                at_ms,
+                &StreamHash::new(*kind, *container, name.as_str()),
+                *incarnation,
+            ),
             Self::Basin { incarnation, .. } => key::due_basin(at_ms, *incarnation),
             Self::Journal { id } => key::due_journal(at_ms, *id),
         }
@@ -87,7 +105,13 @@ impl DueMarker {
     pub fn encode(&self) -> Bytes {
         let bytes = |incarnation: &Incarnation| Bytes::copy_from_slice(incarnation.as_bytes());
         let proto = match self {
-            Self::Stream { kind, container, name, incarnation, is_final } => DueProto {
+            Self::Stream {
+                kind,
+                container,
+                name,
+                incarnation,
+                is_final,
+            } => DueProto {
                 kind: *kind as u32,
                 container: bytes(container),
                 name: name.as_str().to_owned(),
@@ -101,7 +125,11 @@ impl DueMarker {
                 incarnation: bytes(incarnation),
                 is_final: false,
             },
-            Self::Journal { id } => DueProto { kind: JOURNAL, incarnation: bytes(id), ..DueProto::default() },
+            Self::Journal { id } => DueProto {
+                kind: JOURNAL,
+                incarnation: bytes(id),
+                ..DueProto::default()
+            },
         };
         frame::seal(Kind::Due, &proto.encode_to_vec())
     }
@@ -111,16 +139,18 @@ impl DueMarker {
         let damaged = |why: &str| Damaged::new("due marker", why);
         let payload = frame::open(Kind::Due, "due marker", bytes)?.payload;
         let proto = DueProto::decode(payload).map_err(|e| damaged(&e.to_string()))?;
-        let incarnation =
-            Incarnation::from_slice(&proto.incarnation).ok_or_else(|| damaged("invalid incarnation"))?;
+        let incarnation = Incarnation::from_slice(&proto.incarnation)
+            .ok_or_else(|| damaged("invalid incarnation"))?;
         if proto.kind == 0 {
-            let name = BasinName::try_from(proto.name.as_str()).map_err(|e| damaged(&e.to_string()))?;
+            let name =
+                BasinName::try_from(proto.name.as_str()).map_err(|e| damaged(&e.to_string()))?;
             return Ok(Self::Basin { name, incarnation });
         }
         if proto.kind == JOURNAL {
             return Ok(Self::Journal { id: incarnation });
         }
-        let kind = StreamKind::from_number(proto.kind).ok_or_else(|| damaged("unknown kind of stream"))?;
+        let kind =
+            StreamKind::from_number(proto.kind).ok_or_else(|| damaged("unknown kind of stream"))?;
         Ok(Self::Stream {
             kind,
             container: Incarnation::from_slice(&proto.container)
@@ -148,7 +178,10 @@ mod tests {
             name: StreamName::try_from("é/x").expect("valid"),
             incarnation,
         };
-        let basin = DueMarker::Basin { name: BasinName::try_from("some-basin").expect("valid"), incarnation };
+        let basin = DueMarker::Basin {
+            name: BasinName::try_from("some-basin").expect("valid"),
+            incarnation,
+        };
         for marker in [stream, basin, DueMarker::Journal { id: incarnation }] {
             assert_eq!(DueMarker::decode(&marker.encode()), Ok(marker));
         }

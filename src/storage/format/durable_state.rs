@@ -8,7 +8,8 @@ use crate::storage::format::index::{Ref, decode_refs, encode_refs};
 use crate::storage::format::producers::{ProducerPage, ProducerProto, Producers};
 use crate::storage::frame::Damaged;
 use crate::types::durable::{
-    AppendConditions, Closing, ContentType, Lifetime, Producer, Refusal, StateTag, Unusable, WriterSeq,
+    AppendConditions, Closing, ContentType, Lifetime, Producer, Refusal, StateTag, Unusable,
+    WriterSeq,
 };
 use crate::types::{id::Incarnation, limits::FORK_REFS_BYTES_MAX, name::StreamName};
 
@@ -115,27 +116,42 @@ impl DurableState {
     /// Whether the lifetime is over.
     #[must_use]
     pub fn has_expired(&self, now_ms: u64) -> bool {
-        self.lifetime.ends_ms(self.last_used_ms).is_some_and(|ends_ms| ends_ms <= now_ms)
+        self.lifetime
+            .ends_ms(self.last_used_ms)
+            .is_some_and(|ends_ms| ends_ms <= now_ms)
     }
 
     /// The state with a use recorded, unless it is recorded already. A quarter of the lifetime is recorded ahead, so that
     /// uses cost one commit per quarter, and no stream expires early.
     #[must_use]
     pub fn renewed(&self, now_ms: u64) -> Option<Self> {
-        let Lifetime::IdleSecs(secs) = self.lifetime else { return None };
+        let Lifetime::IdleSecs(secs) = self.lifetime else {
+            return None;
+        };
         let until_ms = now_ms.saturating_add(secs.saturating_mul(1_000) / 4);
-        (now_ms > self.last_used_ms).then(|| Self { last_used_ms: until_ms, ..self.clone() })
+        (now_ms > self.last_used_ms).then(|| Self {
+            last_used_ms: until_ms,
+            ..self.clone()
+        })
     }
 
     /// Side objects that the state names.
     pub fn objects(&self) -> impl Iterator<Item = Ref> {
-        let snapshot_ref = self.snapshot_ref.as_ref().map(|snapshot_ref| snapshot_ref.object);
-        snapshot_ref.into_iter().chain(self.producers.page.map(|page| page.object))
+        let snapshot_ref = self
+            .snapshot_ref
+            .as_ref()
+            .map(|snapshot_ref| snapshot_ref.object);
+        snapshot_ref
+            .into_iter()
+            .chain(self.producers.page.map(|page| page.object))
     }
 
     /// Mutable refs of the snapshot and the producer page.
     pub(crate) fn objects_mut(&mut self) -> impl Iterator<Item = &mut Ref> {
-        let snapshot = self.snapshot_ref.iter_mut().map(|snapshot_ref| &mut snapshot_ref.object);
+        let snapshot = self
+            .snapshot_ref
+            .iter_mut()
+            .map(|snapshot_ref| &mut snapshot_ref.object);
         snapshot.chain(self.producers.page.iter_mut().map(|page| &mut page.object))
     }
 
@@ -153,7 +169,11 @@ impl DurableState {
     /// Whether one of the tags names this state.
     #[must_use]
     pub fn matches_any(&self, incarnation: Incarnation, tail: u64, tags: &[StateTag]) -> bool {
-        tags.contains(&StateTag { incarnation, tail, is_closed: self.is_closed })
+        tags.contains(&StateTag {
+            incarnation,
+            tail,
+            is_closed: self.is_closed,
+        })
     }
 
     /// Records the producer, the `Stream-Seq` and the closing of an append.
@@ -241,14 +261,23 @@ struct SnapshotRefProto {
 
 impl SnapshotRefProto {
     fn of(snapshot_ref: &SnapshotRef) -> Self {
-        let SnapshotRef { at, content_type, object } = snapshot_ref;
-        Self { at: *at, content_type: content_type.as_str().to_owned(), object: encode_object(*object) }
+        let SnapshotRef {
+            at,
+            content_type,
+            object,
+        } = snapshot_ref;
+        Self {
+            at: *at,
+            content_type: content_type.as_str().to_owned(),
+            object: encode_object(*object),
+        }
     }
 
     fn snapshot_ref(&self) -> Result<SnapshotRef, Damaged> {
         Ok(SnapshotRef {
             at: self.at,
-            content_type: ContentType::new(&self.content_type).map_err(|e| damaged(&e.to_string()))?,
+            content_type: ContentType::new(&self.content_type)
+                .map_err(|e| damaged(&e.to_string()))?,
             object: decode_object(&self.object)?,
         })
     }
@@ -262,7 +291,9 @@ fn encode_object(object: Ref) -> Bytes {
 
 fn decode_object(bytes: &Bytes) -> Result<Ref, Damaged> {
     let refs = decode_refs(&mut bytes.clone())?;
-    refs.into_iter().next().ok_or_else(|| damaged("a reference names no object"))
+    refs.into_iter()
+        .next()
+        .ok_or_else(|| damaged("a reference names no object"))
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -290,7 +321,11 @@ struct StreamIdProto {
 
 impl StreamIdProto {
     fn of(stream_id: &StreamId, at: u64, beyond: u64) -> Self {
-        let StreamId { bucket, name, incarnation } = stream_id;
+        let StreamId {
+            bucket,
+            name,
+            incarnation,
+        } = stream_id;
         let bytes = |incarnation: &Incarnation| Bytes::copy_from_slice(incarnation.as_bytes());
         Self {
             bucket: bytes(bucket),
@@ -305,7 +340,8 @@ impl StreamIdProto {
         Ok(StreamId {
             bucket: Incarnation::from_slice(&self.bucket).ok_or_else(|| damaged("bucket"))?,
             name: StreamName::try_from(self.name.as_str()).map_err(|e| damaged(&e.to_string()))?,
-            incarnation: Incarnation::from_slice(&self.incarnation).ok_or_else(|| damaged("incarnation"))?,
+            incarnation: Incarnation::from_slice(&self.incarnation)
+                .ok_or_else(|| damaged("incarnation"))?,
         })
     }
 }
@@ -338,16 +374,24 @@ impl From<&DurableState> for DurableStateProto {
             content_type: content_type.as_str().to_owned(),
             stage: *stage as u32,
             is_closed: *is_closed,
-            closed_by: closed_by.as_ref().map(|producer| ProducerProto::of(producer, 0)),
+            closed_by: closed_by
+                .as_ref()
+                .map(|producer| ProducerProto::of(producer, 0)),
             idle_secs,
             until_ms,
             last_used_ms: *last_used_ms,
-            writer_seq: writer_seq.as_ref().map(|seq| seq.as_bytes().clone()).unwrap_or_default(),
+            writer_seq: writer_seq
+                .as_ref()
+                .map(|seq| seq.as_bytes().clone())
+                .unwrap_or_default(),
             producers: producers.newest.iter().map(ProducerProto::from).collect(),
             fork_source: fork_source.as_ref().map(|fork_source| {
                 StreamIdProto::of(&fork_source.stream, fork_source.at, fork_source.beyond)
             }),
-            forks: forks.iter().map(|fork| StreamIdProto::of(fork, 0, 0)).collect(),
+            forks: forks
+                .iter()
+                .map(|fork| StreamIdProto::of(fork, 0, 0))
+                .collect(),
             snapshot_ref: snapshot_ref.as_ref().map(SnapshotRefProto::of),
             producer_page: producers.page.map(|page| ProducerPageProto {
                 object: encode_object(page.object),
@@ -372,14 +416,22 @@ impl TryFrom<DurableStateProto> for DurableState {
             (Some(_), Some(_)) => return Err(damaged("it has two lifetimes")),
         };
         let page = |p: &ProducerPageProto| {
-            Ok::<_, Damaged>(ProducerPage { object: decode_object(&p.object)?, oldest_ms: p.oldest_ms })
+            Ok::<_, Damaged>(ProducerPage {
+                object: decode_object(&p.object)?,
+                oldest_ms: p.oldest_ms,
+            })
         };
         let fork_source = |p: &StreamIdProto| {
-            Ok::<_, Damaged>(ForkSource { stream: p.stream_id()?, at: p.at, beyond: p.beyond })
+            Ok::<_, Damaged>(ForkSource {
+                stream: p.stream_id()?,
+                at: p.at,
+                beyond: p.beyond,
+            })
         };
         let writer_seq = (!proto.writer_seq.is_empty()).then(|| WriterSeq::new(&proto.writer_seq));
         Ok(Self {
-            content_type: ContentType::new(&proto.content_type).map_err(|e| damaged(&e.to_string()))?,
+            content_type: ContentType::new(&proto.content_type)
+                .map_err(|e| damaged(&e.to_string()))?,
             stage,
             is_closed: proto.is_closed,
             closed_by: proto
@@ -390,14 +442,28 @@ impl TryFrom<DurableStateProto> for DurableState {
                 .map(|known| known.last),
             lifetime,
             last_used_ms: proto.last_used_ms,
-            writer_seq: writer_seq.transpose().map_err(|e| damaged(&e.to_string()))?,
+            writer_seq: writer_seq
+                .transpose()
+                .map_err(|e| damaged(&e.to_string()))?,
             producers: Producers {
-                newest: proto.producers.iter().map(ProducerProto::known).collect::<Result<_, _>>()?,
+                newest: proto
+                    .producers
+                    .iter()
+                    .map(ProducerProto::known)
+                    .collect::<Result<_, _>>()?,
                 page: proto.producer_page.as_ref().map(page).transpose()?,
             },
             fork_source: proto.fork_source.as_ref().map(fork_source).transpose()?,
-            forks: proto.forks.iter().map(StreamIdProto::stream_id).collect::<Result<_, _>>()?,
-            snapshot_ref: proto.snapshot_ref.as_ref().map(SnapshotRefProto::snapshot_ref).transpose()?,
+            forks: proto
+                .forks
+                .iter()
+                .map(StreamIdProto::stream_id)
+                .collect::<Result<_, _>>()?,
+            snapshot_ref: proto
+                .snapshot_ref
+                .as_ref()
+                .map(SnapshotRefProto::snapshot_ref)
+                .transpose()?,
         })
     }
 }
@@ -414,7 +480,11 @@ mod tests {
 
     fn stream_id(name: &str) -> StreamId {
         let name = StreamName::try_from(name).expect("valid");
-        StreamId { bucket: Incarnation::fresh(), name, incarnation: Incarnation::fresh() }
+        StreamId {
+            bucket: Incarnation::fresh(),
+            name,
+            incarnation: Incarnation::fresh(),
+        }
     }
 
     proptest! {
@@ -441,19 +511,31 @@ mod tests {
         assert_eq!(renewed.renewed(4_000), None);
         assert!(!renewed.has_expired(11_999) && renewed.has_expired(12_000));
         assert!(renewed.renewed(4_001).is_some());
-        assert_eq!(DurableState::new(ContentType::octet_stream(), Lifetime::UntilMs(5), 0).renewed(4), None);
+        assert_eq!(
+            DurableState::new(ContentType::octet_stream(), Lifetime::UntilMs(5), 0).renewed(4),
+            None
+        );
     }
 
     #[test]
     fn what_has_happened_to_a_stream_is_never_undone() {
         let open = DurableState::new(ContentType::octet_stream(), Lifetime::Unlimited, 0);
-        let closed = DurableState { is_closed: true, ..open.clone() };
-        let retired = DurableState { stage: Stage::DeletedWithForks, ..open.clone() };
+        let closed = DurableState {
+            is_closed: true,
+            ..open.clone()
+        };
+        let retired = DurableState {
+            stage: Stage::DeletedWithForks,
+            ..open.clone()
+        };
         open.check_follows(&closed).expect("it may close");
         open.check_follows(&retired).expect("it may retire");
         assert!(closed.check_follows(&open).is_err());
         assert!(retired.check_follows(&open).is_err());
-        let other = DurableState { lifetime: Lifetime::IdleSecs(1), ..open.clone() };
+        let other = DurableState {
+            lifetime: Lifetime::IdleSecs(1),
+            ..open.clone()
+        };
         assert!(open.check_follows(&other).is_err());
     }
 }

@@ -53,7 +53,9 @@ impl Form {
 
     /// Where a record comes from, if it is a copy.
     pub(crate) fn event_of(self, record: &SequencedRecord) -> Option<FeedEvent> {
-        self.has_copies().then(|| FeedEvent::parse(record)).flatten()
+        self.has_copies()
+            .then(|| FeedEvent::parse(record))
+            .flatten()
     }
 
     /// The erased record; `None` if it is a command, or has nothing to lose.
@@ -65,7 +67,12 @@ impl Form {
                 let event = event.filter(|event| event.kind == EventKind::Record)?;
                 (
                     Vec::new(),
-                    FeedEvent { kind: EventKind::Reference, ..event }.encode(EventForm::Json, None).body,
+                    FeedEvent {
+                        kind: EventKind::Reference,
+                        ..event
+                    }
+                    .encode(EventForm::Json, None)
+                    .body,
                 )
             }
             (_, Some(event)) if has_content(&event, record) => {
@@ -74,7 +81,12 @@ impl Form {
             (_, Some(_)) => return None,
             (_, None) => (kept_headers(record, 0)?, Bytes::new()),
         };
-        Some(SequencedRecord { headers, body, ..*record }).filter(|erased| erased != record)
+        Some(SequencedRecord {
+            headers,
+            body,
+            ..*record
+        })
+        .filter(|erased| erased != record)
     }
 
     /// A hash of what an erasure leaves of a record of this stream. Its copies have the same.
@@ -95,7 +107,11 @@ impl Form {
     }
 
     pub(crate) fn metered_bytes(self, record: &SequencedRecord) -> u64 {
-        if self == Self::Encrypted { encrypted_record::metered_bytes(record) } else { record.metered_bytes() }
+        if self == Self::Encrypted {
+            encrypted_record::metered_bytes(record)
+        } else {
+            record.metered_bytes()
+        }
     }
 }
 
@@ -112,18 +128,29 @@ pub(crate) struct Fingerprints {
 impl Fingerprints {
     pub(crate) fn add(&mut self, form: Form, stream: &StreamName, records: &[SequencedRecord]) {
         for record in records {
-            let is_erased =
-                || form == Form::Encrypted && (record.headers.clone(), record.body.clone()) == empty_trim();
+            let is_erased = || {
+                form == Form::Encrypted
+                    && (record.headers.clone(), record.body.clone()) == empty_trim()
+            };
             if is_command(record) && !is_erased() {
                 self.command.get_or_insert(record.seq_num);
             }
             // A client can append the mark of a placeholder beside other headers, which must leave copies and backups, too.
-            let leading = if form.event_of(record).is_some() { OWN_HEADERS } else { 0 };
-            let is_mark = |header: &Header| [LOST, WAS_LOST, ERASED].iter().any(|name| header.name == name);
+            let leading = if form.event_of(record).is_some() {
+                OWN_HEADERS
+            } else {
+                0
+            };
+            let is_mark = |header: &Header| {
+                [LOST, WAS_LOST, ERASED]
+                    .iter()
+                    .any(|name| header.name == name)
+            };
             if stands_for_lost_record(record) && record.headers.iter().skip(leading).all(is_mark) {
                 self.placeholders.push(record.seq_num);
             }
-            self.by_position.insert(record.seq_num, form.fingerprint(stream, record));
+            self.by_position
+                .insert(record.seq_num, form.fingerprint(stream, record));
         }
     }
 }
@@ -131,9 +158,16 @@ impl Fingerprints {
 /// The headers of an erased record: the `leading` ones, its terms and its marks.
 fn kept_headers(record: &SequencedRecord, leading: usize) -> Option<Vec<Header>> {
     let (leading, rest) = record.headers.split_at_checked(leading)?;
-    let mark = |name: &'static str| Header { name: name.into(), value: "true".into() };
+    let mark = |name: &'static str| Header {
+        name: name.into(),
+        value: "true".into(),
+    };
     let headers = leading.iter().chain(terms(rest)).cloned().collect();
-    let mut erased = SequencedRecord { headers, body: Bytes::new(), ..*record };
+    let mut erased = SequencedRecord {
+        headers,
+        body: Bytes::new(),
+        ..*record
+    };
     let unmarked = erased.headers.len();
     if stands_for_lost_record(record) {
         erased.headers.push(mark(WAS_LOST));
@@ -154,7 +188,10 @@ fn has_content(event: &FeedEvent, copy: &SequencedRecord) -> bool {
 }
 
 fn is_command(record: &SequencedRecord) -> bool {
-    record.headers.first().is_some_and(|header| header.name.is_empty())
+    record
+        .headers
+        .first()
+        .is_some_and(|header| header.name.is_empty())
 }
 
 /// Whether a record stands for a lost one.
@@ -173,13 +210,17 @@ pub(crate) fn stands_for_lost_record(record: &SequencedRecord) -> bool {
 }
 
 fn has_mark(headers: &[Header], name: &'static str) -> bool {
-    headers.iter().any(|header| header.name == name && header.value == "true")
+    headers
+        .iter()
+        .any(|header| header.name == name && header.value == "true")
 }
 
 /// The first type, the first id and all tags. Further headers `type` and `id` are metadata.
 fn terms(headers: &[Header]) -> impl Iterator<Item = &Header> {
     let firsts = [TYPE, ID].map(|name| headers.iter().position(|header| header.name == name));
-    let kept =
-        headers.iter().enumerate().filter(move |(at, of)| of.name == TAG || firsts.contains(&Some(*at)));
+    let kept = headers
+        .iter()
+        .enumerate()
+        .filter(move |(at, of)| of.name == TAG || firsts.contains(&Some(*at)));
     kept.map(|(_, header)| header)
 }

@@ -101,7 +101,10 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    pub(crate) const EMPTY: Self = Self { tail: 0, last_timestamp: 0 };
+    pub(crate) const EMPTY: Self = Self {
+        tail: 0,
+        last_timestamp: 0,
+    };
 
     pub(crate) fn contains(self, position: u64, timestamp: u64) -> bool {
         position < self.tail && timestamp <= self.last_timestamp
@@ -133,7 +136,10 @@ pub(crate) struct Origin {
 
 impl Origin {
     pub(crate) fn extent(&self) -> Extent {
-        Extent { tail: self.tail, last_timestamp: self.last_timestamp }
+        Extent {
+            tail: self.tail,
+            last_timestamp: self.last_timestamp,
+        }
     }
 
     /// Whether other streams get copies of its records. None does of a former feed or of parked events.
@@ -187,15 +193,31 @@ pub(crate) struct Journals {
 
 /// The incarnation that the events of a stream have in a feed.
 pub(crate) fn shown_as(stream: &Manifest) -> String {
-    stream.header.membership().map_or(stream.header.incarnation, |member| member.shown_as).to_string()
+    stream
+        .header
+        .membership()
+        .map_or(stream.header.incarnation, |member| member.shown_as)
+        .to_string()
 }
 
 impl Part {
     /// The work on all records that a version holds.
     pub(crate) fn new(identity: &Identity, version: &Manifest) -> Self {
         let (start, end) = (version.first_held(), version.log.next_seq_num);
-        let (identity, incarnation) = (identity.into(), version.header.incarnation.as_bytes().to_vec());
-        Self { identity, incarnation, start, next: start, end, erased: 0, earlier_end: end, current: None }
+        let (identity, incarnation) = (
+            identity.into(),
+            version.header.incarnation.as_bytes().to_vec(),
+        );
+        Self {
+            identity,
+            incarnation,
+            start,
+            next: start,
+            end,
+            erased: 0,
+            earlier_end: end,
+            current: None,
+        }
     }
 
     pub(crate) fn identity(&self) -> Identity {
@@ -209,25 +231,43 @@ impl Part {
 
 impl Erasure {
     /// An erasure that has done nothing yet. Without a query, it needs positions.
-    pub(crate) fn new(container: &ContainerName, origin: Origin, own: Part, query: Option<&Query>) -> Self {
+    pub(crate) fn new(
+        container: &ContainerName,
+        origin: Origin,
+        own: Part,
+        query: Option<&Query>,
+    ) -> Self {
         let query = query.map(|query| serde_json::to_string(query).expect("a query is JSON"));
         let (container, query) = (container.as_str().to_owned(), query.unwrap_or_default());
-        Self { container, origin, query, parts: vec![own], ..Self::default() }
+        Self {
+            container,
+            origin,
+            query,
+            parts: vec![own],
+            ..Self::default()
+        }
     }
 
     /// Its work in the stream of the request.
     pub(crate) fn own(&self) -> &Part {
-        self.parts.first().expect("it was checked when it was decoded")
+        self.parts
+            .first()
+            .expect("it was checked when it was decoded")
     }
 
     pub(crate) fn container(&self) -> ContainerName {
-        self.parse_container().expect("it was checked when it was decoded")
+        self.parse_container()
+            .expect("it was checked when it was decoded")
     }
 
     fn parse_container(&self) -> Option<ContainerName> {
         match self.parts.first()?.identity().kind {
-            StreamKind::S2 => BasinName::try_from(&*self.container).ok().map(ContainerName::Basin),
-            StreamKind::Durable => BucketName::try_from(&*self.container).ok().map(ContainerName::Bucket),
+            StreamKind::S2 => BasinName::try_from(&*self.container)
+                .ok()
+                .map(ContainerName::Basin),
+            StreamKind::Durable => BucketName::try_from(&*self.container)
+                .ok()
+                .map(ContainerName::Bucket),
         }
     }
 
@@ -238,15 +278,26 @@ impl Erasure {
 
     /// Start of its key. A repetition of its request has the same.
     pub(crate) fn key_prefix(&self) -> String {
-        let positions: Vec<_> = self.positions.keys().flat_map(|position| position.to_le_bytes()).collect();
-        let request = key::short_hash(&[&self.own().incarnation, self.query.as_bytes(), &positions]);
-        format!("{}{request:016x}-", key::erasures(&self.container(), Some(&self.own().identity().name)))
+        let positions: Vec<_> = self
+            .positions
+            .keys()
+            .flat_map(|position| position.to_le_bytes())
+            .collect();
+        let request =
+            key::short_hash(&[&self.own().incarnation, self.query.as_bytes(), &positions]);
+        format!(
+            "{}{request:016x}-",
+            key::erasures(&self.container(), Some(&self.own().identity().name))
+        )
     }
 
     /// The records of the origin that are older than the request, by the positions that they had when the erasure last looked.
     pub(crate) fn extent(&self) -> Extent {
         match self.repaired {
-            Some(Repaired { tail, .. }) => Extent { tail, last_timestamp: u64::MAX },
+            Some(Repaired { tail, .. }) => Extent {
+                tail,
+                last_timestamp: u64::MAX,
+            },
             None => self.origin.extent(),
         }
     }
@@ -256,16 +307,23 @@ impl Erasure {
         if self.origin.history == Some(history) {
             return Some(self.origin.extent());
         }
-        self.repaired.is_some_and(|repaired| repaired.history == history).then(|| self.extent())
+        self.repaired
+            .is_some_and(|repaired| repaired.history == history)
+            .then(|| self.extent())
     }
 
     /// Whether a version is that of the origin after a repair which the erasure has not followed yet.
     pub(crate) fn must_follow(&self, version: &Manifest) -> bool {
-        if version.header.incarnation != self.own().incarnation() || version.header.state == State::Tombstone
+        if version.header.incarnation != self.own().incarnation()
+            || version.header.state == State::Tombstone
         {
             return false;
         }
-        match self.repaired.map(|repaired| repaired.history).or(self.origin.history) {
+        match self
+            .repaired
+            .map(|repaired| repaired.history)
+            .or(self.origin.history)
+        {
             Some(known) => History(known) != version.header.history(),
             // Only a repair brings back a stream that was deleted at the time of the request.
             None => self.origin.tail == u64::MAX && version.header.is_live(),
@@ -274,7 +332,10 @@ impl Erasure {
 
     /// Begins again in the repaired origin, whose records before `tail` are older than the request.
     pub(crate) fn follow(&mut self, version: &Manifest, tail: u64) {
-        self.repaired = Some(Repaired { history: version.header.history().0, tail });
+        self.repaired = Some(Repaired {
+            history: version.header.history().0,
+            tail,
+        });
         if let Some(own) = self.parts.first_mut() {
             own.start = version.first_held();
             own.end = tail;
@@ -297,14 +358,19 @@ impl Erasure {
 
     /// Earliest time of the cleanup, once the erasure has finished.
     pub(crate) fn cleanup_ms(&self) -> Option<u64> {
-        self.finished_ms.map(|finished_ms| finished_ms.saturating_add(CLEANUP_AFTER_MS))
+        self.finished_ms
+            .map(|finished_ms| finished_ms.saturating_add(CLEANUP_AFTER_MS))
     }
 
     pub(crate) fn progress(&self) -> Erased {
         Erased {
             records: self.own().erased,
             copies: self.parts.iter().skip(1).map(|part| part.erased).sum(),
-            searched: self.parts.iter().map(|part| part.next.saturating_sub(part.start)).sum(),
+            searched: self
+                .parts
+                .iter()
+                .map(|part| part.next.saturating_sub(part.start))
+                .sum(),
             is_complete: self.finished_ms.is_some(),
         }
     }
@@ -315,9 +381,11 @@ impl Erasure {
 
     pub(crate) fn from_stored(bytes: &Bytes) -> Result<Self, Damaged> {
         let payload = frame::open_as(KIND, "erasure", bytes)?.payload;
-        let erasure = Self::decode(payload).map_err(|why| Damaged::new("erasure", why.to_string()))?;
+        let erasure =
+            Self::decode(payload).map_err(|why| Damaged::new("erasure", why.to_string()))?;
         let names_stream = |part: &Part| {
-            Identity::try_from(&part.identity).is_ok() && Incarnation::from_slice(&part.incarnation).is_some()
+            Identity::try_from(&part.identity).is_ok()
+                && Incarnation::from_slice(&part.incarnation).is_some()
         };
         let is_valid = erasure.parts.iter().all(names_stream)
             && erasure.parse_container().is_some()

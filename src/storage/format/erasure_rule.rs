@@ -71,7 +71,10 @@ impl Rule {
         if let Some(extent) = erasure.extent_in(history) {
             return Some(Self { extent, ..rule });
         }
-        let rule = Self { until_ms: Some(erasure.started_ms), ..rule };
+        let rule = Self {
+            until_ms: Some(erasure.started_ms),
+            ..rule
+        };
         let has_copies = Form::of(saved).has_copies();
         // A query covers every stream that has had the name. Positions mean one stream, which a restore may have brought back.
         let has_records = identity.name == rule.name
@@ -79,29 +82,50 @@ impl Rule {
             && (rule.query.is_some() || saved.created_at_ms == origin.created_at_ms);
         if has_records {
             // Without the history, the time of the request may lie before the last arrival.
-            let is_origin = rule.query.is_none() || saved.header.incarnation == erasure.own().incarnation();
+            let is_origin =
+                rule.query.is_none() || saved.header.incarnation == erasure.own().incarnation();
             if origin.history.is_none() && is_origin {
-                return Some(Self { extent: origin.extent(), ..rule });
+                return Some(Self {
+                    extent: origin.extent(),
+                    ..rule
+                });
             }
             let has_older_records = first_arrival_ms(saved)? <= erasure.started_ms;
-            return has_older_records.then_some(Self { extent: Extent::EMPTY, ..rule });
+            return has_older_records.then_some(Self {
+                extent: Extent::EMPTY,
+                ..rule
+            });
         }
         if !has_copies || !origin.is_copied() {
             return None;
         }
         let mut part = Part::new(identity, saved);
-        let known = erasure.parts.iter().find(|known| known.incarnation() == part.incarnation());
+        let known = erasure
+            .parts
+            .iter()
+            .find(|known| known.incarnation() == part.incarnation());
         part.earlier_end = known.map_or(0, |known| known.earlier_end);
         part.current = erasure.parts.iter().find_map(|known| known.current.clone());
-        Some(Self { copies: Some(part), ..rule })
+        Some(Self {
+            copies: Some(part),
+            ..rule
+        })
     }
 
     /// The candidates in a range of a version.
     pub(crate) fn candidates(&self, version: &Manifest, range: Range<u64>) -> Candidates {
         if self.query.is_none() && self.copies.is_none() {
-            return Candidates::At(self.positions.range(range).map(|(at, _)| *at..at + 1).collect());
+            return Candidates::At(
+                self.positions
+                    .range(range)
+                    .map(|(at, _)| *at..at + 1)
+                    .collect(),
+            );
         }
-        let mut items = self.query.as_ref().map_or_else(Vec::new, |query| query.items().to_vec());
+        let mut items = self
+            .query
+            .as_ref()
+            .map_or_else(Vec::new, |query| query.items().to_vec());
         if items.is_empty() {
             items.push(QueryItem::default());
         }
@@ -118,7 +142,9 @@ impl Rule {
 
     /// The erased record, if the rule selects it and it is not erased yet.
     pub(crate) fn apply(&self, form: Form, record: &SequencedRecord) -> Option<SequencedRecord> {
-        self.selects(form, record).then(|| form.erase(record)).flatten()
+        self.selects(form, record)
+            .then(|| form.erase(record))
+            .flatten()
     }
 
     /// Whether the rule selects a record of the store, which may be erased already.
@@ -135,16 +161,25 @@ impl Rule {
 
     /// Whether positions show that a record, or the original of a copy, is older than the request.
     fn is_older_by_position(&self, record: &SequencedRecord, event: Option<&FeedEvent>) -> bool {
-        let Some(part) = &self.copies else { return self.extent.contains(record.seq_num, record.timestamp) };
+        let Some(part) = &self.copies else {
+            return self.extent.contains(record.seq_num, record.timestamp);
+        };
         if let Some(event) = event
             && !self.origin.has_copies
         {
             let shown_as = event.incarnation.to_string();
-            if let Some(current) = part.current.as_ref().filter(|current| current.shown_as == shown_as) {
+            if let Some(current) = part
+                .current
+                .as_ref()
+                .filter(|current| current.shown_as == shown_as)
+            {
                 return current.is_origin && self.extent.contains(event.seq_num, event.timestamp);
             }
             if shown_as == self.origin.shown_as {
-                return self.origin.extent().contains(event.seq_num, event.timestamp);
+                return self
+                    .origin
+                    .extent()
+                    .contains(event.seq_num, event.timestamp);
             }
         }
         record.seq_num < part.earlier_end
@@ -162,9 +197,16 @@ impl Rule {
         if let Some(query) = &self.query {
             return matches(query, record, event);
         }
-        let has_fingerprint = || self.fingerprints.contains(&form.fingerprint(&self.name, record));
-        let Some(position) = position else { return has_fingerprint() };
-        let Some(fingerprint) = self.positions.get(&position) else { return false };
+        let has_fingerprint = || {
+            self.fingerprints
+                .contains(&form.fingerprint(&self.name, record))
+        };
+        let Some(position) = position else {
+            return has_fingerprint();
+        };
+        let Some(fingerprint) = self.positions.get(&position) else {
+            return false;
+        };
         if self.placeholders.contains(&position) && !stands_for_lost_record(record) {
             return false;
         }
@@ -179,7 +221,13 @@ impl Rule {
 
 /// Arrival time of the oldest record that a version holds.
 fn first_arrival_ms(version: &Manifest) -> Option<u64> {
-    let in_chunk = version.levels.iter().rev().flatten().next().map(|r| r.first_arrival_ms);
+    let in_chunk = version
+        .levels
+        .iter()
+        .rev()
+        .flatten()
+        .next()
+        .map(|r| r.first_arrival_ms);
     in_chunk.or_else(|| version.tail.0.first().map(|commit| commit.arrival_ms))
 }
 
@@ -188,7 +236,12 @@ fn matches(query: &Query, record: &SequencedRecord, event: Option<&FeedEvent>) -
     let stream = event.map(|event| event.stream.as_str().as_bytes());
     Header::terms(&record.headers, Source::Stream).is_some_and(|terms| {
         let has_content = !terms.is_lost || !record.body.is_empty();
-        has_content && query.matches(&Terms { stream, is_lost: false, ..terms })
+        has_content
+            && query.matches(&Terms {
+                stream,
+                is_lost: false,
+                ..terms
+            })
     })
 }
 
@@ -214,27 +267,64 @@ pub(crate) struct Rewritten {
 impl ChunkEraser {
     /// The erased record, if a rule selects it and it is not erased yet.
     fn erase(&self, record: &SequencedRecord, arrival_ms: u64) -> Option<SequencedRecord> {
-        let is_selected = self.rules.iter().any(|rule| rule.selects_arrived(self.form, record, arrival_ms));
-        if is_selected { self.form.erase(record) } else { None }
+        let is_selected = self
+            .rules
+            .iter()
+            .any(|rule| rule.selects_arrived(self.form, record, arrival_ms));
+        if is_selected {
+            self.form.erase(record)
+        } else {
+            None
+        }
     }
 
     /// Rewrites a chunk of the incarnation `of`. The new one has only the records that the ref names.
-    pub(crate) fn rewrite(&self, object: &Bytes, r: &Ref, of: Incarnation) -> Result<Rewritten, Damaged> {
+    pub(crate) fn rewrite(
+        &self,
+        object: &Bytes,
+        r: &Ref,
+        of: Incarnation,
+    ) -> Result<Rewritten, Damaged> {
         let (mut writer, mut seq_num) = (ChunkWriter::new(self.into.0), r.base_seq);
         let (mut erased, mut had_placeholder, mut metered_bytes) = (0, false, 0);
-        read_records(object, r, of, |arrival_ms, StampedRecord { timestamp, headers, body }| {
-            let mut record = SequencedRecord { seq_num, timestamp, headers, body };
-            if let Some(left) = self.erase(&record, arrival_ms) {
-                had_placeholder |= is_placeholder(&record);
-                (record, erased) = (left, erased + 1);
-            }
-            writer.continue_at(arrival_ms);
-            writer.push(timestamp, &record.headers, &record.body);
-            metered_bytes += self.form.metered_bytes(&record);
-            seq_num += 1;
-        })?;
+        read_records(
+            object,
+            r,
+            of,
+            |arrival_ms,
+             StampedRecord {
+                 timestamp,
+                 headers,
+                 body,
+             }| {
+                let mut record = SequencedRecord {
+                    seq_num,
+                    timestamp,
+                    headers,
+                    body,
+                };
+                if let Some(left) = self.erase(&record, arrival_ms) {
+                    had_placeholder |= is_placeholder(&record);
+                    (record, erased) = (left, erased + 1);
+                }
+                writer.continue_at(arrival_ms);
+                writer.push(timestamp, &record.headers, &record.body);
+                metered_bytes += self.form.metered_bytes(&record);
+                seq_num += 1;
+            },
+        )?;
         let encoded = writer.finish();
-        let chunk = Ref { id: ObjectId::fresh(), target: encoded.target(self.into.1), metered_bytes, ..*r };
-        Ok(Rewritten { chunk, bytes: encoded.bytes, erased, had_placeholder })
+        let chunk = Ref {
+            id: ObjectId::fresh(),
+            target: encoded.target(self.into.1),
+            metered_bytes,
+            ..*r
+        };
+        Ok(Rewritten {
+            chunk,
+            bytes: encoded.bytes,
+            erased,
+            had_placeholder,
+        })
     }
 }

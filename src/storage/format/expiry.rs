@@ -66,12 +66,14 @@ impl Removable {
     /// Whether some records of a chunk or index page are removable, but not all.
     #[must_use]
     pub fn contains_some(&self, r: &Ref) -> bool {
-        !self.contains_all(r) && (r.base_seq < self.below_seq_num || r.first_arrival_ms < self.before_ms)
+        !self.contains_all(r)
+            && (r.base_seq < self.below_seq_num || r.first_arrival_ms < self.before_ms)
     }
 
     /// Whether all records are removable up to `end_seq` (exclusive), the last of which arrived at `last_arrival_ms`.
     fn contains(&self, end_seq: u64, last_arrival_ms: u64) -> bool {
-        end_seq <= self.kept_from && (end_seq <= self.below_seq_num || last_arrival_ms < self.before_ms)
+        end_seq <= self.kept_from
+            && (end_seq <= self.below_seq_num || last_arrival_ms < self.before_ms)
     }
 
     /// Whether the stream has no records, or only removable ones.
@@ -84,7 +86,12 @@ impl Removable {
     /// Removes records from a manifest without index pages, as a backup has it.
     pub(crate) fn remove_saved(&self, saved: &mut Manifest) {
         for chunks in &mut saved.levels {
-            chunks.drain(..chunks.iter().take_while(|chunk| self.contains_all(chunk)).count());
+            chunks.drain(
+                ..chunks
+                    .iter()
+                    .take_while(|chunk| self.contains_all(chunk))
+                    .count(),
+            );
         }
         self.remove_inline(saved);
     }
@@ -108,10 +115,16 @@ impl Removable {
 /// Whether the stream must be deleted because of its setting `delete_on_empty`.
 #[must_use]
 pub fn is_empty_for_too_long(manifest: &Manifest, now_ms: u64) -> bool {
-    let wait_ms = manifest.config.delete_on_empty_min_age_secs.saturating_mul(1_000);
+    let wait_ms = manifest
+        .config
+        .delete_on_empty_min_age_secs
+        .saturating_mul(1_000);
     wait_ms > 0
         && Removable::new(manifest, now_ms).is_all_of(manifest)
-        && now_ms > last_write_ms(manifest).saturating_add(wait_ms).saturating_add(SLACK_MS)
+        && now_ms
+            > last_write_ms(manifest)
+                .saturating_add(wait_ms)
+                .saturating_add(SLACK_MS)
 }
 
 fn last_write_ms(manifest: &Manifest) -> u64 {
@@ -136,7 +149,8 @@ pub fn next_visit_ms(manifest: &Manifest, now_ms: u64) -> u64 {
         (trim > done.trimmed_to && trim > manifest.first_held()).then_some(now_ms + DAY_MS),
         event_index_ms(manifest, now_ms),
         has_chunks_to_merge(manifest).then_some(now_ms + DAY_MS),
-        (manifest.place == Place::Express).then_some(last_write_ms(manifest).saturating_add(EXPRESS_MS)),
+        (manifest.place == Place::Express)
+            .then_some(last_write_ms(manifest).saturating_add(EXPRESS_MS)),
         has_new_chunks(manifest).then_some(last_write_ms(manifest).saturating_add(ORPHANS_MS)),
     ];
     let earliest_ms = reasons.into_iter().flatten().min().unwrap_or(u64::MAX);
@@ -150,14 +164,21 @@ fn with_patience(ms: u64) -> u64 {
 
 /// Time at which expired records are removed.
 fn expiry_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
-    let age_ms = manifest.config.retention_policy.age_secs()?.saturating_mul(1_000);
+    let age_ms = manifest
+        .config
+        .retention_policy
+        .age_secs()?
+        .saturating_mul(1_000);
     if let Some(oldest) = manifest.levels.iter().rev().flatten().next() {
         // Before a lifecycle rule deletes the chunk. Otherwise a longer retention could make it count again.
         let after_ms = age_ms.saturating_add(DAY_MS.min(age_ms / 4) + 2 * SLACK_MS);
         return Some(match oldest.target {
             Target::Chunk { .. } => oldest.last_arrival_ms.saturating_add(after_ms),
             // Only a visit finds out when its first chunk expires.
-            Target::Page { .. } => oldest.first_arrival_ms.saturating_add(after_ms).max(now_ms + DAY_MS),
+            Target::Page { .. } => oldest
+                .first_arrival_ms
+                .saturating_add(after_ms)
+                .max(now_ms + DAY_MS),
         });
     }
     match manifest.tail.0.first() {
@@ -176,7 +197,8 @@ fn emptiness_ms(manifest: &Manifest) -> Option<u64> {
         0 => return None,
         secs => secs.saturating_mul(1_000),
     };
-    let is_trimmed = manifest.log.next_seq_num > 0 && manifest.log.last_trim() == manifest.log.next_seq_num;
+    let is_trimmed =
+        manifest.log.next_seq_num > 0 && manifest.log.last_trim() == manifest.log.next_seq_num;
     let empty_after_ms = match manifest.config.retention_policy.age_secs() {
         _ if is_trimmed => 0,
         // Also for a new stream: appends are likely to follow its creation.
@@ -191,7 +213,10 @@ fn emptiness_ms(manifest: &Manifest) -> Option<u64> {
 fn end_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
     let durable = manifest.log.durable.as_deref()?;
     match durable.stage {
-        Stage::Ready => durable.lifetime.ends_ms(durable.last_used_ms).map(|ms| ms.saturating_add(SLACK_MS)),
+        Stage::Ready => durable
+            .lifetime
+            .ends_ms(durable.last_used_ms)
+            .map(|ms| ms.saturating_add(SLACK_MS)),
         Stage::Creating => Some(now_ms + DAY_MS),
         // The last fork ends its source.
         Stage::DeletedWithForks => Some(now_ms + 30 * DAY_MS),
@@ -200,25 +225,38 @@ fn end_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
 
 /// End of the last hour with usage, which the sweeper sums up then. After that, there is nothing to do.
 fn end_of_usage_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
-    let identity = manifest.identity.as_ref().filter(|identity| UsageStream::Minutes.has(identity));
+    let identity = manifest
+        .identity
+        .as_ref()
+        .filter(|identity| UsageStream::Minutes.has(identity));
     let end_ms = (manifest.log.last_arrival_ms / HOUR_MS + 1) * HOUR_MS;
     // A commit may take a moment longer than the hour.
-    identity.filter(|_| end_ms + MINUTE_MS > now_ms).map(|_| end_ms)
+    identity
+        .filter(|_| end_ms + MINUTE_MS > now_ms)
+        .map(|_| end_ms)
 }
 
 /// Time at which an event index is built for older records, or at which its many merged segments are removed.
 fn event_index_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
     let index = manifest.header.event_index()?;
-    let has_grown =
-        manifest.log.next_seq_num >= index.span(index.whole_level + 1, manifest.maintenance.visited_to).end;
-    if index.is_incomplete { Some(now_ms) } else { has_grown.then_some(now_ms + MERGED_SEGMENTS_MS) }
+    let has_grown = manifest.log.next_seq_num
+        >= index
+            .span(index.whole_level + 1, manifest.maintenance.visited_to)
+            .end;
+    if index.is_incomplete {
+        Some(now_ms)
+    } else {
+        has_grown.then_some(now_ms + MERGED_SEGMENTS_MS)
+    }
 }
 
 /// Whether enough chunks were added since the last visit.
 fn has_chunks_to_merge(manifest: &Manifest) -> bool {
     let is_new = |r: &&Ref| r.end_seq() > manifest.maintenance.visited_to;
     let mut levels = manifest.levels.iter();
-    let chunks = levels.next().map_or(0, |refs| refs.iter().filter(is_new).count());
+    let chunks = levels
+        .next()
+        .map_or(0, |refs| refs.iter().filter(is_new).count());
     chunks >= MERGED_CHUNKS_MIN || levels.flatten().any(|page| is_new(&page))
 }
 
@@ -241,17 +279,30 @@ mod tests {
     /// A stream with a retention of eight days.
     fn stream() -> Manifest {
         let name = StreamName::try_from("s").expect("valid");
-        let identity = Identity { kind: StreamKind::S2, container: Incarnation::fresh(), name: name.clone() };
-        let entry =
-            CatalogEntry { name, created_at_ms: CREATED, incarnation: Incarnation::fresh(), cipher: None };
+        let identity = Identity {
+            kind: StreamKind::S2,
+            container: Incarnation::fresh(),
+            name: name.clone(),
+        };
+        let entry = CatalogEntry {
+            name,
+            created_at_ms: CREATED,
+            incarnation: Incarnation::fresh(),
+            cipher: None,
+        };
         let mut manifest = Manifest::new(&identity, None, &entry, "due".to_owned());
         manifest.config.retention_policy = RetentionPolicy::Age(8 * DAY_MS / 1_000);
         manifest
     }
 
     fn append(manifest: &mut Manifest, arrival_ms: u64) {
-        let commit =
-            InlineCommit { arrival_ms, last_timestamp: 0, count: 1, metered_bytes: 8, run: "x".into() };
+        let commit = InlineCommit {
+            arrival_ms,
+            last_timestamp: 0,
+            count: 1,
+            metered_bytes: 8,
+            run: "x".into(),
+        };
         manifest.tail.0.push(commit);
         manifest.log.next_seq_num += 1;
         manifest.log.last_arrival_ms = arrival_ms;
@@ -272,7 +323,11 @@ mod tests {
         let visited_ms = CREATED + 12 * DAY_MS;
         Removable::new(&manifest, visited_ms).remove_inline(&mut manifest);
         assert!(manifest.tail.0.is_empty());
-        assert_eq!(days(&manifest, visited_ms), 365, "an empty stream needs no visit");
+        assert_eq!(
+            days(&manifest, visited_ms),
+            365,
+            "an empty stream needs no visit"
+        );
     }
 
     #[test]
@@ -297,8 +352,15 @@ mod tests {
         let mut manifest = stream();
         manifest.identity = Some(UsageStream::Minutes.identity());
         append(&mut manifest, CREATED + HOUR_MS / 2);
-        assert_eq!(next_visit_ms(&manifest, CREATED + HOUR_MS / 2), CREATED + HOUR_MS);
-        assert_eq!(days(&manifest, CREATED + 2 * HOUR_MS), 9, "it was summed up");
+        assert_eq!(
+            next_visit_ms(&manifest, CREATED + HOUR_MS / 2),
+            CREATED + HOUR_MS
+        );
+        assert_eq!(
+            days(&manifest, CREATED + 2 * HOUR_MS),
+            9,
+            "it was summed up"
+        );
         manifest.identity = Some(UsageStream::Hours.identity());
         assert_eq!(days(&manifest, CREATED + HOUR_MS / 2), 10);
     }

@@ -100,22 +100,54 @@ impl Document for Checkpoint {
     }
 
     fn encode(&self) -> Bytes {
-        let Collected { end, positions, journals, journal_ends } = &self.collected;
-        let journal_ends = journal_ends.iter().map(|(id, JournalEnd { end, unfinished })| {
-            let unfinished = unfinished.iter().flat_map(|hash| hash.as_bytes().iter().copied()).collect();
-            (id.to_string(), JournalEndProto { end: *end, unfinished })
-        });
-        let positions = positions.iter().map(|(name, &Position { shown_as, next, collected_ms })| {
-            (
-                name.as_str().to_owned(),
-                PositionProto { shown_as: shown_as.as_bytes().to_vec(), next, collected_ms },
-            )
-        });
+        let Collected {
+            end,
+            positions,
+            journals,
+            journal_ends,
+        } = &self.collected;
+        let journal_ends = journal_ends
+            .iter()
+            .map(|(id, JournalEnd { end, unfinished })| {
+                let unfinished = unfinished
+                    .iter()
+                    .flat_map(|hash| hash.as_bytes().iter().copied())
+                    .collect();
+                (
+                    id.to_string(),
+                    JournalEndProto {
+                        end: *end,
+                        unfinished,
+                    },
+                )
+            });
+        let positions = positions.iter().map(
+            |(
+                name,
+                &Position {
+                    shown_as,
+                    next,
+                    collected_ms,
+                },
+            )| {
+                (
+                    name.as_str().to_owned(),
+                    PositionProto {
+                        shown_as: shown_as.as_bytes().to_vec(),
+                        next,
+                        collected_ms,
+                    },
+                )
+            },
+        );
         let proto = CheckpointProto {
             header: Some(self.header.to_proto()),
             end: *end,
             positions: positions.collect(),
-            journals: journals.iter().map(|(id, number)| (id.to_string(), *number)).collect(),
+            journals: journals
+                .iter()
+                .map(|(id, number)| (id.to_string(), *number))
+                .collect(),
             journal_ends: journal_ends.collect(),
         };
         frame::seal_as(KIND, &proto.encode_to_vec())
@@ -124,27 +156,55 @@ impl Document for Checkpoint {
     fn decode(bytes: &Bytes, feed: &Incarnation) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("feed checkpoint", why);
         let opened = frame::open_as(KIND, "feed checkpoint", bytes)?;
-        let proto = CheckpointProto::decode(opened.payload).map_err(|error| damaged(&error.to_string()))?;
+        let proto =
+            CheckpointProto::decode(opened.payload).map_err(|error| damaged(&error.to_string()))?;
         let header = DocumentHeader::from_proto(proto.header.as_ref(), opened.min_writer)?;
         if header.incarnation != *feed {
             return Err(damaged("it belongs to another feed"));
         }
-        let positions =
-            proto.positions.into_iter().map(|(name, PositionProto { shown_as, next, collected_ms })| {
+        let positions = proto.positions.into_iter().map(
+            |(
+                name,
+                PositionProto {
+                    shown_as,
+                    next,
+                    collected_ms,
+                },
+            )| {
                 let shown_as = Incarnation::from_slice(&shown_as)?;
-                Some((StreamName::try_from(name.as_str()).ok()?, Position { shown_as, next, collected_ms }))
-            });
-        let journals =
-            proto.journals.into_iter().map(|(id, number)| Some((Incarnation::parse(&id)?, number)));
-        let journal_ends = proto.journal_ends.into_iter().map(|(id, JournalEndProto { end, unfinished })| {
-            let unfinished =
-                unfinished.chunks(StreamHash::BYTES).map(StreamHash::from_slice).collect::<Option<_>>()?;
-            Some((Incarnation::parse(&id)?, JournalEnd { end, unfinished }))
-        });
+                Some((
+                    StreamName::try_from(name.as_str()).ok()?,
+                    Position {
+                        shown_as,
+                        next,
+                        collected_ms,
+                    },
+                ))
+            },
+        );
+        let journals = proto
+            .journals
+            .into_iter()
+            .map(|(id, number)| Some((Incarnation::parse(&id)?, number)));
+        let journal_ends =
+            proto
+                .journal_ends
+                .into_iter()
+                .map(|(id, JournalEndProto { end, unfinished })| {
+                    let unfinished = unfinished
+                        .chunks(StreamHash::BYTES)
+                        .map(StreamHash::from_slice)
+                        .collect::<Option<_>>()?;
+                    Some((Incarnation::parse(&id)?, JournalEnd { end, unfinished }))
+                });
         let collected = Collected {
             end: proto.end,
-            positions: positions.collect::<Option<_>>().ok_or_else(|| damaged("invalid position"))?,
-            journals: journals.collect::<Option<_>>().ok_or_else(|| damaged("invalid journal"))?,
+            positions: positions
+                .collect::<Option<_>>()
+                .ok_or_else(|| damaged("invalid position"))?,
+            journals: journals
+                .collect::<Option<_>>()
+                .ok_or_else(|| damaged("invalid journal"))?,
             journal_ends: journal_ends
                 .collect::<Option<_>>()
                 .ok_or_else(|| damaged("invalid end of a journal"))?,

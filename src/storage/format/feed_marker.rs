@@ -37,7 +37,13 @@ impl Marked {
         match self {
             Self::Feed(nonce) => format!("{prefix}f-{nonce}"),
             Self::Journal(id) => format!("{prefix}j-{id}"),
-            Self::Stream(hash, MarkerId { at_ms, base_version }) => {
+            Self::Stream(
+                hash,
+                MarkerId {
+                    at_ms,
+                    base_version,
+                },
+            ) => {
                 format!("{prefix}s-{at_ms:016}-{hash}-{base_version}")
             }
         }
@@ -50,7 +56,10 @@ impl Marked {
             ["f", nonce] => Self::Feed(ObjectId::parse(nonce)?),
             ["j", id] => Self::Journal(Incarnation::parse(id)?),
             ["s", at_ms, hash, version] => {
-                let id = MarkerId { at_ms: at_ms.parse().ok()?, base_version: version.parse().ok()? };
+                let id = MarkerId {
+                    at_ms: at_ms.parse().ok()?,
+                    base_version: version.parse().ok()?,
+                };
                 Self::Stream(StreamHash::parse(hash)?, id)
             }
             _ => return None,
@@ -77,7 +86,10 @@ struct MarkerProto {
 
 impl FeedMarker {
     pub(crate) fn encode(feed: &FeedRef, stream: Option<&Identity>) -> Bytes {
-        let proto = MarkerProto { feed: Some(feed.to_proto()), stream: stream.map(IdentityProto::from) };
+        let proto = MarkerProto {
+            feed: Some(feed.to_proto()),
+            stream: stream.map(IdentityProto::from),
+        };
         frame::seal_as(KIND, &proto.encode_to_vec())
     }
 
@@ -86,7 +98,11 @@ impl FeedMarker {
         let payload = frame::open_as(KIND, "feed marker", bytes)?.payload;
         let proto = MarkerProto::decode(payload).map_err(|error| damaged(&error.to_string()))?;
         Ok(Self {
-            feed: proto.feed.as_ref().and_then(FeedRef::from_proto).ok_or_else(|| damaged("invalid feed"))?,
+            feed: proto
+                .feed
+                .as_ref()
+                .and_then(FeedRef::from_proto)
+                .ok_or_else(|| damaged("invalid feed"))?,
             stream: proto.stream.as_ref().map(Identity::try_from).transpose()?,
         })
     }

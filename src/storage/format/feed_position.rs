@@ -29,32 +29,50 @@ pub(crate) fn end(manifest: &Manifest) -> u64 {
     match manifest.log.durable.as_deref() {
         Some(durable) if durable.stage == Stage::Creating => 0,
         _ if is_deleted(manifest) => manifest.log.next_seq_num.saturating_add(3),
-        durable => {
-            manifest.log.next_seq_num.saturating_add(1 + u64::from(durable.is_some_and(|of| of.is_closed)))
-        }
+        durable => manifest
+            .log
+            .next_seq_num
+            .saturating_add(1 + u64::from(durable.is_some_and(|of| of.is_closed))),
     }
 }
 
 /// Whether clients see a stream as deleted that still has its records.
 pub(crate) fn is_deleted(manifest: &Manifest) -> bool {
     manifest.header.state == State::Deleting
-        || manifest.log.durable.as_deref().is_some_and(|durable| durable.stage == Stage::DeletedWithForks)
+        || manifest
+            .log
+            .durable
+            .as_deref()
+            .is_some_and(|durable| durable.stage == Stage::DeletedWithForks)
 }
 
 /// Whether a stream is deleted or has expired. A feed must not make its records readable again.
 pub(crate) fn is_unreadable(manifest: &Manifest, now_ms: u64) -> bool {
-    is_deleted(manifest) || manifest.log.durable.as_deref().is_some_and(|durable| durable.has_expired(now_ms))
+    is_deleted(manifest)
+        || manifest
+            .log
+            .durable
+            .as_deref()
+            .is_some_and(|durable| durable.has_expired(now_ms))
 }
 
 /// Arrival time of the last change of a member.
 pub(crate) fn last_change_ms(manifest: &Manifest, member: &Membership) -> u64 {
-    manifest.log.last_arrival_ms.max(member.created_ms).max(member.deleted_ms.unwrap_or(0))
+    manifest
+        .log
+        .last_arrival_ms
+        .max(member.created_ms)
+        .max(member.deleted_ms.unwrap_or(0))
 }
 
 /// Latest arrival time of a stream, in a feed or outside. A feed with `history` takes the time of the creation from the manifest.
 pub(crate) fn last_arrival_ms(manifest: &Manifest) -> u64 {
     let member = manifest.header.membership();
-    member.map_or(manifest.log.last_arrival_ms, |of| last_change_ms(manifest, of)).max(manifest.created_at_ms)
+    member
+        .map_or(manifest.log.last_arrival_ms, |of| {
+            last_change_ms(manifest, of)
+        })
+        .max(manifest.created_at_ms)
 }
 
 /// Sequence number of the first record that a feed may still need (I-27).
@@ -69,27 +87,51 @@ pub(crate) fn kept_from(manifest: &Manifest) -> u64 {
 /// Membership of a stream whose creation, at `created_ms`, and records are still to be collected.
 pub(crate) fn new_member(manifest: &Manifest, feed: FeedRef, created_ms: u64) -> Membership {
     let (shown_as, first_seq_num) = (manifest.header.incarnation, manifest.log.trim_point);
-    Membership { feed, shown_as, saved: 0, marker: None, first_seq_num, created_ms, deleted_ms: None }
+    Membership {
+        feed,
+        shown_as,
+        saved: 0,
+        marker: None,
+        first_seq_num,
+        created_ms,
+        deleted_ms: None,
+    }
 }
 
 /// Membership of a stream that a restore or repair brings back with its records.
 pub(crate) fn returning_member(manifest: &Manifest, feed: FeedRef, created_ms: u64) -> Membership {
     let is_hidden = is_unreadable(manifest, created_ms)
-        || manifest.identity.as_ref().is_some_and(|of| is_former_feed(&of.name));
-    let (saved, first_seq_num) = (if is_hidden { end(manifest) } else { 0 }, manifest.log.last_trim());
-    Membership { saved, first_seq_num, ..new_member(manifest, feed, created_ms) }
+        || manifest
+            .identity
+            .as_ref()
+            .is_some_and(|of| is_former_feed(&of.name));
+    let (saved, first_seq_num) = (
+        if is_hidden { end(manifest) } else { 0 },
+        manifest.log.last_trim(),
+    );
+    Membership {
+        saved,
+        first_seq_num,
+        ..new_member(manifest, feed, created_ms)
+    }
 }
 
 /// Makes a stream a new one for its feed, which may have events with sequence numbers that the stream will use again.
 pub(crate) fn show_again(next: &mut Manifest, feed: FeedRef, created_ms: u64) {
-    let member = Membership { shown_as: Incarnation::fresh(), ..returning_member(next, feed, created_ms) };
+    let member = Membership {
+        shown_as: Incarnation::fresh(),
+        ..returning_member(next, feed, created_ms)
+    };
     next.header.set_feed_role(Some(FeedRole::Member(member)));
 }
 
 /// The version that deletes a live stream: its tombstone, or the state `Deleting` if its feed needs more of it (I-27).
 pub(crate) fn deletion(live: &Manifest, due: String) -> Manifest {
     if let Some(member) = live.header.membership() {
-        let mut next = Manifest { inbox: live.inbox.without_outcomes(), ..live.next() };
+        let mut next = Manifest {
+            inbox: live.inbox.without_outcomes(),
+            ..live.next()
+        };
         next.header.state = State::Deleting;
         if member.saved < end(&next) {
             return Manifest { due, ..next };
@@ -101,8 +143,11 @@ pub(crate) fn deletion(live: &Manifest, due: String) -> Manifest {
 /// Gives a completed creation and a deletion their arrival times. Returns that of the first change that `next` adds, if any.
 pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Draft, now_ms: u64) -> Option<u64> {
     let mut member = next.header.membership()?.clone();
-    let is_same = |was: &Membership| (was.feed.id, was.shown_as) == (member.feed.id, member.shown_as);
-    let base_end = base.filter(|base| base.header.membership().is_some_and(is_same)).map(end);
+    let is_same =
+        |was: &Membership| (was.feed.id, was.shown_as) == (member.feed.id, member.shown_as);
+    let base_end = base
+        .filter(|base| base.header.membership().is_some_and(is_same))
+        .map(end);
     let from = base_end.unwrap_or(member.saved);
     if end(next) <= from {
         return None;
@@ -113,9 +158,15 @@ pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Draft, now_ms: u6
     if is_deleted(next) {
         member.deleted_ms = Some(now_ms);
     }
-    let at_ms = if from == 0 { member.created_ms } else { last_change_ms(next, &member) };
+    let at_ms = if from == 0 {
+        member.created_ms
+    } else {
+        last_change_ms(next, &member)
+    };
     if next.header.membership() != Some(&member) {
-        next.edit().header.set_feed_role(Some(FeedRole::Member(member)));
+        next.edit()
+            .header
+            .set_feed_role(Some(FeedRole::Member(member)));
     }
     Some(at_ms)
 }

@@ -41,7 +41,11 @@ pub(crate) struct IdentityProto {
 
 impl From<&Identity> for IdentityProto {
     fn from(identity: &Identity) -> Self {
-        let Identity { kind, container, name } = identity;
+        let Identity {
+            kind,
+            container,
+            name,
+        } = identity;
         Self {
             kind: *kind as u32,
             container: Bytes::copy_from_slice(container.as_bytes()),
@@ -58,7 +62,8 @@ impl TryFrom<&IdentityProto> for Identity {
         let kind = StreamKind::from_number(proto.kind).ok_or_else(|| damaged("unknown kind"))?;
         Ok(Self {
             kind,
-            container: Incarnation::from_slice(&proto.container).ok_or_else(|| damaged("container"))?,
+            container: Incarnation::from_slice(&proto.container)
+                .ok_or_else(|| damaged("container"))?,
             name: StreamName::try_from(proto.name.as_str()).map_err(|e| damaged(&e.to_string()))?,
         })
     }

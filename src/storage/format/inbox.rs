@@ -51,7 +51,10 @@ impl Inbox {
     /// The inbox of the next incarnation or of a tombstone.
     #[must_use]
     pub fn without_outcomes(&self) -> Self {
-        Self { epoch: self.epoch, closed: Vec::new() }
+        Self {
+            epoch: self.epoch,
+            closed: Vec::new(),
+        }
     }
 
     /// Whether a commit may take a submission that was made in this epoch.
@@ -62,7 +65,8 @@ impl Inbox {
 
     fn outcome(&self, id: ObjectId) -> Option<&Vec<BatchOutcome>> {
         let mut all = self.closed.iter().flat_map(|closed| &closed.submissions);
-        all.find(|(submission, _)| *submission == id).map(|(_, outcomes)| outcomes)
+        all.find(|(submission, _)| *submission == id)
+            .map(|(_, outcomes)| outcomes)
     }
 
     /// Closes the open epoch with these outcomes.
@@ -75,7 +79,13 @@ impl Inbox {
         // A small epoch often follows a large one: it has the submissions that came a moment too late.
         let before = self.closed.last().map_or(0, |last| last.writers * 3 / 4);
         let writers = before.max(submissions.len() as u64);
-        self.closed.push(ClosedEpoch { epoch: self.epoch, closed_at_ms, continues, writers, submissions });
+        self.closed.push(ClosedEpoch {
+            epoch: self.epoch,
+            closed_at_ms,
+            continues,
+            writers,
+            submissions,
+        });
         self.epoch += 1;
         let required = self.epoch.saturating_sub(SUBMISSION_EPOCHS);
         let mut bytes: usize = self.closed.iter().map(ClosedEpoch::bytes).sum();
@@ -89,12 +99,16 @@ impl Inbox {
     /// The first epoch from which on all outcomes are known.
     fn known_since(&self) -> u64 {
         let last_three = self.epoch.saturating_sub(SUBMISSION_EPOCHS);
-        self.closed.first().map_or(last_three, |first| first.epoch.min(last_three))
+        self.closed
+            .first()
+            .map_or(last_three, |first| first.epoch.min(last_three))
     }
 
     /// Whether [`Inbox::drop_old_outcomes`] would drop any.
     pub(crate) fn has_old_outcomes(&self, now_ms: u64) -> bool {
-        self.closed.last().is_some_and(|last| last.closed_at_ms.saturating_add(KEPT_MS) < now_ms)
+        self.closed
+            .last()
+            .is_some_and(|last| last.closed_at_ms.saturating_add(KEPT_MS) < now_ms)
     }
 
     /// Drops the outcomes when the last ones are old. This closes three epochs at once, without outcomes.
@@ -112,7 +126,12 @@ impl Inbox {
         }
         let since = next.known_since();
         let known = self.closed.iter().filter(|closed| closed.epoch >= since);
-        if !next.closed.iter().filter(|closed| closed.epoch < self.epoch).eq(known) {
+        if !next
+            .closed
+            .iter()
+            .filter(|closed| closed.epoch < self.epoch)
+            .eq(known)
+        {
             return Err("outcomes of the inbox are missing".to_owned());
         }
         Ok(())
@@ -131,7 +150,9 @@ impl Inbox {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        self.closed.iter().for_each(|closed| closed.encode(&mut out));
+        self.closed
+            .iter()
+            .for_each(|closed| closed.encode(&mut out));
         out.freeze()
     }
 
@@ -167,7 +188,10 @@ impl ClosedEpoch {
         encode_varint(u64::from(self.continues), out);
         encode_varint(self.writers, out);
         encode_varint(self.submissions.len() as u64, out);
-        let mut last = StreamPosition { seq_num: 0, timestamp: self.closed_at_ms };
+        let mut last = StreamPosition {
+            seq_num: 0,
+            timestamp: self.closed_at_ms,
+        };
         for (id, batches) in &self.submissions {
             out.put_slice(id.as_bytes());
             encode_varint(batches.len() as u64, out);
@@ -188,7 +212,10 @@ impl ClosedEpoch {
     fn decode(rest: &mut Bytes) -> Result<Self, Damaged> {
         let (epoch, closed_at_ms) = (get_varint(rest)?, get_varint(rest)?);
         let (continues, writers) = (get_varint(rest)? > 0, get_varint(rest)?);
-        let mut last = StreamPosition { seq_num: 0, timestamp: closed_at_ms };
+        let mut last = StreamPosition {
+            seq_num: 0,
+            timestamp: closed_at_ms,
+        };
         let mut submissions = Vec::new();
         for _ in 0..get_varint(rest)? {
             let id = (rest.remaining() >= ObjectId::BYTES).then(|| rest.split_to(ObjectId::BYTES));
@@ -205,12 +232,21 @@ impl ClosedEpoch {
                 let end_seq_num = seq_num.wrapping_add(get_varint(rest)?);
                 let timestamp = last.timestamp.wrapping_add(get_varint(rest)?);
                 let end_timestamp = timestamp.wrapping_add(get_varint(rest)?);
-                last = StreamPosition { seq_num: end_seq_num, timestamp: end_timestamp };
+                last = StreamPosition {
+                    seq_num: end_seq_num,
+                    timestamp: end_timestamp,
+                };
                 batches.push(Some((StreamPosition { seq_num, timestamp }, last)));
             }
             submissions.push((id, batches));
         }
-        Ok(Self { epoch, closed_at_ms, continues, writers, submissions })
+        Ok(Self {
+            epoch,
+            closed_at_ms,
+            continues,
+            writers,
+            submissions,
+        })
     }
 }
 
@@ -244,7 +280,12 @@ impl PendingSubmission {
     /// A new submission to this inbox.
     #[must_use]
     pub fn new(incarnation: Incarnation, inbox: &Inbox) -> Self {
-        Self { id: ObjectId::fresh(), incarnation, epoch: inbox.epoch, seen: inbox.epoch }
+        Self {
+            id: ObjectId::fresh(),
+            incarnation,
+            epoch: inbox.epoch,
+            seen: inbox.epoch,
+        }
     }
 
     /// What a later version of the same incarnation says.
@@ -257,7 +298,11 @@ impl PendingSubmission {
             return SubmissionState::Unknown;
         }
         self.seen = self.seen.max(inbox.epoch.min(end));
-        if self.seen == end { SubmissionState::Passed } else { SubmissionState::Open }
+        if self.seen == end {
+            SubmissionState::Passed
+        } else {
+            SubmissionState::Open
+        }
     }
 }
 
@@ -269,11 +314,20 @@ mod tests {
 
     fn positions() -> impl Strategy<Value = BatchOutcome> {
         let position = || (any::<u64>(), any::<u64>());
-        let position =
-            move || position().prop_map(|(seq_num, timestamp)| StreamPosition { seq_num, timestamp });
+        let position = move || {
+            position().prop_map(|(seq_num, timestamp)| StreamPosition { seq_num, timestamp })
+        };
         // `1 + delta` must not overflow; sequence numbers are far below that.
         prop::option::of((position(), position())).prop_map(|both| {
-            both.map(|(start, end)| (StreamPosition { seq_num: start.seq_num >> 1, ..start }, end))
+            both.map(|(start, end)| {
+                (
+                    StreamPosition {
+                        seq_num: start.seq_num >> 1,
+                        ..start
+                    },
+                    end,
+                )
+            })
         })
     }
 
@@ -339,12 +393,17 @@ mod tests {
     #[test]
     fn the_outcomes_of_three_epochs_are_kept_whatever_their_size() {
         let mut inbox = Inbox::default();
-        let epochs: Vec<Vec<_>> =
-            (0..5).map(|_| (0..400).map(|_| (ObjectId::fresh(), vec![None])).collect()).collect();
+        let epochs: Vec<Vec<_>> = (0..5)
+            .map(|_| (0..400).map(|_| (ObjectId::fresh(), vec![None])).collect())
+            .collect();
         for submissions in &epochs {
             inbox.close(1, false, submissions.clone());
         }
-        let kept: Vec<_> = inbox.closed.iter().map(|closed| &closed.submissions).collect();
+        let kept: Vec<_> = inbox
+            .closed
+            .iter()
+            .map(|closed| &closed.submissions)
+            .collect();
         assert_eq!(kept, epochs[2..].iter().collect::<Vec<_>>());
     }
 
@@ -352,7 +411,10 @@ mod tests {
     fn outcomes_of_the_last_three_epochs_cannot_be_dropped() {
         let mut inbox = Inbox::default();
         inbox.close(1, false, vec![(ObjectId::fresh(), vec![None])]);
-        let without = |epoch| Inbox { epoch, closed: vec![] };
+        let without = |epoch| Inbox {
+            epoch,
+            closed: vec![],
+        };
         assert!(inbox.check_next(&without(0)).is_err());
         assert!(inbox.check_next(&without(1)).is_err());
         assert!(inbox.check_next(&without(3)).is_err());

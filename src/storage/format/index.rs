@@ -79,7 +79,10 @@ impl Target {
     #[must_use]
     pub fn written_by(&self, incarnation: Incarnation) -> Incarnation {
         match self {
-            Self::Chunk { writer: Some(writer), .. } => *writer,
+            Self::Chunk {
+                writer: Some(writer),
+                ..
+            } => *writer,
             Self::Chunk { .. } | Self::Page { .. } => incarnation,
         }
     }
@@ -116,7 +119,10 @@ impl Ref {
         let (first, last) = (refs.first()?, refs.last()?);
         Some(Ref {
             id,
-            target: Target::Page { level, refs: u32::try_from(refs.len()).ok()? },
+            target: Target::Page {
+                level,
+                refs: u32::try_from(refs.len()).ok()?,
+            },
             base_seq: first.base_seq,
             count: last.end_seq() - first.base_seq,
             timestamp_floor: first.timestamp_floor,
@@ -138,9 +144,19 @@ pub fn encode_refs(refs: &[Ref], out: &mut BytesMut) {
         debug_assert_eq!(r.base_seq, seq, "a list of refs is contiguous");
         out.put_slice(r.id.as_bytes());
         match r.target {
-            Target::Chunk { class, first, footer_at, footer_crc, bytes, writer } => {
+            Target::Chunk {
+                class,
+                first,
+                footer_at,
+                footer_crc,
+                bytes,
+                writer,
+            } => {
                 let checked = footer_crc.map_or(0, |_| CHECKED_KIND);
-                encode_varint(class as u64 + checked + writer.map_or(0, |_| COPIED_KIND), out);
+                encode_varint(
+                    class as u64 + checked + writer.map_or(0, |_| COPIED_KIND),
+                    out,
+                );
                 if let Some(writer) = writer {
                     out.put_slice(writer.as_bytes());
                 }
@@ -201,7 +217,9 @@ pub fn decode_refs(rest: &mut Bytes) -> Result<Vec<Ref>, Damaged> {
             last_arrival_ms,
             metered_bytes,
         };
-        seq = seq.checked_add(count).ok_or_else(|| Damaged::new("refs", "sequence number overflow"))?;
+        seq = seq
+            .checked_add(count)
+            .ok_or_else(|| Damaged::new("refs", "sequence number overflow"))?;
         (timestamp, arrival) = (last_timestamp, last_arrival_ms);
         refs.push(r);
     }
@@ -236,9 +254,18 @@ fn decode_target(rest: &mut Bytes) -> Result<Target, Damaged> {
         if footer_at > bytes {
             return Err(Damaged::new("refs", "a footer lies beyond its object"));
         }
-        return Ok(Target::Chunk { class, first, footer_at, footer_crc, bytes, writer });
+        return Ok(Target::Chunk {
+            class,
+            first,
+            footer_at,
+            footer_crc,
+            bytes,
+            writer,
+        });
     }
-    let level = kind.checked_sub(PAGE_KIND).and_then(|level| u8::try_from(level).ok());
+    let level = kind
+        .checked_sub(PAGE_KIND)
+        .and_then(|level| u8::try_from(level).ok());
     let level = level.ok_or_else(|| Damaged::new("refs", format!("unknown kind {kind}")))?;
     let refs = u32::try_from(get_varint(rest)?).map_err(|e| Damaged::new("refs", e.to_string()))?;
     Ok(Target::Page { level, refs })
@@ -281,14 +308,21 @@ impl Page {
         if rest.has_remaining() {
             return Err(damaged("bytes follow the refs"));
         }
-        Ok(Self { incarnation, level, refs })
+        Ok(Self {
+            incarnation,
+            level,
+            refs,
+        })
     }
 
     /// Reads the page that `r` names. It is an error if another page of the stream is in its place.
     pub fn decode_named(bytes: &Bytes, incarnation: Incarnation, r: &Ref) -> Result<Self, Damaged> {
         let page = Self::decode(bytes, incarnation)?;
         if Ref::over(r.id, page.level, &page.refs) != Some(*r) {
-            return Err(Damaged::new("index page", "it has other records than its ref says"));
+            return Err(Damaged::new(
+                "index page",
+                "it has other records than its ref says",
+            ));
         }
         Ok(page)
     }
@@ -302,7 +336,14 @@ pub(crate) mod tests {
 
     /// Any list of consecutive refs.
     pub(crate) fn refs() -> impl Strategy<Value = Vec<Ref>> {
-        let one = (any::<[u8; 16]>(), 0u64..24, 1u64..5_000, any::<u64>(), any::<u64>(), any::<u64>());
+        let one = (
+            any::<[u8; 16]>(),
+            0u64..24,
+            1u64..5_000,
+            any::<u64>(),
+            any::<u64>(),
+            any::<u64>(),
+        );
         (0u64..1_000_000, prop::collection::vec(one, 0..8)).prop_map(|(mut seq, list)| {
             list.into_iter()
                 .map(|(id, kind, count, a, b, c)| {
@@ -318,7 +359,10 @@ pub(crate) mod tests {
                                 writer,
                             }
                         }
-                        None => Target::Page { level: (kind % 5) as u8, refs: (a >> 40) as u32 },
+                        None => Target::Page {
+                            level: (kind % 5) as u8,
+                            refs: (a >> 40) as u32,
+                        },
                     };
                     let base_seq = seq;
                     seq += count;

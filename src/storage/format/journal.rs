@@ -75,13 +75,20 @@ impl Entry {
     #[must_use]
     pub fn new(id: EntryId, written_ms: u64, content: Content) -> Self {
         let header = DocumentHeader::first(id.journal, State::Live);
-        Self { header, number: id.number, written_ms, content }
+        Self {
+            header,
+            number: id.number,
+            written_ms,
+            content,
+        }
     }
 
     /// Whether a release that was written at about this time can have this stored size. Most entries with records have another
     /// size, so that a listing identifies them.
     pub(crate) fn may_be_release(id: EntryId, written_ms: u64, bytes: u64) -> bool {
-        let without_streams = Self::new(id, written_ms, Content::Release(Vec::new())).encode().len() as u64;
+        let without_streams = Self::new(id, written_ms, Content::Release(Vec::new()))
+            .encode()
+            .len() as u64;
         let field = bytes.saturating_sub(without_streams);
         let hashes = field - field % StreamHash::BYTES as u64;
         // A tag, a length and the hashes.
@@ -101,29 +108,54 @@ impl Entry {
 impl Portion {
     /// Whether a portion may change the state of a stream in this way: a durable state must be small, and name the same objects.
     pub(crate) fn can_have(before: &LogState, after: &LogState) -> bool {
-        let objects =
-            |log: &LogState| log.durable.as_deref().map(|state| state.objects().collect::<Vec<_>>());
-        let durable_bytes =
-            after.durable.as_deref().map_or(0, |state| DurableStateProto::from(state).encoded_len());
+        let objects = |log: &LogState| {
+            log.durable
+                .as_deref()
+                .map(|state| state.objects().collect::<Vec<_>>())
+        };
+        let durable_bytes = after
+            .durable
+            .as_deref()
+            .map_or(0, |state| DurableStateProto::from(state).encoded_len());
         objects(after) == objects(before) && durable_bytes <= DURABLE_STATE_BYTES_MAX
     }
 
     /// Adds the commits that an earlier entry has.
     #[must_use]
     pub fn after(self, earlier: &Self) -> Self {
-        Self { commits: Tail(earlier.commits.0.iter().chain(&self.commits.0).cloned().collect()), ..self }
+        Self {
+            commits: Tail(
+                earlier
+                    .commits
+                    .0
+                    .iter()
+                    .chain(&self.commits.0)
+                    .cloned()
+                    .collect(),
+            ),
+            ..self
+        }
     }
 }
 
 impl Manifest {
     /// This version with the records of a portion from entry `number`.
     pub fn with_portion(&self, number: u64, portion: Portion) -> Result<Self, Damaged> {
-        let journal = self.journal.map(|at| Attachment { included: number + 1, ..at });
-        let mut next = Self { journal, ..self.clone() };
+        let journal = self.journal.map(|at| Attachment {
+            included: number + 1,
+            ..at
+        });
+        let mut next = Self {
+            journal,
+            ..self.clone()
+        };
         if portion.log.next_seq_num <= self.log.next_seq_num {
             return Ok(next);
         }
-        let mut seq_num = portion.log.next_seq_num.saturating_sub(portion.commits.count());
+        let mut seq_num = portion
+            .log
+            .next_seq_num
+            .saturating_sub(portion.commits.count());
         for commit in portion.commits.0 {
             if seq_num == next.log.next_seq_num {
                 next.log.next_seq_num += commit.count;
@@ -132,11 +164,17 @@ impl Manifest {
             seq_num += commit.count;
         }
         if next.log.next_seq_num != portion.log.next_seq_num {
-            return Err(Damaged::new("journal entry", "records before its own are missing"));
+            return Err(Damaged::new(
+                "journal entry",
+                "records before its own are missing",
+            ));
         }
         // The sweeper may have trimmed the manifest since.
         let trim_point = portion.log.trim_point.max(self.log.trim_point);
-        next.log = LogState { trim_point, ..portion.log };
+        next.log = LogState {
+            trim_point,
+            ..portion.log
+        };
         next.log.pending_trims.retain(|trim| trim.to > trim_point);
         Ok(next)
     }
@@ -183,7 +221,14 @@ struct PortionProto {
 }
 
 impl From<&Portion> for PortionProto {
-    fn from(Portion { hash, log, commits, earlier }: &Portion) -> Self {
+    fn from(
+        Portion {
+            hash,
+            log,
+            commits,
+            earlier,
+        }: &Portion,
+    ) -> Self {
         // Names every field, so that a new one cannot be forgotten here.
         let LogState {
             next_seq_num,
@@ -223,8 +268,13 @@ impl TryFrom<PortionProto> for Portion {
                 last_arrival_ms: proto.last_arrival_ms,
                 trim_point: proto.trim_point,
                 pending_trims: proto.pending_trims,
-                fencing_token: FencingToken::new(proto.fencing_token).map_err(|e| damaged(&e.to_string()))?,
-                durable: proto.durable.map(DurableState::try_from).transpose()?.map(Box::new),
+                fencing_token: FencingToken::new(proto.fencing_token)
+                    .map_err(|e| damaged(&e.to_string()))?,
+                durable: proto
+                    .durable
+                    .map(DurableState::try_from)
+                    .transpose()?
+                    .map(Box::new),
             },
             commits: Tail::decode(proto.commits)?,
             earlier: proto.earlier,
@@ -250,10 +300,17 @@ impl Document for Entry {
 
     fn encode(&self) -> Bytes {
         let (portions, released) = match &self.content {
-            Content::Append(portions) => (portions.iter().map(PortionProto::from).collect(), Bytes::new()),
-            Content::Release(streams) => {
-                (Vec::new(), streams.iter().flat_map(|s| s.as_bytes().iter().copied()).collect())
-            }
+            Content::Append(portions) => (
+                portions.iter().map(PortionProto::from).collect(),
+                Bytes::new(),
+            ),
+            Content::Release(streams) => (
+                Vec::new(),
+                streams
+                    .iter()
+                    .flat_map(|s| s.as_bytes().iter().copied())
+                    .collect(),
+            ),
             Content::End => Default::default(),
         };
         let proto = EntryProto {
@@ -264,9 +321,13 @@ impl Document for Entry {
             released,
             is_end: self.content == Content::End,
         };
-        frame::build((Kind::JournalEntry, 1, Place::Main), proto.encoded_len(), |out| {
-            proto.encode(out).expect("a growing buffer has room");
-        })
+        frame::build(
+            (Kind::JournalEntry, 1, Place::Main),
+            proto.encoded_len(),
+            |out| {
+                proto.encode(out).expect("a growing buffer has room");
+            },
+        )
     }
 
     fn decode(bytes: &Bytes, id: &EntryId) -> Result<Self, Damaged> {
@@ -279,12 +340,30 @@ impl Document for Entry {
         let content = if proto.is_end {
             Content::End
         } else if proto.released.is_empty() {
-            Content::Append(proto.portions.into_iter().map(Portion::try_from).collect::<Result<_, _>>()?)
+            Content::Append(
+                proto
+                    .portions
+                    .into_iter()
+                    .map(Portion::try_from)
+                    .collect::<Result<_, _>>()?,
+            )
         } else {
-            let hashes = proto.released.chunks(StreamHash::BYTES).map(StreamHash::from_slice);
-            Content::Release(hashes.collect::<Option<_>>().ok_or_else(|| damaged("invalid hash"))?)
+            let hashes = proto
+                .released
+                .chunks(StreamHash::BYTES)
+                .map(StreamHash::from_slice);
+            Content::Release(
+                hashes
+                    .collect::<Option<_>>()
+                    .ok_or_else(|| damaged("invalid hash"))?,
+            )
         };
-        Ok(Self { header, number: proto.number, written_ms: proto.written_ms, content })
+        Ok(Self {
+            header,
+            number: proto.number,
+            written_ms: proto.written_ms,
+            content,
+        })
     }
 
     fn check_next(&self, _next: &Self, (): &()) -> Result<(), String> {
@@ -329,14 +408,26 @@ impl Index {
     #[must_use]
     pub fn first(id: Incarnation, written_ms: u64, address: Option<String>) -> Self {
         let header = DocumentHeader::first(id, State::Live);
-        Self { header, next: 0, written_ms, newest: HashMap::new(), address }
+        Self {
+            header,
+            next: 0,
+            written_ms,
+            newest: HashMap::new(),
+            address,
+        }
     }
 
     /// The next version.
     #[must_use]
     pub fn next(&self, next: u64, written_ms: u64, newest: HashMap<StreamHash, u64>) -> Self {
         let header = self.header.next(self.header.incarnation, State::Live);
-        Self { header, next, written_ms, newest, address: self.address.clone() }
+        Self {
+            header,
+            next,
+            written_ms,
+            newest,
+            address: self.address.clone(),
+        }
     }
 }
 
@@ -358,7 +449,10 @@ impl Document for Index {
             header: Some(self.header.to_proto()),
             next: self.next,
             written_ms: self.written_ms,
-            streams: newest.keys().flat_map(|hash| hash.as_bytes().iter().copied()).collect(),
+            streams: newest
+                .keys()
+                .flat_map(|hash| hash.as_bytes().iter().copied())
+                .collect(),
             newest: newest.into_values().copied().collect(),
             address: self.address.clone(),
         };
@@ -373,16 +467,33 @@ impl Document for Index {
         if header.incarnation != *id {
             return Err(damaged("it belongs to another journal"));
         }
-        let hashes: Option<Vec<_>> =
-            proto.streams.chunks(StreamHash::BYTES).map(StreamHash::from_slice).collect();
+        let hashes: Option<Vec<_>> = proto
+            .streams
+            .chunks(StreamHash::BYTES)
+            .map(StreamHash::from_slice)
+            .collect();
         let hashes = hashes.filter(|hashes| hashes.len() == proto.newest.len());
-        let newest = hashes.ok_or_else(|| damaged("invalid hashes"))?.into_iter().zip(proto.newest).collect();
-        Ok(Self { header, next: proto.next, written_ms: proto.written_ms, newest, address: proto.address })
+        let newest = hashes
+            .ok_or_else(|| damaged("invalid hashes"))?
+            .into_iter()
+            .zip(proto.newest)
+            .collect();
+        Ok(Self {
+            header,
+            next: proto.next,
+            written_ms: proto.written_ms,
+            newest,
+            address: proto.address,
+        })
     }
 
     fn check_next(&self, next: &Self, (): &()) -> Result<(), String> {
         next.header.check_follows(&self.header)?;
-        if next.next < self.next { Err("the index of a journal cannot go back".to_owned()) } else { Ok(()) }
+        if next.next < self.next {
+            Err("the index of a journal cannot go back".to_owned())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -395,13 +506,25 @@ mod tests {
         let written_ms = 1_790_000_000_000;
         let release = |streams| Content::Release(vec![StreamHash::from_bytes([7; 20]); streams]);
         for number in [0, 1, 127, 128, 1 << 20] {
-            let id = EntryId { journal: Incarnation::fresh(), number };
-            for content in [1, 2, 6, 7, 819, 820, 5_000].map(release).into_iter().chain([Content::End]) {
+            let id = EntryId {
+                journal: Incarnation::fresh(),
+                number,
+            };
+            for content in [1, 2, 6, 7, 819, 820, 5_000]
+                .map(release)
+                .into_iter()
+                .chain([Content::End])
+            {
                 let bytes = Entry::new(id, written_ms, content).encode().len() as u64;
-                assert!(Entry::may_be_release(id, written_ms + 86_400_000, bytes), "{number}: {bytes}");
+                assert!(
+                    Entry::may_be_release(id, written_ms + 86_400_000, bytes),
+                    "{number}: {bytes}"
+                );
             }
             assert_eq!(
-                (1_000..2_000).filter(|bytes| Entry::may_be_release(id, written_ms, *bytes)).count(),
+                (1_000..2_000)
+                    .filter(|bytes| Entry::may_be_release(id, written_ms, *bytes))
+                    .count(),
                 50
             );
         }

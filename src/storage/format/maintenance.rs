@@ -47,7 +47,11 @@ pub(crate) struct MaintenanceProto {
 
 impl From<Maintenance> for MaintenanceProto {
     fn from(maintenance: Maintenance) -> Self {
-        let copy = maintenance.copy.unwrap_or(PendingCopy { from: 0, to: 0, since_ms: 0 });
+        let copy = maintenance.copy.unwrap_or(PendingCopy {
+            from: 0,
+            to: 0,
+            since_ms: 0,
+        });
         Self {
             compacted_to: maintenance.compacted_to,
             collected_ms: maintenance.collected_ms,
@@ -62,7 +66,11 @@ impl From<Maintenance> for MaintenanceProto {
 
 impl From<MaintenanceProto> for Maintenance {
     fn from(proto: MaintenanceProto) -> Self {
-        let copy = PendingCopy { from: proto.copy_from, to: proto.copy_to, since_ms: proto.copy_since_ms };
+        let copy = PendingCopy {
+            from: proto.copy_from,
+            to: proto.copy_to,
+            since_ms: proto.copy_since_ms,
+        };
         Self {
             compacted_to: proto.compacted_to,
             collected_ms: proto.collected_ms,

@@ -118,7 +118,12 @@ pub struct Manifest {
 impl Manifest {
     /// An empty stream, over nothing or over the tombstone of an earlier incarnation.
     #[must_use]
-    pub fn new(identity: &Identity, tombstone: Option<&Self>, entry: &CatalogEntry, due: String) -> Self {
+    pub fn new(
+        identity: &Identity,
+        tombstone: Option<&Self>,
+        entry: &CatalogEntry,
+        due: String,
+    ) -> Self {
         let header = first_header(tombstone, entry.incarnation, State::Live);
         let hash = identity.hash();
         Self {
@@ -141,7 +146,11 @@ impl Manifest {
         let blank = Self::blank(identity.hash(), header, tombstone, entry.created_at_ms, due);
         // The creation may have written its manifest there.
         let classes_used = blank.classes_used | EXPRESS_USED;
-        Self { cipher: entry.cipher, classes_used, ..blank }
+        Self {
+            cipher: entry.cipher,
+            classes_used,
+            ..blank
+        }
     }
 
     /// The tombstone of this stream.
@@ -149,11 +158,19 @@ impl Manifest {
     pub fn tombstone(&self, due: String) -> Self {
         let header = self.header.next(self.header.incarnation, State::Tombstone);
         // An upload that no manifest ever named may lie in the current class.
-        let index_used = if self.may_have_chunks() { INDEX_USED } else { 0 };
+        let index_used = if self.may_have_chunks() {
+            INDEX_USED
+        } else {
+            0
+        };
         let classes_used = self.classes_used | self.data_class().bit() | index_used;
         let blank = Self::blank(self.hash, header, Some(self), self.created_at_ms, due);
         // The key of the catalog entry contains the cipher.
-        Self { classes_used, cipher: self.cipher, ..blank }
+        Self {
+            classes_used,
+            cipher: self.cipher,
+            ..blank
+        }
     }
 
     /// A manifest without content. What belongs to the key continues from `previous`.
@@ -175,7 +192,9 @@ impl Manifest {
             log: LogState::default(),
             tail: Tail::default(),
             levels: Vec::new(),
-            inbox: previous.map(|previous| previous.inbox.without_outcomes()).unwrap_or_default(),
+            inbox: previous
+                .map(|previous| previous.inbox.without_outcomes())
+                .unwrap_or_default(),
             collection_epoch: previous.map_or(0, |previous| previous.collection_epoch),
             classes_used: previous.map_or(0, |previous| previous.classes_used),
             due,
@@ -215,10 +234,32 @@ impl Manifest {
 
     /// The stream as a backup keeps it: with all its chunks in level 0, and without anything about its place in this store.
     pub(crate) fn for_backup(&self, chunks: Vec<Ref>) -> Self {
-        let Self { identity, creation_digest, config, cipher, log, tail, .. } = self.clone();
-        let blank =
-            Self::blank(self.hash, self.header.without_history(), None, self.created_at_ms, String::new());
-        Self { identity, creation_digest, config, cipher, log, tail, levels: vec![chunks], ..blank }
+        let Self {
+            identity,
+            creation_digest,
+            config,
+            cipher,
+            log,
+            tail,
+            ..
+        } = self.clone();
+        let blank = Self::blank(
+            self.hash,
+            self.header.without_history(),
+            None,
+            self.created_at_ms,
+            String::new(),
+        );
+        Self {
+            identity,
+            creation_digest,
+            config,
+            cipher,
+            log,
+            tail,
+            levels: vec![chunks],
+            ..blank
+        }
     }
 
     /// Puts this version in the express store.
@@ -268,7 +309,9 @@ impl Manifest {
             classes_used: self.classes_used | old_class.bit(),
             due: due.unwrap_or_else(|| self.due.clone()),
             maintenance: Maintenance {
-                copy: copy.filter(|copy| copy.from < copy.to).or(self.maintenance.copy),
+                copy: copy
+                    .filter(|copy| copy.from < copy.to)
+                    .or(self.maintenance.copy),
                 ..self.maintenance
             },
             ..self.next()
@@ -279,7 +322,11 @@ impl Manifest {
     /// retention was changed.
     #[must_use]
     pub fn may_have_chunks(&self) -> bool {
-        let any = if self.header.state == State::Tombstone { INDEX_USED } else { !EXPRESS_USED };
+        let any = if self.header.state == State::Tombstone {
+            INDEX_USED
+        } else {
+            !EXPRESS_USED
+        };
         self.classes_used & any != 0 || self.header.event_index().is_some()
     }
 
@@ -335,20 +382,34 @@ impl Manifest {
     /// Sequence number of the oldest record that a chunk or the inline tail still holds.
     #[must_use]
     pub fn first_held(&self) -> u64 {
-        self.levels.iter().rev().flatten().next().map_or_else(|| self.tail_base(), |r| r.base_seq)
+        self.levels
+            .iter()
+            .rev()
+            .flatten()
+            .next()
+            .map_or_else(|| self.tail_base(), |r| r.base_seq)
     }
 
     /// Metered bytes of all records that chunks and the inline tail still hold.
     #[must_use]
     pub fn metered_bytes(&self) -> u64 {
         let in_chunks: u64 = self.levels.iter().flatten().map(|r| r.metered_bytes).sum();
-        in_chunks + self.tail.0.iter().map(|commit| commit.metered_bytes).sum::<u64>()
+        in_chunks
+            + self
+                .tail
+                .0
+                .iter()
+                .map(|commit| commit.metered_bytes)
+                .sum::<u64>()
     }
 
     /// Position of the next record.
     #[must_use]
     pub fn tail_position(&self) -> StreamPosition {
-        StreamPosition { seq_num: self.log.next_seq_num, timestamp: self.log.last_timestamp }
+        StreamPosition {
+            seq_num: self.log.next_seq_num,
+            timestamp: self.log.last_timestamp,
+        }
     }
 
     /// Data class of new chunks.
@@ -359,7 +420,11 @@ impl Manifest {
 
     /// No lifecycle rule may remove events that are newer than the checkpoint of their feed.
     fn data_class_under(&self, config: &StreamConfig) -> DataClass {
-        if self.is_feed() { DataClass::Infinite } else { data_class(config) }
+        if self.is_feed() {
+            DataClass::Infinite
+        } else {
+            data_class(config)
+        }
     }
 
     /// Whether the stream has the events of a feed.
@@ -369,7 +434,11 @@ impl Manifest {
 
     /// How the headers of its records are read as events.
     pub(crate) fn source(&self) -> Source {
-        if self.is_feed() { Source::Feed } else { Source::Stream }
+        if self.is_feed() {
+            Source::Feed
+        } else {
+            Source::Stream
+        }
     }
 
     /// Metered bytes that a record has for clients.
@@ -415,7 +484,8 @@ impl Manifest {
 
     /// Checks that the manifest is bounded, whatever the length of the stream (I-6).
     fn check_size(&self, limits: &ManifestLimits) -> Result<(), String> {
-        if self.levels.len() > INDEX_LEVELS_MAX || self.levels.iter().any(|refs| refs.len() > limits.refs_max)
+        if self.levels.len() > INDEX_LEVELS_MAX
+            || self.levels.iter().any(|refs| refs.len() > limits.refs_max)
         {
             return Err("the index has too many refs".to_owned());
         }
@@ -423,7 +493,8 @@ impl Manifest {
         if bytes > limits.inline_bytes_max {
             return Err(format!("the inline tail has {bytes} bytes"));
         }
-        let allowed = limits.manifest_bytes_max(self.log.durable.is_some(), !self.inbox.closed.is_empty());
+        let allowed =
+            limits.manifest_bytes_max(self.log.durable.is_some(), !self.inbox.closed.is_empty());
         debug_assert!(
             self.encode().len() <= allowed,
             "I-6: {} bytes, {allowed} allowed",
@@ -451,7 +522,12 @@ impl Document for Manifest {
 
     fn decode(bytes: &Bytes, identity: &Identity) -> Result<Self, Damaged> {
         let manifest = Self::decode_any(bytes)?;
-        if manifest.hash != identity.hash() || manifest.identity.as_ref().is_some_and(|own| own != identity) {
+        if manifest.hash != identity.hash()
+            || manifest
+                .identity
+                .as_ref()
+                .is_some_and(|own| own != identity)
+        {
             return Err(Damaged::new("manifest", "it belongs to another stream"));
         }
         Ok(manifest)
@@ -459,7 +535,11 @@ impl Document for Manifest {
 
     /// A first version names no object, because the sweeper could remove it before the commit. Only a restore prevents that (I-5).
     fn check_first(&self) -> Result<(), String> {
-        let side_object = self.log.durable.as_deref().and_then(|durable| durable.objects().next());
+        let side_object = self
+            .log
+            .durable
+            .as_deref()
+            .and_then(|durable| durable.objects().next());
         let has_objects = side_object.is_some() || self.levels.iter().any(|refs| !refs.is_empty());
         if has_objects && !key::is_restored(self.header.incarnation) {
             return Err("the first commit of a stream cannot name an object".to_owned());
@@ -485,12 +565,16 @@ impl Document for Manifest {
         }
         if !next.header.is_live() || next.header.incarnation != self.header.incarnation {
             self.inbox.check_without_outcomes(&next.inbox)?;
-            return if next.header.is_live() { next.check_first() } else { Ok(()) };
+            return if next.header.is_live() {
+                next.check_first()
+            } else {
+                Ok(())
+            };
         }
         self.inbox.check_next(&next.inbox)?;
         // The sweeper relies on this: what it decided under a marker holds for as long as the marker stands.
-        let needs_new_marker =
-            !next.config.expires_like(&self.config) || next.collection_epoch != self.collection_epoch;
+        let needs_new_marker = !next.config.expires_like(&self.config)
+            || next.collection_epoch != self.collection_epoch;
         if needs_new_marker && next.due == self.due {
             return Err("a change of retention needs another due marker".to_owned());
         }
@@ -517,7 +601,11 @@ impl Document for Manifest {
 }
 
 /// Header of the first version of an incarnation. Over nothing, it begins a lineage (I-28).
-fn first_header(tombstone: Option<&Manifest>, incarnation: Incarnation, state: State) -> DocumentHeader {
+fn first_header(
+    tombstone: Option<&Manifest>,
+    incarnation: Incarnation,
+    state: State,
+) -> DocumentHeader {
     match tombstone {
         Some(tombstone) => tombstone.header.next(incarnation, state),
         None => DocumentHeader::first(incarnation, state).with_lineage(Some(Lineage::fresh())),

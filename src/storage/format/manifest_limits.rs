@@ -1,8 +1,8 @@
 //! Sizes of manifests and their index (*pure*).
 
 use crate::types::limits::{
-    COPIED_BYTES_MIN, DURABLE_STATE_BYTES_MAX, INBOX_BYTES_MAX, INLINE_BYTES_MAX, INLINE_PRODUCERS_BYTES_MAX,
-    MANIFEST_FIXED_BYTES_MAX, MANIFEST_REFS_MAX, PAGE_REFS_MAX,
+    COPIED_BYTES_MIN, DURABLE_STATE_BYTES_MAX, INBOX_BYTES_MAX, INLINE_BYTES_MAX,
+    INLINE_PRODUCERS_BYTES_MAX, MANIFEST_FIXED_BYTES_MAX, MANIFEST_REFS_MAX, PAGE_REFS_MAX,
 };
 
 /// Sizes of manifests and their index. Tests use smaller ones.
@@ -41,7 +41,11 @@ impl ManifestLimits {
     pub fn manifest_bytes_max(&self, has_durable_state: bool, has_outcomes: bool) -> usize {
         self.inline_bytes_max
             + MANIFEST_FIXED_BYTES_MAX
-            + if has_durable_state { DURABLE_STATE_BYTES_MAX } else { 0 }
+            + if has_durable_state {
+                DURABLE_STATE_BYTES_MAX
+            } else {
+                0
+            }
             + if has_outcomes { INBOX_BYTES_MAX } else { 0 }
     }
 }

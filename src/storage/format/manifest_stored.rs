@@ -83,10 +83,18 @@ impl Manifest {
         let decode_level = |bytes: &Bytes| decode_refs(&mut bytes.clone());
         let manifest = Self {
             hash: StreamHash::from_slice(&proto.hash).ok_or_else(|| damaged("invalid hash"))?,
-            identity: proto.identity.as_ref().map(Identity::try_from).transpose()?,
+            identity: proto
+                .identity
+                .as_ref()
+                .map(Identity::try_from)
+                .transpose()?,
             created_at_ms: proto.created_at_ms,
             creation_digest: <[u8; 16]>::try_from(&*proto.creation_digest).ok(),
-            config: proto.config.map(StreamConfig::try_from).transpose()?.unwrap_or_default(),
+            config: proto
+                .config
+                .map(StreamConfig::try_from)
+                .transpose()?
+                .unwrap_or_default(),
             cipher: cipher_from_number(proto.cipher)?,
             log: LogState {
                 next_seq_num: proto.next_seq_num,
@@ -94,11 +102,20 @@ impl Manifest {
                 last_arrival_ms: proto.last_arrival_ms,
                 trim_point: proto.trim_point,
                 pending_trims: proto.pending_trims,
-                fencing_token: FencingToken::new(proto.fencing_token).map_err(|e| damaged(&e.to_string()))?,
-                durable: proto.durable.map(DurableState::try_from).transpose()?.map(Box::new),
+                fencing_token: FencingToken::new(proto.fencing_token)
+                    .map_err(|e| damaged(&e.to_string()))?,
+                durable: proto
+                    .durable
+                    .map(DurableState::try_from)
+                    .transpose()?
+                    .map(Box::new),
             },
             tail: Tail::decode(proto.tail)?,
-            levels: proto.levels.iter().map(decode_level).collect::<Result<_, _>>()?,
+            levels: proto
+                .levels
+                .iter()
+                .map(decode_level)
+                .collect::<Result<_, _>>()?,
             inbox: Inbox::decode(proto.inbox_epoch, proto.inbox)?,
             collection_epoch: proto.collection_epoch,
             classes_used: proto.classes_used,
@@ -132,7 +149,8 @@ impl Manifest {
             identity: self.identity.as_ref().map(IdentityProto::from),
             created_at_ms: self.created_at_ms,
             creation_digest: frame::optional(self.creation_digest),
-            config: (self.header.state != State::Tombstone).then(|| ConfigProto::from(&self.config)),
+            config: (self.header.state != State::Tombstone)
+                .then(|| ConfigProto::from(&self.config)),
             next_seq_num: self.log.next_seq_num,
             last_timestamp: self.log.last_timestamp,
             last_arrival_ms: self.log.last_arrival_ms,
@@ -146,12 +164,16 @@ impl Manifest {
             ..ManifestProto::default()
         };
         let after_tail = ManifestProto {
-            maintenance: (self.maintenance != Maintenance::default()).then(|| self.maintenance.into()),
+            maintenance: (self.maintenance != Maintenance::default())
+                .then(|| self.maintenance.into()),
             cipher: self.cipher.map_or(0, |cipher| cipher as u32),
             durable: self.log.durable.as_deref().map(DurableStateProto::from),
             pending_trims: self.log.pending_trims.clone(),
             inbox: self.inbox.encode(),
-            journal: self.journal.map(|at| Bytes::copy_from_slice(at.journal.as_bytes())).unwrap_or_default(),
+            journal: self
+                .journal
+                .map(|at| Bytes::copy_from_slice(at.journal.as_bytes()))
+                .unwrap_or_default(),
             journal_from: self.journal.map_or(0, |at| at.from),
             ..ManifestProto::default()
         };

@@ -23,23 +23,50 @@ pub(crate) struct Rebuilt {
 /// The record that stands for a lost one in this stream.
 pub(crate) fn placeholder(stream: &Manifest, timestamp: u64) -> StampedRecord {
     let (headers, body) = match (&stream.log.durable, stream.cipher) {
-        (Some(durable), _) if durable.content_type.is_json() => (Vec::new(), r#"{"leat-lost":true}"#.into()),
+        (Some(durable), _) if durable.content_type.is_json() => {
+            (Vec::new(), r#"{"leat-lost":true}"#.into())
+        }
         (Some(_), _) => (Vec::new(), Bytes::new()),
         (None, Some(_)) => empty_trim(),
-        (None, None) => (vec![Header { name: "leat-lost".into(), value: "true".into() }], Bytes::new()),
+        (None, None) => (
+            vec![Header {
+                name: "leat-lost".into(),
+                value: "true".into(),
+            }],
+            Bytes::new(),
+        ),
     };
-    StampedRecord { timestamp, headers, body }
+    StampedRecord {
+        timestamp,
+        headers,
+        body,
+    }
 }
 
 /// Headers and body of a command that trims nothing. Without the key of an encrypted stream, only a command can be written.
 pub(crate) fn empty_trim() -> (Vec<Header>, Bytes) {
-    (vec![Header { name: Bytes::new(), value: "trim".into() }], Bytes::from_static(&[0; 8]))
+    (
+        vec![Header {
+            name: Bytes::new(),
+            value: "trim".into(),
+        }],
+        Bytes::from_static(&[0; 8]),
+    )
 }
 
 /// Metered bytes that a record has in this stream.
 pub(crate) fn metered_bytes(stream: &Manifest, record: &StampedRecord) -> u64 {
-    let StampedRecord { timestamp, headers, body } = record.clone();
-    stream.metered_bytes_of(&SequencedRecord { seq_num: 0, timestamp, headers, body })
+    let StampedRecord {
+        timestamp,
+        headers,
+        body,
+    } = record.clone();
+    stream.metered_bytes_of(&SequencedRecord {
+        seq_num: 0,
+        timestamp,
+        headers,
+        body,
+    })
 }
 
 /// Adds sequence numbers to ascending ranges, and joins adjacent ones.
@@ -53,7 +80,8 @@ pub(crate) fn add_range(ranges: &mut Vec<Range<u64>>, more: Range<u64>) {
 /// Makes a chunk of a stream with the numbers and times of `span`. Records beyond the slots are lost.
 pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt {
     let (mut chunk, mut lost) = (ChunkWriter::new(stream.header.incarnation), Vec::new());
-    let (mut timestamp, mut arrival_ms, mut metered) = (span.timestamp_floor, span.first_arrival_ms, 0);
+    let (mut timestamp, mut arrival_ms, mut metered) =
+        (span.timestamp_floor, span.first_arrival_ms, 0);
     let mut slots = slots.into_iter();
     for seq_num in span.base_seq..span.end_seq() {
         let (at_ms, record) = slots.next().flatten().unwrap_or_else(|| {
@@ -62,7 +90,10 @@ pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt
         });
         let (at_ms, stamp) = match seq_num + 1 == span.end_seq() {
             true => (span.last_arrival_ms, span.last_timestamp),
-            false => (at_ms.min(span.last_arrival_ms), record.timestamp.min(span.last_timestamp)),
+            false => (
+                at_ms.min(span.last_arrival_ms),
+                record.timestamp.min(span.last_timestamp),
+            ),
         };
         if seq_num == span.base_seq || at_ms > arrival_ms {
             arrival_ms = arrival_ms.max(at_ms);
@@ -74,17 +105,38 @@ pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt
     }
     let encoded = chunk.finish();
     let target = encoded.target(stream.data_class());
-    let chunk = Ref { id: ObjectId::fresh(), target, metered_bytes: metered, ..span };
-    Rebuilt { chunk, bytes: encoded.bytes, lost }
+    let chunk = Ref {
+        id: ObjectId::fresh(),
+        target,
+        metered_bytes: metered,
+        ..span
+    };
+    Rebuilt {
+        chunk,
+        bytes: encoded.bytes,
+        lost,
+    }
 }
 
 /// Moves the inline tail, which must have records, into a new chunk. The caller must upload that.
 pub(crate) fn move_tail(manifest: &mut Manifest) -> Result<(Ref, Bytes), Damaged> {
-    let (Manifest { levels, tail, log, .. }, mut writer) =
-        (&*manifest, ChunkWriter::new(manifest.header.incarnation));
-    tail.0.iter().try_for_each(|commit| writer.push_commit(commit).map(drop))?;
-    let timestamp_floor = levels.iter().find_map(|refs| refs.last()).map_or(0, |r| r.last_timestamp);
-    let (first_arrival_ms, encoded) = (tail.0.first().map_or(0, |first| first.arrival_ms), writer.finish());
+    let (
+        Manifest {
+            levels, tail, log, ..
+        },
+        mut writer,
+    ) = (&*manifest, ChunkWriter::new(manifest.header.incarnation));
+    tail.0
+        .iter()
+        .try_for_each(|commit| writer.push_commit(commit).map(drop))?;
+    let timestamp_floor = levels
+        .iter()
+        .find_map(|refs| refs.last())
+        .map_or(0, |r| r.last_timestamp);
+    let (first_arrival_ms, encoded) = (
+        tail.0.first().map_or(0, |first| first.arrival_ms),
+        writer.finish(),
+    );
     let chunk = Ref {
         id: ObjectId::fresh(),
         target: encoded.target(manifest.data_class()),
@@ -102,18 +154,31 @@ pub(crate) fn move_tail(manifest: &mut Manifest) -> Result<(Ref, Bytes), Damaged
 }
 
 /// Replaces the refs to some objects. `None` removes a snapshot or producer page. Returns how many were found.
-pub(crate) fn replace_objects(manifest: &mut Manifest, replaced: &HashMap<ObjectId, Option<Ref>>) -> usize {
+pub(crate) fn replace_objects(
+    manifest: &mut Manifest,
+    replaced: &HashMap<ObjectId, Option<Ref>>,
+) -> usize {
     let mut found = 0;
     let mut keeps = |r: &mut Ref| {
-        let Some(new) = replaced.get(&r.id) else { return true };
+        let Some(new) = replaced.get(&r.id) else {
+            return true;
+        };
         found += 1;
         *r = new.unwrap_or(*r);
         new.is_some()
     };
-    manifest.levels.iter_mut().for_each(|refs| refs.retain_mut(&mut keeps));
+    manifest
+        .levels
+        .iter_mut()
+        .for_each(|refs| refs.retain_mut(&mut keeps));
     if let Some(durable) = &mut manifest.log.durable {
-        durable.snapshot_ref.take_if(|snapshot| !keeps(&mut snapshot.object));
-        durable.producers.page.take_if(|page| !keeps(&mut page.object));
+        durable
+            .snapshot_ref
+            .take_if(|snapshot| !keeps(&mut snapshot.object));
+        durable
+            .producers
+            .page
+            .take_if(|page| !keeps(&mut page.object));
     }
     found
 }

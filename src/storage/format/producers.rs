@@ -57,11 +57,15 @@ impl Producers {
     /// Records the last append of a producer. Returns whether there was room for it.
     #[must_use]
     pub fn remember(&mut self, producer: &Producer, at_ms: u64) -> bool {
-        let new = ProducerState { last: producer.clone(), at_ms };
+        let new = ProducerState {
+            last: producer.clone(),
+            at_ms,
+        };
         let count = self.newest.len();
         self.newest.retain(|known| known.last.id() != producer.id());
         let is_known = self.newest.len() < count;
-        let has_room = is_known || self.bytes() + new.bytes() <= PRODUCERS_BYTES_MAX || self.forgets(at_ms);
+        let has_room =
+            is_known || self.bytes() + new.bytes() <= PRODUCERS_BYTES_MAX || self.forgets(at_ms);
         if has_room {
             self.newest.push(new);
         }
@@ -83,7 +87,12 @@ impl Producers {
 
     /// Keeps the most recent producers, up to half of `bytes_max`, and yields the others together with those of the old
     /// page: the content of the new page.
-    pub fn spill(&mut self, page: Vec<ProducerState>, bytes_max: usize, now_ms: u64) -> Vec<ProducerState> {
+    pub fn spill(
+        &mut self,
+        page: Vec<ProducerState>,
+        bytes_max: usize,
+        now_ms: u64,
+    ) -> Vec<ProducerState> {
         let mut room = bytes_max / 2;
         let stay = self.newest.iter().rev().take_while(|known| {
             let fits = known.bytes() <= room;
@@ -92,24 +101,33 @@ impl Producers {
         });
         let go = self.newest.len() - stay.count();
         let older: Vec<_> = self.newest.drain(..go).collect();
-        let all = page.into_iter().chain(older).map(|known| (known.last.id().to_owned(), known));
+        let all = page
+            .into_iter()
+            .chain(older)
+            .map(|known| (known.last.id().to_owned(), known));
         let all: HashMap<String, ProducerState> = all.collect();
-        let mut others: Vec<_> = all.into_values().filter(|known| !is_silent(known.at_ms, now_ms)).collect();
+        let mut others: Vec<_> = all
+            .into_values()
+            .filter(|known| !is_silent(known.at_ms, now_ms))
+            .collect();
         others.retain(|known| self.get(known.last.id()).is_none());
         others.sort_unstable_by(|a, b| a.last.id().cmp(b.last.id()));
         others
     }
 
     fn bytes(&self) -> usize {
-        let page =
-            self.page.map_or(0, |page| usize::try_from(page.object.metered_bytes).unwrap_or(usize::MAX));
+        let page = self.page.map_or(0, |page| {
+            usize::try_from(page.object.metered_bytes).unwrap_or(usize::MAX)
+        });
         bytes(&self.newest).saturating_add(page)
     }
 
     /// Whether some producers will be dropped from the next page.
     fn forgets(&self, now_ms: u64) -> bool {
         let oldest = self.newest.first().map(|known| known.at_ms).into_iter();
-        oldest.chain(self.page.map(|page| page.oldest_ms)).any(|at_ms| is_silent(at_ms, now_ms))
+        oldest
+            .chain(self.page.map(|page| page.oldest_ms))
+            .any(|at_ms| is_silent(at_ms, now_ms))
     }
 }
 
@@ -135,13 +153,21 @@ pub(crate) struct ProducerProto {
 
 impl ProducerProto {
     pub(crate) fn of(producer: &Producer, at_ms: u64) -> Self {
-        Self { id: producer.id().to_owned(), epoch: producer.epoch, seq: producer.seq, at_ms }
+        Self {
+            id: producer.id().to_owned(),
+            epoch: producer.epoch,
+            seq: producer.seq,
+            at_ms,
+        }
     }
 
     pub(crate) fn known(&self) -> Result<ProducerState, Damaged> {
         let last = Producer::new(&self.id, self.epoch, self.seq);
         let last = last.map_err(|e| Damaged::new("producer", e.to_string()))?;
-        Ok(ProducerState { last, at_ms: self.at_ms })
+        Ok(ProducerState {
+            last,
+            at_ms: self.at_ms,
+        })
     }
 }
 
@@ -160,12 +186,17 @@ struct ProducersProto {
 /// Writes the content of a page.
 #[must_use]
 pub fn encode(producers: &[ProducerState]) -> Bytes {
-    ProducersProto { producers: producers.iter().map(ProducerProto::from).collect() }.encode_to_vec().into()
+    ProducersProto {
+        producers: producers.iter().map(ProducerProto::from).collect(),
+    }
+    .encode_to_vec()
+    .into()
 }
 
 /// Reads the content of a page.
 pub fn decode(bytes: Bytes) -> Result<Vec<ProducerState>, Damaged> {
-    let page = ProducersProto::decode(bytes).map_err(|e| Damaged::new("producers", e.to_string()))?;
+    let page =
+        ProducersProto::decode(bytes).map_err(|e| Damaged::new("producers", e.to_string()))?;
     page.producers.iter().map(ProducerProto::known).collect()
 }
 
@@ -202,12 +233,24 @@ mod tests {
             last_arrival_ms: 0,
             metered_bytes: bytes,
         };
-        ProducerPage { object, oldest_ms: others.iter().map(|known| known.at_ms).min().expect("not empty") }
+        ProducerPage {
+            object,
+            oldest_ms: others
+                .iter()
+                .map(|known| known.at_ms)
+                .min()
+                .expect("not empty"),
+        }
     }
 
     #[test]
     fn a_page_round_trips_and_damage_is_told() {
-        let all: Vec<_> = (0..9).map(|n| ProducerState { last: producer(n, n), at_ms: 7 * n }).collect();
+        let all: Vec<_> = (0..9)
+            .map(|n| ProducerState {
+                last: producer(n, n),
+                at_ms: 7 * n,
+            })
+            .collect();
         assert_eq!(decode(encode(&all)).expect("whole"), all);
         assert!(decode(Bytes::from_static(&[10, 9, 1])).is_err());
         assert!(decode(encode(&[])).expect("whole").is_empty());
@@ -226,26 +269,45 @@ mod tests {
             }
         }
         assert_eq!(others.len() + producers.newest.len(), 2_000);
-        assert_eq!(producers.newest.last().map(|known| &known.last), Some(&producer(1_999, 0)));
+        assert_eq!(
+            producers.newest.last().map(|known| &known.last),
+            Some(&producer(1_999, 0))
+        );
         // A producer that appends again moves back from the page. Its new state replaces the one in the page.
-        let back = others.iter().find(|known| known.last == producer(3, 0)).cloned().expect("in the page");
+        let back = others
+            .iter()
+            .find(|known| known.last == producer(3, 0))
+            .cloned()
+            .expect("in the page");
         producers.recall(back);
         assert!(producers.remember(&producer(3, 1), 2_000));
         let mut all = producers.spill(others, MAX, 2_000);
         all.extend(producers.newest.clone());
         assert_eq!(all.len(), 2_000);
-        assert!(all.contains(&ProducerState { last: producer(3, 1), at_ms: 2_000 }));
+        assert!(all.contains(&ProducerState {
+            last: producer(3, 1),
+            at_ms: 2_000
+        }));
         // Producers that were idle for a week are dropped.
-        let mut later = Producers { newest: all, page: None };
+        let mut later = Producers {
+            newest: all,
+            page: None,
+        };
         let others = later.spill(Vec::new(), MAX, PRODUCER_AGE_MS_MIN + 1_000);
         assert_eq!(others.len() + later.newest.len(), 2_000 - 1_000);
     }
 
     #[test]
     fn one_more_is_refused_only_while_none_can_be_forgotten() {
-        let known = |n| ProducerState { last: producer(n, 0), at_ms: n };
+        let known = |n| ProducerState {
+            last: producer(n, 0),
+            at_ms: n,
+        };
         let others: Vec<_> = (0..24_000).map(known).collect();
-        let mut full = Producers { newest: Vec::new(), page: Some(page(&others)) };
+        let mut full = Producers {
+            newest: Vec::new(),
+            page: Some(page(&others)),
+        };
         let mut n = 24_000;
         while full.remember(&producer(n, 0), n) {
             n += 1;

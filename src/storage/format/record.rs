@@ -35,12 +35,18 @@ pub struct RunWriter {
 impl RunWriter {
     /// A writer for a run of this size.
     pub(crate) fn with_capacity(bytes: usize) -> Self {
-        Self { out: BytesMut::with_capacity(bytes), ..Self::default() }
+        Self {
+            out: BytesMut::with_capacity(bytes),
+            ..Self::default()
+        }
     }
 
     /// Adds a record. Its timestamp must not be below the last one.
     pub fn push(&mut self, timestamp: u64, headers: &[Header], body: &Bytes) {
-        debug_assert!(timestamp >= self.last_timestamp, "timestamps never decrease");
+        debug_assert!(
+            timestamp >= self.last_timestamp,
+            "timestamps never decrease"
+        );
         encode_varint(timestamp - self.last_timestamp, &mut self.out);
         encode_varint(headers.len() as u64, &mut self.out);
         for header in headers {
@@ -53,10 +59,17 @@ impl RunWriter {
     }
 
     /// Adds all records of another run without decoding them. Yields the timestamp of the first.
-    pub fn push_run(&mut self, run: &Bytes, count: u64, last_timestamp: u64) -> Result<u64, Damaged> {
+    pub fn push_run(
+        &mut self,
+        run: &Bytes,
+        count: u64,
+        last_timestamp: u64,
+    ) -> Result<u64, Damaged> {
         let mut rest = run.clone();
         let first = get_varint(&mut rest)?;
-        let delta = first.checked_sub(self.last_timestamp).filter(|_| last_timestamp >= first);
+        let delta = first
+            .checked_sub(self.last_timestamp)
+            .filter(|_| last_timestamp >= first);
         let delta = delta.ok_or_else(|| Damaged::new("run", "timestamps decrease"))?;
         encode_varint(delta, &mut self.out);
         self.out.put_slice(&rest);
@@ -94,14 +107,19 @@ impl RunWriter {
 #[must_use]
 pub fn encoded_len(record: &Record) -> usize {
     let field = |bytes: &Bytes| encoded_len_varint(bytes.len() as u64) + bytes.len();
-    let headers: usize = record.headers.iter().map(|h| field(&h.name) + field(&h.value)).sum();
+    let headers: usize = record
+        .headers
+        .iter()
+        .map(|h| field(&h.name) + field(&h.value))
+        .sum();
     encoded_len_varint(record.headers.len() as u64) + headers + field(&record.body)
 }
 
 /// Encoded size of the timestamps of a run.
 pub fn timestamps_len<'a>(timestamps: impl IntoIterator<Item = &'a u64>) -> usize {
     let mut last = 0;
-    let delta = |timestamp: &u64| encoded_len_varint(timestamp - std::mem::replace(&mut last, *timestamp));
+    let delta =
+        |timestamp: &u64| encoded_len_varint(timestamp - std::mem::replace(&mut last, *timestamp));
     timestamps.into_iter().map(delta).sum()
 }
 
@@ -125,13 +143,23 @@ pub fn decode_run(run: &Bytes, count: u64) -> Result<Vec<StampedRecord>, Damaged
         }
         let mut headers = Vec::with_capacity(usize::try_from(header_count).unwrap_or(0));
         for _ in 0..header_count {
-            headers.push(Header { name: get_bytes(&mut rest)?, value: get_bytes(&mut rest)? });
+            headers.push(Header {
+                name: get_bytes(&mut rest)?,
+                value: get_bytes(&mut rest)?,
+            });
         }
-        records.push(StampedRecord { timestamp, headers, body: get_bytes(&mut rest)? });
+        records.push(StampedRecord {
+            timestamp,
+            headers,
+            body: get_bytes(&mut rest)?,
+        });
         last_timestamp = timestamp;
     }
     if rest.has_remaining() {
-        return Err(Damaged::new("run", format!("{} bytes after {count} records", rest.remaining())));
+        return Err(Damaged::new(
+            "run",
+            format!("{} bytes after {count} records", rest.remaining()),
+        ));
     }
     Ok(records)
 }
@@ -175,7 +203,11 @@ impl<'a> RawRecord<'a> {
             take_field(rest)?;
         }
         let headers = start.get(..start.len() - rest.len())?;
-        Some(Self { timestamp, headers, body: take_field(rest)? })
+        Some(Self {
+            timestamp,
+            headers,
+            body: take_field(rest)?,
+        })
     }
 }
 
@@ -218,8 +250,13 @@ pub(crate) mod tests {
     pub(crate) fn stamped_records(max: usize) -> impl Strategy<Value = Vec<StampedRecord>> {
         let bytes = || prop::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from);
         let header = (bytes(), bytes()).prop_map(|(name, value)| Header { name, value });
-        let record = (any::<u64>(), prop::collection::vec(header, 0..3), bytes())
-            .prop_map(|(timestamp, headers, body)| StampedRecord { timestamp, headers, body });
+        let record = (any::<u64>(), prop::collection::vec(header, 0..3), bytes()).prop_map(
+            |(timestamp, headers, body)| StampedRecord {
+                timestamp,
+                headers,
+                body,
+            },
+        );
         prop::collection::vec(record, 1..max).prop_map(|mut records| {
             let mut last = 0;
             for record in &mut records {

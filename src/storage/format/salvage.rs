@@ -40,9 +40,10 @@ impl<D> Salvaged<D> {
         if let Ok(doc) = decode(bytes) {
             return Ok(Self::Intact(doc));
         }
-        let Some(original) = original_frame(bytes) else { return Ok(Self::Destroyed) };
-        let is_newer =
-            matches!(*original, [_, _, _, _, _, format, writer, ..] if format > FORMAT || writer > WRITER);
+        let Some(original) = original_frame(bytes) else {
+            return Ok(Self::Destroyed);
+        };
+        let is_newer = matches!(*original, [_, _, _, _, _, format, writer, ..] if format > FORMAT || writer > WRITER);
         match decode(&original) {
             Ok(doc) => Ok(Self::Corrected(doc, original)),
             Err(error) if is_newer || error.is_in_express() => Err(error),
@@ -62,9 +63,16 @@ impl<D> Salvaged<D> {
 /// A framed document as it was written, if at most one bit has changed.
 pub(crate) fn original_frame(bytes: &[u8]) -> Option<Bytes> {
     let crc = bytes.get(CRC_AT..HEADER_BYTES)?.get_u32_le();
-    let data = original([bytes.get(..CRC_AT)?, bytes.get(HEADER_BYTES..)?].concat(), crc)?;
+    let data = original(
+        [bytes.get(..CRC_AT)?, bytes.get(HEADER_BYTES..)?].concat(),
+        crc,
+    )?;
     let (header, payload) = data.split_at_checked(CRC_AT)?;
-    Some([header, &crc32c::crc32c(&data).to_le_bytes(), payload].concat().into())
+    Some(
+        [header, &crc32c::crc32c(&data).to_le_bytes(), payload]
+            .concat()
+            .into(),
+    )
 }
 
 /// Data as it was written, if at most one bit of it or of its checksum has changed.
@@ -114,10 +122,20 @@ pub(crate) fn ref_to(
     incarnation: Incarnation,
 ) -> Option<Ref> {
     let (footer, footer_at, crc) = find_footer(object)?;
-    let (bytes, writer) = (object.len() as u64, Some(footer.incarnation).filter(|by| *by != incarnation));
+    let (bytes, writer) = (
+        object.len() as u64,
+        Some(footer.incarnation).filter(|by| *by != incarnation),
+    );
     Some(Ref {
         id,
-        target: Target::Chunk { class, first: 0, footer_at, footer_crc: Some(crc), bytes, writer },
+        target: Target::Chunk {
+            class,
+            first: 0,
+            footer_at,
+            footer_crc: Some(crc),
+            bytes,
+            writer,
+        },
         base_seq: 0,
         count: footer.count(),
         timestamp_floor: footer.blocks.first()?.first_timestamp,
@@ -130,28 +148,55 @@ pub(crate) fn ref_to(
 
 /// One slot for each record that a ref names in a chunk. The bounds of the ref are not applied to their times.
 pub(crate) fn records(object: &Bytes, r: &Ref, incarnation: Incarnation) -> Vec<Slot> {
-    let Target::Chunk { first, footer_at, footer_crc, .. } = r.target else { return Vec::new() };
+    let Target::Chunk {
+        first,
+        footer_at,
+        footer_crc,
+        ..
+    } = r.target
+    else {
+        return Vec::new();
+    };
     let all = match find_footer(object) {
         Some((footer, at, crc)) => {
-            let named = (r.target.written_by(incarnation), footer_at, footer_crc.unwrap_or(crc));
-            if named == (footer.incarnation, at, crc) { by_footer(object, &footer) } else { Vec::new() }
+            let named = (
+                r.target.written_by(incarnation),
+                footer_at,
+                footer_crc.unwrap_or(crc),
+            );
+            if named == (footer.incarnation, at, crc) {
+                by_footer(object, &footer)
+            } else {
+                Vec::new()
+            }
         }
         // The latest arrival time lets no record expire early.
-        None => without_footer(object).into_iter().map(|record| Some((r.last_arrival_ms, record))).collect(),
+        None => without_footer(object)
+            .into_iter()
+            .map(|record| Some((r.last_arrival_ms, record)))
+            .collect(),
     };
     let numbered = (0..first + r.count).zip(all.into_iter().chain(std::iter::repeat(None)));
-    numbered.filter(|(index, _)| *index >= first).map(|(_, slot)| slot).collect()
+    numbered
+        .filter(|(index, _)| *index >= first)
+        .map(|(_, slot)| slot)
+        .collect()
 }
 
 fn by_footer(object: &Bytes, footer: &Footer) -> Vec<Slot> {
     let open = |bytes: Bytes| {
         let (run, crc) = bytes.split_last_chunk::<CRC_BYTES>()?;
-        open_block(&bytes).ok().or_else(|| original(run.to_vec(), u32::from_le_bytes(*crc)).map(Bytes::from))
+        open_block(&bytes)
+            .ok()
+            .or_else(|| original(run.to_vec(), u32::from_le_bytes(*crc)).map(Bytes::from))
     };
     let mut slots = Vec::new();
     for block in &footer.blocks {
         let run = part(object, block.range()).and_then(open);
-        let mut records = run.and_then(|run| decode_run(&run, block.count).ok()).into_iter().flatten();
+        let mut records = run
+            .and_then(|run| decode_run(&run, block.count).ok())
+            .into_iter()
+            .flatten();
         let indexes = block.first..block.first + block.count;
         slots.extend(indexes.map(|index| Some((footer.arrival_ms(index), records.next()?))));
     }
@@ -161,7 +206,9 @@ fn by_footer(object: &Bytes, footer: &Footer) -> Vec<Slot> {
 /// Records of the blocks before the first damaged one.
 fn without_footer(object: &Bytes) -> Vec<StampedRecord> {
     let mut rest = object.slice(HEAD.len().min(object.len())..);
-    std::iter::from_fn(|| next_block(&mut rest).ok()).flatten().collect()
+    std::iter::from_fn(|| next_block(&mut rest).ok())
+        .flatten()
+        .collect()
 }
 
 /// Reads records until their checksum follows.
@@ -175,7 +222,10 @@ fn next_block(rest: &mut Bytes) -> Result<Vec<StampedRecord>, Damaged> {
             get_bytes(rest)?;
         }
         let end = block.len() - rest.len();
-        (crc, count) = (crc32c::crc32c_append(crc, &block.slice(start..end)), count + 1);
+        (crc, count) = (
+            crc32c::crc32c_append(crc, &block.slice(start..end)),
+            count + 1,
+        );
         if rest.starts_with(&crc.to_le_bytes()) {
             rest.advance(CRC_BYTES);
             return decode_run(&block.slice(..end), count);

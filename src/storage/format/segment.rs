@@ -67,13 +67,23 @@ impl Entries {
 
     /// Entries for a merge that writes only the terms with these hashes.
     pub(crate) fn within(span: Span, hashes: Range<u64>) -> Self {
-        Self { span, hashes, packed: Vec::new(), popular: BTreeMap::new(), always: RoaringBitmap::new() }
+        Self {
+            span,
+            hashes,
+            packed: Vec::new(),
+            popular: BTreeMap::new(),
+            always: RoaringBitmap::new(),
+        }
     }
 
     /// Size in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.packed.len() * size_of::<u64>()
-            + self.popular.values().map(RoaringBitmap::serialized_size).sum::<usize>()
+            + self
+                .popular
+                .values()
+                .map(RoaringBitmap::serialized_size)
+                .sum::<usize>()
     }
 
     fn offset(&self, position: u64) -> u32 {
@@ -83,7 +93,9 @@ impl Entries {
     pub(crate) fn add_event(&mut self, position: u64, terms: &Terms<'_>) {
         let offset = self.offset(position);
         match hashes(terms) {
-            Some(hashes) => self.packed.extend(hashes.map(|hash| hash << POSITION_BITS | u64::from(offset))),
+            Some(hashes) => self
+                .packed
+                .extend(hashes.map(|hash| hash << POSITION_BITS | u64::from(offset))),
             None => self.always.extend([offset]),
         }
     }
@@ -91,7 +103,8 @@ impl Entries {
     /// Adds the records of a smaller span that are a candidate for every query.
     pub(crate) fn add_always(&mut self, span: Span, always: &RoaringBitmap) {
         let shift = self.offset(span.start);
-        self.always.extend(always.iter().map(|offset| offset + shift));
+        self.always
+            .extend(always.iter().map(|offset| offset + shift));
     }
 
     /// Adds the terms of a segment of a smaller span, or of one of its blocks.
@@ -106,7 +119,8 @@ impl Entries {
             if count > LISTED_MAX {
                 self.popular.entry(hash).or_default().insert(offset + shift);
             } else {
-                self.packed.push(hash << POSITION_BITS | u64::from(offset + shift));
+                self.packed
+                    .push(hash << POSITION_BITS | u64::from(offset + shift));
             }
         });
     }
@@ -120,18 +134,30 @@ impl Entries {
         self.packed.sort_unstable();
         // An event may have a tag twice.
         self.packed.dedup();
-        let mut terms = self.packed.chunk_by(|a, b| a >> POSITION_BITS == b >> POSITION_BITS).peekable();
+        let mut terms = self
+            .packed
+            .chunk_by(|a, b| a >> POSITION_BITS == b >> POSITION_BITS)
+            .peekable();
         let hash_of = |term: &[u64]| term.first().map_or(0, |packed| packed >> POSITION_BITS);
         let encode = |id: SegmentId| {
             let (mut out, mut last) = (head(index, id), 0);
             put_positions(&mut out, self.always.iter());
-            while let Some(term) = terms.next_if(|term| index.segment_of(id.span, hash_of(term)) == id) {
-                encode_varint(hash_of(term) - std::mem::replace(&mut last, hash_of(term)), &mut out);
-                let offsets =
-                    term.iter().map(|packed| u32::try_from(packed & ((1 << POSITION_BITS) - 1)).unwrap_or(0));
+            while let Some(term) =
+                terms.next_if(|term| index.segment_of(id.span, hash_of(term)) == id)
+            {
+                encode_varint(
+                    hash_of(term) - std::mem::replace(&mut last, hash_of(term)),
+                    &mut out,
+                );
+                let offsets = term
+                    .iter()
+                    .map(|packed| u32::try_from(packed & ((1 << POSITION_BITS) - 1)).unwrap_or(0));
                 match self.popular.remove(&hash_of(term)) {
                     Some(further) => {
-                        put_positions(&mut out, (further | RoaringBitmap::from_iter(offsets)).iter());
+                        put_positions(
+                            &mut out,
+                            (further | RoaringBitmap::from_iter(offsets)).iter(),
+                        );
                     }
                     None => put_positions(&mut out, offsets),
                 }
@@ -139,10 +165,16 @@ impl Entries {
             (id, out)
         };
         let payloads: Vec<_> = shards.map(encode).collect();
-        assert!(terms.next().is_none(), "every term belongs to one of the shards");
+        assert!(
+            terms.next().is_none(),
+            "every term belongs to one of the shards"
+        );
         // Sealing copies the payloads, so the entries make room first.
         drop(self);
-        payloads.into_iter().map(|(id, payload)| (id, frame::seal_as(KIND, &payload))).collect()
+        payloads
+            .into_iter()
+            .map(|(id, payload)| (id, frame::seal_as(KIND, &payload)))
+            .collect()
     }
 }
 
@@ -156,7 +188,9 @@ pub(crate) fn hashes<'a>(terms: &'a Terms<'_>) -> Option<impl Iterator<Item = u6
         (Term::Stream, terms.stream),
         (Term::BareReference, bare),
     ];
-    let all = single.into_iter().filter_map(|(term, value)| Some(term.hash(value?)));
+    let all = single
+        .into_iter()
+        .filter_map(|(term, value)| Some(term.hash(value?)));
     (!terms.is_lost && terms.tags.len() <= EVENT_TAGS_MAX)
         .then(|| all.chain(terms.tags.iter().map(|tag| Term::Tag.hash(tag))))
 }
@@ -175,19 +209,25 @@ pub(super) fn put_positions(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<I
     encode_varint(offsets.len() as u64, out);
     if offsets.len() <= LISTED_MAX {
         let mut last = 0;
-        return offsets
-            .for_each(|offset| encode_varint((offset - std::mem::replace(&mut last, offset)).into(), out));
+        return offsets.for_each(|offset| {
+            encode_varint((offset - std::mem::replace(&mut last, offset)).into(), out)
+        });
     }
     let bitmap = RoaringBitmap::from_sorted_iter(offsets).expect("the positions ascend");
     encode_varint(bitmap.serialized_size() as u64, out);
-    bitmap.serialize_into(out.writer()).expect("a growing buffer has room");
+    bitmap
+        .serialize_into(out.writer())
+        .expect("a growing buffer has room");
 }
 
 /// Reads the positions of a term, and passes them to `each` in order.
 fn take_positions(rest: &mut &[u8], mut each: impl FnMut(u32)) -> Option<()> {
     let count = take_varint(rest)?;
     if count > LISTED_MAX as u64 {
-        RoaringBitmap::deserialize_from(take_field(rest)?).ok()?.iter().for_each(each);
+        RoaringBitmap::deserialize_from(take_field(rest)?)
+            .ok()?
+            .iter()
+            .for_each(each);
         return Some(());
     }
     let mut offset = 0u32;
@@ -220,7 +260,8 @@ pub(super) fn open(
     let payload = frame::open_as(kind, "segment", bytes)?.payload;
     let rest = payload.strip_prefix(&*head(index, id));
     let mut rest = rest.ok_or_else(|| Damaged::new("segment", "it belongs to another place"))?;
-    let always = take_set(&mut rest).filter(|always| always.max().is_none_or(|last| is_in_span(id, last)));
+    let always =
+        take_set(&mut rest).filter(|always| always.max().is_none_or(|last| is_in_span(id, last)));
     Ok((always.ok_or_else(malformed)?, payload.slice_ref(rest)))
 }
 
@@ -259,10 +300,20 @@ pub(crate) struct Filter {
 
 impl Segment {
     /// Reads the stored form, and checks that it is this segment of this index.
-    pub(crate) fn decode(bytes: &Bytes, index: EventIndex, id: SegmentId) -> Result<(Self, Filter), Damaged> {
+    pub(crate) fn decode(
+        bytes: &Bytes,
+        index: EventIndex,
+        id: SegmentId,
+    ) -> Result<(Self, Filter), Damaged> {
         let (always, terms) = open(KIND, bytes, index, id)?;
         let (segment, filter) = Self::parse(id, 0, &terms).ok_or_else(malformed)?;
-        Ok((Self { always: always.clone(), ..segment }, Filter { always, ..filter }))
+        Ok((
+            Self {
+                always: always.clone(),
+                ..segment
+            },
+            Filter { always, ..filter },
+        ))
     }
 
     /// Reads stored terms that follow the one with this hash. `always` stays empty.
@@ -280,18 +331,32 @@ impl Segment {
         }
         marks.shrink_to_fit();
         let words = vec![0; hashes.len() / TERMS_PER_WORD + 1];
-        let mut filter = Filter { words, always: RoaringBitmap::new() };
+        let mut filter = Filter {
+            words,
+            always: RoaringBitmap::new(),
+        };
         for hash in hashes {
             let (word, bits) = filter.bits(hash);
             *filter.words.get_mut(word)? |= bits;
         }
-        is_in_span(id, highest).then_some((Self { id, always: RoaringBitmap::new(), terms, marks }, filter))
+        is_in_span(id, highest).then_some((
+            Self {
+                id,
+                always: RoaringBitmap::new(),
+                terms,
+                marks,
+            },
+            filter,
+        ))
     }
 
     /// The positions of a term, counted from the start of the span.
     pub(crate) fn positions(&self, wanted: u64) -> RoaringBitmap {
         let find = || {
-            let mark = self.marks.partition_point(|(before, _)| *before < wanted).saturating_sub(1);
+            let mark = self
+                .marks
+                .partition_point(|(before, _)| *before < wanted)
+                .saturating_sub(1);
             let (mut hash, offset) = *self.marks.get(mark)?;
             let mut rest = self.terms.get(offset..)?;
             loop {
@@ -317,7 +382,9 @@ impl Segment {
 
     /// Size in memory.
     pub(crate) fn bytes(&self) -> usize {
-        self.terms.len() + self.marks.len() * size_of::<(u64, usize)>() + self.always.serialized_size()
+        self.terms.len()
+            + self.marks.len() * size_of::<(u64, usize)>()
+            + self.always.serialized_size()
     }
 }
 
@@ -327,7 +394,10 @@ impl Filter {
         // The terms of a shard have the same upper bits, so they are mixed first.
         let mixed = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let word = usize::try_from(((mixed >> 32) * self.words.len() as u64) >> 32).unwrap_or(0);
-        (word, (0..5).fold(0, |bits, n| bits | 1 << ((hash >> (6 * n)) & 63)))
+        (
+            word,
+            (0..5).fold(0, |bits, n| bits | 1 << ((hash >> (6 * n)) & 63)),
+        )
     }
 
     /// Whether the segment may have a term.
@@ -351,11 +421,22 @@ mod tests {
         let span = index.span(1, 2_048);
         let mut entries = Entries::new(span);
         for position in span.start..span.end {
-            let (id, tags) =
-                (position.to_string(), if position % 3 == 0 { vec![&b"third"[..]; 2] } else { Vec::new() });
+            let (id, tags) = (
+                position.to_string(),
+                if position % 3 == 0 {
+                    vec![&b"third"[..]; 2]
+                } else {
+                    Vec::new()
+                },
+            );
             entries.add_event(
                 position,
-                &Terms { id: Some(id.as_bytes()), tags, is_lost: position == 2_050, ..Terms::default() },
+                &Terms {
+                    id: Some(id.as_bytes()),
+                    tags,
+                    is_lost: position == 2_050,
+                    ..Terms::default()
+                },
             );
         }
         entries.encode(index, index.segments(span)).remove(0)
@@ -367,7 +448,12 @@ mod tests {
         let (id, bytes) = example(index);
         let (segment, filter) = Segment::decode(&bytes, index, id).unwrap();
         assert_eq!(segment.always.iter().collect::<Vec<_>>(), [2]);
-        assert!(segment.positions(Term::Tag.hash(b"third")).iter().eq((1..1_024).step_by(3)));
+        assert!(
+            segment
+                .positions(Term::Tag.hash(b"third"))
+                .iter()
+                .eq((1..1_024).step_by(3))
+        );
         let hash = |position: u32| Term::Id.hash(position.to_string().as_bytes());
         for offset in (0..1_024).filter(|offset| *offset != 2) {
             assert!(
@@ -376,7 +462,12 @@ mod tests {
             );
         }
         assert!((0..2_000).all(|other| segment.positions(hash(other)).is_empty()));
-        assert!((0..2_000).filter(|other| filter.may_have(hash(*other))).count() < 40);
+        assert!(
+            (0..2_000)
+                .filter(|other| filter.may_have(hash(*other)))
+                .count()
+                < 40
+        );
     }
 
     #[test]
@@ -386,19 +477,38 @@ mod tests {
             let mut entries = Entries::new(span);
             for position in span.start..span.end {
                 // The first tag is popular in one child only, and the second in none, but in all together.
-                let tags = [(&b"early"[..], position < 4_100), (b"spread", position % 64 == 0)];
-                let tags = tags.into_iter().filter_map(|(tag, has_it)| has_it.then_some(tag)).collect();
-                entries.add_event(position, &Terms { event_type: Some(b"all"), tags, ..Terms::default() });
+                let tags = [
+                    (&b"early"[..], position < 4_100),
+                    (b"spread", position % 64 == 0),
+                ];
+                let tags = tags
+                    .into_iter()
+                    .filter_map(|(tag, has_it)| has_it.then_some(tag))
+                    .collect();
+                entries.add_event(
+                    position,
+                    &Terms {
+                        event_type: Some(b"all"),
+                        tags,
+                        ..Terms::default()
+                    },
+                );
             }
             entries
         };
         let span = index.span(3, 0);
         let mut merged = Entries::new(span);
         for child in span.children() {
-            let (id, bytes) = of_events(child).encode(index, index.segments(child)).remove(0);
+            let (id, bytes) = of_events(child)
+                .encode(index, index.segments(child))
+                .remove(0);
             merged.add_segment(&Segment::decode(&bytes, index, id).unwrap().0);
         }
-        assert!(merged.bytes() * 5 < of_events(span).bytes(), "{} bytes", merged.bytes());
+        assert!(
+            merged.bytes() * 5 < of_events(span).bytes(),
+            "{} bytes",
+            merged.bytes()
+        );
         assert_eq!(
             merged.encode(index, index.segments(span)),
             of_events(span).encode(index, index.segments(span))
@@ -410,7 +520,17 @@ mod tests {
         let index = EventIndex::new(0);
         let (id, bytes) = example(index);
         assert!(Segment::decode(&bytes, index.renewed(), id).is_err());
-        assert!(Segment::decode(&bytes, index, SegmentId { span: index.span(1, 0), shard: 0 }).is_err());
+        assert!(
+            Segment::decode(
+                &bytes,
+                index,
+                SegmentId {
+                    span: index.span(1, 0),
+                    shard: 0
+                }
+            )
+            .is_err()
+        );
         for at in (0..bytes.len()).step_by(37) {
             let mut flipped = bytes.to_vec();
             flipped[at] ^= 4;

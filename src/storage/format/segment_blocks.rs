@@ -73,7 +73,10 @@ impl StoredSegment {
         }
         let (always, rest) = open(KIND, bytes, index, id)?;
         let blocks = parse_blocks(&rest).ok_or_else(malformed)?;
-        Ok((Self::Divided(Arc::new(Directory { id, always, blocks })), None))
+        Ok((
+            Self::Divided(Arc::new(Directory { id, always, blocks })),
+            None,
+        ))
     }
 
     pub(crate) fn id(&self) -> SegmentId {
@@ -95,7 +98,9 @@ impl StoredSegment {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Whole(segment) => segment.bytes(),
-            Self::Divided(directory) => size_of_val(&*directory.blocks) + directory.always.serialized_size(),
+            Self::Divided(directory) => {
+                size_of_val(&*directory.blocks) + directory.always.serialized_size()
+            }
         }
     }
 }
@@ -108,7 +113,12 @@ fn parse_blocks(mut rest: &[u8]) -> Option<Vec<Block>> {
         let last_hash = hash_before.checked_add(take_varint(&mut rest)?)?;
         let end = start.checked_add(take_varint(&mut rest)?)?;
         let crc = u32::try_from(take_varint(&mut rest)?).ok()?;
-        blocks.push(Block { hash_before, last_hash, bytes: start..end, crc });
+        blocks.push(Block {
+            hash_before,
+            last_hash,
+            bytes: start..end,
+            crc,
+        });
     }
     (!blocks.is_empty()).then_some(blocks)
 }
@@ -139,16 +149,25 @@ impl Divided {
                 encode_varint(number, &mut out);
             }
         }
-        Some(Self { directory: frame::seal_as(KIND, &out), blocks })
+        Some(Self {
+            directory: frame::seal_as(KIND, &out),
+            blocks,
+        })
     }
 }
 
 impl Directory {
     /// The blocks that can have terms with these hashes. They are none if the segment has no hash that is as large.
     pub(crate) fn blocks_with(&self, hashes: &Range<u64>) -> &[Block] {
-        let first = self.blocks.partition_point(|block| block.last_hash < hashes.start);
-        let last = self.blocks.partition_point(|block| block.last_hash < hashes.end - 1);
-        self.blocks.get(first..self.blocks.len().min(last + 1)).unwrap_or_default()
+        let first = self
+            .blocks
+            .partition_point(|block| block.last_hash < hashes.start);
+        let last = self
+            .blocks
+            .partition_point(|block| block.last_hash < hashes.end - 1);
+        self.blocks
+            .get(first..self.blocks.len().min(last + 1))
+            .unwrap_or_default()
     }
 }
 
@@ -157,7 +176,9 @@ impl Block {
     pub(crate) fn decode(&self, id: SegmentId, part: &[u8], from: u64) -> Option<Segment> {
         let start = usize::try_from(self.bytes.start.checked_sub(from)?).ok()?;
         let end = usize::try_from(self.bytes.end - from).ok()?;
-        let terms = part.get(start..end).filter(|terms| crc32c::crc32c(terms) == self.crc)?;
+        let terms = part
+            .get(start..end)
+            .filter(|terms| crc32c::crc32c(terms) == self.crc)?;
         Segment::parse(id, self.hash_before, terms).map(|(segment, _)| segment)
     }
 }
@@ -175,7 +196,14 @@ mod tests {
         for position in span.start..span.end {
             let tags: Vec<_> = (0..9).map(|n| (position * 4 + n).to_string()).collect();
             let tags = tags.iter().map(String::as_bytes).collect();
-            entries.add_event(position, &Terms { tags, is_lost: position == 10, ..Terms::default() });
+            entries.add_event(
+                position,
+                &Terms {
+                    tags,
+                    is_lost: position == 10,
+                    ..Terms::default()
+                },
+            );
         }
         entries.encode(index, index.segments(span)).remove(0)
     }
@@ -201,7 +229,10 @@ mod tests {
         for hash in hashes {
             let found = match directory.blocks_with(&(hash..hash + 1)) {
                 [] => RoaringBitmap::new(),
-                [block] => block.decode(id, &divided.blocks, 0).unwrap().positions(hash),
+                [block] => block
+                    .decode(id, &divided.blocks, 0)
+                    .unwrap()
+                    .positions(hash),
                 several => panic!("{several:?}"),
             };
             assert_eq!(found, whole.positions(hash));
@@ -221,13 +252,20 @@ mod tests {
             Bytes::from(flipped)
         };
         assert!(StoredSegment::decode(&divided.directory, index.renewed(), id).is_err());
-        assert!(Segment::decode(&divided.directory, index, id).is_err(), "as an earlier release reads it");
+        assert!(
+            Segment::decode(&divided.directory, index, id).is_err(),
+            "as an earlier release reads it"
+        );
         for at in 0..divided.directory.len() {
             assert!(StoredSegment::decode(&flipped(&divided.directory, at), index, id).is_err());
             assert!(StoredSegment::decode(&divided.directory.slice(..at), index, id).is_err());
         }
-        let is_damaged =
-            |part: &[u8]| directory.blocks.iter().any(|block| block.decode(id, part, 0).is_none());
+        let is_damaged = |part: &[u8]| {
+            directory
+                .blocks
+                .iter()
+                .any(|block| block.decode(id, part, 0).is_none())
+        };
         assert!(!is_damaged(&divided.blocks));
         for at in 0..divided.blocks.len() {
             assert!(is_damaged(&flipped(&divided.blocks, at)) && is_damaged(&divided.blocks[..at]));

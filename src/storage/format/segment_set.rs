@@ -27,13 +27,25 @@ impl SegmentKeys {
     pub(crate) fn new(stream: &Manifest, index: EventIndex) -> Self {
         Self {
             index,
-            prefix: format!("{}{FOLDER}{}/", key::pages(&stream.hash, stream.header.incarnation), index.id),
+            prefix: format!(
+                "{}{FOLDER}{}/",
+                key::pages(&stream.hash, stream.header.incarnation),
+                index.id
+            ),
         }
     }
 
     /// Prefix of the segments of about the size of a span.
     pub(crate) fn folder(&self, span: Span) -> String {
-        format!("{}{}/", self.prefix, if span.level < self.index.whole_level { "small" } else { "large" })
+        format!(
+            "{}{}/",
+            self.prefix,
+            if span.level < self.index.whole_level {
+                "small"
+            } else {
+                "large"
+            }
+        )
     }
 
     /// Sorts directly before the segments in the folder of a span that begin with it.
@@ -43,7 +55,11 @@ impl SegmentKeys {
 
     pub(crate) fn key(&self, SegmentId { span, shard }: SegmentId) -> String {
         let sign = if span.level < 0 { "m" } else { "" };
-        format!("{}-{sign}{}-{shard:03x}", self.before(span), span.level.unsigned_abs())
+        format!(
+            "{}-{sign}{}-{shard:03x}",
+            self.before(span),
+            span.level.unsigned_abs()
+        )
     }
 
     /// Key of the blocks of a segment, if it is divided.
@@ -60,9 +76,14 @@ impl SegmentKeys {
         let mut parts = key.rsplit('/').next()?.split('-');
         let start = u64::from_str_radix(parts.next()?, 16).ok()?;
         let level = parts.next()?.replace('m', "-").parse().ok()?;
-        let span = (LEVEL_MIN..=LEVEL_MAX).contains(&level).then(|| self.index.span(level, start))?;
-        Some(SegmentId { span, shard: u16::from_str_radix(parts.next()?, 16).ok()? })
-            .filter(|id| self.key(*id) == key)
+        let span = (LEVEL_MIN..=LEVEL_MAX)
+            .contains(&level)
+            .then(|| self.index.span(level, start))?;
+        Some(SegmentId {
+            span,
+            shard: u16::from_str_radix(parts.next()?, 16).ok()?,
+        })
+        .filter(|id| self.key(*id) == key)
     }
 
     /// Whether a key of a stream is that of a segment of another index than its current one.
@@ -85,7 +106,11 @@ pub(crate) struct SegmentSet {
 
 impl SegmentSet {
     pub(crate) fn new(index: EventIndex) -> Self {
-        Self { index, written_ms: BTreeMap::new(), oversized: BTreeSet::new() }
+        Self {
+            index,
+            written_ms: BTreeMap::new(),
+            oversized: BTreeSet::new(),
+        }
     }
 
     pub(crate) fn insert(&mut self, id: SegmentId, written_ms: u64) {
@@ -102,7 +127,9 @@ impl SegmentSet {
 
     /// The time at which the last shard of a span was written, if all exist.
     fn completed_ms(&self, span: Span) -> Option<u64> {
-        self.index.segments(span).try_fold(0, |last, id| Some(*self.written_ms.get(&id)?.max(&last)))
+        self.index
+            .segments(span)
+            .try_fold(0, |last, id| Some(*self.written_ms.get(&id)?.max(&last)))
     }
 
     /// The position up to which complete spans cover a range without a gap.
@@ -120,16 +147,32 @@ impl SegmentSet {
 
     /// Those of the `listed` segments that searches among the records in `held` do not need, each with the time since when. Their records are
     /// gone, or a complete span of a higher level has them.
-    pub(crate) fn unused(&self, listed: &[SegmentId], held: Range<u64>) -> BTreeMap<SegmentId, u64> {
+    pub(crate) fn unused(
+        &self,
+        listed: &[SegmentId],
+        held: Range<u64>,
+    ) -> BTreeMap<SegmentId, u64> {
         let mut completed = BTreeMap::new();
         let mut unused_ms = |id: &SegmentId| {
-            let parents = (id.span.level + 1..=LEVEL_MAX).map(|level| self.index.span(level, id.span.start));
+            let parents =
+                (id.span.level + 1..=LEVEL_MAX).map(|level| self.index.span(level, id.span.start));
             let merged_ms = parents
-                .filter_map(|span| *completed.entry(span).or_insert_with(|| self.completed_ms(span)))
+                .filter_map(|span| {
+                    *completed
+                        .entry(span)
+                        .or_insert_with(|| self.completed_ms(span))
+                })
                 .min();
-            if id.span.end <= held.start { Some(0) } else { merged_ms }
+            if id.span.end <= held.start {
+                Some(0)
+            } else {
+                merged_ms
+            }
         };
-        listed.iter().filter_map(|id| Some((*id, unused_ms(id)?))).collect()
+        listed
+            .iter()
+            .filter_map(|id| Some((*id, unused_ms(id)?)))
+            .collect()
     }
 }
 
@@ -141,13 +184,37 @@ mod tests {
     fn a_segment_is_unused_once_all_shards_of_a_larger_span_exist() {
         let index = EventIndex::tiny(0);
         let (mut set, parent) = (SegmentSet::new(index), index.span(2, 0));
-        let children: Vec<_> = parent.children().map(|span| SegmentId { span, shard: 0 }).collect();
-        children.iter().take(3).for_each(|child| set.insert(*child, 10));
-        index.segments(parent).take(3).for_each(|shard| set.insert(shard, 20));
-        assert_eq!((set.unused(&children, 0..40).len(), set.covered_to(0..40)), (0, 24));
-        assert_eq!(set.unused(&children, 9..40), BTreeMap::from([(children[0], 0)]));
-        set.insert(SegmentId { span: parent, shard: 3 }, 30);
-        assert_eq!(set.unused(&children, 0..40), children.iter().map(|child| (*child, 30)).collect());
+        let children: Vec<_> = parent
+            .children()
+            .map(|span| SegmentId { span, shard: 0 })
+            .collect();
+        children
+            .iter()
+            .take(3)
+            .for_each(|child| set.insert(*child, 10));
+        index
+            .segments(parent)
+            .take(3)
+            .for_each(|shard| set.insert(shard, 20));
+        assert_eq!(
+            (set.unused(&children, 0..40).len(), set.covered_to(0..40)),
+            (0, 24)
+        );
+        assert_eq!(
+            set.unused(&children, 9..40),
+            BTreeMap::from([(children[0], 0)])
+        );
+        set.insert(
+            SegmentId {
+                span: parent,
+                shard: 3,
+            },
+            30,
+        );
+        assert_eq!(
+            set.unused(&children, 0..40),
+            children.iter().map(|child| (*child, 30)).collect()
+        );
         assert_eq!(set.covered_to(0..40), 32);
     }
 }

@@ -82,7 +82,14 @@ impl StoreRecord {
     /// Record of a new store.
     #[must_use]
     pub fn new(id: Incarnation, created_at_ms: u64, probe: Option<ProbeRecord>) -> Self {
-        Self { min_writer: frame::WRITER, id, created_at_ms, probe, express: None, main_url: None }
+        Self {
+            min_writer: frame::WRITER,
+            id,
+            created_at_ms,
+            probe,
+            express: None,
+            main_url: None,
+        }
     }
 
     /// Stored form.
@@ -94,10 +101,24 @@ impl StoreRecord {
     /// Stored form with the number of a format.
     pub(crate) fn encode_as(&self, format: u8) -> Bytes {
         let id = Bytes::copy_from_slice(self.id.as_bytes());
-        let Self { created_at_ms, probe, express, main_url, .. } = self.clone();
-        let proto = StoreProto { id, created_at_ms, probe, express, main_url };
+        let Self {
+            created_at_ms,
+            probe,
+            express,
+            main_url,
+            ..
+        } = self.clone();
+        let proto = StoreProto {
+            id,
+            created_at_ms,
+            probe,
+            express,
+            main_url,
+        };
         let payload = proto.encode_to_vec();
-        frame::build((Kind::Store, format, Place::Main), payload.len(), |out| out.put_slice(&payload))
+        frame::build((Kind::Store, format, Place::Main), payload.len(), |out| {
+            out.put_slice(&payload)
+        })
     }
 
     /// Reads the stored form.
@@ -106,8 +127,21 @@ impl StoreRecord {
         let opened = frame::open(Kind::Store, "store record", bytes)?;
         let proto = StoreProto::decode(opened.payload).map_err(|e| damaged(&e.to_string()))?;
         let id = Incarnation::from_slice(&proto.id).ok_or_else(|| damaged("invalid id"))?;
-        let StoreProto { created_at_ms, probe, express, main_url, .. } = proto;
-        Ok(Self { min_writer: opened.min_writer, id, created_at_ms, probe, express, main_url })
+        let StoreProto {
+            created_at_ms,
+            probe,
+            express,
+            main_url,
+            ..
+        } = proto;
+        Ok(Self {
+            min_writer: opened.min_writer,
+            id,
+            created_at_ms,
+            probe,
+            express,
+            main_url,
+        })
     }
 }
 
@@ -119,16 +153,31 @@ mod tests {
 
     #[test]
     fn the_store_record_round_trips() {
-        let probe = ProbeRecord { version: 7, endpoint: "http://127.0.0.1:9".to_owned(), passed_at_ms: 8 };
+        let probe = ProbeRecord {
+            version: 7,
+            endpoint: "http://127.0.0.1:9".to_owned(),
+            passed_at_ms: 8,
+        };
         assert!(probe.is_of(7, "http://127.0.0.1:9"));
         assert!(!probe.is_of(6, "http://127.0.0.1:9") && !probe.is_of(7, "http://127.0.0.1:8"));
         let id = Incarnation::fresh();
         let new = StoreRecord::new(id, 9, None);
         let main_url = Some("s3://main".to_owned());
-        let express = Some(ExpressRecord { id: "x".to_owned(), url: "s3://express".to_owned() });
-        for store in
-            [StoreRecord { probe: Some(probe), ..new.clone() }, StoreRecord { express, main_url, ..new }]
-        {
+        let express = Some(ExpressRecord {
+            id: "x".to_owned(),
+            url: "s3://express".to_owned(),
+        });
+        for store in [
+            StoreRecord {
+                probe: Some(probe),
+                ..new.clone()
+            },
+            StoreRecord {
+                express,
+                main_url,
+                ..new
+            },
+        ] {
             assert_eq!(StoreRecord::decode(&store.encode()), Ok(store));
         }
     }

@@ -112,24 +112,41 @@ pub fn encode<'a>(
     let batches = batches.map(|SubmittedBatch { input, session }| BatchProto {
         records: input.records().to_vec(),
         match_seq_num: input.match_seq_num,
-        fencing_token: input.fencing_token.as_ref().map(|token| token.as_str().to_owned()),
+        fencing_token: input
+            .fencing_token
+            .as_ref()
+            .map(|token| token.as_str().to_owned()),
         conditions: input.conditions.as_deref().map(ConditionsProto::from),
         session,
         metered_bytes: input.is_encrypted().then(|| input.metered_bytes()),
         guard: input.guard.as_deref().map(GuardProto::from),
     });
-    let proto = SubmissionProto { incarnation: to_bytes(incarnation), batches: batches.collect() };
+    let proto = SubmissionProto {
+        incarnation: to_bytes(incarnation),
+        batches: batches.collect(),
+    };
     // An earlier release would commit the batch without its guard (I-37).
-    let min_writer =
-        if proto.batches.iter().any(|batch| batch.guard.is_some()) { INDEXED_WRITER } else { WRITER };
-    frame::build_for(min_writer, (Kind::Submission, 1, Place::Main), proto.encoded_len(), |out| {
-        proto.encode(out).expect("a growing buffer has room");
-    })
+    let min_writer = if proto.batches.iter().any(|batch| batch.guard.is_some()) {
+        INDEXED_WRITER
+    } else {
+        WRITER
+    };
+    frame::build_for(
+        min_writer,
+        (Kind::Submission, 1, Place::Main),
+        proto.encoded_len(),
+        |out| {
+            proto.encode(out).expect("a growing buffer has room");
+        },
+    )
 }
 
 /// Reads the stored form, and checks that it belongs to this incarnation. A newer version may have conditions that this one
 /// does not know.
-pub fn decode(bytes: &Bytes, incarnation: Incarnation) -> Result<Vec<SubmittedBatch<AppendInput>>, Damaged> {
+pub fn decode(
+    bytes: &Bytes,
+    incarnation: Incarnation,
+) -> Result<Vec<SubmittedBatch<AppendInput>>, Damaged> {
     let opened = frame::open(Kind::Submission, "submission", bytes)?;
     if opened.min_writer > INDEXED_WRITER {
         return Err(damaged("it was written by a newer version: update Leat"));
@@ -142,18 +159,28 @@ pub fn decode(bytes: &Bytes, incarnation: Incarnation) -> Result<Vec<SubmittedBa
         let input = match batch.conditions {
             Some(conditions) => AppendInput::with_conditions(batch.records, conditions.try_into()?),
             None => {
-                let token = batch.fencing_token.map(FencingToken::new).transpose().map_err(damaged)?;
+                let token = batch
+                    .fencing_token
+                    .map(FencingToken::new)
+                    .transpose()
+                    .map_err(damaged)?;
                 match batch.metered_bytes {
                     None => AppendInput::new(batch.records, batch.match_seq_num, token),
-                    Some(metered) => {
-                        Ok(AppendInput::encrypted(batch.records, metered, batch.match_seq_num, token))
-                    }
+                    Some(metered) => Ok(AppendInput::encrypted(
+                        batch.records,
+                        metered,
+                        batch.match_seq_num,
+                        token,
+                    )),
                 }
             }
         };
         let mut input = input.map_err(damaged)?;
         input.guard = batch.guard.map(Guard::try_from).transpose()?.map(Box::new);
-        Ok(SubmittedBatch { input, session: batch.session })
+        Ok(SubmittedBatch {
+            input,
+            session: batch.session,
+        })
     };
     proto.batches.into_iter().map(batch).collect()
 }
@@ -171,12 +198,22 @@ fn to_incarnation(bytes: &Bytes) -> Result<Incarnation, Damaged> {
 }
 
 impl From<&Guard> for GuardProto {
-    fn from(Guard { index, searched_from, searched_to, query, id }: &Guard) -> Self {
+    fn from(
+        Guard {
+            index,
+            searched_from,
+            searched_to,
+            query,
+            id,
+        }: &Guard,
+    ) -> Self {
         Self {
             index: Bytes::copy_from_slice(index.as_bytes()),
             searched_from: *searched_from,
             searched_to: *searched_to,
-            query: query.as_ref().map(|query| serde_json::to_string(query).expect("a query is JSON")),
+            query: query
+                .as_ref()
+                .map(|query| serde_json::to_string(query).expect("a query is JSON")),
             id: id.clone(),
         }
     }
@@ -186,11 +223,28 @@ impl TryFrom<GuardProto> for Guard {
     type Error = Damaged;
 
     fn try_from(
-        GuardProto { index, searched_from, searched_to, query, id }: GuardProto,
+        GuardProto {
+            index,
+            searched_from,
+            searched_to,
+            query,
+            id,
+        }: GuardProto,
     ) -> Result<Self, Damaged> {
-        let index = ObjectId::from_slice(&index).ok_or_else(|| damaged("invalid id of an index"))?;
-        let query = query.as_deref().map(serde_json::from_str).transpose().map_err(damaged)?;
-        Ok(Self { index, searched_from, searched_to, query, id })
+        let index =
+            ObjectId::from_slice(&index).ok_or_else(|| damaged("invalid id of an index"))?;
+        let query = query
+            .as_deref()
+            .map(serde_json::from_str)
+            .transpose()
+            .map_err(damaged)?;
+        Ok(Self {
+            index,
+            searched_from,
+            searched_to,
+            query,
+            id,
+        })
     }
 }
 
@@ -208,12 +262,18 @@ impl From<&AppendConditions> for ConditionsProto {
             CreationPart::Final(incarnation) => (Some(incarnation), true),
         };
         Self {
-            content_type: conditions.content_type.as_ref().map(|of| of.as_str().to_owned()),
+            content_type: conditions
+                .content_type
+                .as_ref()
+                .map(|of| of.as_str().to_owned()),
             malformed: conditions.malformed.clone(),
             producer_id: producer.map(|producer| producer.id().to_owned()),
             producer_epoch: producer.map_or(0, |producer| producer.epoch),
             producer_seq: producer.map_or(0, |producer| producer.seq),
-            writer_seq: conditions.writer_seq.as_ref().map(|seq| seq.as_bytes().clone()),
+            writer_seq: conditions
+                .writer_seq
+                .as_ref()
+                .map(|seq| seq.as_bytes().clone()),
             closes: conditions.closing == Closing::Close,
             expects_state: conditions.expected.is_some(),
             expected: conditions.expected.iter().flatten().map(state).collect(),
@@ -230,16 +290,42 @@ impl TryFrom<ConditionsProto> for AppendConditions {
         let producer = |id: String| Producer::new(&id, proto.producer_epoch, proto.producer_seq);
         let state = |state: &StateProto| {
             let incarnation = to_incarnation(&state.incarnation)?;
-            Ok(StateTag { incarnation, tail: state.tail, is_closed: state.is_closed })
+            Ok(StateTag {
+                incarnation,
+                tail: state.tail,
+                is_closed: state.is_closed,
+            })
         };
-        let expected = proto.expected.iter().map(state).collect::<Result<Vec<_>, Damaged>>()?;
+        let expected = proto
+            .expected
+            .iter()
+            .map(state)
+            .collect::<Result<Vec<_>, Damaged>>()?;
         let creation = proto.creation.as_ref().map(to_incarnation).transpose()?;
         Ok(Self {
-            content_type: proto.content_type.as_deref().map(ContentType::new).transpose().map_err(damaged)?,
+            content_type: proto
+                .content_type
+                .as_deref()
+                .map(ContentType::new)
+                .transpose()
+                .map_err(damaged)?,
             malformed: proto.malformed,
-            producer: proto.producer_id.map(producer).transpose().map_err(damaged)?,
-            writer_seq: proto.writer_seq.as_deref().map(WriterSeq::new).transpose().map_err(damaged)?,
-            closing: if proto.closes { Closing::Close } else { Closing::KeepOpen },
+            producer: proto
+                .producer_id
+                .map(producer)
+                .transpose()
+                .map_err(damaged)?,
+            writer_seq: proto
+                .writer_seq
+                .as_deref()
+                .map(WriterSeq::new)
+                .transpose()
+                .map_err(damaged)?,
+            closing: if proto.closes {
+                Closing::Close
+            } else {
+                Closing::KeepOpen
+            },
             expected: proto.expects_state.then_some(expected),
             creation_part: match creation {
                 None => CreationPart::None,
@@ -259,44 +345,88 @@ mod tests {
 
     fn round_trip(inputs: &[AppendInput]) {
         let batches = || inputs.iter().zip([None, Some(3)].into_iter().cycle());
-        let encoded =
-            encode(INCARNATION, batches().map(|(input, session)| SubmittedBatch { input, session }));
+        let encoded = encode(
+            INCARNATION,
+            batches().map(|(input, session)| SubmittedBatch { input, session }),
+        );
         let decoded = decode(&encoded, INCARNATION).expect("whole");
-        let wanted = batches().map(|(input, session)| SubmittedBatch { input: input.clone(), session });
+        let wanted = batches().map(|(input, session)| SubmittedBatch {
+            input: input.clone(),
+            session,
+        });
         assert_eq!(decoded, wanted.collect::<Vec<_>>());
-        assert!(decode(&encoded, Incarnation::from_bytes([8; 16])).is_err(), "another stream");
+        assert!(
+            decode(&encoded, Incarnation::from_bytes([8; 16])).is_err(),
+            "another stream"
+        );
         // Each cut costs a checksum, and those within one long body are alike.
-        for at in (0..encoded.len()).filter(|at| *at < 1_000 || at % 1_000 == 0 || at + 1_000 > encoded.len())
+        for at in (0..encoded.len())
+            .filter(|at| *at < 1_000 || at % 1_000 == 0 || at + 1_000 > encoded.len())
         {
-            assert!(decode(&encoded.slice(..at), INCARNATION).is_err(), "cut at {at}");
+            assert!(
+                decode(&encoded.slice(..at), INCARNATION).is_err(),
+                "cut at {at}"
+            );
         }
     }
 
     #[test]
     fn submissions_keep_every_field_of_a_batch() {
-        let header = |name: &'static str| Header { name: name.into(), value: "fence".into() };
+        let header = |name: &'static str| Header {
+            name: name.into(),
+            value: "fence".into(),
+        };
         let records = |headers| {
             vec![
-                Record { timestamp: Some(u64::MAX), headers, body: "a".into() },
-                Record { timestamp: Some(0), headers: vec![], body: "".into() },
-                Record { timestamp: None, headers: vec![header("x"), header("x")], body: "b".into() },
+                Record {
+                    timestamp: Some(u64::MAX),
+                    headers,
+                    body: "a".into(),
+                },
+                Record {
+                    timestamp: Some(0),
+                    headers: vec![],
+                    body: "".into(),
+                },
+                Record {
+                    timestamp: None,
+                    headers: vec![header("x"), header("x")],
+                    body: "b".into(),
+                },
             ]
         };
         let token = |text: &str| FencingToken::new(text.to_owned()).expect("short");
-        let new = |seq, token| AppendInput::new(records(vec![header("")]), seq, token).expect("valid");
-        round_trip(&[new(None, None), new(Some(0), Some(token(""))), new(Some(u64::MAX), Some(token("t")))]);
+        let new =
+            |seq, token| AppendInput::new(records(vec![header("")]), seq, token).expect("valid");
+        round_trip(&[
+            new(None, None),
+            new(Some(0), Some(token(""))),
+            new(Some(u64::MAX), Some(token("t"))),
+        ]);
     }
 
     /// An encrypted record is larger than the limit for plain ones.
     #[test]
     fn submissions_keep_encrypted_batches_of_the_largest_size() {
-        let record = Record { body: vec![7; 1024 * 1024 + 60].into(), ..Record::default() };
-        round_trip(&[AppendInput::encrypted(vec![record], 1024 * 1024, Some(3), None)]);
+        let record = Record {
+            body: vec![7; 1024 * 1024 + 60].into(),
+            ..Record::default()
+        };
+        round_trip(&[AppendInput::encrypted(
+            vec![record],
+            1024 * 1024,
+            Some(3),
+            None,
+        )]);
     }
 
     #[test]
     fn submissions_keep_every_condition() {
-        let tag = StateTag { incarnation: INCARNATION, tail: 3, is_closed: true };
+        let tag = StateTag {
+            incarnation: INCARNATION,
+            tail: 3,
+            is_closed: true,
+        };
         let all = AppendConditions {
             content_type: Some(ContentType::new("text/plain; charset=utf-8").expect("valid")),
             malformed: Some(String::new()),

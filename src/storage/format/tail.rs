@@ -57,7 +57,11 @@ pub struct Tail(pub Vec<InlineCommit>);
 impl Clone for Tail {
     /// Leaves room for a commit, because most copies get one.
     fn clone(&self) -> Self {
-        let mut commits = Vec::with_capacity(if self.0.is_empty() { 0 } else { self.0.len() + 1 });
+        let mut commits = Vec::with_capacity(if self.0.is_empty() {
+            0
+        } else {
+            self.0.len() + 1
+        });
         commits.extend_from_slice(&self.0);
         Self(commits)
     }
@@ -79,7 +83,8 @@ impl Tail {
     /// Encoded size of the commits from this index on.
     fn bytes_from(&self, first: usize) -> usize {
         let before = first.checked_sub(1).and_then(|index| self.0.get(index));
-        let (mut arrival, mut timestamp) = before.map_or((0, 0), |of| (of.arrival_ms, of.last_timestamp));
+        let (mut arrival, mut timestamp) =
+            before.map_or((0, 0), |of| (of.arrival_ms, of.last_timestamp));
         let mut bytes = 0;
         for commit in self.0.iter().skip(first) {
             bytes += commit.bytes_after(arrival, timestamp);
@@ -100,8 +105,13 @@ impl Tail {
     fn shared_commits(&self, other: &[InlineCommit]) -> usize {
         // Runs are never empty, and commits leave at the front only. So the same buffer at the same position is the same
         // commit, and so are all before it.
-        let is_shared = |(old, new): (&InlineCommit, &InlineCommit)| std::ptr::eq(&*old.run, &*new.run);
-        other.iter().zip(&self.0).rposition(is_shared).map_or(0, |last| last + 1)
+        let is_shared =
+            |(old, new): (&InlineCommit, &InlineCommit)| std::ptr::eq(&*old.run, &*new.run);
+        other
+            .iter()
+            .zip(&self.0)
+            .rposition(is_shared)
+            .map_or(0, |last| last + 1)
     }
 
     /// A copy in the memory of `earlier`, a tail of the same stream. Commits that both begin with are not copied again.
@@ -119,7 +129,9 @@ impl Tail {
     pub(crate) fn push(&mut self, commit: InlineCommit) {
         self.0.reserve_exact(1);
         self.0.push(commit);
-        let ([.., newest], []) = self.0.as_chunks_mut::<PACKED_COMMITS>() else { return };
+        let ([.., newest], []) = self.0.as_chunks_mut::<PACKED_COMMITS>() else {
+            return;
+        };
         if newest.iter().map(|commit| commit.run.len()).sum::<usize>() <= PACKED_BYTES_MAX {
             let mut packed = Bytes::from(newest.each_ref().map(|commit| &commit.run[..]).concat());
             for commit in newest {
@@ -160,7 +172,10 @@ impl Tail {
             let (count, metered_bytes) = (get_varint(&mut rest)?, get_varint(&mut rest)?);
             let length = usize::try_from(get_varint(&mut rest)?).unwrap_or(usize::MAX);
             if count == 0 || length > rest.remaining() {
-                return Err(Damaged::new("inline tail", "a commit has an invalid length or count"));
+                return Err(Damaged::new(
+                    "inline tail",
+                    "a commit has an invalid length or count",
+                ));
             }
             let run = rest.split_to(length);
             commits.push(InlineCommit {

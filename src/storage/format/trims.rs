@@ -16,7 +16,10 @@ impl LogState {
         if to <= self.last_trim() {
             return;
         }
-        let trim = PendingTrim { to, at_ms: now_ms.saturating_add(TRIM_DELAY_MS) };
+        let trim = PendingTrim {
+            to,
+            at_ms: now_ms.saturating_add(TRIM_DELAY_MS),
+        };
         if self.pending_trims.len() == PENDING_MAX {
             // The one before keeps its time, so that frequent trims take effect, too.
             self.pending_trims.pop();
@@ -27,8 +30,13 @@ impl LogState {
     /// Sequence number of the first record that is not trimmed at this time.
     #[must_use]
     pub fn trimmed_to(&self, now_ms: u64) -> u64 {
-        let effective = self.pending_trims.iter().filter(|trim| trim.at_ms <= now_ms);
-        effective.map(|trim| trim.to).fold(self.trim_point, u64::max)
+        let effective = self
+            .pending_trims
+            .iter()
+            .filter(|trim| trim.at_ms <= now_ms);
+        effective
+            .map(|trim| trim.to)
+            .fold(self.trim_point, u64::max)
     }
 
     /// The trim point when all trims have taken effect.
@@ -40,7 +48,8 @@ impl LogState {
     /// Moves the trim point to where it is at this time.
     pub fn settle_trims(&mut self, now_ms: u64) {
         self.trim_point = self.trimmed_to(now_ms);
-        self.pending_trims.retain(|trim| trim.at_ms > now_ms && trim.to > self.trim_point);
+        self.pending_trims
+            .retain(|trim| trim.at_ms > now_ms && trim.to > self.trim_point);
     }
 }
 
@@ -50,10 +59,21 @@ mod tests {
 
     #[test]
     fn a_trim_takes_effect_after_its_delay() {
-        let mut log = LogState { next_seq_num: 100, trim_point: 3, ..LogState::default() };
+        let mut log = LogState {
+            next_seq_num: 100,
+            trim_point: 3,
+            ..LogState::default()
+        };
         log.trim_later(10, 1_000);
         log.trim_later(5, 2_000);
-        assert_eq!((log.trimmed_to(10_999), log.trimmed_to(11_000), log.last_trim()), (3, 10, 10));
+        assert_eq!(
+            (
+                log.trimmed_to(10_999),
+                log.trimmed_to(11_000),
+                log.last_trim()
+            ),
+            (3, 10, 10)
+        );
         log.settle_trims(10_999);
         assert_eq!((log.trim_point, log.pending_trims.len()), (3, 1));
         log.settle_trims(11_000);
@@ -62,7 +82,10 @@ mod tests {
 
     #[test]
     fn frequent_trims_take_effect_and_need_little_space() {
-        let mut log = LogState { next_seq_num: 10_000, ..LogState::default() };
+        let mut log = LogState {
+            next_seq_num: 10_000,
+            ..LogState::default()
+        };
         for second in 1..1_000u64 {
             let now_ms = second * 1_000;
             log.settle_trims(now_ms);

@@ -46,7 +46,11 @@ impl UsageStream {
     #[must_use]
     pub fn identity(self) -> Identity {
         let name = StreamName::try_from(self.name()).expect("it is a valid name");
-        Identity { kind: StreamKind::S2, container: INTERNAL, name }
+        Identity {
+            kind: StreamKind::S2,
+            container: INTERNAL,
+            name,
+        }
     }
 
     /// Whether this is the identity of the stream.
@@ -127,17 +131,33 @@ impl Usage {
     /// Counts something that happens at this time, in seconds since the Unix epoch.
     pub fn count(&mut self, container: Incarnation, secs: u64, amounts: &[(Counter, i64)]) {
         let counted = &mut self.0.entry(container).or_default().counted;
-        add_amounts(counted.entry(Interval::Minute.start_of(secs)).or_default(), amounts.iter().copied());
+        add_amounts(
+            counted.entry(Interval::Minute.start_of(secs)).or_default(),
+            amounts.iter().copied(),
+        );
     }
 
     /// Adds usage, summed up by intervals of this length.
     pub fn add(&mut self, other: Self, interval: Interval) {
-        for (container, ContainerUsage { name, counted, contents }) in other.0 {
+        for (
+            container,
+            ContainerUsage {
+                name,
+                counted,
+                contents,
+            },
+        ) in other.0
+        {
             let own = self.0.entry(container).or_default();
             own.name = name.or(own.name.take());
             own.contents = contents.or(own.contents);
             for (start_secs, amounts) in counted {
-                add_amounts(own.counted.entry(interval.start_of(start_secs)).or_default(), amounts);
+                add_amounts(
+                    own.counted
+                        .entry(interval.start_of(start_secs))
+                        .or_default(),
+                    amounts,
+                );
             }
         }
     }
@@ -160,7 +180,10 @@ impl Usage {
         let others: Vec<_> = containers.skip(containers_max).copied().collect();
         for container in others {
             let counted = self.0.remove(&container).unwrap_or_default().counted;
-            let rest = ContainerUsage { counted, ..ContainerUsage::default() };
+            let rest = ContainerUsage {
+                counted,
+                ..ContainerUsage::default()
+            };
             self.add(Self(BTreeMap::from([(INTERNAL, rest)])), Interval::Minute);
         }
     }
@@ -218,7 +241,12 @@ impl UsageRecord {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let proto = UsageProto {
-            containers: self.usage.0.iter().map(|(id, usage)| container_to_proto(*id, usage)).collect(),
+            containers: self
+                .usage
+                .0
+                .iter()
+                .map(|(id, usage)| container_to_proto(*id, usage))
+                .collect(),
             summed_up_to: self.summed_up_to,
             complete_at: self.complete_at,
         };
@@ -239,8 +267,16 @@ impl UsageRecord {
                 Entry::Occupied(_) => return Err(damaged(format!("{incarnation} occurs twice"))),
             };
         }
-        let UsageProto { summed_up_to, complete_at, .. } = proto;
-        Ok(Self { usage: Usage(usage), summed_up_to, complete_at })
+        let UsageProto {
+            summed_up_to,
+            complete_at,
+            ..
+        } = proto;
+        Ok(Self {
+            usage: Usage(usage),
+            summed_up_to,
+            complete_at,
+        })
     }
 }
 
@@ -257,13 +293,23 @@ fn container_to_proto(incarnation: Incarnation, usage: &ContainerUsage) -> Conta
     ContainerProto {
         incarnation: Bytes::copy_from_slice(incarnation.as_bytes()),
         kind,
-        name: usage.name.as_ref().map(|name| name.as_str().to_owned()).unwrap_or_default(),
+        name: usage
+            .name
+            .as_ref()
+            .map(|name| name.as_str().to_owned())
+            .unwrap_or_default(),
         counted: usage.counted.iter().map(interval).collect(),
-        contents: usage.contents.map(|Contents { bytes, streams, counted_secs }| ContentsProto {
-            bytes,
-            streams,
-            counted_minute: counted_secs / MINUTE_SECS,
-        }),
+        contents: usage.contents.map(
+            |Contents {
+                 bytes,
+                 streams,
+                 counted_secs,
+             }| ContentsProto {
+                bytes,
+                streams,
+                counted_minute: counted_secs / MINUTE_SECS,
+            },
+        ),
     }
 }
 
@@ -280,21 +326,37 @@ fn container_from_proto(proto: ContainerProto) -> Result<ContainerUsage, Damaged
         return Err(damaged("invalid name"));
     }
     let mut counted = Intervals::new();
-    for IntervalProto { minute, counters, amounts } in proto.counted {
+    for IntervalProto {
+        minute,
+        counters,
+        amounts,
+    } in proto.counted
+    {
         if counters.len() != amounts.len() {
             return Err(damaged("the number of counters and amounts differs"));
         }
-        let start_secs = minute.checked_mul(MINUTE_SECS).ok_or_else(|| damaged("invalid time"))?;
+        let start_secs = minute
+            .checked_mul(MINUTE_SECS)
+            .ok_or_else(|| damaged("invalid time"))?;
         let known = counters.into_iter().zip(amounts);
-        let known = known.filter_map(|(number, amount)| Some((Counter::from_number(number)?, amount)));
+        let known =
+            known.filter_map(|(number, amount)| Some((Counter::from_number(number)?, amount)));
         counted.insert(start_secs, known.collect());
     }
     let contents = proto.contents.map(|contents| {
         let counted_secs = contents.counted_minute.checked_mul(MINUTE_SECS);
         let counted_secs = counted_secs.ok_or_else(|| damaged("invalid time of a count"))?;
-        Ok(Contents { bytes: contents.bytes, streams: contents.streams, counted_secs })
+        Ok(Contents {
+            bytes: contents.bytes,
+            streams: contents.streams,
+            counted_secs,
+        })
     });
-    Ok(ContainerUsage { name, counted, contents: contents.transpose()? })
+    Ok(ContainerUsage {
+        name,
+        counted,
+        contents: contents.transpose()?,
+    })
 }
 
 #[cfg(test)]
@@ -308,34 +370,44 @@ pub(crate) mod tests {
     }
 
     fn basin(name: &str) -> Option<ContainerName> {
-        Some(ContainerName::Basin(BasinName::try_from(name).expect("valid")))
+        Some(ContainerName::Basin(
+            BasinName::try_from(name).expect("valid"),
+        ))
     }
 
     /// Usage of some containers within a few hours.
     fn usage() -> impl Strategy<Value = Usage> {
         let counter = (0..Counter::ALL.len()).prop_map(|at| Counter::ALL[at]);
         let amounts = prop::collection::btree_map(counter, any::<i32>().prop_map(i64::from), 0..4);
-        let counted = prop::collection::btree_map((0u64..300).prop_map(|minute| minute * 60), amounts, 0..5);
-        let name = prop::option::of("[a-z]{8,12}").prop_map(|name| name.and_then(|name| basin(&name)));
-        let contents = prop::option::of((any::<i32>(), any::<i32>(), 0u64..300)).prop_map(|contents| {
-            contents.map(|(bytes, streams, minute)| Contents {
-                bytes: bytes.into(),
-                streams: streams.into(),
-                counted_secs: minute * 60,
-            })
-        });
-        let container = (name, counted, contents).prop_map(|(name, counted, contents)| ContainerUsage {
-            name,
-            counted,
-            contents,
-        });
+        let counted =
+            prop::collection::btree_map((0u64..300).prop_map(|minute| minute * 60), amounts, 0..5);
+        let name =
+            prop::option::of("[a-z]{8,12}").prop_map(|name| name.and_then(|name| basin(&name)));
+        let contents =
+            prop::option::of((any::<i32>(), any::<i32>(), 0u64..300)).prop_map(|contents| {
+                contents.map(|(bytes, streams, minute)| Contents {
+                    bytes: bytes.into(),
+                    streams: streams.into(),
+                    counted_secs: minute * 60,
+                })
+            });
+        let container =
+            (name, counted, contents).prop_map(|(name, counted, contents)| ContainerUsage {
+                name,
+                counted,
+                contents,
+            });
         prop::collection::btree_map((1u8..6).prop_map(id), container, 0..5).prop_map(Usage)
     }
 
     /// Sum of every counter over all containers and times.
     pub(crate) fn totals(usage: &Usage) -> Amounts {
         let mut totals = Amounts::new();
-        for amounts in usage.0.values().flat_map(|container| container.counted.values()) {
+        for amounts in usage
+            .0
+            .values()
+            .flat_map(|container| container.counted.values())
+        {
             add_amounts(&mut totals, amounts.clone());
         }
         totals
@@ -382,14 +454,32 @@ pub(crate) mod tests {
         let mut older = Contents::default();
         older.add(&Intervals::from([(60, change(5)), (120, change(7))]));
         assert_eq!(older, Contents::default(), "a part would be wrong");
-        let counted = Contents { bytes: 100, streams: 3, counted_secs: 120 };
+        let counted = Contents {
+            bytes: 100,
+            streams: 3,
+            counted_secs: 120,
+        };
         let mut after = counted;
         after.add(&Intervals::from([(60, change(5)), (120, change(7))]));
-        assert_eq!(after, Contents { bytes: 107, streams: 4, ..counted });
+        assert_eq!(
+            after,
+            Contents {
+                bytes: 107,
+                streams: 4,
+                ..counted
+            }
+        );
         let mut created = change(5);
         created.insert(Counter::Created, 1);
         let mut new = Contents::default();
         new.add(&Intervals::from([(60, created), (120, change(7))]));
-        assert_eq!(new, Contents { bytes: 12, streams: 2, counted_secs: 60 });
+        assert_eq!(
+            new,
+            Contents {
+                bytes: 12,
+                streams: 2,
+                counted_secs: 60
+            }
+        );
     }
 }

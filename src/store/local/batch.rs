@@ -65,23 +65,38 @@ pub(super) fn name_of(number: u64) -> String {
 
 /// Number in the last part of a key, if that is one.
 pub(super) fn number_of(name: &str) -> Option<u64> {
-    u64::from_str_radix(name, 16).ok().filter(|number| name_of(*number) == name)
+    u64::from_str_radix(name, 16)
+        .ok()
+        .filter(|number| name_of(*number) == name)
 }
 
 impl Batch {
     /// Creates the files for these numbers in the store at `root`.
     pub(super) fn create(root: &Path, parent: &str, numbers: Range<u64>) -> io::Result<Self> {
-        let name = [&parent.replace('/', SEPARATOR), SEPARATOR, &Version::fresh().hex()].concat();
+        let name = [
+            &parent.replace('/', SEPARATOR),
+            SEPARATOR,
+            &Version::fresh().hex(),
+        ]
+        .concat();
         let path = root.join(OWN_FOLDER).join(BATCHES).join(name);
         let create = || {
             file::create_folders(root, &path)?;
-            numbers.map(name_of).try_for_each(|name| File::create_new(path.join(name)).map(drop))?;
+            numbers
+                .map(name_of)
+                .try_for_each(|name| File::create_new(path.join(name)).map(drop))?;
             // The parent folders, too: the process that created them may have been killed before it synced them.
-            path.ancestors().take_while(|folder| folder.starts_with(root)).try_for_each(file::sync_folder)
+            path.ancestors()
+                .take_while(|folder| folder.starts_with(root))
+                .try_for_each(file::sync_folder)
         };
         // If this fails too, the files stay until an object of that folder is deleted.
         create().inspect_err(|_| drop(std::fs::remove_dir_all(&path)))?;
-        Ok(Self { path, parent: parent.to_owned(), objects: root.join(parent) })
+        Ok(Self {
+            path,
+            parent: parent.to_owned(),
+            objects: root.join(parent),
+        })
     }
 
     /// The batches of all processes, also of those that have ended.
@@ -89,7 +104,11 @@ impl Batch {
         let folder = root.join(OWN_FOLDER).join(BATCHES);
         let parse = |name: String| {
             let parent = name.rsplit_once(SEPARATOR)?.0.replace(SEPARATOR, "/");
-            is_key(&parent).then(|| Self { path: folder.join(name), objects: root.join(&parent), parent })
+            is_key(&parent).then(|| Self {
+                path: folder.join(name),
+                objects: root.join(&parent),
+                parent,
+            })
         };
         Ok(names_in(&folder)?.into_iter().filter_map(parse).collect())
     }
@@ -101,8 +120,13 @@ impl Batch {
         // Another process may have removed the batch. While the file is locked, none restores it.
         let opened = OpenOptions::new().write(true).open(&own).ok();
         // A file with a second link belongs to a copy of the store, too, such as one made by `cp -al`.
-        let is_own = |opened: &File| opened.metadata().is_ok_and(|metadata| metadata.nlink() == 1);
-        let Some(mut opened) = opened.filter(|opened| is_own(opened) && opened.try_lock().is_ok()) else {
+        let is_own = |opened: &File| {
+            opened
+                .metadata()
+                .is_ok_and(|metadata| metadata.nlink() == 1)
+        };
+        let Some(mut opened) = opened.filter(|opened| is_own(opened) && opened.try_lock().is_ok())
+        else {
             return Ok(Written::Withdrawn);
         };
         let version = Version::with_checksum(&self.key(&name), content);
@@ -112,7 +136,10 @@ impl Batch {
             Err(_) => Ok(Written::Withdrawn),
         };
         if !matches!(written, Ok(Written::Created(_))) {
-            opened.set_len(0).and_then(|()| opened.sync_all()).map_err(Failure::after("empty", &own))?;
+            opened
+                .set_len(0)
+                .and_then(|()| opened.sync_all())
+                .map_err(Failure::after("empty", &own))?;
         }
         // A child process may have inherited the file.
         let _ = opened.unlock();
@@ -122,30 +149,42 @@ impl Batch {
     /// Gives a whole file its key.
     fn link(&self, name: &str, version: Version) -> Result<Written> {
         use io::ErrorKind::{AlreadyExists, NotFound, QuotaExceeded, StorageFull};
-        let Some(_lock) = self.lock()? else { return Ok(Written::Withdrawn) };
-        Ok(match std::fs::hard_link(self.path.join(name), self.objects.join(name)).map_err(|e| e.kind()) {
-            Ok(()) => Written::Created(version),
-            Err(AlreadyExists | NotFound | QuotaExceeded | StorageFull) => Written::Withdrawn,
-            Err(_) => Written::Unsupported,
-        })
+        let Some(_lock) = self.lock()? else {
+            return Ok(Written::Withdrawn);
+        };
+        Ok(
+            match std::fs::hard_link(self.path.join(name), self.objects.join(name))
+                .map_err(|e| e.kind())
+            {
+                Ok(()) => Written::Created(version),
+                Err(AlreadyExists | NotFound | QuotaExceeded | StorageFull) => Written::Withdrawn,
+                Err(_) => Written::Unsupported,
+            },
+        )
     }
 
     /// Creates the objects whose files are whole, but have no link. Changes nothing if there are none.
     pub(super) fn restore(&self) -> Result<()> {
         for name in self.names()? {
             let (own, path) = (self.path.join(&name), self.objects.join(&name));
-            let lost = || unless_absent(self.open_if_lost(&name)).map_err(Failure::before("read", &own));
+            let lost =
+                || unless_absent(self.open_if_lost(&name)).map_err(Failure::before("read", &own));
             if lost()?.is_none() {
                 continue;
             }
             // The folder was on disk before the batch. If it is missing, it was removed on purpose.
             let Some(_lock) = self.lock()? else { break };
             let Some(opened) = lost()? else { continue };
-            let link = |()| std::fs::hard_link(&own, &path).or_else(|_| std::fs::rename(&own, &path));
+            let link =
+                |()| std::fs::hard_link(&own, &path).or_else(|_| std::fs::rename(&own, &path));
             // Its writer may have been killed before the sync.
             let linked = unless_absent(opened.sync_all().and_then(link));
-            linked
-                .map_err(|source| Failure::Refused(Box::new(NotRestored { path: path.clone(), source })))?;
+            linked.map_err(|source| {
+                Failure::Refused(Box::new(NotRestored {
+                    path: path.clone(),
+                    source,
+                }))
+            })?;
             sync_parent(&path)?;
         }
         Ok(())
@@ -154,7 +193,8 @@ impl Batch {
     /// Opens a file if its key is free, it is whole, and its writer has finished with it.
     fn open_if_lost(&self, name: &str) -> io::Result<Option<File>> {
         let own = self.path.join(name);
-        if std::fs::metadata(&own)?.len() == 0 || file::version(&self.objects.join(name))?.is_some() {
+        if std::fs::metadata(&own)?.len() == 0 || file::version(&self.objects.join(name))?.is_some()
+        {
             return Ok(None);
         }
         let opened = File::open(&own)?;
@@ -164,7 +204,8 @@ impl Batch {
             Err(TryLockError::Error(failed)) => return Err(failed),
         }
         let is_whole = |found: Object| {
-            Version::parse(&found.etag).is_some_and(|version| version.fits(&self.key(name), &found.bytes))
+            Version::parse(&found.etag)
+                .is_some_and(|version| version.fits(&self.key(name), &found.bytes))
         };
         Ok(file::read(&own)?.is_some_and(is_whole).then_some(opened))
     }
@@ -175,7 +216,9 @@ impl Batch {
         let names = self.names()?;
         let remove = || {
             unless_absent(file::sync_folder(&self.objects))?;
-            names.iter().try_for_each(|name| unless_absent(std::fs::remove_file(self.path.join(name))))?;
+            names
+                .iter()
+                .try_for_each(|name| unless_absent(std::fs::remove_file(self.path.join(name))))?;
             unless_absent(file::sync_folder(&self.path))
         };
         remove().map_err(Failure::before("remove", &self.path))?;
@@ -186,7 +229,10 @@ impl Batch {
 
     /// Names of the files that Leat has created.
     fn names(&self) -> Result<Vec<String>> {
-        Ok(names_in(&self.path)?.into_iter().filter(|name| number_of(name).is_some()).collect())
+        Ok(names_in(&self.path)?
+            .into_iter()
+            .filter(|name| number_of(name).is_some())
+            .collect())
     }
 
     fn key(&self, name: &str) -> String {
@@ -204,15 +250,23 @@ impl Batch {
 
 /// Names in a folder, which need not exist. Leat writes ASCII names only.
 fn names_in(folder: &Path) -> Result<Vec<String>> {
-    let name = |entry: io::Result<std::fs::DirEntry>| entry.map(|entry| entry.file_name().into_string().ok());
-    let names =
-        std::fs::read_dir(folder).and_then(|all| all.map(name).filter_map(io::Result::transpose).collect());
+    let name = |entry: io::Result<std::fs::DirEntry>| {
+        entry.map(|entry| entry.file_name().into_string().ok())
+    };
+    let names = std::fs::read_dir(folder)
+        .and_then(|all| all.map(name).filter_map(io::Result::transpose).collect());
     unless_absent(names).map_err(Failure::before("list", folder))
 }
 
 /// Ignores that another process has removed a file or folder.
 fn unless_absent<T: Default>(outcome: io::Result<T>) -> io::Result<T> {
-    outcome.or_else(|error| if means_absent(&error) { Ok(T::default()) } else { Err(error) })
+    outcome.or_else(|error| {
+        if means_absent(&error) {
+            Ok(T::default())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 #[cfg(test)]
@@ -231,14 +285,20 @@ mod tests {
 
     /// Writes an object, and undoes its link as a power failure can. Returns the path of its file.
     fn lose(batch: &Batch, number: u64) -> PathBuf {
-        assert!(matches!(batch.write(number, b"content").unwrap(), Written::Created(_)));
+        assert!(matches!(
+            batch.write(number, b"content").unwrap(),
+            Written::Created(_)
+        ));
         std::fs::remove_file(batch.objects.join(name_of(number))).unwrap();
         batch.path.join(name_of(number))
     }
 
     /// Names of the objects for a process that starts.
     fn restored(root: &TempDir) -> Vec<String> {
-        Batch::all(root.path()).unwrap().iter().for_each(|batch| batch.restore().unwrap());
+        Batch::all(root.path())
+            .unwrap()
+            .iter()
+            .for_each(|batch| batch.restore().unwrap());
         names_in(&root.path().join("a/b")).unwrap()
     }
 
@@ -258,7 +318,10 @@ mod tests {
         }
         std::fs::write(&own, &whole).unwrap();
         assert_eq!(restored(&root), [name_of(0)]);
-        assert_eq!(std::fs::read(batch.objects.join(name_of(0))).unwrap(), whole);
+        assert_eq!(
+            std::fs::read(batch.objects.join(name_of(0))).unwrap(),
+            whole
+        );
     }
 
     #[test]
@@ -276,7 +339,10 @@ mod tests {
         let (root, batch) = batch();
         let path = batch.objects.join(name_of(0));
         std::fs::write(&path, "other").unwrap();
-        assert!(matches!(batch.write(0, b"content").unwrap(), Written::Withdrawn));
+        assert!(matches!(
+            batch.write(0, b"content").unwrap(),
+            Written::Withdrawn
+        ));
         assert_eq!(std::fs::read(&path).unwrap(), b"other");
         std::fs::remove_file(&path).unwrap();
         assert_eq!(restored(&root), [""; 0]);
@@ -285,10 +351,16 @@ mod tests {
     #[test]
     fn a_batch_that_was_removed_takes_no_objects_and_leaves_foreign_files() {
         let (root, batch) = batch();
-        assert!(matches!(batch.write(0, b"content").unwrap(), Written::Created(_)));
+        assert!(matches!(
+            batch.write(0, b"content").unwrap(),
+            Written::Created(_)
+        ));
         std::fs::write(batch.path.join(".DS_Store"), "foreign").unwrap();
         batch.remove().unwrap();
-        assert!(matches!(batch.write(1, b"content").unwrap(), Written::Withdrawn));
+        assert!(matches!(
+            batch.write(1, b"content").unwrap(),
+            Written::Withdrawn
+        ));
         assert_eq!(restored(&root), [name_of(0)]);
         assert_eq!(names_in(&batch.path).unwrap(), [".DS_Store"]);
     }
@@ -298,7 +370,10 @@ mod tests {
         let (root, batch) = batch();
         lose(&batch, 0);
         std::fs::remove_dir_all(root.path().join("a")).unwrap();
-        assert!(matches!(batch.write(1, b"content").unwrap(), Written::Withdrawn));
+        assert!(matches!(
+            batch.write(1, b"content").unwrap(),
+            Written::Withdrawn
+        ));
         assert_eq!(restored(&root), [""; 0]);
         batch.remove().unwrap();
         assert!(!root.path().join("a").exists());

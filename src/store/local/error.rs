@@ -17,7 +17,11 @@ struct FileError {
 
 impl FileError {
     fn boxed(action: &'static str, path: &Path, source: io::Error) -> Source {
-        Box::new(Self { action, path: path.to_owned(), source })
+        Box::new(Self {
+            action,
+            path: path.to_owned(),
+            source,
+        })
     }
 }
 
@@ -72,8 +76,16 @@ impl Failure {
         let key = key.to_owned();
         match self {
             Self::Conflict => Error::Conflict { operation, key },
-            Self::Refused(source) => Error::Refused { operation, key, source },
-            Self::Missing(source) | Self::Indefinite(source) => Error::Indefinite { operation, key, source },
+            Self::Refused(source) => Error::Refused {
+                operation,
+                key,
+                source,
+            },
+            Self::Missing(source) | Self::Indefinite(source) => Error::Indefinite {
+                operation,
+                key,
+                source,
+            },
         }
     }
 }
@@ -107,7 +119,9 @@ fn reason(source: &io::Error) -> String {
         Kind::IsADirectory => "it is a folder, not a file".to_owned(),
         Kind::ReadOnlyFilesystem => "the file system is read-only".to_owned(),
         Kind::StorageFull => "no space left on the device".to_owned(),
-        Kind::InvalidFilename => "a part of this path is longer than the file system allows".to_owned(),
+        Kind::InvalidFilename => {
+            "a part of this path is longer than the file system allows".to_owned()
+        }
         _ => source.to_string(),
     }
 }

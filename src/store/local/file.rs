@@ -35,14 +35,18 @@ impl Version {
 
     fn sealed(mut self, key: &str, content: &[u8]) -> Self {
         let (random, checksum) = self.0.split_at_mut(VERSION_BYTES - size_of::<u32>());
-        let crc = [random, key.as_bytes(), content].into_iter().fold(0, crc32c::crc32c_append);
+        let crc = [random, key.as_bytes(), content]
+            .into_iter()
+            .fold(0, crc32c::crc32c_append);
         checksum.copy_from_slice(&crc.to_le_bytes());
         self
     }
 
     /// Parses an ETag; `None` if it is not from a local store.
     pub(crate) fn parse(etag: &ETag) -> Option<Self> {
-        let bytes = data_encoding::HEXLOWER.decode(etag.as_str().as_bytes()).ok()?;
+        let bytes = data_encoding::HEXLOWER
+            .decode(etag.as_str().as_bytes())
+            .ok()?;
         bytes.try_into().ok().map(Self)
     }
 
@@ -60,7 +64,10 @@ impl Version {
 /// Whether an error means that there is no object. This includes paths that are a folder or lead through a file.
 pub(crate) fn means_absent(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
-    matches!(error.kind(), Kind::NotFound | Kind::NotADirectory | Kind::IsADirectory)
+    matches!(
+        error.kind(),
+        Kind::NotFound | Kind::NotADirectory | Kind::IsADirectory
+    )
 }
 
 /// Reads the version of the object at a path; `None` if there is no object.
@@ -87,7 +94,9 @@ pub(crate) fn read_if_changed(path: &Path, known: Option<Version>) -> io::Result
 
 /// Reads a part of the object at a path. A range beyond its end is shortened.
 pub(crate) fn read_range(path: &Path, range: Range<u64>) -> io::Result<Option<Bytes>> {
-    let Some((mut file, _)) = open(path)? else { return Ok(None) };
+    let Some((mut file, _)) = open(path)? else {
+        return Ok(None);
+    };
     let size = content_bytes(&file.metadata()?);
     let start = range.start.min(size);
     let wanted = range.end.min(size).saturating_sub(start);
@@ -101,7 +110,11 @@ pub(crate) fn read_range(path: &Path, range: Range<u64>) -> io::Result<Option<By
 pub(crate) fn write(path: &Path, version: Version, content: &[u8]) -> io::Result<()> {
     #[cfg(test)]
     crate::store::local::small_disk::check(path, VERSION_BYTES + content.len())?;
-    fill(&mut OpenOptions::new().write(true).create_new(true).open(path)?, version, content)
+    fill(
+        &mut OpenOptions::new().write(true).create_new(true).open(path)?,
+        version,
+        content,
+    )
 }
 
 /// Writes an object into an empty file and syncs it to disk.
@@ -111,7 +124,11 @@ pub(crate) fn fill(file: &mut File, version: Version, content: &[u8]) -> io::Res
         written => written?,
     };
     file.write_all(version.0.get(written..).unwrap_or_default())?;
-    file.write_all(content.get(written.saturating_sub(VERSION_BYTES)..).unwrap_or_default())?;
+    file.write_all(
+        content
+            .get(written.saturating_sub(VERSION_BYTES)..)
+            .unwrap_or_default(),
+    )?;
     file.sync_all()
 }
 
@@ -128,7 +145,9 @@ pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
 
 /// Syncs the folder of a file. The change is already visible, so a failure makes its outcome indefinite.
 pub(crate) fn sync_parent(path: &Path) -> Result<(), Failure> {
-    let Some(parent) = path.parent() else { return Ok(()) };
+    let Some(parent) = path.parent() else {
+        return Ok(());
+    };
     match sync_folder(parent) {
         Ok(()) => Ok(()),
         // A later delete removed the empty folder and synced its parent.
@@ -160,8 +179,13 @@ pub(crate) fn create_folders(root: &Path, folder: &Path) -> io::Result<()> {
 
 /// Time of the last write, in milliseconds since the Unix epoch.
 pub(crate) fn modified_ms(metadata: &Metadata) -> u64 {
-    let since = metadata.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    since.and_then(|since| u64::try_from(since.as_millis()).ok()).unwrap_or(0)
+    let since = metadata
+        .modified()
+        .ok()
+        .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    since
+        .and_then(|since| u64::try_from(since.as_millis()).ok())
+        .unwrap_or(0)
 }
 
 /// Size of the object in a file.
@@ -176,11 +200,17 @@ fn open(path: &Path) -> io::Result<Option<(File, Version)>> {
         Err(failed) => return Err(failed),
     };
     let mut start = Vec::new();
-    match (&mut file).take(VERSION_BYTES as u64).read_to_end(&mut start) {
+    match (&mut file)
+        .take(VERSION_BYTES as u64)
+        .read_to_end(&mut start)
+    {
         Ok(_) => {
             // A file that was cut off is an object without content, so that only the readers of its content fail.
             let mut version = [0; VERSION_BYTES];
-            version.iter_mut().zip(start).for_each(|(to, from)| *to = from);
+            version
+                .iter_mut()
+                .zip(start)
+                .for_each(|(to, from)| *to = from);
             Ok(Some((file, Version(version))))
         }
         // A folder can be opened, but not read.

@@ -36,10 +36,14 @@ pub(crate) fn lock(folder: &Path) -> Result<LockedFolder, Failure> {
         match File::open(folder).and_then(|opened| try_lock(opened, folder)) {
             Ok(Some(locked)) => return Ok(locked),
             Ok(None) if deadline.has_passed() => {
-                return Err(Failure::Indefinite(Box::new(LockTimeout { path: folder.to_owned() })));
+                return Err(Failure::Indefinite(Box::new(LockTimeout {
+                    path: folder.to_owned(),
+                })));
             }
             Ok(None) => std::thread::sleep(POLL_INTERVAL),
-            Err(absent) if means_absent(&absent) => return Err(Failure::missing("lock", folder)(absent)),
+            Err(absent) if means_absent(&absent) => {
+                return Err(Failure::missing("lock", folder)(absent));
+            }
             Err(failed) => return Err(Failure::before("lock", folder)(failed)),
         }
     }

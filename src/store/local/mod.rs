@@ -70,7 +70,9 @@ impl LocalStore {
     /// Uses this folder. The first write creates it if it does not exist; reads create nothing.
     #[must_use]
     pub fn new(folder: &Path) -> Self {
-        Self { root: Arc::new(Root::new(folder)) }
+        Self {
+            root: Arc::new(Root::new(folder)),
+        }
     }
 
     /// Runs an operation on a thread that may block.
@@ -116,7 +118,10 @@ impl LocalStore {
     /// Makes an object durable that was read, if this process has written it and has not synced its folder yet.
     async fn sync_own(&self, key: &str, object: &Object) -> Result<()> {
         if Version::parse(&object.etag).is_some_and(|version| self.root.is_unsynced(version)) {
-            self.run(Operation::Get, key, |root, key| sync_parent(&root.path(key))).await?;
+            self.run(Operation::Get, key, |root, key| {
+                sync_parent(&root.path(key))
+            })
+            .await?;
         }
         Ok(())
     }
@@ -141,9 +146,11 @@ impl LocalStore {
         check(Operation::Create, key)?;
         let (own, purpose) = (numbered.clone(), Purpose::of_task());
         let create = move |root: &Root, key: &str| {
-            root.admit(purpose, key, &bytes, || match root.sequence.try_create(&own, &bytes)? {
-                Some(version) => Ok(version.etag()),
-                None => root.write(key, &bytes, Condition::Absent),
+            root.admit(purpose, key, &bytes, || {
+                match root.sequence.try_create(&own, &bytes)? {
+                    Some(version) => Ok(version.etag()),
+                    None => root.write(key, &bytes, Condition::Absent),
+                }
             })
         };
         let etag = self.run(Operation::Create, key, create).await?;
@@ -172,7 +179,11 @@ struct ReservedKey;
 fn check(operation: Operation, key: &str) -> Result<()> {
     crate::store::check_key(operation, key)?;
     if key.split('/').next() == Some(OWN_FOLDER) {
-        return Err(Error::Refused { operation, key: key.to_owned(), source: Box::new(ReservedKey) });
+        return Err(Error::Refused {
+            operation,
+            key: key.to_owned(),
+            source: Box::new(ReservedKey),
+        });
     }
     Ok(())
 }
@@ -189,7 +200,11 @@ impl Store for LocalStore {
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let known = Version::parse(etag);
-        let fetched = self.read(Operation::Get, key, move |path| file::read_if_changed(path, known)).await?;
+        let fetched = self
+            .read(Operation::Get, key, move |path| {
+                file::read_if_changed(path, known)
+            })
+            .await?;
         if let Fetched::Changed(object) = &fetched {
             self.sync_own(key, object).await?;
         }
@@ -197,17 +212,24 @@ impl Store for LocalStore {
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.read(Operation::GetRange, key, |path| file::read_range(path, range)).await
+        self.read(Operation::GetRange, key, |path| {
+            file::read_range(path, range)
+        })
+        .await
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.write(Operation::Put, key, bytes, Condition::None).await
+        self.write(Operation::Put, key, bytes, Condition::None)
+            .await
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         match Numbered::parse(key) {
             Some(numbered) => self.create_numbered(key, numbered, bytes).await,
-            None => self.write(Operation::Create, key, bytes, Condition::Absent).await,
+            None => {
+                self.write(Operation::Create, key, bytes, Condition::Absent)
+                    .await
+            }
         }
     }
 
@@ -216,9 +238,13 @@ impl Store for LocalStore {
         let Some(version) = Version::parse(etag) else {
             // The ETag has another format, so no object of this store has it.
             check(operation, key)?;
-            return Err(Error::Conflict { operation, key: key.to_owned() });
+            return Err(Error::Conflict {
+                operation,
+                key: key.to_owned(),
+            });
         };
-        self.write(operation, key, bytes, Condition::Version(version)).await
+        self.write(operation, key, bytes, Condition::Version(version))
+            .await
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
@@ -228,10 +254,14 @@ impl Store for LocalStore {
         let copy = move |root: &Root, to: &str| {
             let path = root.path(&from);
             let found = file::read(&path).map_err(Failure::before("read", &path))?;
-            let Some(Object { bytes, .. }) = found else { return Ok(false) };
+            let Some(Object { bytes, .. }) = found else {
+                return Ok(false);
+            };
             // A copy frees no space.
-            root.admit(Purpose::Ordinary, to, &bytes, || root.write(to, &bytes, Condition::None))
-                .map(|_| true)
+            root.admit(Purpose::Ordinary, to, &bytes, || {
+                root.write(to, &bytes, Condition::None)
+            })
+            .map(|_| true)
         };
         self.run(Operation::Copy, to, copy).await
     }

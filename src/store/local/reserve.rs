@@ -51,13 +51,18 @@ pub(super) struct Reserve {
 
 impl Reserve {
     pub(super) fn new(root: &Path) -> Self {
-        Self { root: root.to_owned(), folder: root.join(OWN_FOLDER).join("reserve") }
+        Self {
+            root: root.to_owned(),
+            folder: root.join(OWN_FOLDER).join("reserve"),
+        }
     }
 
     /// Completes the reserve, and runs a write if there is space for its purpose.
     pub(super) fn admit<T>(&self, purpose: Purpose, write: impl Fn() -> Result<T>) -> Result<T> {
         match self.complete().and_then(|()| write()) {
-            Err(failure) if failure.is_out_of_space() && purpose == Purpose::Reclaim => self.spend(write),
+            Err(failure) if failure.is_out_of_space() && purpose == Purpose::Reclaim => {
+                self.spend(write)
+            }
             outcome => outcome,
         }
     }
@@ -65,7 +70,9 @@ impl Reserve {
     /// Runs a write, and removes files of the reserve until it has enough space.
     pub(super) fn spend<T>(&self, write: impl Fn() -> Result<T>) -> Result<T> {
         // Otherwise another write could take the space for itself, or to complete the reserve.
-        let Ok(_lock) = lock(&self.folder) else { return write() };
+        let Ok(_lock) = lock(&self.folder) else {
+            return write();
+        };
         let mut files = (0..FILES).rev().map(|number| self.path(number));
         loop {
             let outcome = write();
@@ -82,7 +89,9 @@ impl Reserve {
             return Ok(());
         }
         match self.create_files() {
-            Err(failure) if failure.is_out_of_space() || matches!(failure, Failure::Indefinite(_)) => {
+            Err(failure)
+                if failure.is_out_of_space() || matches!(failure, Failure::Indefinite(_)) =>
+            {
                 Err(failure)
             }
             // The store may not exist yet, or be read-only. The write itself deals with that.
@@ -91,10 +100,13 @@ impl Reserve {
     }
 
     fn create_files(&self) -> Result<()> {
-        file::create_folders(&self.root, &self.folder).map_err(Failure::refused("create", &self.folder))?;
+        file::create_folders(&self.root, &self.folder)
+            .map_err(Failure::refused("create", &self.folder))?;
         let _lock = lock(&self.folder)?;
-        let missing: Vec<_> =
-            (0..FILES).map(|number| self.path(number)).filter(|path| !is_whole(path)).collect();
+        let missing: Vec<_> = (0..FILES)
+            .map(|number| self.path(number))
+            .filter(|path| !is_whole(path))
+            .collect();
         for path in &missing {
             // A copy of the store may share the file, so it is not written in place.
             let _ = std::fs::remove_file(path);
@@ -113,7 +125,8 @@ impl Reserve {
 
 /// Whether the removal of a file frees all of its space. It frees none if a copy of the store has a hard link to it.
 fn is_whole(path: &Path) -> bool {
-    std::fs::metadata(path).is_ok_and(|found| found.len() == FILE_BYTES as u64 && found.nlink() == 1)
+    std::fs::metadata(path)
+        .is_ok_and(|found| found.len() == FILE_BYTES as u64 && found.nlink() == 1)
 }
 
 /// Creates a file that the file system can neither compress nor deduplicate. It takes its space without a sync.
@@ -121,7 +134,9 @@ fn create(path: &Path) -> io::Result<()> {
     #[cfg(test)]
     crate::store::local::small_disk::check(path, FILE_BYTES)?;
     let mut content = vec![0; FILE_BYTES];
-    blake3::Hasher::new_keyed(&random()).finalize_xof().fill(&mut content);
+    blake3::Hasher::new_keyed(&random())
+        .finalize_xof()
+        .fill(&mut content);
     File::create_new(path)?.write_all(&content)
 }
 
@@ -138,7 +153,9 @@ mod tests {
     }
 
     fn whole_files(disk: &SmallDisk) -> usize {
-        (0..FILES).filter(|number| is_whole(&Reserve::new(disk.path()).path(*number))).count()
+        (0..FILES)
+            .filter(|number| is_whole(&Reserve::new(disk.path()).path(*number)))
+            .count()
     }
 
     /// A store with a large and a small object.
@@ -154,15 +171,42 @@ mod tests {
     async fn ordinary_writes_wait_until_the_reserve_is_complete_again() {
         let (disk, store) = store().await;
         disk.fill();
-        assert!(store.put("new", zeros(1)).await.unwrap_err().is_out_of_space());
+        assert!(
+            store
+                .put("new", zeros(1))
+                .await
+                .unwrap_err()
+                .is_out_of_space()
+        );
         assert_eq!(whole_files(&disk), FILES);
-        Purpose::Reclaim.scope(store.put("marker", zeros(1))).await.unwrap();
+        Purpose::Reclaim
+            .scope(store.put("marker", zeros(1)))
+            .await
+            .unwrap();
         assert_eq!(whole_files(&disk), FILES - 1);
         // Most of that file is free now, also for another process.
         let other = LocalStore::new(disk.path());
-        assert!(other.put("new", zeros(1)).await.unwrap_err().is_out_of_space());
-        assert!(other.create("log/0000000000000000", zeros(1)).await.unwrap_err().is_out_of_space());
-        assert!(Purpose::Reclaim.scope(other.copy("small", "new")).await.unwrap_err().is_out_of_space());
+        assert!(
+            other
+                .put("new", zeros(1))
+                .await
+                .unwrap_err()
+                .is_out_of_space()
+        );
+        assert!(
+            other
+                .create("log/0000000000000000", zeros(1))
+                .await
+                .unwrap_err()
+                .is_out_of_space()
+        );
+        assert!(
+            Purpose::Reclaim
+                .scope(other.copy("small", "new"))
+                .await
+                .unwrap_err()
+                .is_out_of_space()
+        );
         store.delete("large").await.unwrap();
         other.put("new", zeros(1)).await.unwrap();
         assert_eq!(whole_files(&disk), FILES);
@@ -173,10 +217,19 @@ mod tests {
         let (disk, store) = store().await;
         for number in 0..FILES {
             disk.fill();
-            Purpose::Reclaim.scope(store.put(&format!("marker/{number}"), zeros(1))).await.unwrap();
+            Purpose::Reclaim
+                .scope(store.put(&format!("marker/{number}"), zeros(1)))
+                .await
+                .unwrap();
         }
         disk.fill();
-        assert!(Purpose::Reclaim.scope(store.put("last", zeros(1))).await.unwrap_err().is_out_of_space());
+        assert!(
+            Purpose::Reclaim
+                .scope(store.put("last", zeros(1)))
+                .await
+                .unwrap_err()
+                .is_out_of_space()
+        );
     }
 
     #[tokio::test]

@@ -11,7 +11,9 @@ use crate::store::ETag;
 use crate::store::local::file::{self, Version, sync_parent};
 use crate::store::local::reserve::{Purpose, Reserve};
 use crate::store::local::sequence::{Numbered, Sequence};
-use crate::store::local::{batch::Batch, error::Failure, lock, temporary::TemporaryFiles, walk::Lister};
+use crate::store::local::{
+    batch::Batch, error::Failure, lock, temporary::TemporaryFiles, walk::Lister,
+};
 
 /// Attempts to write an object while other processes remove its folder because it is empty.
 const WRITE_ATTEMPTS_MAX: usize = 64;
@@ -73,10 +75,16 @@ impl Root {
     pub(super) fn check_folder(&self) -> Result<(), Failure> {
         match self.opened.get() {
             Some(opened) if file::is_at(opened, &self.folder).unwrap_or(false) => Ok(()),
-            Some(_) => Err(Failure::Refused(Box::new(FolderReplaced { path: self.folder.clone() }))),
+            Some(_) => Err(Failure::Refused(Box::new(FolderReplaced {
+                path: self.folder.clone(),
+            }))),
             None => {
                 let folder = File::open(&self.folder);
-                let restore = || Batch::all(&self.folder)?.iter().try_for_each(Batch::restore);
+                let restore = || {
+                    Batch::all(&self.folder)?
+                        .iter()
+                        .try_for_each(Batch::restore)
+                };
                 restore().or_else(|failure| match failure.is_out_of_space() {
                     true => self.reserve.spend(restore),
                     false => Err(failure),
@@ -100,7 +108,8 @@ impl Root {
         if matches!(purpose, Purpose::Reclaim) {
             self.temporary.remove_old();
         }
-        let grows = |old: Metadata| bytes.len() as u64 > file::content_bytes(&old) + GROWTH_BYTES_MAX;
+        let grows =
+            |old: Metadata| bytes.len() as u64 > file::content_bytes(&old) + GROWTH_BYTES_MAX;
         match purpose {
             Purpose::Reclaim if self.path(key).metadata().is_ok_and(grows) => {
                 self.reserve.admit(Purpose::Ordinary, write)
@@ -109,7 +118,12 @@ impl Root {
         }
     }
 
-    pub(super) fn write(&self, key: &str, bytes: &[u8], condition: Condition) -> Result<ETag, Failure> {
+    pub(super) fn write(
+        &self,
+        key: &str,
+        bytes: &[u8],
+        condition: Condition,
+    ) -> Result<ETag, Failure> {
         let path = self.path(key);
         // Most conflicts are found here, before anything is written.
         condition.check(&path)?;
@@ -144,7 +158,8 @@ impl Root {
         let parent = path.parent().unwrap_or(&self.folder);
         let _lock = match lock::lock(parent) {
             Err(Failure::Missing(_)) => {
-                file::create_folders(&self.folder, parent).map_err(Failure::before("create", parent))?;
+                file::create_folders(&self.folder, parent)
+                    .map_err(Failure::before("create", parent))?;
                 lock::lock(parent)?
             }
             locked => locked?,
@@ -161,7 +176,10 @@ impl Root {
         };
         if let Some(Numbered { parent, .. }) = Numbered::parse(key) {
             // Otherwise the object could be restored.
-            Batch::all(&self.folder)?.iter().filter(|of| of.parent == parent).try_for_each(Batch::remove)?;
+            Batch::all(&self.folder)?
+                .iter()
+                .filter(|of| of.parent == parent)
+                .try_for_each(Batch::remove)?;
         }
         match std::fs::remove_file(&path) {
             Ok(()) => drop(lock),
@@ -191,7 +209,11 @@ impl Condition {
             Self::Absent => read_version()?.is_none(),
             Self::Version(expected) => read_version()? == Some(expected),
         };
-        if is_met { Ok(()) } else { Err(Failure::Conflict) }
+        if is_met {
+            Ok(())
+        } else {
+            Err(Failure::Conflict)
+        }
     }
 }
 

@@ -23,7 +23,10 @@ pub(super) struct Numbered {
 impl Numbered {
     pub(super) fn parse(key: &str) -> Option<Self> {
         let (parent, name) = key.rsplit_once('/')?;
-        number_of(name).map(|number| Self { parent: parent.to_owned(), number })
+        number_of(name).map(|number| Self {
+            parent: parent.to_owned(),
+            number,
+        })
     }
 
     fn follows(&self, before: &Self) -> bool {
@@ -56,8 +59,14 @@ impl Drop for OwnBatch {
 
 impl State {
     /// The batch, if it has a file for this number.
-    fn batch_with(&mut self, parent: &str, number: u64) -> Option<&mut (Arc<OwnBatch>, Range<u64>)> {
-        self.batch.as_mut().filter(|(batch, unused)| batch.0.parent == parent && unused.contains(&number))
+    fn batch_with(
+        &mut self,
+        parent: &str,
+        number: u64,
+    ) -> Option<&mut (Arc<OwnBatch>, Range<u64>)> {
+        self.batch
+            .as_mut()
+            .filter(|(batch, unused)| batch.0.parent == parent && unused.contains(&number))
     }
 }
 
@@ -66,14 +75,23 @@ impl Sequence {
     ///
     /// This process must have created the previous number. Another process may not have synced the folder yet, and a power failure
     /// would then leave a gap.
-    pub(super) fn try_create(&self, key: &Numbered, content: &[u8]) -> Result<Option<Version>, Failure> {
+    pub(super) fn try_create(
+        &self,
+        key: &Numbered,
+        content: &[u8],
+    ) -> Result<Option<Version>, Failure> {
         let take = |state: &mut State| {
-            state.last.as_ref().filter(|last| key.follows(last) && !state.is_unsupported)?;
+            state
+                .last
+                .as_ref()
+                .filter(|last| key.follows(last) && !state.is_unsupported)?;
             let (batch, unused) = state.batch_with(&key.parent, key.number)?;
             unused.start = key.number + 1;
             Some(batch.clone())
         };
-        let Some(batch) = take(&mut self.0.lock()) else { return Ok(None) };
+        let Some(batch) = take(&mut self.0.lock()) else {
+            return Ok(None);
+        };
         match batch.0.write(key.number, content)? {
             Written::Created(version) => return Ok(Some(version)),
             Written::Withdrawn => {}
@@ -85,18 +103,28 @@ impl Sequence {
     /// Remembers that a key was created. Returns whether the caller must [`renew`](Self::renew) the batch.
     pub(super) fn note_created(&self, key: &Numbered) -> bool {
         let mut state = self.0.lock();
-        let goes_on = state.last.replace(key.clone()).is_some_and(|last| key.follows(&last));
-        let has_next = state.batch_with(&key.parent, key.number.saturating_add(1)).is_some();
-        goes_on && !has_next && !state.is_unsupported && !std::mem::replace(&mut state.is_renewing, true)
+        let goes_on = state
+            .last
+            .replace(key.clone())
+            .is_some_and(|last| key.follows(&last));
+        let has_next = state
+            .batch_with(&key.parent, key.number.saturating_add(1))
+            .is_some();
+        goes_on
+            && !has_next
+            && !state.is_unsupported
+            && !std::mem::replace(&mut state.is_renewing, true)
     }
 
     /// Replaces the batch by one for the keys after this one, in the store at `root`. Failures only make writes slower.
     pub(super) fn renew(&self, root: &Path, key: &Numbered) {
         let numbers = key.number.saturating_add(1)..key.number.saturating_add(1 + BATCH_FILES);
         let created = Batch::create(root, &key.parent, numbers.clone());
-        let created =
-            created.inspect_err(|error| tracing::debug!(%error, "creating files in advance failed"));
-        let batch = created.ok().map(|batch| (Arc::new(OwnBatch(batch)), numbers));
+        let created = created
+            .inspect_err(|error| tracing::debug!(%error, "creating files in advance failed"));
+        let batch = created
+            .ok()
+            .map(|batch| (Arc::new(OwnBatch(batch)), numbers));
         let mut state = self.0.lock();
         state.is_renewing = false;
         let replaced = std::mem::replace(&mut state.batch, batch);
@@ -123,13 +151,23 @@ mod tests {
             created.is_some()
         };
         // Another process creates 4.
-        assert_eq!([0, 1, 2, 3, 5, 6].map(uses_batch), [false, false, true, true, false, true]);
+        assert_eq!(
+            [0, 1, 2, 3, 5, 6].map(uses_batch),
+            [false, false, true, true, false, true]
+        );
         assert!((7..1_000).all(uses_batch));
         assert_eq!(Batch::all(root.path()).unwrap().len(), 1);
         assert_eq!([999, 1_000].map(uses_batch), [false, true]);
         let again = Numbered::parse(&format!("a/{}", name_of(1_000))).unwrap();
-        sequence.0.lock().last = Some(Numbered { number: 999, ..again.clone() });
+        sequence.0.lock().last = Some(Numbered {
+            number: 999,
+            ..again.clone()
+        });
         assert_eq!(sequence.try_create(&again, b"other").unwrap(), None);
-        assert!(std::fs::read(root.path().join("a").join(name_of(1_000))).unwrap().ends_with(b"content"));
+        assert!(
+            std::fs::read(root.path().join("a").join(name_of(1_000)))
+                .unwrap()
+                .ends_with(b"content")
+        );
     }
 }

@@ -34,9 +34,15 @@ impl SmallDisk {
 
 /// Fails if a file of this size does not fit on its disk.
 pub(super) fn check(path: &Path, bytes: usize) -> io::Result<()> {
-    let limit = LIMITS.lock().iter().find(|(folder, _)| path.starts_with(folder)).cloned();
+    let limit = LIMITS
+        .lock()
+        .iter()
+        .find(|(folder, _)| path.starts_with(folder))
+        .cloned();
     match limit {
-        Some((folder, blocks)) if used_blocks(&folder) + (bytes as u64).div_ceil(BLOCK_BYTES) > blocks => {
+        Some((folder, blocks))
+            if used_blocks(&folder) + (bytes as u64).div_ceil(BLOCK_BYTES) > blocks =>
+        {
             Err(io::ErrorKind::StorageFull.into())
         }
         _ => Ok(()),
@@ -45,7 +51,12 @@ pub(super) fn check(path: &Path, bytes: usize) -> io::Result<()> {
 
 fn used_blocks(path: &Path) -> u64 {
     match path.read_dir() {
-        Ok(entries) => entries.flatten().map(|entry| used_blocks(&entry.path())).sum(),
-        Err(_) => path.metadata().map_or(0, |file| file.len().div_ceil(BLOCK_BYTES)),
+        Ok(entries) => entries
+            .flatten()
+            .map(|entry| used_blocks(&entry.path()))
+            .sum(),
+        Err(_) => path
+            .metadata()
+            .map_or(0, |file| file.len().div_ceil(BLOCK_BYTES)),
     }
 }

@@ -62,7 +62,8 @@ impl TemporaryFiles {
     fn prepare(&self) -> Result<(), Failure> {
         if !self.folder.is_dir() {
             let parent_of_new = self.root.parent().filter(|_| !self.root.exists());
-            std::fs::create_dir_all(&self.folder).map_err(Failure::refused("create", &self.folder))?;
+            std::fs::create_dir_all(&self.folder)
+                .map_err(Failure::refused("create", &self.folder))?;
             if let Some(parent) = parent_of_new {
                 file::sync_folder(parent).map_err(Failure::refused("sync", parent))?;
             }
@@ -81,7 +82,9 @@ fn remove_old_files(folder: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
         // Another process may have removed the file meanwhile.
-        let Ok(metadata) = entry.metadata() else { continue };
+        let Ok(metadata) = entry.metadata() else {
+            continue;
+        };
         if file::modified_ms(&metadata).saturating_add(age_ms_max) < now_ms {
             let _ = std::fs::remove_file(entry.path());
         }

@@ -36,16 +36,27 @@ impl Lister {
     pub(crate) fn page(&self, root: &Path, query: &ListQuery) -> Result<Vec<Listed>, Failure> {
         let mut listed = Vec::new();
         // Start in the deepest folder that contains all keys with the prefix.
-        let begin = query.prefix.rfind('/').and_then(|slash| query.prefix.get(..=slash)).unwrap_or("");
+        let begin = query
+            .prefix
+            .rfind('/')
+            .and_then(|slash| query.prefix.get(..=slash))
+            .unwrap_or("");
         if begin.split('/').next() == Some(OWN_FOLDER) {
             return Ok(listed);
         }
-        self.walk(root, begin, query, &mut listed).map_err(Failure::before("list", &root.join(begin)))?;
+        self.walk(root, begin, query, &mut listed)
+            .map_err(Failure::before("list", &root.join(begin)))?;
         Ok(listed)
     }
 
     /// Adds the keys in a folder and its subfolders to `listed` until the page is full. They all start with `begin`.
-    fn walk(&self, root: &Path, begin: &str, query: &ListQuery, listed: &mut Vec<Listed>) -> io::Result<()> {
+    fn walk(
+        &self,
+        root: &Path,
+        begin: &str,
+        query: &ListQuery,
+        listed: &mut Vec<Listed>,
+    ) -> io::Result<()> {
         let entries = match self.entries(root, begin) {
             Ok(entries) => entries,
             // It does not exist, or was removed meanwhile.
@@ -77,8 +88,14 @@ impl Lister {
         }
         let now_secs = i64::try_from(Clock::system().local_ms() / 1_000).unwrap_or(0);
         let entries = Arc::new(read(root, begin)?);
-        if REMEMBERED_ENTRIES.contains(&entries.len()) && changed_at.0 + UNCHANGED_SECS_MIN <= now_secs {
-            *last() = Some(Folder { begin: begin.to_owned(), changed_at, entries: Arc::clone(&entries) });
+        if REMEMBERED_ENTRIES.contains(&entries.len())
+            && changed_at.0 + UNCHANGED_SECS_MIN <= now_secs
+        {
+            *last() = Some(Folder {
+                begin: begin.to_owned(),
+                changed_at,
+                entries: Arc::clone(&entries),
+            });
         }
         Ok(entries)
     }
@@ -92,7 +109,11 @@ fn file(root: &Path, key: &str) -> io::Result<Option<Listed>> {
         Err(failed) => return Err(failed),
     };
     let (size, last_modified_ms) = (content_bytes(&metadata), modified_ms(&metadata));
-    Ok(Some(Listed { key: key.to_owned(), size, last_modified_ms }))
+    Ok(Some(Listed {
+        key: key.to_owned(),
+        size,
+        last_modified_ms,
+    }))
 }
 
 /// Returns the keys of the files in a folder, and for each subfolder the start of its keys, which ends with `/`.
@@ -103,7 +124,9 @@ fn read(root: &Path, begin: &str) -> io::Result<Vec<String>> {
     for entry in std::fs::read_dir(root.join(begin))? {
         let entry = entry?;
         // Keys are ASCII, so Leat did not write files with other names.
-        let Ok(name) = entry.file_name().into_string() else { continue };
+        let Ok(name) = entry.file_name().into_string() else {
+            continue;
+        };
         if begin.is_empty() && name == OWN_FOLDER {
             continue;
         }
@@ -128,7 +151,9 @@ fn may_contain(entry: &str, query: &ListQuery) -> bool {
         return query.matches(entry);
     }
     let in_prefix = entry.starts_with(&query.prefix) || query.prefix.starts_with(entry);
-    let is_past =
-        query.start_after.as_ref().is_some_and(|after| entry <= after.as_str() && !after.starts_with(entry));
+    let is_past = query
+        .start_after
+        .as_ref()
+        .is_some_and(|after| entry <= after.as_str() && !after.starts_with(entry));
     in_prefix && !is_past
 }

@@ -49,31 +49,56 @@ pub(super) struct Chunk {
 impl Archive {
     pub(super) fn new(store: Arc<dyn Store>) -> Self {
         let memory = Arc::new(Semaphore::new(CHUNKS_BYTES_MAX as usize));
-        Self { store, pack_bytes: PACK_BYTES, shows_progress: false, corrects_bits: true, memory }
+        Self {
+            store,
+            pack_bytes: PACK_BYTES,
+            shows_progress: false,
+            corrects_bits: true,
+            memory,
+        }
     }
 
     /// A view of this backup that reports a flipped bit in a generation or pack as damage.
     pub(super) fn strict(&self) -> Self {
-        Self { corrects_bits: false, ..self.clone() }
+        Self {
+            corrects_bits: false,
+            ..self.clone()
+        }
     }
 
     pub(super) fn progress(&self, show: impl FnOnce() -> Progress) -> Progress {
-        if self.shows_progress { show() } else { Progress::default() }
+        if self.shows_progress {
+            show()
+        } else {
+            Progress::default()
+        }
     }
 
     /// Keys of all generations, oldest first.
     pub(super) async fn generations(&self) -> Result<Vec<String>> {
         let keys = walk::objects(&*self.store, GENERATIONS, None).map_ok(|listed| listed.key);
-        Ok(keys.try_filter(|key| ready(backup::started_ms(key).is_some())).try_collect().await?)
+        Ok(keys
+            .try_filter(|key| ready(backup::started_ms(key).is_some()))
+            .try_collect()
+            .await?)
     }
 
     /// Loads a generation; `None` if it was pruned.
     pub(super) async fn load(&self, key: &str) -> Result<Option<Versioned<Generation>>> {
-        let Some(object) = self.store.get(key).await? else { return Ok(None) };
-        let decode = if self.corrects_bits { backup::decode_corrected } else { backup::decode };
+        let Some(object) = self.store.get(key).await? else {
+            return Ok(None);
+        };
+        let decode = if self.corrects_bits {
+            backup::decode_corrected
+        } else {
+            backup::decode
+        };
         let doc: Generation = decode(&object.bytes).map_err(|why| Error::damaged(key, why))?;
         check_key(key, &doc.key())?;
-        Ok(Some(Versioned { doc, etag: object.etag }))
+        Ok(Some(Versioned {
+            doc,
+            etag: object.etag,
+        }))
     }
 
     /// Loads a generation; `None` if it was pruned or is damaged.
@@ -90,12 +115,22 @@ impl Archive {
     /// All generations that can be read, oldest first.
     pub(super) async fn load_all(&self) -> Result<Vec<Generation>> {
         let load = |key: String| async move { self.load_readable(&key).await };
-        let loads = stream::iter(self.generations().await?).map(load).buffered(CHUNKS_AT_ONCE).boxed();
-        loads.try_filter_map(|found| ready(Ok(found.map(|found| found.doc)))).try_collect().await
+        let loads = stream::iter(self.generations().await?)
+            .map(load)
+            .buffered(CHUNKS_AT_ONCE)
+            .boxed();
+        loads
+            .try_filter_map(|found| ready(Ok(found.map(|found| found.doc))))
+            .try_collect()
+            .await
     }
 
     /// Writes the version of a generation that follows `base`.
-    pub(super) async fn commit(&self, generation: &Generation, base: Option<&ETag>) -> Result<ETag> {
+    pub(super) async fn commit(
+        &self,
+        generation: &Generation,
+        base: Option<&ETag>,
+    ) -> Result<ETag> {
         let (key, bytes, mut last) = (generation.key(), generation.encode(), None);
         for _ in 0..SENDS_MAX {
             let sent = match base {
@@ -115,27 +150,49 @@ impl Archive {
                 Ok(_) | Err(_) => tokio::time::sleep(SEND_PAUSE).await,
             }
         }
-        Err(storage::Error::Indefinite { key, why: "the store gave no clear answer", source: last }.into())
+        Err(storage::Error::Indefinite {
+            key,
+            why: "the store gave no clear answer",
+            source: last,
+        }
+        .into())
     }
 
     pub(super) async fn load_pack(&self, pack: &PackRef) -> Result<Vec<Row>> {
         let bytes = read(&*self.store, &pack.key, pack.bytes).await?;
-        let decode = if self.corrects_bits { backup::decode_corrected::<Pack> } else { backup::decode };
+        let decode = if self.corrects_bits {
+            backup::decode_corrected::<Pack>
+        } else {
+            backup::decode
+        };
         let found = cpu::run(bytes.len(), move || decode(&bytes)).await;
         let found = found.map_err(|why| Error::damaged(&pack.key, why))?;
         check_key(&pack.key, &found.key)?;
         Ok(found.rows)
     }
 
-    pub(super) async fn put_pack(&self, generation: &Generation, rows: Vec<Row>) -> Result<PackRef> {
+    pub(super) async fn put_pack(
+        &self,
+        generation: &Generation,
+        rows: Vec<Row>,
+    ) -> Result<PackRef> {
         let key = backup::object_key(&generation.run, ObjectId::fresh());
         let row_bytes = rows.iter().map(Row::bytes).sum();
         let names_chunks = rows.iter().any(|row| !row.runs.is_empty());
-        let pack = Pack { key: key.clone(), rows };
+        let pack = Pack {
+            key: key.clone(),
+            rows,
+        };
         let encoded = cpu::run(usize::MAX, move || pack.encode()).await;
         let bytes = encoded.len() as u64;
         self.store.put(&key, encoded).await?;
-        Ok(PackRef { key, bytes, row_bytes, written_ms: generation.began_ms(), names_chunks })
+        Ok(PackRef {
+            key,
+            bytes,
+            row_bytes,
+            written_ms: generation.began_ms(),
+            names_chunks,
+        })
     }
 
     pub(super) async fn has_chunk(&self, key: &str) -> Result<bool> {
@@ -153,8 +210,13 @@ impl Archive {
     ) -> Result<Chunk> {
         let memory = self.reserve(&r).await;
         let bytes = read(from, key, r.chunk_bytes()).await?;
-        let checked = cpu::run(bytes.len(), move || read_records(&bytes, &r, of, |_, _| ()).map(|()| bytes));
-        Ok(Chunk { bytes: checked.await.map_err(|why| Error::damaged(key, why))?, _memory: memory })
+        let checked = cpu::run(bytes.len(), move || {
+            read_records(&bytes, &r, of, |_, _| ()).map(|()| bytes)
+        });
+        Ok(Chunk {
+            bytes: checked.await.map_err(|why| Error::damaged(key, why))?,
+            _memory: memory,
+        })
     }
 
     /// Loads the records of a chunk from the backup or a store, or what is left of them. They count as memory until the permit is dropped.
@@ -169,19 +231,28 @@ impl Archive {
             Err(error) if error.is_damage() => Bytes::new(),
             bytes => bytes?,
         };
-        Ok((cpu::run(bytes.len(), move || salvage::records(&bytes, &r, of)).await, memory))
+        Ok((
+            cpu::run(bytes.len(), move || salvage::records(&bytes, &r, of)).await,
+            memory,
+        ))
     }
 
     async fn reserve(&self, chunk: &Ref) -> OwnedSemaphorePermit {
         let size = u32::try_from(chunk.chunk_bytes()).unwrap_or(u32::MAX);
-        let memory = self.memory.clone().acquire_many_owned(size.clamp(CHUNK_BYTES_MIN, CHUNKS_BYTES_MAX));
+        let memory = self
+            .memory
+            .clone()
+            .acquire_many_owned(size.clamp(CHUNK_BYTES_MIN, CHUNKS_BYTES_MAX));
         memory.await.expect("the semaphore is never closed")
     }
 }
 
 /// Reads an object as a range, whose time limit grows with its size.
 async fn read(store: &dyn Store, key: &str, bytes: u64) -> Result<Bytes> {
-    store.get_range(key, 0..bytes).await?.ok_or_else(|| missing(key))
+    store
+        .get_range(key, 0..bytes)
+        .await?
+        .ok_or_else(|| missing(key))
 }
 
 pub(super) fn missing(key: &str) -> Error {
@@ -189,5 +260,12 @@ pub(super) fn missing(key: &str) -> Error {
 }
 
 fn check_key(key: &str, own: &str) -> Result<()> {
-    if key == own { Ok(()) } else { Err(Error::damaged(key, Damaged::new("backup", "it is another object"))) }
+    if key == own {
+        Ok(())
+    } else {
+        Err(Error::damaged(
+            key,
+            Damaged::new("backup", "it is another object"),
+        ))
+    }
 }

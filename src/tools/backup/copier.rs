@@ -58,25 +58,42 @@ impl Copier {
         found: FoundStream,
         earlier: &[EarlierRow],
     ) -> Result<CopiedStream> {
-        let FoundStream { identity, entries, version } = found;
+        let FoundStream {
+            identity,
+            entries,
+            version,
+        } = found;
         let mut version = version?;
-        let (store, current) = (&**self.source.store(), version.as_ref().map(|version| &version.doc));
+        let (store, current) = (
+            &**self.source.store(),
+            version.as_ref().map(|version| &version.doc),
+        );
         let former = LostStream::find_among(store, &identity, &entries, current).await?;
         if former.is_some() && version.is_none() {
             return Err(missing(&Manifest::key(&identity)));
         }
-        let previous = earlier.iter().find(|of| of.is_of_parent && !self.is_full).map(|of| &of.row);
-        let row = self.copy_newest(key, &identity, &mut version, previous).await?;
+        let previous = earlier
+            .iter()
+            .find(|of| of.is_of_parent && !self.is_full)
+            .map(|of| &of.row);
+        let row = self
+            .copy_newest(key, &identity, &mut version, previous)
+            .await?;
         let mut lost_from = Vec::new();
         for earlier in earlier {
             lost_from.push(match row.as_ref() == Some(&earlier.row) {
                 true => None,
                 false => {
-                    Box::pin(self.first_lost(earlier, (&identity, version.clone()), row.as_ref())).await?
+                    Box::pin(self.first_lost(earlier, (&identity, version.clone()), row.as_ref()))
+                        .await?
                 }
             });
         }
-        Ok(CopiedStream { row, lost_from, former })
+        Ok(CopiedStream {
+            row,
+            lost_from,
+            former,
+        })
     }
 
     /// The first record of an earlier row that the new one lacks, although no user has removed it.
@@ -88,8 +105,16 @@ impl Copier {
     ) -> Result<Option<u64>> {
         let mut saved = StreamState::of_row(&self.archive, &earlier.row)?;
         // Its basin or bucket was deleted and created again, or has lost its record.
-        if let Some(former) = saved.manifest.identity.as_ref().filter(|former| *former != identity) {
-            version = match walk::load_stream(&self.source, former).await.map_err(Error::from) {
+        if let Some(former) = saved
+            .manifest
+            .identity
+            .as_ref()
+            .filter(|former| *former != identity)
+        {
+            version = match walk::load_stream(&self.source, former)
+                .await
+                .map_err(Error::from)
+            {
                 Err(error) if error.is_damage() => None,
                 loaded => loaded?,
             };
@@ -100,8 +125,8 @@ impl Copier {
                 || !now.doc.header.is_live()
                 || row.is_none() && !exists(&now, now_ms);
             // An old copy of the manifest has the same lineage.
-            let is_earlier =
-                now.doc.header.has_lineage_of(header) && now.doc.header.version < earlier.row.version;
+            let is_earlier = now.doc.header.has_lineage_of(header)
+                && now.doc.header.version < earlier.row.version;
             has_ended && !is_earlier && !now.doc.header.was_lost_since(header)
         });
         match row {
@@ -109,9 +134,13 @@ impl Copier {
             _ if is_deleted && !earlier.is_reported => Ok(None),
             Some(row) => {
                 let later = &mut StreamState::of_row(&self.archive, row)?;
-                saved.first_lost(later, (&**self.source.store(), &row.key), self.expired_ms).await
+                saved
+                    .first_lost(later, (&**self.source.store(), &row.key), self.expired_ms)
+                    .await
             }
-            None => Ok((!saved.has_expired(self.expired_ms)).then(|| saved.manifest.log.last_trim())),
+            None => {
+                Ok((!saved.has_expired(self.expired_ms)).then(|| saved.manifest.log.last_trim()))
+            }
         }
     }
 
@@ -127,7 +156,11 @@ impl Copier {
         let mut copied = Copied::new();
         if let Some(row) = previous {
             let saved = row.manifest().map_err(|why| Error::damaged(key, why))?;
-            copied.extend(backup::chunks(&saved).map(|chunk| chunk.id).zip(row.runs.iter().cloned()));
+            copied.extend(
+                backup::chunks(&saved)
+                    .map(|chunk| chunk.id)
+                    .zip(row.runs.iter().cloned()),
+            );
         }
         // A time before the version was loaded. Later, its retention may have been extended.
         let (mut at_ms, mut last_damage) = (self.started_ms, String::new());
@@ -135,7 +168,10 @@ impl Copier {
             let Some(current) = version.as_ref().filter(|version| exists(version, at_ms)) else {
                 return Ok(None);
             };
-            match self.copy_version(key, &without_progress(&current.doc), at_ms, &mut copied).await {
+            match self
+                .copy_version(key, &without_progress(&current.doc), at_ms, &mut copied)
+                .await
+            {
                 // An object that the next version still names was not removed by the sweeper.
                 Err(error) if error.is_damage() && error.to_string() != last_damage => {
                     last_damage = error.to_string();
@@ -143,7 +179,8 @@ impl Copier {
                 // Visits of the sweeper are no changes.
                 row => {
                     let row = row?;
-                    let same = previous.filter(|of| (&of.document, &of.runs) == (&row.document, &row.runs));
+                    let same = previous
+                        .filter(|of| (&of.document, &of.runs) == (&row.document, &row.runs));
                     return Ok(Some(same.cloned().unwrap_or(row)));
                 }
             }
@@ -151,7 +188,9 @@ impl Copier {
             *version = walk::load_stream(&self.source, identity).await?;
         }
         let stream = backup::Subject::describe(key);
-        Err(Error::Refused(format!("{stream} changes faster than it can be copied: run the backup again")))
+        Err(Error::Refused(format!(
+            "{stream} changes faster than it can be copied: run the backup again"
+        )))
     }
 
     async fn copy_version(
@@ -162,37 +201,65 @@ impl Copier {
         copied: &mut Copied,
     ) -> Result<Row> {
         if version.header.min_writer > version.header.writer() {
-            let (key, min_writer) = (storage::key::manifest(&version.hash), version.header.min_writer);
+            let (key, min_writer) = (
+                storage::key::manifest(&version.hash),
+                version.header.min_writer,
+            );
             return Err(storage::Error::NewerFormat { key, min_writer }.into());
         }
         let saved = flatten(&**self.source.store(), version, at_ms).await?;
-        let new: Vec<_> = backup::chunks(&saved).filter(|chunk| !copied.contains_key(&chunk.id)).collect();
-        let mut copies =
-            stream::iter(new).map(|chunk| self.copy_chunk(version, chunk)).buffered(CHUNKS_AT_ONCE);
+        let new: Vec<_> = backup::chunks(&saved)
+            .filter(|chunk| !copied.contains_key(&chunk.id))
+            .collect();
+        let mut copies = stream::iter(new)
+            .map(|chunk| self.copy_chunk(version, chunk))
+            .buffered(CHUNKS_AT_ONCE);
         while let Some(id) = copies.try_next().await? {
             copied.insert(id, self.run.clone());
         }
-        let runs = backup::chunks(&saved).map(|chunk| copied.get(&chunk.id).unwrap_or(&self.run).clone());
+        let runs =
+            backup::chunks(&saved).map(|chunk| copied.get(&chunk.id).unwrap_or(&self.run).clone());
         let metered_bytes = Some(saved.metered_bytes());
         let version = version.header.version;
-        Ok(Row { runs: runs.collect(), metered_bytes, version, ..Row::new(key.to_owned(), &saved.encode()) })
+        Ok(Row {
+            runs: runs.collect(),
+            metered_bytes,
+            version,
+            ..Row::new(key.to_owned(), &saved.encode())
+        })
     }
 
     async fn copy_chunk(&self, version: &Manifest, r: Ref) -> Result<ObjectId> {
-        let (incarnation, to) = (version.header.incarnation, backup::object_key(&self.run, r.id));
+        let (incarnation, to) = (
+            version.header.incarnation,
+            backup::object_key(&self.run, r.id),
+        );
         if self.is_resumed && self.archive.has_chunk(&to).await? {
             return Ok(r.id);
         }
         let from = r.key(&version.hash, incarnation);
-        let chunk = self.archive.load_chunk(&**self.source.store(), &from, r, incarnation).await?;
+        let chunk = self
+            .archive
+            .load_chunk(&**self.source.store(), &from, r, incarnation)
+            .await?;
         self.archive.store.put(&to, chunk.bytes.clone()).await?;
-        self.written_bytes.fetch_add(r.chunk_bytes(), Ordering::Relaxed);
+        self.written_bytes
+            .fetch_add(r.chunk_bytes(), Ordering::Relaxed);
         self.progress.add_bytes(r.chunk_bytes());
         Ok(r.id)
     }
 }
 
 fn exists(version: &Arc<ManifestVersion>, at_ms: u64) -> bool {
-    let usable = version.doc.log.durable.as_deref().map(|durable| durable.check_usable(at_ms));
-    version.doc.header.is_live() && !matches!(usable, Some(Err(Unusable::BeingCreated | Unusable::Expired)))
+    let usable = version
+        .doc
+        .log
+        .durable
+        .as_deref()
+        .map(|durable| durable.check_usable(at_ms));
+    version.doc.header.is_live()
+        && !matches!(
+            usable,
+            Some(Err(Unusable::BeingCreated | Unusable::Expired))
+        )
 }

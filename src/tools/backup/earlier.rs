@@ -34,8 +34,16 @@ impl Earlier {
     pub(super) async fn of(archive: &Archive, generation: &Generation) -> Result<Self> {
         let (tables, requested, sections_of_parent) = Default::default();
         let (archive, parent) = (archive.clone(), generation.parent.clone());
-        let mut earlier = Self { archive, parent, tables, requested, sections_of_parent };
-        earlier.add(generation.predecessors().cloned().collect()).await?;
+        let mut earlier = Self {
+            archive,
+            parent,
+            tables,
+            requested,
+            sections_of_parent,
+        };
+        earlier
+            .add(generation.predecessors().cloned().collect())
+            .await?;
         Ok(earlier)
     }
 
@@ -44,12 +52,18 @@ impl Earlier {
             if self.requested.contains(&key) {
                 continue;
             }
-            if let Some(mut generation) = self.archive.load_readable(&key).await?.map(|found| found.doc) {
+            if let Some(mut generation) = self
+                .archive
+                .load_readable(&key)
+                .await?
+                .map(|found| found.doc)
+            {
                 let sections = std::mem::take(&mut generation.sections);
                 if self.parent.as_ref() == Some(&key) {
                     self.sections_of_parent.clone_from(&sections);
                 }
-                self.tables.push((generation, Parent::new(&self.archive, sections)));
+                self.tables
+                    .push((generation, Parent::new(&self.archive, sections)));
             }
             self.requested.push(key);
         }
@@ -58,17 +72,23 @@ impl Earlier {
 
     /// Row keys of their basins and buckets.
     pub(super) fn containers(&self) -> impl Iterator<Item = &String> {
-        self.tables.iter().flat_map(|(generation, _)| &generation.containers)
+        self.tables
+            .iter()
+            .flat_map(|(generation, _)| &generation.containers)
     }
 
     /// Whether the newest of them reports damage in a basin or bucket, or may do so.
     pub(super) fn has_damage_in(&self, container: &str) -> bool {
-        self.tables.first().is_some_and(|(generation, _)| generation.has_damage_in(container))
+        self.tables
+            .first()
+            .is_some_and(|(generation, _)| generation.has_damage_in(container))
     }
 
     /// Time at which the newest of them began.
     pub(super) fn began_ms(&self) -> Option<u64> {
-        self.tables.first().map(|(generation, _)| generation.began_ms())
+        self.tables
+            .first()
+            .map(|(generation, _)| generation.began_ms())
     }
 
     /// The different rows with this key, beginning with that of the parent.
@@ -90,10 +110,17 @@ impl Earlier {
             if let Some(row) = table.row(key).await? {
                 let (began_ms, generation) = (generation.began_ms(), generation.key());
                 let is_of_parent = self.parent.as_ref() == Some(&generation);
-                let keeps =
-                    |(of, _): &(Generation, _)| of.kept.contains(&generation) && of.may_have_damage(key);
+                let keeps = |(of, _): &(Generation, _)| {
+                    of.kept.contains(&generation) && of.may_have_damage(key)
+                };
                 let is_reported = self.tables.iter().any(keeps);
-                rows.push(EarlierRow { row, generation, began_ms, is_of_parent, is_reported });
+                rows.push(EarlierRow {
+                    row,
+                    generation,
+                    began_ms,
+                    is_of_parent,
+                    is_reported,
+                });
             }
             self.replace_if_damaged(index).await?;
             index += 1;
@@ -114,7 +141,8 @@ impl Earlier {
 
     /// Adds the predecessors of a generation that has turned out to be damaged.
     async fn replace_if_damaged(&mut self, index: usize) -> Result<()> {
-        let Some((generation, _)) = self.tables.get(index).filter(|(_, table)| table.has_damage) else {
+        let Some((generation, _)) = self.tables.get(index).filter(|(_, table)| table.has_damage)
+        else {
             return Ok(());
         };
         self.add(generation.predecessors().cloned().collect()).await

@@ -36,7 +36,10 @@ fn of_row(row: &Row) -> impl Iterator<Item = (String, Erasure)> {
 
 fn decode_saved(saved: &BTreeMap<String, Vec<u8>>) -> impl Iterator<Item = (String, Erasure)> {
     saved.iter().filter_map(|(key, bytes)| {
-        Some((key.clone(), Erasure::from_stored(&Bytes::copy_from_slice(bytes)).ok()?))
+        Some((
+            key.clone(),
+            Erasure::from_stored(&Bytes::copy_from_slice(bytes)).ok()?,
+        ))
     })
 }
 
@@ -44,11 +47,22 @@ impl Erasures {
     /// Those that a generation has in the row of a basin or bucket.
     pub(super) fn new(row: Option<&Row>) -> Self {
         let all: BTreeMap<_, _> = row.into_iter().flat_map(of_row).collect();
-        let finished =
-            all.iter().filter(|(_, of)| of.finished_ms.is_some()).map(|(key, _)| key.clone()).collect();
-        let clean =
-            all.iter().filter(|(_, of)| of.stage() == Stage::Clean).map(|(key, _)| key.clone()).collect();
-        Self { all, finished, clean, ..Self::default() }
+        let finished = all
+            .iter()
+            .filter(|(_, of)| of.finished_ms.is_some())
+            .map(|(key, _)| key.clone())
+            .collect();
+        let clean = all
+            .iter()
+            .filter(|(_, of)| of.stage() == Stage::Clean)
+            .map(|(key, _)| key.clone())
+            .collect();
+        Self {
+            all,
+            finished,
+            clean,
+            ..Self::default()
+        }
     }
 
     /// Adds those in the row of a later generation.
@@ -58,10 +72,21 @@ impl Erasures {
     }
 
     /// Adds those that a store has.
-    pub(super) async fn with_stored(mut self, store: &dyn Store, name: &ContainerName) -> Result<Self> {
-        let Listing { erasures, damaged } = StoredErasure::list(store, key::erasures(name, None)).await?;
-        self.stored = erasures.iter().map(|stored| &stored.key).chain(&damaged).cloned().collect();
-        self.all.extend(erasures.into_iter().map(|stored| (stored.key, stored.doc)));
+    pub(super) async fn with_stored(
+        mut self,
+        store: &dyn Store,
+        name: &ContainerName,
+    ) -> Result<Self> {
+        let Listing { erasures, damaged } =
+            StoredErasure::list(store, key::erasures(name, None)).await?;
+        self.stored = erasures
+            .iter()
+            .map(|stored| &stored.key)
+            .chain(&damaged)
+            .cloned()
+            .collect();
+        self.all
+            .extend(erasures.into_iter().map(|stored| (stored.key, stored.doc)));
         Ok(Self { damaged, ..self })
     }
 
@@ -75,8 +100,16 @@ impl Erasures {
     ) -> Result<Self> {
         let row_key = Subject::Container(name.clone()).key();
         let mut of_deleted = BTreeMap::new();
-        for key in archive.generations().await?.iter().rev().take_while(|key| key.as_str() > restored) {
-            let Some(later) = archive.load_readable(key).await?.map(|found| found.doc) else { continue };
+        for key in archive
+            .generations()
+            .await?
+            .iter()
+            .rev()
+            .take_while(|key| key.as_str() > restored)
+        {
+            let Some(later) = archive.load_readable(key).await?.map(|found| found.doc) else {
+                continue;
+            };
             for (key, erasure) in decode_saved(&later.erasures) {
                 if erasure.container() == *name {
                     of_deleted.entry(key).or_insert(erasure);
@@ -101,14 +134,22 @@ impl Erasures {
 
     /// Those whose content the generation may have.
     fn later(&self) -> impl Iterator<Item = &Erasure> {
-        self.all.iter().filter(|(key, _)| !self.finished.contains(*key)).map(|(_, erasure)| erasure)
+        self.all
+            .iter()
+            .filter(|(key, _)| !self.finished.contains(*key))
+            .map(|(_, erasure)| erasure)
     }
 
     /// Keys of the rows that may have erased content in the generation. Until the cleanup, a refused repeat can have it.
     pub(super) fn row_keys(&self) -> impl Iterator<Item = String> {
-        self.all.iter().filter(|(key, _)| !self.clean.contains(*key)).flat_map(|(_, of)| {
-            of.parts.iter().map(|part| Subject::Stream(of.container(), part.identity().name).key())
-        })
+        self.all
+            .iter()
+            .filter(|(key, _)| !self.clean.contains(*key))
+            .flat_map(|(_, of)| {
+                of.parts
+                    .iter()
+                    .map(|part| Subject::Stream(of.container(), part.identity().name).key())
+            })
     }
 
     /// Whether copies were erased in a feed, but not the records from which a restore builds it again.
@@ -141,12 +182,19 @@ impl Erasures {
 
     /// The field of a row.
     pub(super) fn to_saved(&self) -> BTreeMap<String, Vec<u8>> {
-        self.all.iter().map(|(key, erasure)| (key.clone(), erasure.to_stored().to_vec())).collect()
+        self.all
+            .iter()
+            .map(|(key, erasure)| (key.clone(), erasure.to_stored().to_vec()))
+            .collect()
     }
 
     /// Gives a store those that it lacks, for later restores. They have no work there.
     pub(super) async fn restore(&self, store: &dyn Store) -> Result<()> {
-        for (key, erasure) in self.all.iter().filter(|(key, _)| !self.stored.contains(*key)) {
+        for (key, erasure) in self
+            .all
+            .iter()
+            .filter(|(key, _)| !self.stored.contains(*key))
+        {
             let mut restored = StoredErasure::new(key.clone(), erasure.clone());
             restored.doc.finished_ms.get_or_insert(erasure.started_ms);
             restored.doc.set_stage(Stage::Clean);
@@ -165,7 +213,11 @@ pub(super) async fn begun_since(
     let mut begun = Vec::new();
     for listed in list_all(store, key::erasures(name, None)).await? {
         if !known.contains(&listed.key) {
-            begun.extend(StoredErasure::load(store, &listed.key).await?.map(|stored| stored.doc));
+            begun.extend(
+                StoredErasure::load(store, &listed.key)
+                    .await?
+                    .map(|stored| stored.doc),
+            );
         }
     }
     Ok(begun)
@@ -180,7 +232,12 @@ pub(super) async fn erased_positions(
     let Ok(Subject::Stream(container, name)) = Subject::parse(row_key) else {
         return Ok(BTreeSet::new());
     };
-    let mut erasures = StoredErasure::list(store, key::erasures(&container, Some(&name))).await?.erasures;
+    let mut erasures = StoredErasure::list(store, key::erasures(&container, Some(&name)))
+        .await?
+        .erasures;
     erasures.retain(|of| of.doc.origin.created_at_ms == saved.created_at_ms);
-    Ok(erasures.into_iter().flat_map(|of| of.doc.positions.into_keys()).collect())
+    Ok(erasures
+        .into_iter()
+        .flat_map(|of| of.doc.positions.into_keys())
+        .collect())
 }

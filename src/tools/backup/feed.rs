@@ -18,9 +18,10 @@ use crate::types::{feed::FeedState, name::ContainerName};
 pub(super) fn without_progress(version: &Manifest) -> Cow<'_, Manifest> {
     let role = match version.header.feed_role() {
         None => return Cow::Borrowed(version),
-        Some(FeedRole::Events { feed, .. }) => {
-            Some(FeedRole::Events { feed: feed.clone(), kept_from: u64::MAX })
-        }
+        Some(FeedRole::Events { feed, .. }) => Some(FeedRole::Events {
+            feed: feed.clone(),
+            kept_from: u64::MAX,
+        }),
         Some(_) => None,
     };
     let mut plain = version.clone();
@@ -41,11 +42,19 @@ pub(super) struct SavedFeed {
 
 impl SavedFeed {
     /// The feed in the row of a basin or bucket. `current` is its record in the store.
-    pub(super) fn of(name: &ContainerName, row: &Row, current: Option<&Container>) -> Result<Option<Self>> {
+    pub(super) fn of(
+        name: &ContainerName,
+        row: &Row,
+        current: Option<&Container>,
+    ) -> Result<Option<Self>> {
         let link_of = |of: &Container| {
-            of.header().feed_link().filter(|link| link.state != FeedState::Removing).cloned()
+            of.header()
+                .feed_link()
+                .filter(|link| link.state != FeedState::Removing)
+                .cloned()
         };
-        let saved = Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why))?;
+        let saved = Container::decode(&row.document(), name)
+            .map_err(|why| Error::damaged(&row.key, why))?;
         let current = current.and_then(link_of);
         Ok(link_of(&saved).map(|link| Self {
             link,
@@ -58,7 +67,10 @@ impl SavedFeed {
 
     /// Makes an ordinary stream of saved events. `None` if there is nothing to restore.
     pub(super) fn keep_events(&mut self, mut job: Job) -> Option<Job> {
-        job.saved.header.feed_role().filter(|role| *role.feed() == self.link.feed)?;
+        job.saved
+            .header
+            .feed_role()
+            .filter(|role| *role.feed() == self.link.feed)?;
         self.is_wanted = true;
         self.link.config.retention_policy = Some(job.saved.config.retention_policy);
         self.has_events = !self.exists() && job.saved.first_held() < job.saved.log.next_seq_num;
@@ -70,7 +82,9 @@ impl SavedFeed {
     }
 
     fn exists(&self) -> bool {
-        self.current.as_ref().is_some_and(|current| current.feed == self.link.feed)
+        self.current
+            .as_ref()
+            .is_some_and(|current| current.feed == self.link.feed)
     }
 
     /// Builds the feed, unless the store has one, and then its subscriptions.
@@ -79,19 +93,28 @@ impl SavedFeed {
         if !self.is_wanted {
             if current.is_none() {
                 let name = &self.link.config.name;
-                report
-                    .changed_feeds
-                    .add(format!("{container}: it has no feed; restore the stream {name:?} to get one"));
+                report.changed_feeds.add(format!(
+                    "{container}: it has no feed; restore the stream {name:?} to get one"
+                ));
             }
             return Ok(());
         }
         if restorer.mode == Mode::Apply {
-            match Box::pin(restorer.target.feeds().rebuild(container, &self.link.config, None)).await {
+            match Box::pin(
+                restorer
+                    .target
+                    .feeds()
+                    .rebuild(container, &self.link.config, None),
+            )
+            .await
+            {
                 Err(durable::Error::Other(
                     why @ (service::Error::AlreadyExists { .. } | service::Error::Storage { .. }),
                 )) => {
                     let why = why.to_string().escape_debug().to_string();
-                    report.problems.add(format!("{container}: its feed is not restored, because {why}"));
+                    report.problems.add(format!(
+                        "{container}: its feed is not restored, because {why}"
+                    ));
                     return Ok(());
                 }
                 rebuilt => current = Some(rebuilt.map_err(|error| Error::Creation(error.into()))?),
@@ -102,18 +125,27 @@ impl SavedFeed {
             report.changed_feeds.add(self.describe(current.as_ref()));
         }
         // In another feed than the saved one, they are at its start.
-        let position =
-            current.as_ref().filter(|link| link.feed != self.link.feed).map(|link| link.first_seq_num);
-        self.subscriptions.restore(restorer, current.map(|link| link.feed.id), position, report).await
+        let position = current
+            .as_ref()
+            .filter(|link| link.feed != self.link.feed)
+            .map(|link| link.first_seq_num);
+        self.subscriptions
+            .restore(restorer, current.map(|link| link.feed.id), position, report)
+            .await
     }
 
     fn describe(&self, current: Option<&FeedLink>) -> String {
         let how = match current {
             None => "its feed is built again from the streams".to_owned(),
             Some(link) if link.is_rebuilt() => {
-                format!("its feed is built again from the streams, and begins at {}", link.first_seq_num)
+                format!(
+                    "its feed is built again from the streams, and begins at {}",
+                    link.first_seq_num
+                )
             }
-            Some(_) => "it has got another feed, in which earlier positions mean other events".to_owned(),
+            Some(_) => {
+                "it has got another feed, in which earlier positions mean other events".to_owned()
+            }
         };
         let name = former_feed_name(self.link.feed.id);
         let events = if self.has_events {

@@ -48,15 +48,29 @@ pub(super) struct StreamState<'a> {
 
 impl<'a> StreamState<'a> {
     pub(super) fn of_row(archive: &'a Archive, row: &Row) -> Result<Self> {
-        let manifest = row.manifest().map_err(|why| Error::damaged(&row.key, why))?;
-        let keys = row.chunks(&manifest).into_iter().map(|(chunk, key)| (chunk.id, key)).collect();
+        let manifest = row
+            .manifest()
+            .map_err(|why| Error::damaged(&row.key, why))?;
+        let keys = row
+            .chunks(&manifest)
+            .into_iter()
+            .map(|(chunk, key)| (chunk.id, key))
+            .collect();
         Ok(Self::saved(archive, manifest, &keys))
     }
 
     /// `keys` are those of its chunks in the backup.
-    pub(super) fn saved(archive: &'a Archive, manifest: Manifest, keys: &HashMap<ObjectId, String>) -> Self {
-        let chunks =
-            manifest.levels.iter().flatten().filter_map(|r| Some((*r, keys.get(&r.id)?.clone()))).collect();
+    pub(super) fn saved(
+        archive: &'a Archive,
+        manifest: Manifest,
+        keys: &HashMap<ObjectId, String>,
+    ) -> Self {
+        let chunks = manifest
+            .levels
+            .iter()
+            .flatten()
+            .filter_map(|r| Some((*r, keys.get(&r.id)?.clone())))
+            .collect();
         Self {
             archive,
             store: &*archive.store,
@@ -77,13 +91,24 @@ impl<'a> StreamState<'a> {
         let manifest = flatten(store, version, at_ms).await?;
         let with_key = |r: &Ref| (*r, r.key(&version.hash, version.header.incarnation));
         let chunks = manifest.levels.iter().flatten().map(with_key).collect();
-        Ok(Self { archive, store, manifest, erased: BTreeSet::new(), chunks, read: Default::default() })
+        Ok(Self {
+            archive,
+            store,
+            manifest,
+            erased: BTreeSet::new(),
+            chunks,
+            read: Default::default(),
+        })
     }
 
     /// Whether its time limits have removed all of it.
     pub(super) fn has_expired(&self, at_ms: u64) -> bool {
         let saved = &self.manifest;
-        saved.log.durable.as_deref().is_some_and(|durable| durable.has_expired(at_ms))
+        saved
+            .log
+            .durable
+            .as_deref()
+            .is_some_and(|durable| durable.has_expired(at_ms))
             || is_empty_for_too_long(saved, at_ms)
             || saved.log.next_seq_num > 0 && Removable::new(saved, at_ms).is_all_of(saved)
     }
@@ -117,14 +142,20 @@ impl<'a> StreamState<'a> {
         if has_own_trim_point(&later.manifest, &self.manifest) {
             seq_num = seq_num.max(held.start);
         }
-        let shared: HashMap<_, _> = later.chunks.iter().map(|(r, _)| (position(r), r.end_seq())).collect();
+        let shared: HashMap<_, _> = later
+            .chunks
+            .iter()
+            .map(|(r, _)| (position(r), r.end_seq()))
+            .collect();
         let placeholder = digest(&placeholder(&later.manifest, 0));
         while seq_num < self.manifest.log.next_seq_num {
             if !held.contains(&seq_num) {
                 return Ok(Some(seq_num));
             }
             if let Some(&(chunk, _)) = self.chunk_of(seq_num)
-                && (shared.get(&position(&chunk)).is_some_and(|end| *end >= chunk.end_seq())
+                && (shared
+                    .get(&position(&chunk))
+                    .is_some_and(|end| *end >= chunk.end_seq())
                     || chunk.base_seq == seq_num && later.has_merged(&chunk, placeholder).await?)
             {
                 seq_num = chunk.end_seq();
@@ -154,17 +185,20 @@ impl<'a> StreamState<'a> {
     /// Whether one of its records differs from a saved one only because one of the two is erased.
     async fn is_erased_in_one(&mut self, seq_num: u64, saved: Summary) -> Result<bool> {
         let is_possible = self.manifest.cipher.is_none() || self.erased.contains(&seq_num);
-        Ok(self
-            .record(seq_num)
-            .await?
-            .is_some_and(|own| is_possible && (own.digest == saved.erased || own.erased == saved.digest)))
+        Ok(self.record(seq_num).await?.is_some_and(|own| {
+            is_possible && (own.digest == saved.erased || own.erased == saved.digest)
+        }))
     }
 
     /// Whether the records in the place of a chunk have its size and its last arrival time, and none is a placeholder.
     async fn has_merged(&mut self, chunk: &Ref, placeholder: u64) -> Result<bool> {
         let (mut metered_bytes, mut arrival_ms) = (0, 0);
         for seq_num in chunk.base_seq..chunk.end_seq() {
-            let Some(record) = self.record(seq_num).await?.filter(|of| of.digest != placeholder) else {
+            let Some(record) = self
+                .record(seq_num)
+                .await?
+                .filter(|of| of.digest != placeholder)
+            else {
                 return Ok(false);
             };
             (metered_bytes, arrival_ms) = (metered_bytes + record.metered_bytes, record.arrival_ms);
@@ -173,17 +207,24 @@ impl<'a> StreamState<'a> {
     }
 
     fn chunk_of(&self, seq_num: u64) -> Option<&(Ref, String)> {
-        self.chunks.get(self.chunks.partition_point(|(r, _)| r.end_seq() <= seq_num))
+        self.chunks
+            .get(self.chunks.partition_point(|(r, _)| r.end_seq() <= seq_num))
     }
 
     /// One of its records; `None` if that is damaged, or beyond its tail.
     async fn record(&mut self, seq_num: u64) -> Result<Option<Summary>> {
-        let Manifest { header, tail, log, .. } = &self.manifest;
+        let Manifest {
+            header, tail, log, ..
+        } = &self.manifest;
         let form = Form::of(&self.manifest);
         let lost = digest(&placeholder(&self.manifest, 0));
         let summary = |arrival_ms, record: &StampedRecord| Summary {
             // The erasure of a placeholder gives up nothing that the backup has.
-            digest: if is_accepted_loss(&record.headers) { lost } else { digest(record) },
+            digest: if is_accepted_loss(&record.headers) {
+                lost
+            } else {
+                digest(record)
+            },
             erased: erased_digest(form, record),
             metered_bytes: metered_bytes(&self.manifest, record),
             arrival_ms,
@@ -191,10 +232,13 @@ impl<'a> StreamState<'a> {
         if !self.read.0.contains(&seq_num) {
             self.read = match self.chunk_of(seq_num) {
                 Some((r, key)) => {
-                    let (slots, _memory) =
-                        self.archive.salvage_chunk(self.store, key, (*r, header.incarnation)).await?;
-                    let records =
-                        slots.iter().map(|slot| slot.as_ref().map(|(at_ms, record)| summary(*at_ms, record)));
+                    let (slots, _memory) = self
+                        .archive
+                        .salvage_chunk(self.store, key, (*r, header.incarnation))
+                        .await?;
+                    let records = slots
+                        .iter()
+                        .map(|slot| slot.as_ref().map(|(at_ms, record)| summary(*at_ms, record)));
                     (r.base_seq..r.end_seq(), records.collect())
                 }
                 None => {
@@ -202,13 +246,19 @@ impl<'a> StreamState<'a> {
                         .0
                         .iter()
                         .map_while(|of| Some((of.arrival_ms, decode_run(&of.run, of.count).ok()?)));
-                    let records = runs
-                        .flat_map(|(at_ms, run)| run.into_iter().map(move |of| Some(summary(at_ms, &of))));
-                    (self.manifest.tail_base()..log.next_seq_num, records.collect())
+                    let records = runs.flat_map(|(at_ms, run)| {
+                        run.into_iter().map(move |of| Some(summary(at_ms, &of)))
+                    });
+                    (
+                        self.manifest.tail_base()..log.next_seq_num,
+                        records.collect(),
+                    )
                 }
             };
         }
-        let index = seq_num.checked_sub(self.read.0.start).and_then(|index| usize::try_from(index).ok());
+        let index = seq_num
+            .checked_sub(self.read.0.start)
+            .and_then(|index| usize::try_from(index).ok());
         Ok(index.and_then(|index| *self.read.1.get(index)?))
     }
 }
@@ -216,7 +266,14 @@ impl<'a> StreamState<'a> {
 /// A version as a backup keeps it: without index pages, and without what is trimmed or expired at this time.
 pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -> Result<Manifest> {
     let (incarnation, removable) = (version.header.incarnation, Removable::new(version, at_ms));
-    let mut newest_first: Vec<_> = version.levels.iter().rev().flatten().rev().copied().collect();
+    let mut newest_first: Vec<_> = version
+        .levels
+        .iter()
+        .rev()
+        .flatten()
+        .rev()
+        .copied()
+        .collect();
     let mut chunks = Vec::new();
     while let Some(r) = newest_first.pop() {
         match r.target {
@@ -224,7 +281,14 @@ pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -
             Target::Chunk { .. } => chunks.push(r),
             Target::Page { .. } => {
                 let stored = StoredPage::fetch(store, &version.hash, incarnation, &r).await?;
-                newest_first.extend(stored.decode()?.ok_or_else(|| missing(&stored.key))?.refs.iter().rev());
+                newest_first.extend(
+                    stored
+                        .decode()?
+                        .ok_or_else(|| missing(&stored.key))?
+                        .refs
+                        .iter()
+                        .rev(),
+                );
             }
         }
     }
@@ -235,28 +299,48 @@ pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -
 
 /// Whether the trim point of a later state is the work of users and of the retention. That of a rebuilt manifest is a guess.
 fn has_own_trim_point(later: &Manifest, saved: &Manifest) -> bool {
-    let is_rebuilt =
-        later.header.incarnation == saved.header.incarnation && later.header.was_lost_since(&saved.header);
+    let is_rebuilt = later.header.incarnation == saved.header.incarnation
+        && later.header.was_lost_since(&saved.header);
     later.created_at_ms == saved.created_at_ms && !is_rebuilt
 }
 
 /// A chunk, and the sequence number that its first record has or had.
 fn position(r: &Ref) -> (ObjectId, u64) {
-    let skipped = if let Target::Chunk { first, .. } = r.target { first } else { 0 };
+    let skipped = if let Target::Chunk { first, .. } = r.target {
+        first
+    } else {
+        0
+    };
     (r.id, r.base_seq.wrapping_sub(skipped))
 }
 
 fn erased_digest(form: Form, record: &StampedRecord) -> u64 {
-    let StampedRecord { timestamp, headers, body } = record.clone();
-    match form.erase(&SequencedRecord { seq_num: 0, timestamp, headers, body }) {
-        Some(SequencedRecord { headers, body, .. }) => digest(&StampedRecord { timestamp, headers, body }),
+    let StampedRecord {
+        timestamp,
+        headers,
+        body,
+    } = record.clone();
+    match form.erase(&SequencedRecord {
+        seq_num: 0,
+        timestamp,
+        headers,
+        body,
+    }) {
+        Some(SequencedRecord { headers, body, .. }) => digest(&StampedRecord {
+            timestamp,
+            headers,
+            body,
+        }),
         None => digest(record),
     }
 }
 
 fn digest(record: &StampedRecord) -> u64 {
     let mut hasher = DefaultHasher::new();
-    record.headers.iter().for_each(|header| (&header.name, &header.value).hash(&mut hasher));
+    record
+        .headers
+        .iter()
+        .for_each(|header| (&header.name, &header.value).hash(&mut hasher));
     record.body.hash(&mut hasher);
     hasher.finish()
 }

@@ -33,7 +33,12 @@ impl<'a> Marker<'a> {
             Selection::Container(name) => RestoreMarker::key_of_container(name),
             Selection::Stream(container, _) => RestoreMarker::key_of_streams(container),
         };
-        Self { target: target.engine(), selection, key, written_ms: None }
+        Self {
+            target: target.engine(),
+            selection,
+            key,
+            written_ms: None,
+        }
     }
 
     /// The restore that was interrupted. A single stream appears with one commit, so its restore has nothing to continue.
@@ -42,23 +47,34 @@ impl<'a> Marker<'a> {
             return Ok(None);
         }
         let store = &**self.target.store();
-        let Some(object) = store.get(&self.key).await? else { return Ok(None) };
+        let Some(object) = store.get(&self.key).await? else {
+            return Ok(None);
+        };
         let marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
         let mut may_continue = marker.is_recent(self.target.clock().now_ms());
         if let Selection::Container(name) = self.selection {
             // A deletion since then has removed what that restore had brought back.
             let current = Container::load(store, name).await?;
-            may_continue &=
-                current.is_some_and(|found| found.is_open() && found.created_at_ms() <= marker.written_ms);
+            may_continue &= current
+                .is_some_and(|found| found.is_open() && found.created_at_ms() <= marker.written_ms);
         }
-        Ok(Some(Begun { generation: marker.generation, may_continue }))
+        Ok(Some(Begun {
+            generation: marker.generation,
+            may_continue,
+        }))
     }
 
     /// Writes the marker, unless this restore has done so a short time ago.
     pub(super) async fn renew(&mut self, generation: &Generation) -> Result<()> {
         let now_ms = self.target.clock().now_ms();
-        if self.written_ms.is_none_or(|written_ms| now_ms.abs_diff(written_ms) >= RENEWED_MS) {
-            let marker = RestoreMarker { generation: generation.key(), written_ms: now_ms };
+        if self
+            .written_ms
+            .is_none_or(|written_ms| now_ms.abs_diff(written_ms) >= RENEWED_MS)
+        {
+            let marker = RestoreMarker {
+                generation: generation.key(),
+                written_ms: now_ms,
+            };
             self.target.store().put(&self.key, marker.encode()).await?;
             self.written_ms = Some(now_ms);
         }
@@ -68,13 +84,29 @@ impl<'a> Marker<'a> {
     /// Keeps an interrupted restore of a deleted basin or bucket from continuing, before the restore of one stream brings that back.
     /// It returns with its former time of creation, so nothing would show the deletion afterwards.
     pub(super) async fn expire_for_deleted_container(&self) -> Result<()> {
-        let Selection::Stream(container, _) = self.selection else { return Ok(()) };
+        let Selection::Stream(container, _) = self.selection else {
+            return Ok(());
+        };
         let store = &**self.target.store();
         let key = RestoreMarker::key_of_container(container);
-        let Some(object) = store.get(&key).await? else { return Ok(()) };
-        if Container::load(store, container).await?.is_none_or(|found| !found.is_open()) {
+        let Some(object) = store.get(&key).await? else {
+            return Ok(());
+        };
+        if Container::load(store, container)
+            .await?
+            .is_none_or(|found| !found.is_open())
+        {
             let marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
-            store.put(&key, RestoreMarker { written_ms: 0, ..marker }.encode()).await?;
+            store
+                .put(
+                    &key,
+                    RestoreMarker {
+                        written_ms: 0,
+                        ..marker
+                    }
+                    .encode(),
+                )
+                .await?;
         }
         Ok(())
     }

@@ -77,7 +77,9 @@ impl Error {
 
     /// Whether an object is damaged or missing. Other objects are not affected, and another attempt does not help.
     fn is_damage(&self) -> bool {
-        let Self::Storage(engine::Error::Storage(error)) = self else { return false };
+        let Self::Storage(engine::Error::Storage(error)) = self else {
+            return false;
+        };
         match &**error {
             storage::Error::Store(error @ store::Error::Refused { source, .. }) => {
                 placement::is_lost(error) || source.is::<Damaged>()
@@ -121,7 +123,11 @@ impl Backup {
     /// The backup in this object store, which may be empty.
     #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self { archive: Archive::new(store), source_url: String::new(), accepts_losses: false }
+        Self {
+            archive: Archive::new(store),
+            source_url: String::new(),
+            accepts_losses: false,
+        }
     }
 
     /// Sets the size of the rows in a pack; default 4 MiB. A run needs about eight times that memory.
@@ -134,7 +140,10 @@ impl Backup {
     /// Lets [`Backup::save`] give up the records that the store has lost. Otherwise they stay in the backup, and count as damage.
     #[must_use]
     pub fn accepting_losses(self) -> Self {
-        Self { accepts_losses: true, ..self }
+        Self {
+            accepts_losses: true,
+            ..self
+        }
     }
 
     /// Notes this URL of the store in new generations.
@@ -155,7 +164,8 @@ impl Backup {
     pub(crate) async fn last_source(&self) -> Result<Option<(String, String)>> {
         for key in self.archive.generations().await?.iter().rev() {
             if let Some(found) = self.archive.load_readable(key).await? {
-                return Ok(Some((found.doc.source, found.doc.source_url)).filter(|(_, url)| !url.is_empty()));
+                return Ok(Some((found.doc.source, found.doc.source_url))
+                    .filter(|(_, url)| !url.is_empty()));
             }
         }
         Ok(None)

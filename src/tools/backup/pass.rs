@@ -73,35 +73,58 @@ impl Pass {
     }
 
     pub(super) fn problem(&mut self, key: &str, why: &str) {
-        self.report.problems.add(format!("{}: {why}", Subject::describe(key)));
+        self.report
+            .problems
+            .add(format!("{}: {why}", Subject::describe(key)));
     }
 
     pub(super) async fn row(&mut self, generation: &Generation, row: Row) -> Result<()> {
-        let (container, name) = match Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))? {
-            Subject::Container(name) => return self.open(&name, Some(row)).await,
-            Subject::Token(_) => return Ok(()),
-            Subject::Stream(container, name) => (container, name),
-        };
-        if self.container.as_ref().is_none_or(|(open, _)| *open != container) {
+        let (container, name) =
+            match Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))? {
+                Subject::Container(name) => return self.open(&name, Some(row)).await,
+                Subject::Token(_) => return Ok(()),
+                Subject::Stream(container, name) => (container, name),
+            };
+        if self
+            .container
+            .as_ref()
+            .is_none_or(|(open, _)| *open != container)
+        {
             self.open(&container, None).await?;
         }
         if self.has_one_stream {
-            self.subscriptions.iter_mut().for_each(|saved| saved.keep_only(name.as_str()));
+            self.subscriptions
+                .iter_mut()
+                .for_each(|saved| saved.keep_only(name.as_str()));
         }
-        let saved = row.manifest().map_err(|why| Error::damaged(&row.key, why))?;
-        let source =
-            saved.log.durable.as_deref().and_then(|it| Some(it.fork_source.as_ref()?.stream.incarnation));
+        let saved = row
+            .manifest()
+            .map_err(|why| Error::damaged(&row.key, why))?;
+        let source = saved
+            .log
+            .durable
+            .as_deref()
+            .and_then(|it| Some(it.fork_source.as_ref()?.stream.incarnation));
         let job = Job {
-            identity: self.container.as_ref().and_then(|(_, record)| Some(record.as_ref()?.identity(&name))),
+            identity: self
+                .container
+                .as_ref()
+                .and_then(|(_, record)| Some(record.as_ref()?.identity(&name))),
             container,
             is_in_new_container: self.is_new_container,
             has_damage: generation.may_have_damage(&row.key),
-            former: saved
-                .identity
-                .clone()
-                .filter(|of| self.restorer.is_saved_store && Some(of.container) != self.found_container),
-            chunks: row.chunks(&saved).into_iter().map(|(chunk, key)| (chunk.id, key)).collect(),
-            erasures: (self.erasures.rules(generation, &row, &saved), Form::of(&saved)),
+            former: saved.identity.clone().filter(|of| {
+                self.restorer.is_saved_store && Some(of.container) != self.found_container
+            }),
+            chunks: row
+                .chunks(&saved)
+                .into_iter()
+                .map(|(chunk, key)| (chunk.id, key))
+                .collect(),
+            erasures: (
+                self.erasures.rules(generation, &row, &saved),
+                Form::of(&saved),
+            ),
             key: row.key,
             saved,
         };
@@ -125,27 +148,39 @@ impl Pass {
     ) -> Result<()> {
         self.open(name, saved).await?;
         self.has_one_stream = true;
-        self.feeds.iter_mut().for_each(|feed| feed.is_wanted = self.is_new_container);
+        self.feeds
+            .iter_mut()
+            .for_each(|feed| feed.is_wanted = self.is_new_container);
         Ok(())
     }
 
     /// Finds a basin or bucket in the store, or creates it.
     async fn open(&mut self, name: &ContainerName, row: Option<Row>) -> Result<()> {
         self.load_erasures(name, row.as_ref()).await?;
-        let Restorer { target, mode, takeover, .. } = &*self.restorer;
-        let decode =
-            |row: &Row| Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why));
+        let Restorer {
+            target,
+            mode,
+            takeover,
+            ..
+        } = &*self.restorer;
+        let decode = |row: &Row| {
+            Container::decode(&row.document(), name).map_err(|why| Error::damaged(&row.key, why))
+        };
         let saved = row.as_ref().map(decode).transpose()?;
         let current = Container::load(&**target.engine().store(), name).await?;
         if let Some(saved) = &saved {
-            takeover.check_container(target.engine(), saved, current.as_ref()).await?;
+            takeover
+                .check_container(target.engine(), saved, current.as_ref())
+                .await?;
         }
         self.found_container = current.as_ref().map(|found| found.header().incarnation);
         self.is_new_container = !current.as_ref().is_some_and(Container::is_open);
         let record = match (current, saved) {
             (Some(found), _) if found.is_open() => Some(found),
             (Some(found), _) if found.header().state == State::Deleting => {
-                return Err(Error::Refused(format!("{name} is still being deleted: run `leat sweep` first")));
+                return Err(Error::Refused(format!(
+                    "{name} is still being deleted: run `leat sweep` first"
+                )));
             }
             (_, None) => {
                 return Err(Error::Refused(format!(
@@ -156,19 +191,29 @@ impl Pass {
                 self.report.containers += 1;
                 let created = match saved {
                     _ if *mode == Mode::DryRun => None,
-                    Container::Basin(saved) => {
-                        Some(target.restore().restore_basin(&saved).await.map(Container::Basin))
-                    }
-                    Container::Bucket(saved) => {
-                        Some(target.restore().restore_bucket(&saved).await.map(Container::Bucket))
-                    }
+                    Container::Basin(saved) => Some(
+                        target
+                            .restore()
+                            .restore_basin(&saved)
+                            .await
+                            .map(Container::Basin),
+                    ),
+                    Container::Bucket(saved) => Some(
+                        target
+                            .restore()
+                            .restore_bucket(&saved)
+                            .await
+                            .map(Container::Bucket),
+                    ),
                 };
                 created.transpose().map_err(Error::Creation)?
             }
         };
         if let Some(row) = &row {
-            self.feeds.extend(SavedFeed::of(name, row, record.as_ref())?);
-            self.subscriptions.push(SavedSubscriptions::of_streams(name, row));
+            self.feeds
+                .extend(SavedFeed::of(name, row, record.as_ref())?);
+            self.subscriptions
+                .push(SavedSubscriptions::of_streams(name, row));
         }
         self.container = Some((name.clone(), record));
         Ok(())
@@ -176,14 +221,24 @@ impl Pass {
 
     /// Finds the erasures of a basin or bucket in the backup and in the store.
     async fn load_erasures(&mut self, name: &ContainerName, row: Option<&Row>) -> Result<()> {
-        let Restorer { archive, generation, target, mode, .. } = &*self.restorer;
-        let (store, saved) =
-            (&**target.engine().store(), Erasures::new(row).with_later(archive, name, generation).await?);
+        let Restorer {
+            archive,
+            generation,
+            target,
+            mode,
+            ..
+        } = &*self.restorer;
+        let (store, saved) = (
+            &**target.engine().store(),
+            Erasures::new(row)
+                .with_later(archive, name, generation)
+                .await?,
+        );
         self.erasures = saved.with_stored(store, name).await?;
         for key in &self.erasures.damaged {
-            self.report
-                .problems
-                .add(format!("{name}: the erasure `{key}` is damaged, so its records may be back"));
+            self.report.problems.add(format!(
+                "{name}: the erasure `{key}` is damaged, so its records may be back"
+            ));
         }
         if self.erasures.has_later_of_feed() {
             self.report.erased_in_feeds.add(name.to_string());
@@ -191,7 +246,8 @@ impl Pass {
         if *mode == Mode::DryRun {
             return Ok(());
         }
-        self.known_erasures.push((name.clone(), self.erasures.keys()));
+        self.known_erasures
+            .push((name.clone(), self.erasures.keys()));
         self.erasures.restore(store).await
     }
 
@@ -222,16 +278,32 @@ impl Pass {
 
     async fn wait_until_fewer_than(&mut self, running: usize) -> Result<()> {
         while self.running.len() >= running
-            && let Some((Job { key, saved, identity, erasures, .. }, outcome)) = self.running.next().await
+            && let Some((
+                Job {
+                    key,
+                    saved,
+                    identity,
+                    erasures,
+                    ..
+                },
+                outcome,
+            )) = self.running.next().await
         {
             let mut stream = None;
             match outcome {
-                Ok(Outcome::Restored { id, expired, losses, has_remains }) => {
+                Ok(Outcome::Restored {
+                    id,
+                    expired,
+                    losses,
+                    has_remains,
+                }) => {
                     stream = id;
                     self.report.streams += 1;
                     self.report.bytes += saved.metered_bytes();
                     if let Some(what) = expired {
-                        self.report.expired.add(format!("{}: {what}", Subject::describe(&key)));
+                        self.report
+                            .expired
+                            .add(format!("{}: {what}", Subject::describe(&key)));
                     }
                     losses.iter().for_each(|loss| self.problem(&key, loss));
                     if !erasures.0.is_empty() {
@@ -245,19 +317,33 @@ impl Pass {
                     stream = Some(id);
                     self.report.existing += 1;
                 }
-                Ok(Outcome::Blocked(why)) => self.problem(&key, &format!("not restored, because {why}")),
+                Ok(Outcome::Blocked(why)) => {
+                    self.problem(&key, &format!("not restored, because {why}"))
+                }
                 Err(error) if error.is_damage() => {
                     self.problem(&key, &format!("not restored: {}", describe(&error)));
                 }
                 Err(error) => return Err(error),
             }
             if stream.is_some()
-                && saved.log.durable.as_ref().is_some_and(|it| it.stage == Stage::DeletedWithForks)
+                && saved
+                    .log
+                    .durable
+                    .as_ref()
+                    .is_some_and(|it| it.stage == Stage::DeletedWithForks)
             {
-                self.deleted.extend(identity.map(|identity| (key, identity)));
+                self.deleted
+                    .extend(identity.map(|identity| (key, identity)));
             }
-            let has_forks = saved.log.durable.is_some_and(|durable| !durable.forks.is_empty());
-            self.sources.extend(stream.filter(|_| has_forks).map(|id| (saved.header.incarnation, id)));
+            let has_forks = saved
+                .log
+                .durable
+                .is_some_and(|durable| !durable.forks.is_empty());
+            self.sources.extend(
+                stream
+                    .filter(|_| has_forks)
+                    .map(|id| (saved.header.incarnation, id)),
+            );
         }
         Ok(())
     }
@@ -266,9 +352,15 @@ impl Pass {
     pub(super) async fn finish(mut self) -> Result<Restored> {
         loop {
             self.wait_until_fewer_than(1).await?;
-            let waiting: BTreeSet<_> =
-                self.forks.iter().map(|(_, job)| job.saved.header.incarnation).collect();
-            let ready: Vec<_> = self.forks.extract_if(.., |(source, _)| !waiting.contains(source)).collect();
+            let waiting: BTreeSet<_> = self
+                .forks
+                .iter()
+                .map(|(_, job)| job.saved.header.incarnation)
+                .collect();
+            let ready: Vec<_> = self
+                .forks
+                .extract_if(.., |(source, _)| !waiting.contains(source))
+                .collect();
             if ready.is_empty() {
                 for (key, identity) in &self.deleted {
                     self.restorer.check_is_kept(key, identity).await?;
@@ -277,13 +369,20 @@ impl Pass {
                     feed.restore(&self.restorer, &mut self.report).await?;
                 }
                 for saved in &self.subscriptions {
-                    saved.restore(&self.restorer, None, None, &mut self.report).await?;
+                    saved
+                        .restore(&self.restorer, None, None, &mut self.report)
+                        .await?;
                 }
                 self.report_missed_erasures().await?;
                 return Ok(self.report);
             }
             for (source, mut job) in ready {
-                let fork = job.saved.log.durable.as_mut().and_then(|durable| durable.fork_source.as_mut());
+                let fork = job
+                    .saved
+                    .log
+                    .durable
+                    .as_mut()
+                    .and_then(|durable| durable.fork_source.as_mut());
                 if let Some((fork, restored)) = fork.zip(self.sources.get(&source)) {
                     fork.stream = restored.clone();
                 }

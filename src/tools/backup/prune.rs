@@ -29,13 +29,23 @@ pub(super) async fn prune_older_than(
 ) -> Result<Pruned> {
     let (all, before_ms) = (load_all(archive).await?, now_ms.saturating_sub(age_ms));
     let previous_ms = |of: &Generation| {
-        let mut complete = all.iter().rev().filter(|other| other.is_complete() && other.scope == of.scope);
-        complete.nth(1).map(Generation::began_ms).filter(|previous_ms| age_ms > 0 && *previous_ms < before_ms)
+        let mut complete = all
+            .iter()
+            .rev()
+            .filter(|other| other.is_complete() && other.scope == of.scope);
+        complete
+            .nth(1)
+            .map(Generation::began_ms)
+            .filter(|previous_ms| age_ms > 0 && *previous_ms < before_ms)
     };
-    let cutoff_ms =
-        |of: &Generation| previous_ms(of).map_or(before_ms, |from_ms| from_ms.saturating_sub(age_ms));
+    let cutoff_ms = |of: &Generation| {
+        previous_ms(of).map_or(before_ms, |from_ms| from_ms.saturating_sub(age_ms))
+    };
     let pruned = remove(archive, &all, old_generations(&all, cutoff_ms), mode).await?;
-    Ok(Pruned { age_counted_from: all.iter().rev().find_map(previous_ms).map(rfc3339), ..pruned })
+    Ok(Pruned {
+        age_counted_from: all.iter().rev().find_map(previous_ms).map(rfc3339),
+        ..pruned
+    })
 }
 
 pub(super) async fn prune(archive: &Archive, before_ms: u64, mode: Mode) -> Result<Pruned> {
@@ -54,7 +64,10 @@ async fn remove(
     // After an interruption, no unfinished generation lacks its parent, and each complete one still has its successor.
     old.sort_by_key(|generation| generation.is_complete());
     let old: Vec<_> = old.into_iter().map(Generation::key).collect();
-    let newest = all.iter().rfind(|generation| generation.is_complete()).map(Generation::key);
+    let newest = all
+        .iter()
+        .rfind(|generation| generation.is_complete())
+        .map(Generation::key);
     if mode == Mode::Apply {
         for key in &old {
             archive.store.delete(key).await?;
@@ -62,8 +75,8 @@ async fn remove(
     }
     let progress = archive.progress(|| Progress::show("Looking for unused objects", "generations"));
     let listed = walk::objects(&*archive.store, OBJECTS, None);
-    let listed =
-        listed.try_filter_map(|it| ready(Ok(parse_object_key(&it.key).map(|id| (id, Some(it.size))))));
+    let listed = listed
+        .try_filter_map(|it| ready(Ok(parse_object_key(&it.key).map(|id| (id, Some(it.size))))));
     let mut unused: Objects = listed.try_collect().await?;
     let mut kept = archive.generations().await?;
     kept.retain(|key| mode == Mode::Apply || !old.contains(key));
@@ -73,8 +86,9 @@ async fn remove(
     }
     let (mut packs, mut lost) = (HashSet::new(), None);
     for key in kept.iter().rev() {
-        let absent =
-            keep_used(archive, key, &kept, &mut packs, &mut unused).await.map_err(|error| at(key, error))?;
+        let absent = keep_used(archive, key, &kept, &mut packs, &mut unused)
+            .await
+            .map_err(|error| at(key, error))?;
         // A generation that was completed later has objects that were not listed.
         lost = lost.or(absent.filter(|_| Some(key) == newest.as_ref()));
         progress.add(1);
@@ -86,9 +100,16 @@ async fn remove(
     if mode == Mode::Apply {
         let progress = &archive.progress(|| Progress::show_of("Removing", objects, "objects"));
         let remove = |(run, id): (ObjectId, ObjectId)| async move {
-            archive.store.delete(&object_key(&run.to_string(), id)).await.map(|()| progress.add(1))
+            archive
+                .store
+                .delete(&object_key(&run.to_string(), id))
+                .await
+                .map(|()| progress.add(1))
         };
-        stream::iter(unused.into_keys()).map(Ok).try_for_each_concurrent(CHUNKS_AT_ONCE, remove).await?;
+        stream::iter(unused.into_keys())
+            .map(Ok)
+            .try_for_each_concurrent(CHUNKS_AT_ONCE, remove)
+            .await?;
     }
     if let Some(key) = lost {
         return Err(Error::Refused(format!(
@@ -96,24 +117,44 @@ async fn remove(
         )));
     }
     let (generations, kept) = (old.len() as u64, kept.len() as u64);
-    Ok(Pruned { generations, kept, objects, bytes, age_counted_from: None, dry_run: mode == Mode::DryRun })
+    Ok(Pruned {
+        generations,
+        kept,
+        objects,
+        bytes,
+        age_counted_from: None,
+        dry_run: mode == Mode::DryRun,
+    })
 }
 
 /// Says what to do about damage in a generation.
 fn at(key: &str, error: Error) -> Error {
-    let advice = format!("to prune, run `leat backup --full`, and delete the object `{key}` of the backup");
-    if error.is_damage() { Error::Refused(format!("{}; {advice}", describe(&error))) } else { error }
+    let advice =
+        format!("to prune, run `leat backup --full`, and delete the object `{key}` of the backup");
+    if error.is_damage() {
+        Error::Refused(format!("{}; {advice}", describe(&error)))
+    } else {
+        error
+    }
 }
 
 fn overlaps() -> Error {
-    Error::Refused("another process is changing the backup: prune again after the next run".to_owned())
+    Error::Refused(
+        "another process is changing the backup: prune again after the next run".to_owned(),
+    )
 }
 
 /// All generations, oldest first. One that cannot be read may need any other.
 async fn load_all(archive: &Archive) -> Result<Vec<Generation>> {
     let mut all = Vec::new();
     for key in archive.generations().await?.iter().rev() {
-        all.extend(archive.load(key).await.map_err(|error| at(key, error))?.map(|found| found.doc));
+        all.extend(
+            archive
+                .load(key)
+                .await
+                .map_err(|error| at(key, error))?
+                .map(|found| found.doc),
+        );
     }
     all.reverse();
     Ok(all)
@@ -147,16 +188,33 @@ fn old_generations(all: &[Generation], cutoff_ms: impl Fn(&Generation) -> u64) -
 ///
 /// A chunk that they share with the oldest is as good in one as in the other, so each is usually read once in its life. A shared pack
 /// may be needed for more rows than before.
-async fn check_successors(archive: &Archive, all: &[Generation], old: &[&Generation]) -> Result<()> {
+async fn check_successors(
+    archive: &Archive,
+    all: &[Generation],
+    old: &[&Generation],
+) -> Result<()> {
     let needed = backup::needed(all);
-    let mut old: Vec<_> = old.iter().filter(|generation| generation.is_complete()).collect();
+    let mut old: Vec<_> = old
+        .iter()
+        .filter(|generation| generation.is_complete())
+        .collect();
     while let Some(&oldest) = old.first() {
-        let keys: HashSet<_> = old.extract_if(.., |of| of.scope == oldest.scope).map(|of| of.key()).collect();
-        let stays =
-            |of: &&Generation| of.scope == oldest.scope && of.is_complete() && !keys.contains(&of.key());
-        let next = all.iter().filter(stays).filter(|of| of.predecessors().any(|key| keys.contains(key)));
+        let keys: HashSet<_> = old
+            .extract_if(.., |of| of.scope == oldest.scope)
+            .map(|of| of.key())
+            .collect();
+        let stays = |of: &&Generation| {
+            of.scope == oldest.scope && of.is_complete() && !keys.contains(&of.key())
+        };
+        let next = all
+            .iter()
+            .filter(stays)
+            .filter(|of| of.predecessors().any(|key| keys.contains(key)));
         let next: Vec<_> = next.collect();
-        let newest = all.iter().filter(stays).filter(|of| needed.contains(&of.key()));
+        let newest = all
+            .iter()
+            .filter(stays)
+            .filter(|of| needed.contains(&of.key()));
         let mut check = Check::new(archive);
         check.skip_chunks_of(oldest).await?;
         if (next.is_empty() || first_problem(&mut check, next).await?.is_some())
@@ -174,7 +232,10 @@ async fn check_successors(archive: &Archive, all: &[Generation], old: &[&Generat
 async fn first_problem(check: &mut Check, generations: Vec<&Generation>) -> Result<Option<String>> {
     for generation in generations {
         if let Some(problem) = check.generation(generation).await?.first() {
-            return Ok(Some(format!("generation {} has lost: {problem}", rfc3339(generation.began_ms()))));
+            return Ok(Some(format!(
+                "generation {} has lost: {problem}",
+                rfc3339(generation.began_ms())
+            )));
         }
     }
     Ok(None)
@@ -191,7 +252,11 @@ async fn keep_used(
 ) -> Result<Option<String>> {
     let generation = archive.load(key).await?.ok_or_else(overlaps)?.doc;
     if !generation.is_complete() {
-        if generation.parent.as_ref().is_some_and(|parent| !kept.contains(parent)) {
+        if generation
+            .parent
+            .as_ref()
+            .is_some_and(|parent| !kept.contains(parent))
+        {
             return Err(overlaps());
         }
         let own = ObjectId::parse(&generation.run);
@@ -207,8 +272,15 @@ async fn keep_used(
         if !pack.names_chunks || !packs.insert(pack.key.clone()) {
             continue;
         }
-        for row in archive.load_pack(pack).await?.iter().filter(|row| !row.runs.is_empty()) {
-            let manifest = row.manifest().map_err(|why| Error::damaged(&pack.key, why))?;
+        for row in archive
+            .load_pack(pack)
+            .await?
+            .iter()
+            .filter(|row| !row.runs.is_empty())
+        {
+            let manifest = row
+                .manifest()
+                .map_err(|why| Error::damaged(&pack.key, why))?;
             row.chunks(&manifest).iter().for_each(|(_, key)| keep(key));
         }
     }

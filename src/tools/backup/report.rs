@@ -34,13 +34,19 @@ impl Findings {
     }
 
     fn write_below(&self, f: &mut fmt::Formatter<'_>, title: &str) -> fmt::Result {
-        if self.count == 0 { Ok(()) } else { write!(f, "{title}:\n{self}") }
+        if self.count == 0 {
+            Ok(())
+        } else {
+            write!(f, "{title}:\n{self}")
+        }
     }
 }
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.first.iter().try_for_each(|description| writeln!(f, "  {description}"))?;
+        self.first
+            .iter()
+            .try_for_each(|description| writeln!(f, "  {description}"))?;
         match self.count.saturating_sub(self.first.len() as u64) {
             0 => Ok(()),
             more => writeln!(f, "  and {more} more"),
@@ -70,14 +76,29 @@ impl From<&Generation> for Summary {
     fn from(generation: &Generation) -> Self {
         let mut damage = Findings::default();
         for found in &generation.damage {
-            damage.add(format!("{}: {}", Subject::describe(&found.key), found.message));
+            damage.add(format!(
+                "{}: {}",
+                Subject::describe(&found.key),
+                found.message
+            ));
         }
         Self {
             started_at: rfc3339(generation.began_ms()),
             finished_at: generation.finished_ms.map(rfc3339),
-            scope: generation.scope.as_deref().map_or_else(|| "store".to_owned(), Subject::describe),
-            streams: generation.sections.iter().map(|section| section.streams).sum(),
-            bytes: generation.sections.iter().map(|section| section.metered_bytes).sum(),
+            scope: generation
+                .scope
+                .as_deref()
+                .map_or_else(|| "store".to_owned(), Subject::describe),
+            streams: generation
+                .sections
+                .iter()
+                .map(|section| section.streams)
+                .sum(),
+            bytes: generation
+                .sections
+                .iter()
+                .map(|section| section.metered_bytes)
+                .sum(),
             damage,
         }
     }
@@ -97,10 +118,26 @@ pub struct Saved {
 
 impl fmt::Display for Saved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary { started_at, streams, bytes, damage, .. } = &self.generation;
-        let (streams, bytes, written) = (count(*streams, "stream"), size(*bytes), size(self.written_bytes));
-        writeln!(f, "Saved generation {started_at}: {streams} with {bytes}. Wrote {written}.")?;
-        self.given_up.write_below(f, "Given up; earlier generations have it until they are pruned")?;
+        let Summary {
+            started_at,
+            streams,
+            bytes,
+            damage,
+            ..
+        } = &self.generation;
+        let (streams, bytes, written) = (
+            count(*streams, "stream"),
+            size(*bytes),
+            size(self.written_bytes),
+        );
+        writeln!(
+            f,
+            "Saved generation {started_at}: {streams} with {bytes}. Wrote {written}."
+        )?;
+        self.given_up.write_below(
+            f,
+            "Given up; earlier generations have it until they are pruned",
+        )?;
         damage.write_below(f, DAMAGE_ADVICE)
     }
 }
@@ -117,16 +154,33 @@ pub struct Generations {
 
 impl fmt::Display for Generations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:<26}{:<13}{:>9}{:>12}  OF", "GENERATION", "STATE", "STREAMS", "SIZE")?;
-        for Summary { started_at, finished_at, scope, streams, bytes, damage } in &self.generations {
+        writeln!(
+            f,
+            "{:<26}{:<13}{:>9}{:>12}  OF",
+            "GENERATION", "STATE", "STREAMS", "SIZE"
+        )?;
+        for Summary {
+            started_at,
+            finished_at,
+            scope,
+            streams,
+            bytes,
+            damage,
+        } in &self.generations
+        {
             let state = match (finished_at, damage.count) {
                 (None, _) => "unfinished",
                 (Some(_), 0) => "complete",
                 (Some(_), _) => "with damage",
             };
-            writeln!(f, "{started_at:<26}{state:<13}{streams:>9}{:>12}  {scope}", size(*bytes))?;
+            writeln!(
+                f,
+                "{started_at:<26}{state:<13}{streams:>9}{:>12}  {scope}",
+                size(*bytes)
+            )?;
         }
-        self.problems.write_below(f, "Generations that cannot be read")
+        self.problems
+            .write_below(f, "Generations that cannot be read")
     }
 }
 
@@ -146,14 +200,23 @@ pub struct Verified {
 
 impl fmt::Display for Verified {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (generations, objects) = (count(self.generations, "generation"), count(self.objects, "object"));
+        let (generations, objects) = (
+            count(self.generations, "generation"),
+            count(self.objects, "object"),
+        );
         let found = match self.problems.count {
             0 => "no problems".to_owned(),
             problems => count(problems, "problem"),
         };
-        writeln!(f, "Checked {generations} with {objects} and {}: found {found}.", size(self.bytes))?;
-        self.problems
-            .write_below(f, "`leat backup --full` makes a generation that needs none of these objects")
+        writeln!(
+            f,
+            "Checked {generations} with {objects} and {}: found {found}.",
+            size(self.bytes)
+        )?;
+        self.problems.write_below(
+            f,
+            "`leat backup --full` makes a generation that needs none of these objects",
+        )
     }
 }
 
@@ -177,10 +240,20 @@ pub struct Pruned {
 
 impl fmt::Display for Pruned {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (removed, kept) = if self.dry_run { ("Would remove", "keep") } else { ("Removed", "kept") };
-        let (generations, objects) = (count(self.generations, "generation"), count(self.objects, "object"));
+        let (removed, kept) = if self.dry_run {
+            ("Would remove", "keep")
+        } else {
+            ("Removed", "kept")
+        };
+        let (generations, objects) = (
+            count(self.generations, "generation"),
+            count(self.objects, "object"),
+        );
         let (bytes, rest) = (size(self.bytes), count(self.kept, "generation"));
-        writeln!(f, "{removed} {generations} and {objects} with {bytes}, and {kept} {rest}.")?;
+        writeln!(
+            f,
+            "{removed} {generations} and {objects} with {bytes}, and {kept} {rest}."
+        )?;
         let why = "in case the clock is wrong. --keep-days 0 leaves only the newest generation";
         self.age_counted_from
             .iter()
@@ -240,7 +313,11 @@ impl Restored {
 
 impl fmt::Display for Restored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = if self.dry_run { "To restore" } else { "Restored" };
+        let verb = if self.dry_run {
+            "To restore"
+        } else {
+            "Restored"
+        };
         write!(
             f,
             "{verb} from generation {}: {} with {}",
@@ -253,19 +330,28 @@ impl fmt::Display for Restored {
             1 => write!(f, ", 1 basin or bucket")?,
             containers => write!(f, ", {containers} basins or buckets")?,
         }
-        for (number, thing) in
-            [(self.tokens, "access token"), (self.feeds, "feed"), (self.subscriptions, "paused subscription")]
-        {
+        for (number, thing) in [
+            (self.tokens, "access token"),
+            (self.feeds, "feed"),
+            (self.subscriptions, "paused subscription"),
+        ] {
             if number > 0 {
                 write!(f, ", {}", count(number, thing))?;
             }
         }
         writeln!(f, ".")?;
         if self.existing > 0 {
-            writeln!(f, "Already in the store, and left unchanged: {}.", count(self.existing, "stream"))?;
+            writeln!(
+                f,
+                "Already in the store, and left unchanged: {}.",
+                count(self.existing, "stream")
+            )?;
         }
         if self.is_continued {
-            writeln!(f, "This continues an unfinished restore; --at chooses another generation.")?;
+            writeln!(
+                f,
+                "This continues an unfinished restore; --at chooses another generation."
+            )?;
         } else if self.is_empty() && self.problems.count == 0 {
             writeln!(
                 f,
@@ -275,9 +361,12 @@ impl fmt::Display for Restored {
         let title = match self.keeps_expired {
             true => "Expired, and kept without a time limit",
             false if self.dry_run => "Expired, and removed at once; --keep-expired keeps them",
-            false => "Expired and removed; to get them, delete the stream and restore it with --keep-expired",
+            false => {
+                "Expired and removed; to get them, delete the stream and restore it with --keep-expired"
+            }
         };
-        self.changed_feeds.write_below(f, "Readers of these feeds must start over")?;
+        self.changed_feeds
+            .write_below(f, "Readers of these feeds must start over")?;
         self.expired.write_below(f, title)?;
         let title = match self.undoes_erasures {
             true => "Records of these streams were erased after the backup, and come back",

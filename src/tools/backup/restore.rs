@@ -7,7 +7,9 @@ use crate::tools::backup::marker::{Begun, Marker};
 use crate::tools::backup::restorer::{Expired, Restorer};
 use crate::tools::backup::save::{load_record, source_id};
 use crate::tools::backup::table::{load_row, load_section, section_of};
-use crate::tools::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
+use crate::tools::backup::{
+    Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass,
+};
 use crate::tools::progress::Progress;
 use crate::tools::walk::Container;
 use crate::types::{error::describe, time::rfc3339};
@@ -36,13 +38,22 @@ impl Restore {
         let begun = begun.filter(|begun| at_ms.is_none() && keys.contains(&begun.generation));
         // A newer generation may have only what the interrupted restore has brought back.
         let is_continued = begun.as_ref().is_some_and(|begun| begun.may_continue);
-        keys.retain(|key| begun.iter().all(|begun| !is_continued || begun.generation == *key));
+        keys.retain(|key| {
+            begun
+                .iter()
+                .all(|begun| !is_continued || begun.generation == *key)
+        });
         let generation = newest(archive, &keys, &selection, at_ms).await?;
-        if let Some(Begun { generation: key, .. }) = begun.filter(|of| of.generation != generation.key())
+        if let Some(Begun {
+            generation: key, ..
+        }) = begun.filter(|of| of.generation != generation.key())
             && selection != Selection::Store
             && let Some(earlier) = archive.load_readable(&key).await?
         {
-            let (earlier, newest) = (rfc3339(earlier.doc.began_ms()), rfc3339(generation.began_ms()));
+            let (earlier, newest) = (
+                rfc3339(earlier.doc.began_ms()),
+                rfc3339(generation.began_ms()),
+            );
             return Err(Error::Refused(format!(
                 "a restore was interrupted more than a day ago or before a deletion, so later generations may lack streams: \
                  add --at {earlier} to complete it, or --at {newest} for the newest generation"
@@ -60,32 +71,53 @@ impl Restore {
 
     /// Continues this restore through another connection to its store.
     pub(crate) fn through(self, target: &Service) -> Self {
-        Self { target: target.clone(), ..self }
+        Self {
+            target: target.clone(),
+            ..self
+        }
     }
 
     /// Brings back the records that were erased after the generation. Otherwise they are erased again on their way.
     #[must_use]
     pub fn undoing_erasures(self) -> Self {
-        Self { undoes_erasures: true, ..self }
+        Self {
+            undoes_erasures: true,
+            ..self
+        }
     }
 
     /// Restores what the store lacks.
     pub async fn run(&self, expired: Expired, mode: Mode) -> Result<Restored> {
         let marker = Marker::of(&self.target, &self.selection);
         let is_new = self.selection == Selection::Store
-            && Container::names(&**self.target.engine().store()).await?.is_empty();
+            && Container::names(&**self.target.engine().store())
+                .await?
+                .is_empty();
         let (begun, generations) = (marker.load().await?, self.archive.generations().await?);
-        let is_begun =
-            begun.is_some_and(|begun| begun.may_continue && generations.contains(&begun.generation));
+        let is_begun = begun
+            .is_some_and(|begun| begun.may_continue && generations.contains(&begun.generation));
         if self.selection == Selection::Store && !is_new && !is_begun {
             // It would bring back every deleted stream.
             let mut report = self.pass(expired, Mode::DryRun, Tokens::Restored).await?;
             report.dry_run = mode == Mode::DryRun;
-            let why =
-                "the store is not empty: restore into a new one, or name the basin or bucket to restore";
-            return if report.is_empty() { Ok(report) } else { Err(Error::Refused(why.to_owned())) };
+            let why = "the store is not empty: restore into a new one, or name the basin or bucket to restore";
+            return if report.is_empty() {
+                Ok(report)
+            } else {
+                Err(Error::Refused(why.to_owned()))
+            };
         }
-        let report = self.pass(expired, mode, if is_new { Tokens::Restored } else { Tokens::Named }).await?;
+        let report = self
+            .pass(
+                expired,
+                mode,
+                if is_new {
+                    Tokens::Restored
+                } else {
+                    Tokens::Named
+                },
+            )
+            .await?;
         if mode == Mode::Apply {
             marker.remove().await?;
         }
@@ -93,7 +125,13 @@ impl Restore {
     }
 
     async fn pass(&self, expired: Expired, mode: Mode, tokens: Tokens) -> Result<Restored> {
-        let Self { archive, target, selection, generation, .. } = self;
+        let Self {
+            archive,
+            target,
+            selection,
+            generation,
+            ..
+        } = self;
         let mut report = Restored {
             generation: rfc3339(generation.began_ms()),
             is_continued: self.is_continued,
@@ -105,12 +143,17 @@ impl Restore {
         if *selection == Selection::Store {
             self.restore_tokens(mode, tokens, &mut report).await?;
         }
-        let activity = if mode == Mode::DryRun { "Comparing" } else { "Restoring" };
+        let activity = if mode == Mode::DryRun {
+            "Comparing"
+        } else {
+            "Restoring"
+        };
         let restorer = Restorer {
             archive: archive.clone(),
             generation: generation.key(),
             target: target.clone(),
-            is_saved_store: source_id(load_record(target.engine()).await?.as_ref()) == generation.source,
+            is_saved_store: source_id(load_record(target.engine()).await?.as_ref())
+                == generation.source,
             expired,
             mode,
             undoes_erasures: self.undoes_erasures,
@@ -118,13 +161,24 @@ impl Restore {
             progress: archive.progress(|| Progress::show(activity, "streams")),
         };
         let (mut pass, mut marker) = (Pass::new(restorer, report), Marker::of(target, selection));
-        for damage in generation.damage.iter().filter(|damage| selection.contains(generation, &damage.key)) {
+        for damage in generation
+            .damage
+            .iter()
+            .filter(|damage| selection.contains(generation, &damage.key))
+        {
             pass.problem(
                 &damage.key,
-                &format!("it was damaged at the time of the backup: {}", damage.message),
+                &format!(
+                    "it was damaged at the time of the backup: {}",
+                    damage.message
+                ),
             );
         }
-        if generation.damage.get(DAMAGE_MAX).is_some_and(|rest| rest.key < selection.key()) {
+        if generation
+            .damage
+            .get(DAMAGE_MAX)
+            .is_some_and(|rest| rest.key < selection.key())
+        {
             pass.problem(
                 &selection.key(),
                 "it may have been damaged at the time of the backup, like many others",
@@ -135,10 +189,15 @@ impl Restore {
                 marker.renew(generation).await?;
                 marker.expire_for_deleted_container().await?;
             }
-            let row = load_row(archive, generation, &Subject::Container(name.clone()).key()).await?;
+            let row =
+                load_row(archive, generation, &Subject::Container(name.clone()).key()).await?;
             pass.open_for_one_stream(name, row).await?;
         }
-        for section in generation.sections.iter().skip(section_of(&generation.sections, &selection.key())) {
+        for section in generation
+            .sections
+            .iter()
+            .skip(section_of(&generation.sections, &selection.key()))
+        {
             if mode == Mode::Apply {
                 marker.renew(generation).await?;
             }
@@ -157,7 +216,9 @@ impl Restore {
                     }
                 }
             }
-            if matches!(selection, Selection::Stream(..)) || !section.last_key.starts_with(&selection.key()) {
+            if matches!(selection, Selection::Stream(..))
+                || !section.last_key.starts_with(&selection.key())
+            {
                 break;
             }
         }
@@ -165,7 +226,12 @@ impl Restore {
     }
 
     /// Tokens come before the first basin or bucket. A revoked token leaves no trace, so a store that has one gets none.
-    async fn restore_tokens(&self, mode: Mode, tokens: Tokens, report: &mut Restored) -> Result<()> {
+    async fn restore_tokens(
+        &self,
+        mode: Mode,
+        tokens: Tokens,
+        report: &mut Restored,
+    ) -> Result<()> {
         let (store, sections) = (self.target.engine().store(), &self.generation.sections);
         for section in sections.iter().skip(section_of(sections, key::TOKENS)) {
             let rows = match load_section(&self.archive, section).await {
@@ -179,7 +245,9 @@ impl Restore {
                 }
                 if tokens == Tokens::Named {
                     let token = Subject::describe(&row.key);
-                    report.problems.add(format!("{token}: not restored, because it may have been revoked"));
+                    report.problems.add(format!(
+                        "{token}: not restored, because it may have been revoked"
+                    ));
                     continue;
                 }
                 if mode == Mode::Apply {
@@ -213,11 +281,20 @@ async fn newest(
     for key in keys.iter().rev() {
         let mut began_ms = backup::started_ms(key).unwrap_or_default();
         let load = async {
-            let Some(found) = archive.load(key).await?.filter(|found| is_in_time(&found.doc)) else {
+            let Some(found) = archive
+                .load(key)
+                .await?
+                .filter(|found| is_in_time(&found.doc))
+            else {
                 return Ok(None);
             };
             began_ms = found.doc.began_ms();
-            Ok::<_, Error>(selection.is_in(archive, &found.doc).await?.then_some(found.doc))
+            Ok::<_, Error>(
+                selection
+                    .is_in(archive, &found.doc)
+                    .await?
+                    .then_some(found.doc),
+            )
         };
         match load.await {
             Ok(Some(generation)) => return Ok(generation),
@@ -236,6 +313,10 @@ async fn newest(
         Selection::Store => "the whole store".to_owned(),
         _ => Subject::describe(&selection.key()),
     };
-    let when = at_ms.map(|at_ms| format!(" up to {}", rfc3339(at_ms))).unwrap_or_default();
-    Err(Error::Refused(format!("no complete generation{when} has {what}; `leat generations` lists them")))
+    let when = at_ms
+        .map(|at_ms| format!(" up to {}", rfc3339(at_ms)))
+        .unwrap_or_default();
+    Err(Error::Refused(format!(
+        "no complete generation{when} has {what}; `leat generations` lists them"
+    )))
 }

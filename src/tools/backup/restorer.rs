@@ -111,8 +111,9 @@ impl Restorer {
             tokio::time::sleep(PAUSE).await;
         }
         let stream = backup::Subject::describe(&job.key);
-        Err(failure
-            .unwrap_or(Error::Refused(format!("{stream} could not be created: run the restore again"))))
+        Err(failure.unwrap_or(Error::Refused(format!(
+            "{stream} could not be created: run the restore again"
+        ))))
     }
 
     /// Yields `None` if another writer came first.
@@ -120,9 +121,16 @@ impl Restorer {
         let now_ms = self.target.engine().clock().now_ms();
         let expired = describe_expired(&job.saved, now_ms);
         let restored = |id, losses, has_remains| {
-            Ok(Some(Outcome::Restored { id, expired: expired.clone(), losses, has_remains }))
+            Ok(Some(Outcome::Restored {
+                id,
+                expired: expired.clone(),
+                losses,
+                has_remains,
+            }))
         };
-        let Some(identity) = &job.identity else { return restored(None, Vec::new(), false) };
+        let Some(identity) = &job.identity else {
+            return restored(None, Vec::new(), false);
+        };
         let stream = self.target.engine().stream(identity);
         let mut found = stream.reload().await?;
         if let Some(live) = found.as_ref().filter(|found| found.doc.header.is_live()) {
@@ -131,19 +139,35 @@ impl Restorer {
                 return Box::pin(self.compare(job, &stream, &live.doc)).await;
             }
             if self.mode == Mode::Apply {
-                let ended = self.target.durable().deletion().end_if_unusable(&stream, live, 0).await;
+                let ended = self
+                    .target
+                    .durable()
+                    .deletion()
+                    .end_if_unusable(&stream, live, 0)
+                    .await;
                 ended.map_err(|e| Error::Creation(e.into()))?;
                 found = stream.known();
             }
         }
-        if self.mode == Mode::Apply && found.as_ref().is_some_and(|of| of.doc.header.state == State::Deleting)
+        if self.mode == Mode::Apply
+            && found
+                .as_ref()
+                .is_some_and(|of| of.doc.header.state == State::Deleting)
         {
-            self.target.feeds().settle_in_feed(&stream).await.map_err(|e| Error::Creation(e.into()))?;
+            self.target
+                .feeds()
+                .settle_in_feed(&stream)
+                .await
+                .map_err(|e| Error::Creation(e.into()))?;
             found = stream.known();
         }
         let blocked = |why: &str| Ok(Some(Outcome::Blocked(why.to_owned())));
-        let has_remains = match Box::pin(self.vacate(job, identity, found.as_ref().map(|found| &found.doc)))
-            .await?
+        let has_remains = match Box::pin(self.vacate(
+            job,
+            identity,
+            found.as_ref().map(|found| &found.doc),
+        ))
+        .await?
         {
             Vacancy::Free { has_remains } => has_remains,
             Vacancy::Changed => return Ok(None),
@@ -162,16 +186,35 @@ impl Restorer {
             return restored(None, Vec::new(), has_remains);
         }
 
-        let mut content = content(job.saved.clone(), expired.as_ref().map(|_| self.expired), now_ms);
+        let mut content = content(
+            job.saved.clone(),
+            expired.as_ref().map(|_| self.expired),
+            now_ms,
+        );
         // Erased records can be larger than the inline tail allows.
-        let tail = (self.erases_in(job) && !content.tail.0.is_empty()).then(|| move_tail(&mut content));
-        let tail = tail.transpose().map_err(|why| Error::damaged(&job.key, why))?;
-        let begun = Restoration::begin(self.target.restore(), &job.container, &stream, found, &content).await;
-        let Some(mut restoration) = begun.map_err(Error::Creation)? else { return Ok(None) };
+        let tail =
+            (self.erases_in(job) && !content.tail.0.is_empty()).then(|| move_tail(&mut content));
+        let tail = tail
+            .transpose()
+            .map_err(|why| Error::damaged(&job.key, why))?;
+        let begun = Restoration::begin(
+            self.target.restore(),
+            &job.container,
+            &stream,
+            found,
+            &content,
+        )
+        .await;
+        let Some(mut restoration) = begun.map_err(Error::Creation)? else {
+            return Ok(None);
+        };
         let chunks: Vec<_> = backup::chunks(&content).collect();
-        let copies =
-            stream::iter(chunks).map(|chunk| self.copy_chunk(job, &restoration, chunk, tail.as_ref()));
-        let mended = copies.buffered(CHUNKS_AT_ONCE).try_filter_map(|mended| ready(Ok(mended))).try_collect();
+        let copies = stream::iter(chunks)
+            .map(|chunk| self.copy_chunk(job, &restoration, chunk, tail.as_ref()));
+        let mended = copies
+            .buffered(CHUNKS_AT_ONCE)
+            .try_filter_map(|mended| ready(Ok(mended)))
+            .try_collect();
         let mended: Vec<Mended> = match mended.await {
             Ok(mended) => mended,
             Err(error) => {
@@ -179,17 +222,37 @@ impl Restorer {
                 return Err(error);
             }
         };
-        replace_objects(restoration.manifest_mut(), &mended.iter().map(|of| (of.saved, of.chunk)).collect());
-        let Some(manifest) = restoration.commit().await? else { return Ok(None) };
-        let losses = mended.into_iter().flat_map(|mended| mended.losses).collect();
-        restored(Some(self.link(job, &stream, &manifest).await?), losses, has_remains)
+        replace_objects(
+            restoration.manifest_mut(),
+            &mended.iter().map(|of| (of.saved, of.chunk)).collect(),
+        );
+        let Some(manifest) = restoration.commit().await? else {
+            return Ok(None);
+        };
+        let losses = mended
+            .into_iter()
+            .flat_map(|mended| mended.losses)
+            .collect();
+        restored(
+            Some(self.link(job, &stream, &manifest).await?),
+            losses,
+            has_remains,
+        )
     }
 
     /// Stops the appends to the stream that the store may have lost. `current` is the manifest of its name, which is not live.
-    async fn vacate(&self, job: &Job, identity: &Identity, current: Option<&Manifest>) -> Result<Vacancy> {
+    async fn vacate(
+        &self,
+        job: &Job,
+        identity: &Identity,
+        current: Option<&Manifest>,
+    ) -> Result<Vacancy> {
         let (target, mut vacancy) = (self.target.engine(), Vacancy::Free { has_remains: false });
         if let Some(former) = &job.former {
-            vacancy = self.takeover.vacate_former(target, former, &job.saved, self.mode).await?;
+            vacancy = self
+                .takeover
+                .vacate_former(target, former, &job.saved, self.mode)
+                .await?;
         }
         if matches!(vacancy, Vacancy::Free { .. })
             && !job.is_in_new_container
@@ -197,23 +260,38 @@ impl Restorer {
         {
             return self
                 .takeover
-                .vacate(target, (identity, current), (&job.saved, job.has_damage), self.mode)
+                .vacate(
+                    target,
+                    (identity, current),
+                    (&job.saved, job.has_damage),
+                    self.mode,
+                )
                 .await;
         }
         Ok(vacancy)
     }
 
     /// Decides whether a live stream is a substitute for the saved one. Yields `None` if a sweeper may have disturbed that.
-    async fn compare(&self, job: &Job, stream: &Stream, live: &Manifest) -> Result<Option<Outcome>> {
+    async fn compare(
+        &self,
+        job: &Job,
+        stream: &Stream,
+        live: &Manifest,
+    ) -> Result<Option<Outcome>> {
         if let Some(why) = why_blocked(&job.saved, live) {
             return Ok(Some(Outcome::Blocked(why)));
         }
-        let (engine, mut saved) =
-            (self.target.engine(), StreamState::saved(&self.archive, job.saved.clone(), &job.chunks));
+        let (engine, mut saved) = (
+            self.target.engine(),
+            StreamState::saved(&self.archive, job.saved.clone(), &job.chunks),
+        );
         let now_ms = engine.clock().now_ms();
         let lost = async {
-            let later = &mut StreamState::live(&self.archive, &**engine.store(), live, now_ms).await?;
-            saved.first_lost(later, (&**engine.store(), &job.key), now_ms).await
+            let later =
+                &mut StreamState::live(&self.archive, &**engine.store(), live, now_ms).await?;
+            saved
+                .first_lost(later, (&**engine.store(), &job.key), now_ms)
+                .await
         };
         let why = match lost.await {
             Ok(None) => return Ok(Some(Outcome::Exists(self.link(job, stream, live).await?))),
@@ -221,10 +299,16 @@ impl Restorer {
             Err(error) if error.is_damage() => describe(&error),
             Err(error) => return Err(error),
         };
-        let is_unswept = |now: &Manifest| now.header.is_live() && now.maintenance == live.maintenance;
-        let why =
-            format!("it exists, but {why}: export its newer records, delete it, and restore it with --at");
-        Ok(stream.reload().await?.filter(|now| is_unswept(&now.doc)).map(|_| Outcome::Blocked(why)))
+        let is_unswept =
+            |now: &Manifest| now.header.is_live() && now.maintenance == live.maintenance;
+        let why = format!(
+            "it exists, but {why}: export its newer records, delete it, and restore it with --at"
+        );
+        Ok(stream
+            .reload()
+            .await?
+            .filter(|now| is_unswept(&now.doc))
+            .map(|_| Outcome::Blocked(why)))
     }
 
     /// Copies a chunk, or what is left of it. `tail` is a chunk that was made of the inline tail.
@@ -251,7 +335,11 @@ impl Restorer {
             },
         };
         self.progress.add_bytes(r.chunk_bytes());
-        Ok((new != r).then(|| Mended { saved: r.id, chunk: Some(new), losses: Vec::new() }))
+        Ok((new != r).then(|| Mended {
+            saved: r.id,
+            chunk: Some(new),
+            losses: Vec::new(),
+        }))
     }
 
     fn erases_in(&self, job: &Job) -> bool {
@@ -266,13 +354,26 @@ impl Restorer {
         (mut chunk, mut bytes): (Ref, Bytes),
         of: &Manifest,
     ) -> Result<Ref> {
-        let ((rules, form), new, of) = (&job.erasures, restoration.manifest(), of.header.incarnation);
+        let ((rules, form), new, of) =
+            (&job.erasures, restoration.manifest(), of.header.incarnation);
         // A refused repeat can have the content of a record that was erased before the generation.
         if self.erases_in(job) || has_unnamed_records(&bytes, &chunk, of) {
-            let (rules, form) = (if self.undoes_erasures { Vec::new() } else { rules.clone() }, *form);
-            let eraser = ChunkEraser { rules, form, into: (new.header.incarnation, new.data_class()) };
+            let (rules, form) = (
+                if self.undoes_erasures {
+                    Vec::new()
+                } else {
+                    rules.clone()
+                },
+                *form,
+            );
+            let eraser = ChunkEraser {
+                rules,
+                form,
+                into: (new.header.incarnation, new.data_class()),
+            };
             let rewritten = cpu::run(bytes.len(), move || eraser.rewrite(&bytes, &chunk, of)).await;
-            Rewritten { chunk, bytes, .. } = rewritten.map_err(|why| Error::damaged(&job.key, why))?;
+            Rewritten { chunk, bytes, .. } =
+                rewritten.map_err(|why| Error::damaged(&job.key, why))?;
         }
         restoration.put_chunk(chunk, bytes).await?;
         Ok(chunk)
@@ -285,51 +386,95 @@ impl Restorer {
         restoration: &Restoration<'_>,
         (key, r): (&str, Ref),
     ) -> Result<Mended> {
-        let (slots, _memory) =
-            self.archive.salvage_chunk(&*self.archive.store, key, (r, job.saved.header.incarnation)).await?;
+        let (slots, _memory) = self
+            .archive
+            .salvage_chunk(&*self.archive.store, key, (r, job.saved.header.incarnation))
+            .await?;
         // Its objects are not lost if the generation was pruned, or the backup is not mounted.
         if self.archive.store.get(&self.generation).await?.is_none() {
             let why = "the generation has left the backup during the restore: check the backup, and run the restore again";
             return Err(Error::Refused(why.to_owned()));
         }
-        let Rebuilt { mut chunk, bytes, mut lost } = rebuild(restoration.manifest(), r, slots);
+        let Rebuilt {
+            mut chunk,
+            bytes,
+            mut lost,
+        } = rebuild(restoration.manifest(), r, slots);
         let cause = format!("because `{key}` is damaged or missing in the backup");
-        if job.saved.log.durable.iter().flat_map(|durable| durable.objects()).any(|of| of.id == r.id) {
+        if job
+            .saved
+            .log
+            .durable
+            .iter()
+            .flat_map(|durable| durable.objects())
+            .any(|of| of.id == r.id)
+        {
             if !lost.is_empty() {
-                let losses = vec![format!("restored without its snapshot or its older producers, {cause}")];
-                return Ok(Mended { saved: r.id, chunk: None, losses });
+                let losses = vec![format!(
+                    "restored without its snapshot or its older producers, {cause}"
+                )];
+                return Ok(Mended {
+                    saved: r.id,
+                    chunk: None,
+                    losses,
+                });
             }
             chunk.metered_bytes = r.metered_bytes;
         } else {
-            lost.iter_mut().for_each(|lost| lost.start = lost.start.max(job.saved.log.trim_point));
+            lost.iter_mut()
+                .for_each(|lost| lost.start = lost.start.max(job.saved.log.trim_point));
         }
-        let chunk = self.put_chunk(job, restoration, (chunk, bytes), restoration.manifest()).await?;
+        let chunk = self
+            .put_chunk(job, restoration, (chunk, bytes), restoration.manifest())
+            .await?;
         tracing::warn!(
             key,
             "a chunk of the backup is damaged or missing; `leat backup --full` makes a new copy"
         );
         let lost = lost.iter().filter(|lost| !lost.is_empty());
-        let losses =
-            lost.map(|lost| format!("restored with a placeholder for {}, {cause}", records(lost))).collect();
-        Ok(Mended { saved: r.id, chunk: Some(chunk), losses })
+        let losses = lost
+            .map(|lost| format!("restored with a placeholder for {}, {cause}", records(lost)))
+            .collect();
+        Ok(Mended {
+            saved: r.id,
+            chunk: Some(chunk),
+            losses,
+        })
     }
 
     /// Adds a fork to its source, if that exists. Yields the id of the stream.
     async fn link(&self, job: &Job, stream: &Stream, manifest: &Manifest) -> Result<StreamId> {
-        let Identity { kind, container: bucket, name } = stream.identity.clone();
-        let id = StreamId { bucket, name, incarnation: manifest.header.incarnation };
+        let Identity {
+            kind,
+            container: bucket,
+            name,
+        } = stream.identity.clone();
+        let id = StreamId {
+            bucket,
+            name,
+            incarnation: manifest.header.incarnation,
+        };
         // They differ if the source was restored after the fork, which goes on naming the former incarnation (I-15).
-        let sources = [manifest, &job.saved].map(|it| it.log.durable.as_deref()?.fork_source.clone());
-        let mut sources: Vec<_> =
-            sources.into_iter().flatten().filter(|_| self.mode == Mode::Apply).collect();
+        let sources =
+            [manifest, &job.saved].map(|it| it.log.durable.as_deref()?.fork_source.clone());
+        let mut sources: Vec<_> = sources
+            .into_iter()
+            .flatten()
+            .filter(|_| self.mode == Mode::Apply)
+            .collect();
         sources.dedup();
         for ForkSource { stream: source, .. } in sources {
             let add = |now: &Manifest| {
                 let mut durable = now.log.durable.as_deref()?.clone();
-                let is_new = now.header.incarnation == source.incarnation && !durable.forks.contains(&id);
+                let is_new =
+                    now.header.incarnation == source.incarnation && !durable.forks.contains(&id);
                 (is_new && durable.add_fork(id.clone())).then(|| now.with_durable(durable))
             };
-            let identity = Identity { kind, container: source.bucket, name: source.name.clone() };
+            let identity = Identity {
+                kind,
+                container: source.bucket,
+                name: source.name.clone(),
+            };
             match self.target.engine().stream(&identity).update(add).await {
                 Ok(_) | Err(engine::Error::NoStream) => {}
                 Err(error) => return Err(error.into()),
@@ -340,11 +485,19 @@ impl Restorer {
 
     /// Fails if a deleted stream has ended, because the sweeper came before its forks were restored.
     pub(super) async fn check_is_kept(&self, key: &str, identity: &Identity) -> Result<()> {
-        if self.target.engine().load_stream(identity).await?.is_some_and(|found| found.doc.header.is_live()) {
+        if self
+            .target
+            .engine()
+            .load_stream(identity)
+            .await?
+            .is_some_and(|found| found.doc.header.is_live())
+        {
             return Ok(());
         }
         let stream = backup::Subject::describe(key);
-        Err(Error::Refused(format!("{stream} was removed before its forks were back: run the restore again")))
+        Err(Error::Refused(format!(
+            "{stream} was removed before its forks were back: run the restore again"
+        )))
     }
 }
 
@@ -363,7 +516,12 @@ fn why_blocked(saved: &Manifest, live: &Manifest) -> Option<String> {
 
 /// Describes what the time limits of a stream remove at this time.
 fn describe_expired(saved: &Manifest, now_ms: u64) -> Option<String> {
-    if saved.log.durable.as_deref().is_some_and(|it| it.stage == Stage::Ready && it.has_expired(now_ms)) {
+    if saved
+        .log
+        .durable
+        .as_deref()
+        .is_some_and(|it| it.stage == Stage::Ready && it.has_expired(now_ms))
+    {
         return Some("the whole stream, because its lifetime is over".to_owned());
     }
     if is_empty_for_too_long(saved, now_ms) {
@@ -371,27 +529,56 @@ fn describe_expired(saved: &Manifest, now_ms: u64) -> Option<String> {
     }
     let secs = saved.config.retention_policy.age_secs()?;
     let before_ms = now_ms.saturating_sub(secs.saturating_mul(1_000));
-    let chunks = saved.levels.iter().flatten().map(|r| (r.count, r.first_arrival_ms, r.last_arrival_ms));
-    let inline = saved.tail.0.iter().map(|commit| (commit.count, commit.arrival_ms, commit.arrival_ms));
+    let chunks = saved
+        .levels
+        .iter()
+        .flatten()
+        .map(|r| (r.count, r.first_arrival_ms, r.last_arrival_ms));
+    let inline = saved
+        .tail
+        .0
+        .iter()
+        .map(|commit| (commit.count, commit.arrival_ms, commit.arrival_ms));
     let (first, mut end, mut to) = (saved.log.last_trim(), saved.first_held(), "to");
-    for (count, _, last_ms) in chunks.chain(inline).take_while(|(_, first_ms, _)| *first_ms < before_ms) {
-        (end, to) = (end + count, if last_ms < before_ms { "to" } else { "to at most" });
+    for (count, _, last_ms) in chunks
+        .chain(inline)
+        .take_while(|(_, first_ms, _)| *first_ms < before_ms)
+    {
+        (end, to) = (
+            end + count,
+            if last_ms < before_ms {
+                "to"
+            } else {
+                "to at most"
+            },
+        );
     }
-    (end > first)
-        .then(|| format!("records {first} {to} {}, which are older than {}", end - 1, duration(secs)))
+    (end > first).then(|| {
+        format!(
+            "records {first} {to} {}, which are older than {}",
+            end - 1,
+            duration(secs)
+        )
+    })
 }
 
 /// The stream as it is restored. `expired` is `None` if nothing has expired.
 fn content(mut saved: Manifest, expired: Option<Expired>, now_ms: u64) -> Manifest {
     let keeps = expired == Some(Expired::Keep);
     if keeps {
-        (saved.config.retention_policy, saved.config.delete_on_empty_min_age_secs) =
-            (RetentionPolicy::Infinite, 0);
+        (
+            saved.config.retention_policy,
+            saved.config.delete_on_empty_min_age_secs,
+        ) = (RetentionPolicy::Infinite, 0);
     }
     if let Some(durable) = &mut saved.log.durable {
         // Each fork adds itself when it is restored.
         durable.forks.clear();
-        durable.lifetime = if keeps { Lifetime::Unlimited } else { durable.lifetime };
+        durable.lifetime = if keeps {
+            Lifetime::Unlimited
+        } else {
+            durable.lifetime
+        };
     }
     Removable::new(&saved, now_ms).remove_saved(&mut saved);
     saved

@@ -64,7 +64,12 @@ impl Run {
     /// Saves everything after the last row.
     pub(super) async fn save(&mut self, scope: Option<&ContainerName>) -> Result<()> {
         let done = self.table.last_key().to_owned();
-        let Generation { damage, deleted, containers, .. } = &mut self.table.generation;
+        let Generation {
+            damage,
+            deleted,
+            containers,
+            ..
+        } = &mut self.table.generation;
         damage.retain(|damage| damage.key <= done);
         deleted.retain(|key| *key <= done);
         containers.retain(|key| !done.starts_with(key) && *key < done);
@@ -72,13 +77,20 @@ impl Run {
             Some(name) => vec![name.clone()],
             None => Container::names(&**self.source.store()).await?,
         };
-        let keys: BTreeSet<_> =
-            names.iter().map(container_key).chain(self.earlier.containers().cloned()).collect();
+        let keys: BTreeSet<_> = names
+            .iter()
+            .map(container_key)
+            .chain(self.earlier.containers().cloned())
+            .collect();
         for key in keys {
-            let Ok(Subject::Container(name)) = Subject::parse(&key) else { continue };
+            let Ok(Subject::Container(name)) = Subject::parse(&key) else {
+                continue;
+            };
             let row = if key > done {
                 let row = match Container::load(&**self.source.store(), &name).await {
-                    Ok(Some(found)) if found.is_open() => self.container_row(&key, &found).await.map(Some),
+                    Ok(Some(found)) if found.is_open() => {
+                        self.container_row(&key, &found).await.map(Some)
+                    }
                     Ok(Some(deleted)) => self.check_deleted(&key, &deleted).await.map(|()| None),
                     Ok(None) if self.gives_up(&key, "its record is missing") => Ok(None),
                     // A deletion would have left a tombstone.
@@ -97,15 +109,18 @@ impl Run {
             };
             if let Some(row) = row {
                 let parent = self.parent_row(&key).await?;
-                self.table.erased.extend(Erasures::new(parent.as_ref()).with_row(&row).row_keys());
-                let container =
-                    Container::decode(&row.document(), &name).map_err(|e| Error::damaged(&key, e))?;
+                self.table
+                    .erased
+                    .extend(Erasures::new(parent.as_ref()).with_row(&row).row_keys());
+                let container = Container::decode(&row.document(), &name)
+                    .map_err(|e| Error::damaged(&key, e))?;
                 self.table.generation.containers.push(key);
                 self.save_streams(&container).await?;
             }
         }
         if scope.is_none() {
-            self.save_tokens(Some(done).filter(|done| done.starts_with(key::TOKENS))).await?;
+            self.save_tokens(Some(done).filter(|done| done.starts_with(key::TOKENS)))
+                .await?;
         }
         self.table.finish(self.source.clock().now_ms()).await
     }
@@ -119,7 +134,12 @@ impl Run {
         }
         let prefix = key::erasures(name, None);
         let mut erasures = Erasures::new(self.parent_row(key).await?.as_ref());
-        if self.listed_erasures.iter().flatten().any(|listed| listed.key.starts_with(&prefix)) {
+        if self
+            .listed_erasures
+            .iter()
+            .flatten()
+            .any(|listed| listed.key.starts_with(&prefix))
+        {
             erasures = erasures.with_stored(&*store, name).await?;
         }
         for damaged in &erasures.damaged {
@@ -132,36 +152,49 @@ impl Run {
 
     /// Keeps the generations with a basin or bucket that is deleted, if it had lost records before, or was another one of that name.
     async fn check_deleted(&mut self, key: &str, deleted: &Container) -> Result<()> {
-        let (store, earlier) = (self.source.store().clone(), self.earlier.all_rows(key).await?);
+        let (store, earlier) = (
+            self.source.store().clone(),
+            self.earlier.all_rows(key).await?,
+        );
         let mut has_losses = self.earlier.has_damage_in(key);
         for EarlierRow { row, .. } in &earlier {
             let saved = Container::decode(&row.document(), &deleted.name())
                 .map_err(|why| Error::damaged(key, why))?;
             let id = saved.header().incarnation;
-            has_losses |=
-                id != deleted.header().incarnation && walk::has_streams(&*store, saved.kind(), id).await?;
+            has_losses |= id != deleted.header().incarnation
+                && walk::has_streams(&*store, saved.kind(), id).await?;
         }
         let loss = "it is deleted, but had lost records before";
         if has_losses && !earlier.is_empty() && !self.gives_up(key, loss) {
-            let kept: Vec<_> = earlier.into_iter().map(|earlier| self.keep_generation(earlier)).collect();
+            let kept: Vec<_> = earlier
+                .into_iter()
+                .map(|earlier| self.keep_generation(earlier))
+                .collect();
             self.note_damage(key, format!("{loss}; {}", kept.join("; ")));
         }
         Ok(())
     }
 
     async fn parent_row(&mut self, key: &str) -> Result<Option<Row>> {
-        Ok(self.earlier.rows(key).await?.into_iter().find(|of| of.is_of_parent).map(|of| of.row))
+        Ok(self
+            .earlier
+            .rows(key)
+            .await?
+            .into_iter()
+            .find(|of| of.is_of_parent)
+            .map(|of| of.row))
     }
 
     /// The row of a basin or bucket with its subscriptions. One that is damaged keeps its document of the parent.
     async fn container_row(&mut self, key: &str, container: &Container) -> Result<Row> {
         let mut row = Row::new(key.to_owned(), &container.encode());
         let erasures = Erasures::new(self.parent_row(key).await?.as_ref());
-        let erasures = erasures.with_stored(&**self.source.store(), &container.name()).await?;
-        erasures
-            .damaged
-            .iter()
-            .for_each(|damaged| self.note_damage(key, format!("the erasure `{damaged}` is damaged")));
+        let erasures = erasures
+            .with_stored(&**self.source.store(), &container.name())
+            .await?;
+        erasures.damaged.iter().for_each(|damaged| {
+            self.note_damage(key, format!("the erasure `{damaged}` is damaged"))
+        });
         row.erasures = erasures.to_saved();
         let feed = container.header().feed_link().map(|link| link.feed.id);
         let store = self.source.store().clone();
@@ -181,7 +214,8 @@ impl Run {
                     doc.encode().to_vec()
                 }),
             };
-            row.subscriptions.extend(document.map(|document| (name, document)));
+            row.subscriptions
+                .extend(document.map(|document| (name, document)));
         }
         Ok(row)
     }
@@ -192,13 +226,23 @@ impl Run {
         let prefix = container_key(&name);
         let name_in = |key: &str| StreamName::try_from(key.strip_prefix(&prefix)?).ok();
         let source = self.source.clone();
-        let mut streams = walk::streams(&source, container, name_in(&last).map_or(Names::All, Names::After));
-        let (mut listed, mut known) = (streams.try_next().await?, self.earlier.key_after(&last).await?);
+        let mut streams = walk::streams(
+            &source,
+            container,
+            name_in(&last).map_or(Names::All, Names::After),
+        );
+        let (mut listed, mut known) = (
+            streams.try_next().await?,
+            self.earlier.key_after(&last).await?,
+        );
         loop {
-            let unlisted = known.as_deref().and_then(name_in).filter(|known| match &listed {
-                Some(Found::Stream(found)) => *known < found.identity.name,
-                other => other.is_none(),
-            });
+            let unlisted = known
+                .as_deref()
+                .and_then(name_in)
+                .filter(|known| match &listed {
+                    Some(Found::Stream(found)) => *known < found.identity.name,
+                    other => other.is_none(),
+                });
             let found = match (unlisted, listed.take()) {
                 (Some(name), later) => {
                     listed = later;
@@ -221,7 +265,10 @@ impl Run {
             };
             let (key, mut earlier) = (format!("{prefix}{}", found.identity.name), Vec::new());
             if known.as_ref() == Some(&key) {
-                (earlier, known) = (self.earlier.rows(&key).await?, self.earlier.key_after(&key).await?);
+                (earlier, known) = (
+                    self.earlier.rows(&key).await?,
+                    self.earlier.key_after(&key).await?,
+                );
             }
             self.start_copy(key, found, earlier);
             self.wait_until_fewer_than(STREAMS_AT_ONCE).await?;
@@ -234,7 +281,10 @@ impl Run {
     /// After a loss, its rows may be the last copies. Then they stay in use, and the generation reports that.
     async fn check_still_there(&mut self, saved: &Container) -> Result<()> {
         let store = self.source.store().clone();
-        let now = match Container::load(&*store, &saved.name()).await.map_err(Error::from) {
+        let now = match Container::load(&*store, &saved.name())
+            .await
+            .map_err(Error::from)
+        {
             Ok(Some(now)) => now,
             Err(error) if !error.is_damage() => return Err(error),
             Ok(None) | Err(_) => return Ok(()),
@@ -285,8 +335,17 @@ impl Run {
     }
 
     /// Names and keeps what a stream has lost. Returns its row.
-    fn keep_lost(&mut self, key: &str, copied: CopiedStream, earlier: Vec<EarlierRow>) -> Option<Row> {
-        let CopiedStream { mut row, lost_from, former } = copied;
+    fn keep_lost(
+        &mut self,
+        key: &str,
+        copied: CopiedStream,
+        earlier: Vec<EarlierRow>,
+    ) -> Option<Row> {
+        let CopiedStream {
+            mut row,
+            lost_from,
+            former,
+        } = copied;
         let exists = row.is_some();
         if let Some(former) = former {
             self.note_damage(key, former.to_string());
@@ -294,7 +353,9 @@ impl Run {
         for (earlier, from) in earlier.into_iter().zip(lost_from) {
             let loss = match from {
                 None => continue,
-                Some(from) if exists => format!("record {from} is lost or replaced, and perhaps later ones"),
+                Some(from) if exists => {
+                    format!("record {from} is lost or replaced, and perhaps later ones")
+                }
                 Some(_) => "it is gone, although nobody has deleted it".to_owned(),
             };
             if self.gives_up(key, &loss) {
@@ -322,24 +383,40 @@ impl Run {
                 kept.push(self.keep_generation(earlier));
             }
         }
-        let outcome = if kept.is_empty() { "it is left out".to_owned() } else { kept.join("; ") };
+        let outcome = if kept.is_empty() {
+            "it is left out".to_owned()
+        } else {
+            kept.join("; ")
+        };
         self.note_damage(key, format!("{}; {outcome}", describe(error)));
         row
     }
 
     /// Keeps the generation of a row from being pruned, and describes that.
-    fn keep_generation(&mut self, EarlierRow { generation, began_ms, .. }: EarlierRow) -> String {
+    fn keep_generation(
+        &mut self,
+        EarlierRow {
+            generation,
+            began_ms,
+            ..
+        }: EarlierRow,
+    ) -> String {
         let kept = &mut self.table.generation.kept;
         if !kept.contains(&generation) {
             kept.push(generation);
         }
-        format!("an earlier state is kept in generation {}", rfc3339(began_ms))
+        format!(
+            "an earlier state is kept in generation {}",
+            rfc3339(began_ms)
+        )
     }
 
     /// Reports a loss as given up, if the operator accepts losses. Returns whether that is so.
     fn gives_up(&mut self, key: &str, loss: &str) -> bool {
         let given_up = self.given_up.as_mut();
-        given_up.map(|given_up| given_up.add(format!("{}: {loss}", Subject::describe(key)))).is_some()
+        given_up
+            .map(|given_up| given_up.add(format!("{}: {loss}", Subject::describe(key))))
+            .is_some()
     }
 
     async fn save_tokens(&mut self, after: Option<String>) -> Result<()> {
@@ -379,8 +456,15 @@ impl Run {
         let damage = &mut self.table.generation.damage;
         if damage.len() <= DAMAGE_MAX {
             let rest = "; more is damaged from here on than a generation can name";
-            let message = if damage.len() == DAMAGE_MAX { message + rest } else { message };
-            damage.push(Damage { key: key.to_owned(), message });
+            let message = if damage.len() == DAMAGE_MAX {
+                message + rest
+            } else {
+                message
+            };
+            damage.push(Damage {
+                key: key.to_owned(),
+                message,
+            });
         }
     }
 }

@@ -39,20 +39,35 @@ pub(super) async fn save(
     }
     let mut series = Series::find(backup, source, scope).await?;
     // The interrupted run lacks what was appended since it began, so another one follows. It would be of no use to a full one.
-    let resumed = if copies == Copies::Changes { series.resume().await? } else { None };
+    let resumed = if copies == Copies::Changes {
+        series.resume().await?
+    } else {
+        None
+    };
     let saved = series.start(copies).await?;
     let written_bytes = saved.written_bytes + resumed.map_or(0, |resumed| resumed.written_bytes);
-    Ok(Saved { written_bytes, ..saved })
+    Ok(Saved {
+        written_bytes,
+        ..saved
+    })
 }
 
 pub(super) async fn load_record(store: &Engine) -> Result<Option<StoreRecord>> {
-    let record = store.store().get(key::STORE).await?.map(|object| StoreRecord::decode(&object.bytes));
-    record.transpose().map_err(|why| Error::damaged(key::STORE, why))
+    let record = store
+        .store()
+        .get(key::STORE)
+        .await?
+        .map(|object| StoreRecord::decode(&object.bytes));
+    record
+        .transpose()
+        .map_err(|why| Error::damaged(key::STORE, why))
 }
 
 /// The id of a store, as its generations have it.
 pub(super) fn source_id(record: Option<&StoreRecord>) -> String {
-    record.map(|record| record.id.to_string()).unwrap_or_default()
+    record
+        .map(|record| record.id.to_string())
+        .unwrap_or_default()
 }
 
 /// The newest generations of one scope.
@@ -73,7 +88,14 @@ impl<'a> Series<'a> {
         scope: Option<&'a ContainerName>,
     ) -> Result<Self> {
         let record = load_record(source).await?;
-        let mut series = Self { backup, source, record, scope, complete: None, unfinished: None };
+        let mut series = Self {
+            backup,
+            source,
+            record,
+            scope,
+            complete: None,
+            unfinished: None,
+        };
         for key in backup.archive.generations().await?.iter().rev() {
             match backup.archive.load_readable(key).await? {
                 // The generations of a new, empty store would push out those of the lost one.
@@ -86,7 +108,10 @@ impl<'a> Series<'a> {
                 }
                 Some(found) if found.doc.scope != series.scope_key() => {}
                 Some(found) if found.doc.is_complete() => {
-                    return Ok(Self { complete: Some(found.doc), ..series });
+                    return Ok(Self {
+                        complete: Some(found.doc),
+                        ..series
+                    });
                 }
                 found => series.unfinished = series.unfinished.or(found),
             }
@@ -104,13 +129,19 @@ impl<'a> Series<'a> {
     }
 
     fn scope_key(&self) -> Option<String> {
-        self.scope.map(|name| Subject::Container(name.clone()).key())
+        self.scope
+            .map(|name| Subject::Container(name.clone()).key())
     }
 
     /// Completes the unfinished generation, if there is one.
     pub(super) async fn resume(&mut self) -> Result<Option<Saved>> {
-        let Some(generation) = self.unfinished.take() else { return Ok(None) };
-        let copier = Copier { is_resumed: true, ..self.copier(&generation.doc) };
+        let Some(generation) = self.unfinished.take() else {
+            return Ok(None);
+        };
+        let copier = Copier {
+            is_resumed: true,
+            ..self.copier(&generation.doc)
+        };
         // Losses are given up by the run that reports them to the operator.
         self.run(generation, copier, None).await.map(Some)
     }
@@ -118,7 +149,8 @@ impl<'a> Series<'a> {
     /// Writes a new generation.
     pub(super) async fn start(&mut self, copies: Copies) -> Result<Saved> {
         let mut complete = self.backup.archive.load_all().await?;
-        complete.retain(|generation| generation.is_complete() && generation.scope == self.scope_key());
+        complete
+            .retain(|generation| generation.is_complete() && generation.scope == self.scope_key());
         let (now_ms, last) = (self.source.clock().now_ms(), complete.last());
         self.check_clock(now_ms, &complete)?;
         let started_ms = now_ms.max(last.map_or(0, |last| last.started_ms + 1));
@@ -130,15 +162,31 @@ impl<'a> Series<'a> {
             source: self.source_id(),
             source_url: self.backup.source_url.clone(),
             scope: self.scope_key(),
-            compared: needed.iter().filter(|key| Some(*key) != parent.as_ref()).cloned().collect(),
-            superseded: complete.iter().map(Generation::key).filter(|key| !needed.contains(key)).collect(),
+            compared: needed
+                .iter()
+                .filter(|key| Some(*key) != parent.as_ref())
+                .cloned()
+                .collect(),
+            superseded: complete
+                .iter()
+                .map(Generation::key)
+                .filter(|key| !needed.contains(key))
+                .collect(),
             parent,
             is_full: copies == Copies::Everything,
             ..Generation::default()
         };
         drop(complete);
-        let (etag, copier) = (self.backup.archive.commit(&doc, None).await?, self.copier(&doc));
-        self.run(Versioned { doc, etag }, copier, self.backup.accepts_losses.then(Findings::default)).await
+        let (etag, copier) = (
+            self.backup.archive.commit(&doc, None).await?,
+            self.copier(&doc),
+        );
+        self.run(
+            Versioned { doc, etag },
+            copier,
+            self.backup.accepts_losses.then(Findings::default),
+        )
+        .await
     }
 
     /// Fails if the clock is behind the last generation and one earlier date. If it is behind only one, that may be the wrong one.
@@ -168,7 +216,10 @@ impl<'a> Series<'a> {
             is_resumed: false,
             is_full: generation.is_full,
             written_bytes: 0.into(),
-            progress: self.backup.archive.progress(|| Progress::show("Saving", "streams")),
+            progress: self
+                .backup
+                .archive
+                .progress(|| Progress::show("Saving", "streams")),
         }
     }
 
@@ -181,13 +232,20 @@ impl<'a> Series<'a> {
     ) -> Result<Saved> {
         let archive = &self.backup.archive;
         let mut earlier = Earlier::of(archive, &generation.doc).await?;
-        let shared =
-            if copier.is_full { Vec::new() } else { std::mem::take(&mut earlier.sections_of_parent) };
+        let shared = if copier.is_full {
+            Vec::new()
+        } else {
+            std::mem::take(&mut earlier.sections_of_parent)
+        };
         let table = TableWriter::new(generation, Parent::new(&archive.strict(), shared));
-        let copier = Copier { expired_ms: earlier.began_ms().unwrap_or(0).min(copier.started_ms), ..copier };
+        let copier = Copier {
+            expired_ms: earlier.began_ms().unwrap_or(0).min(copier.started_ms),
+            ..copier
+        };
         let mut run = Run::new(copier, earlier, table, given_up);
         run.save(self.scope).await?;
-        let written_bytes = run.table.written_bytes + run.copier.written_bytes.load(Ordering::Relaxed);
+        let written_bytes =
+            run.table.written_bytes + run.copier.written_bytes.load(Ordering::Relaxed);
         let generation = self.complete.insert(run.table.generation);
         Ok(Saved {
             generation: (&*generation).into(),

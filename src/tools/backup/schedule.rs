@@ -49,22 +49,36 @@ impl Schedule {
                 }
             };
             let late = begun_ms.filter(|begun_ms| age_ms(*begun_ms) > self.interval.as_millis());
-            match (timeout(deadline.remaining(), Box::pin(run)).await, late.map(rfc3339)) {
-                (Ok(saved), _) => saved.map(|saved| tracing::info!("{}", saved.to_string().trim_end()))?,
-                (Err(_elapsed), None) => tracing::info!("the time is over; the next invocation continues"),
+            match (
+                timeout(deadline.remaining(), Box::pin(run)).await,
+                late.map(rfc3339),
+            ) {
+                (Ok(saved), _) => {
+                    saved.map(|saved| tracing::info!("{}", saved.to_string().trim_end()))?
+                }
+                (Err(_elapsed), None) => {
+                    tracing::info!("the time is over; the next invocation continues")
+                }
                 (Err(_elapsed), Some(begun)) => {
                     return Err(Error::Refused(format!(
                         "the generation of {begun} takes longer than the interval"
                     )));
                 }
             }
-        } else if let Some((keep_ms, newest)) =
-            self.keep_ms.zip(series.complete.as_ref().map(Generation::key))
-            && backup.archive.store.get(PRUNED).await?.is_none_or(|pruned| pruned.bytes != newest)
+        } else if let Some((keep_ms, newest)) = self
+            .keep_ms
+            .zip(series.complete.as_ref().map(Generation::key))
+            && backup
+                .archive
+                .store
+                .get(PRUNED)
+                .await?
+                .is_none_or(|pruned| pruned.bytes != newest)
         {
             let backup = probed(backup).await?;
             let prune = Box::pin(backup.prune_older_than(keep_ms, now_ms, Mode::Apply));
-            let slow = "pruning takes longer than an invocation: run `leat generations --keep-days`";
+            let slow =
+                "pruning takes longer than an invocation: run `leat generations --keep-days`";
             let pruned = timeout(deadline.remaining(), prune)
                 .await
                 .map_err(|_elapsed| Error::Refused(slow.to_owned()))??;
@@ -72,9 +86,10 @@ impl Schedule {
             backup.archive.store.put(PRUNED, newest.into()).await?;
         }
         match series.complete.as_ref().map(Summary::from) {
-            Some(newest) if newest.damage.count > 0 => {
-                Err(Error::Refused(format!("{DAMAGE_ADVICE}:\n{}", newest.damage)))
-            }
+            Some(newest) if newest.damage.count > 0 => Err(Error::Refused(format!(
+                "{DAMAGE_ADVICE}:\n{}",
+                newest.damage
+            ))),
             newest => Ok(newest),
         }
     }
@@ -82,5 +97,7 @@ impl Schedule {
 
 async fn probed(backup: &Backup) -> Result<Backup> {
     let probed = Box::pin(backup.probed()).await;
-    probed.map_err(|error| Error::Refused(format!("cannot write to the backup: {}", describe(&error))))
+    probed.map_err(|error| {
+        Error::Refused(format!("cannot write to the backup: {}", describe(&error)))
+    })
 }

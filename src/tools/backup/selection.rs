@@ -28,22 +28,35 @@ impl Selection {
     }
 
     pub(super) fn contains(&self, generation: &Generation, key: &str) -> bool {
-        let is_named =
-            if let Self::Stream(..) = self { key == self.key() } else { key.starts_with(&self.key()) };
-        is_named && !generation.deleted.iter().any(|container| key.starts_with(container))
+        let is_named = if let Self::Stream(..) = self {
+            key == self.key()
+        } else {
+            key.starts_with(&self.key())
+        };
+        is_named
+            && !generation
+                .deleted
+                .iter()
+                .any(|container| key.starts_with(container))
     }
 
     /// Whether a generation has the selection.
     pub(super) async fn is_in(&self, archive: &Archive, generation: &Generation) -> Result<bool> {
         let key = self.key();
-        let is_covered = generation.scope.as_ref().is_none_or(|scope| key.starts_with(scope));
+        let is_covered = generation
+            .scope
+            .as_ref()
+            .is_none_or(|scope| key.starts_with(scope));
         if !generation.is_complete() || !is_covered || !self.contains(generation, &key) {
             return Ok(false);
         }
         let is_deleted = |row: &Row| {
-            row.manifest().is_ok_and(|saved| saved.log.durable.is_some_and(|it| it.stage != Stage::Ready))
+            row.manifest()
+                .is_ok_and(|saved| saved.log.durable.is_some_and(|it| it.stage != Stage::Ready))
         };
         Ok(*self == Self::Store
-            || load_row(archive, generation, &key).await?.is_some_and(|row| !is_deleted(&row)))
+            || load_row(archive, generation, &key)
+                .await?
+                .is_some_and(|row| !is_deleted(&row)))
     }
 }

@@ -37,16 +37,22 @@ impl SavedSubscriptions {
     }
 
     fn select(container: &ContainerName, row: &Row, is_wanted: fn(Option<String>) -> bool) -> Self {
-        let all = row.subscriptions.iter().map(|(name, saved)| (name.clone(), Bytes::copy_from_slice(saved)));
+        let all = row
+            .subscriptions
+            .iter()
+            .map(|(name, saved)| (name.clone(), Bytes::copy_from_slice(saved)));
         Self {
             container: container.clone(),
-            documents: all.filter(|(_, saved)| is_wanted(followed_stream(saved))).collect(),
+            documents: all
+                .filter(|(_, saved)| is_wanted(followed_stream(saved)))
+                .collect(),
         }
     }
 
     /// Leaves out those that follow another stream.
     pub(super) fn keep_only(&mut self, stream: &str) {
-        self.documents.retain(|_, saved| followed_stream(saved).is_some_and(|followed| followed == stream));
+        self.documents
+            .retain(|_, saved| followed_stream(saved).is_some_and(|followed| followed == stream));
     }
 
     /// Creates those that the store lacks, paused, at their saved position or another one.
@@ -70,9 +76,9 @@ impl SavedSubscriptions {
             }
             let exists = match load_listed(store, &entry, feed).await {
                 Err(error) if error.is_damaged() => {
-                    report
-                        .problems
-                        .add(format!("{container}: subscription {name:?} is damaged in the store"));
+                    report.problems.add(format!(
+                        "{container}: subscription {name:?} is damaged in the store"
+                    ));
                     true
                 }
                 Ok(Some(doc)) if doc.stream.is_some() => {
@@ -82,16 +88,24 @@ impl SavedSubscriptions {
             };
             existing.extend(exists.then_some(name));
         }
-        for (name, saved) in self.documents.iter().filter(|(name, _)| !existing.contains(*name)) {
+        for (name, saved) in self
+            .documents
+            .iter()
+            .filter(|(name, _)| !existing.contains(*name))
+        {
             if Box::pin(self.has_lost_its_stream(restorer, saved)).await? {
                 continue;
             }
             let created = Box::pin(manage.restore_subscription(container, saved, position));
-            match if restorer.mode == Mode::DryRun { Ok(()) } else { created.await } {
+            match if restorer.mode == Mode::DryRun {
+                Ok(())
+            } else {
+                created.await
+            } {
                 Ok(()) => report.subscriptions += 1,
-                Err(SubscriptionError::Taken(_)) => report
-                    .problems
-                    .add(format!("{container}: another bucket has the name of its subscription {name:?}")),
+                Err(SubscriptionError::Taken(_)) => report.problems.add(format!(
+                    "{container}: another bucket has the name of its subscription {name:?}"
+                )),
                 // It has ended with its stream, or the report names that stream.
                 Err(error) if error.is_missing_stream() => {}
                 Err(error) => return Err(failed(error)),
@@ -104,12 +118,17 @@ impl SavedSubscriptions {
     /// another stream of that name.
     async fn has_lost_its_stream(&self, restorer: &Restorer, saved: &Bytes) -> Result<bool> {
         // The creation reports a damaged document.
-        let Ok(doc) = Subscription::decode_any(saved) else { return Ok(false) };
+        let Ok(doc) = Subscription::decode_any(saved) else {
+            return Ok(false);
+        };
         let Some(Ok(name)) = doc.settings.stream.as_deref().map(StreamName::try_from) else {
             return Ok(false);
         };
         let manage = restorer.target.subscriptions().manage();
-        let current = match manage.followed_version(&self.container, &doc.settings).await {
+        let current = match manage
+            .followed_version(&self.container, &doc.settings)
+            .await
+        {
             Ok(current) if current.doc.header.incarnation == doc.feed => return Ok(false),
             Ok(current) => Some(current),
             Err(error) if error.is_missing_stream() || error.is_missing_container() => None,
@@ -118,9 +137,12 @@ impl SavedSubscriptions {
             Err(error) => return Err(Error::Creation(error.into())),
         };
         let key = Subject::Stream(self.container.clone(), name).key();
-        let Some(stream) = saved_stream(restorer, &key).await? else { return Ok(true) };
+        let Some(stream) = saved_stream(restorer, &key).await? else {
+            return Ok(true);
+        };
         // A restored stream has another incarnation, but keeps its time of creation.
-        let is_replaced = current.is_some_and(|current| current.doc.created_at_ms != stream.created_at_ms);
+        let is_replaced =
+            current.is_some_and(|current| current.doc.created_at_ms != stream.created_at_ms);
         Ok(stream.header.incarnation != doc.feed || is_replaced)
     }
 }

@@ -33,8 +33,11 @@ async fn load_with_replaced(archive: &Archive, section: &Section) -> Result<(Row
     let packs = try_join_all(section.packs.iter().map(|pack| archive.load_pack(pack))).await?;
     let (mut rows, mut replaced) = (Rows::new(), Vec::new());
     for row in packs.into_iter().flatten() {
-        let earlier =
-            if row.document.is_empty() { rows.remove(&row.key) } else { rows.insert(row.key.clone(), row) };
+        let earlier = if row.document.is_empty() {
+            rows.remove(&row.key)
+        } else {
+            rows.insert(row.key.clone(), row)
+        };
         replaced.extend(earlier.map(|earlier| earlier.key));
     }
     Ok((rows, replaced))
@@ -42,12 +45,21 @@ async fn load_with_replaced(archive: &Archive, section: &Section) -> Result<(Row
 
 /// Index of the section in which a key belongs.
 pub(super) fn section_of(sections: &[Section], key: &str) -> usize {
-    sections.partition_point(|section| *section.last_key < *key).min(sections.len().saturating_sub(1))
+    sections
+        .partition_point(|section| *section.last_key < *key)
+        .min(sections.len().saturating_sub(1))
 }
 
 /// Loads one row of a generation.
-pub(super) async fn load_row(archive: &Archive, generation: &Generation, key: &str) -> Result<Option<Row>> {
-    let Some(section) = generation.sections.get(section_of(&generation.sections, key)) else {
+pub(super) async fn load_row(
+    archive: &Archive,
+    generation: &Generation,
+    key: &str,
+) -> Result<Option<Row>> {
+    let Some(section) = generation
+        .sections
+        .get(section_of(&generation.sections, key))
+    else {
         return Ok(None);
     };
     Ok(load_section(archive, section).await?.remove(key))
@@ -77,14 +89,26 @@ impl Parent {
     }
 
     pub(super) async fn row(&mut self, key: &str) -> Result<Option<Row>> {
-        Ok(self.section(section_of(&self.sections, key)).await?.1.get(key).cloned())
+        Ok(self
+            .section(section_of(&self.sections, key))
+            .await?
+            .1
+            .get(key)
+            .cloned())
     }
 
     /// The first key after this one.
     pub(super) async fn key_after(&mut self, key: &str) -> Result<Option<String>> {
-        for index in self.sections.partition_point(|section| *section.last_key <= *key)..self.sections.len() {
+        for index in self
+            .sections
+            .partition_point(|section| *section.last_key <= *key)
+            ..self.sections.len()
+        {
             let (_, rows) = self.section(index).await?;
-            if let Some((next, _)) = rows.range::<str, _>((Bound::Excluded(key), Bound::Unbounded)).next() {
+            if let Some((next, _)) = rows
+                .range::<str, _>((Bound::Excluded(key), Bound::Unbounded))
+                .next()
+            {
                 return Ok(Some(next.clone()));
             }
         }
@@ -93,7 +117,9 @@ impl Parent {
 
     /// Packs and rows of a section. A damaged one has none, so that the run writes it again.
     async fn section(&mut self, index: usize) -> Result<(&[PackRef], &Rows)> {
-        let Some(section) = self.sections.get(index) else { return Ok((&[], &self.rows)) };
+        let Some(section) = self.sections.get(index) else {
+            return Ok((&[], &self.rows));
+        };
         if self.loaded.replace(index) != Some(index) {
             self.rows.clear();
             match load_with_replaced(&self.archive, section).await {
@@ -107,7 +133,14 @@ impl Parent {
                 rows => (self.rows, self.replaced) = rows?,
             }
         }
-        Ok((if self.rows.is_empty() { &[] } else { &section.packs }, &self.rows))
+        Ok((
+            if self.rows.is_empty() {
+                &[]
+            } else {
+                &section.packs
+            },
+            &self.rows,
+        ))
     }
 }
 
@@ -129,9 +162,17 @@ pub(super) struct TableWriter {
 
 impl TableWriter {
     /// Continues a generation after its last section.
-    pub(super) fn new(Versioned { doc: generation, etag }: Versioned<Generation>, parent: Parent) -> Self {
-        let (checkpoint, section_end) =
-            (Deadline::after(CHECKPOINT_EVERY), Deadline::after(SECTION_TIME_MAX));
+    pub(super) fn new(
+        Versioned {
+            doc: generation,
+            etag,
+        }: Versioned<Generation>,
+        parent: Parent,
+    ) -> Self {
+        let (checkpoint, section_end) = (
+            Deadline::after(CHECKPOINT_EVERY),
+            Deadline::after(SECTION_TIME_MAX),
+        );
         Self {
             generation,
             written_bytes: 0,
@@ -147,15 +188,27 @@ impl TableWriter {
 
     /// Key of the last row; empty if there is none.
     pub(super) fn last_key(&self) -> &str {
-        let stored = self.generation.sections.last().map(|section| &section.last_key);
-        self.rows.last().map(|row| &row.key).or(stored).map_or("", String::as_str)
+        let stored = self
+            .generation
+            .sections
+            .last()
+            .map(|section| &section.last_key);
+        self.rows
+            .last()
+            .map(|row| &row.key)
+            .or(stored)
+            .map_or("", String::as_str)
     }
 
     /// Adds the next row.
     pub(super) async fn push(&mut self, row: Row) -> Result<()> {
         if *row.key <= *self.last_key() {
             let why = format!("row {:?} cannot follow {:?}", row.key, self.last_key());
-            return Err(storage::Error::Invariant { key: self.generation.key(), why }.into());
+            return Err(storage::Error::Invariant {
+                key: self.generation.key(),
+                why,
+            }
+            .into());
         }
         let (sections, target) = (&self.parent.sections, self.parent.archive.pack_bytes);
         // Sections end where those of the parent do, unless they have become too small or too large.
@@ -173,7 +226,11 @@ impl TableWriter {
         }
         self.row_bytes += row.bytes();
         self.rows.push(row);
-        if self.section_end.has_passed() { self.close_section(self.rows.len()).await } else { Ok(()) }
+        if self.section_end.has_passed() {
+            self.close_section(self.rows.len()).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Completes the generation.
@@ -189,11 +246,19 @@ impl TableWriter {
         self.write_section(count).await?;
         self.section_end = Deadline::after(SECTION_TIME_MAX);
         let was_much = self.written_bytes - before > self.parent.archive.pack_bytes / 4;
-        if was_much || self.checkpoint.has_passed() { self.commit().await } else { Ok(()) }
+        if was_much || self.checkpoint.has_passed() {
+            self.commit().await
+        } else {
+            Ok(())
+        }
     }
 
     async fn commit(&mut self) -> Result<()> {
-        self.etag = self.parent.archive.commit(&self.generation, Some(&self.etag)).await?;
+        self.etag = self
+            .parent
+            .archive
+            .commit(&self.generation, Some(&self.etag))
+            .await?;
         self.checkpoint = Deadline::after(CHECKPOINT_EVERY);
         Ok(())
     }
@@ -201,38 +266,62 @@ impl TableWriter {
     /// Writes the first rows as changes to a section of the parent, or whole if that has too much that is out of date.
     async fn write_section(&mut self, count: usize) -> Result<()> {
         let rows: Vec<_> = self.rows.drain(..count).collect();
-        let Some(last_key) = rows.last().map(|row| row.key.clone()) else { return Ok(()) };
+        let Some(last_key) = rows.last().map(|row| row.key.clone()) else {
+            return Ok(());
+        };
         let bytes: u64 = rows.iter().map(Row::bytes).sum();
         self.row_bytes -= bytes;
         let sizes: Vec<_> = rows.iter().filter_map(|row| row.metered_bytes).collect();
 
-        let (packs, old) = self.parent.section(section_of(&self.parent.sections, &last_key)).await?;
+        let (packs, old) = self
+            .parent
+            .section(section_of(&self.parent.sections, &last_key))
+            .await?;
         let (packs, changes) = (packs.to_vec(), changes(old, &rows));
         let has_erased = changes
             .iter()
             .map(|row| &row.key)
             .chain(&self.parent.replaced)
             .any(|key| self.erased.contains(key));
-        let stored: u64 = packs.iter().map(|pack| pack.row_bytes).chain(changes.iter().map(Row::bytes)).sum();
-        let is_old =
-            |changes: &PackRef| changes.written_ms.abs_diff(self.generation.began_ms()) >= REPLACED_MS_MAX;
+        let stored: u64 = packs
+            .iter()
+            .map(|pack| pack.row_bytes)
+            .chain(changes.iter().map(Row::bytes))
+            .sum();
+        let is_old = |changes: &PackRef| {
+            changes.written_ms.abs_diff(self.generation.began_ms()) >= REPLACED_MS_MAX
+        };
         let is_outdated =
             packs.len() >= PACKS_MAX || stored > bytes * 3 / 2 || packs.get(1).is_some_and(is_old);
-        let (mut packs, new) = if is_outdated || has_erased { (Vec::new(), rows) } else { (packs, changes) };
+        let (mut packs, new) = if is_outdated || has_erased {
+            (Vec::new(), rows)
+        } else {
+            (packs, changes)
+        };
         if !new.is_empty() {
             let pack = self.parent.archive.put_pack(&self.generation, new).await?;
             self.written_bytes += pack.bytes;
             packs.push(pack);
         }
         let (streams, metered_bytes) = (sizes.len() as u64, sizes.iter().sum());
-        self.generation.sections.push(Section { last_key, packs, streams, metered_bytes });
+        self.generation.sections.push(Section {
+            last_key,
+            packs,
+            streams,
+            metered_bytes,
+        });
         Ok(())
     }
 }
 
 /// The rows that turn `old` into `new`, which is sorted.
 fn changes(old: &Rows, new: &[Row]) -> Vec<Row> {
-    let removed = old.keys().filter(|key| new.binary_search_by(|row| row.key.cmp(key)).is_err());
+    let removed = old
+        .keys()
+        .filter(|key| new.binary_search_by(|row| row.key.cmp(key)).is_err());
     let changed = new.iter().filter(|row| old.get(&row.key) != Some(row));
-    removed.map(|key| Row::new(key.clone(), &[])).chain(changed.cloned()).collect()
+    removed
+        .map(|key| Row::new(key.clone(), &[]))
+        .chain(changed.cloned())
+        .collect()
 }

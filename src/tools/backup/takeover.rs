@@ -16,7 +16,9 @@ use crate::storage::format::journal::{Content, Entry};
 use crate::storage::format::manifest::{LogState, Manifest};
 use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
 use crate::storage::key::{self, StreamKind};
-use crate::storage::{damaged::set_aside, lost_stream::LostStream, unusable_manifest::UnusableManifest};
+use crate::storage::{
+    damaged::set_aside, lost_stream::LostStream, unusable_manifest::UnusableManifest,
+};
 use crate::store::{Store, list_all};
 use crate::tools::backup::{Error, Mode, Result};
 use crate::tools::walk::{self, Container};
@@ -64,9 +66,14 @@ impl Takeover {
             return Ok(());
         }
         let kind = saved.kind();
-        let found = if kind == StreamKind::S2 { &self.unowned_basins } else { &self.unowned_buckets };
-        let (unowned, damaged) =
-            found.get_or_try_init(|| Box::pin(walk::unowned_catalogs(store, kind))).await?;
+        let found = if kind == StreamKind::S2 {
+            &self.unowned_basins
+        } else {
+            &self.unowned_buckets
+        };
+        let (unowned, damaged) = found
+            .get_or_try_init(|| Box::pin(walk::unowned_catalogs(store, kind)))
+            .await?;
         if unowned.contains(&id) || current.is_none() && unowned.len() > *damaged {
             return Err(Error::Refused(format!(
                 "{} may have lost only its record, because the store has streams without one: run `leat repair` first",
@@ -89,10 +96,21 @@ impl Takeover {
         let found = UnusableManifest::load(store, former).await?;
         let is_tombstone = found.intact.as_ref().is_some_and(|of| !of.header.is_live());
         if found.object.is_some() && !is_tombstone {
-            let owned = self.containers.get_or_try_init(|| Box::pin(walk::incarnations(store))).await?;
-            return if owned.0.contains(&former.container) { free } else { Ok(Vacancy::HasLostContainer) };
+            let owned = self
+                .containers
+                .get_or_try_init(|| Box::pin(walk::incarnations(store)))
+                .await?;
+            return if owned.0.contains(&former.container) {
+                free
+            } else {
+                Ok(Vacancy::HasLostContainer)
+            };
         }
-        if mode == Mode::DryRun || found.intact.is_some_and(|of| !of.header.was_lost_since(&saved.header)) {
+        if mode == Mode::DryRun
+            || found
+                .intact
+                .is_some_and(|of| !of.header.was_lost_since(&saved.header))
+        {
             return free;
         }
         self.end_journals(target, Mode::Apply).await?;
@@ -135,15 +153,21 @@ impl Takeover {
         }
         let mut logs = self.in_journals(store, &hash).await?;
         for key in &found.in_express {
-            let Some(object) = store.get(key).await? else { continue };
+            let Some(object) = store.get(key).await? else {
+                continue;
+            };
             logs.extend(Manifest::decode_any(&object.bytes).map(|version| version.log));
             if mode == Mode::Apply {
                 set_aside(store, key, object.bytes).await?;
             }
         }
         let is_newer = |log: &LogState| {
-            (log.last_arrival_ms, log.next_seq_num) > (saved.log.last_arrival_ms, saved.log.next_seq_num)
-                && found.entries.last().is_some_and(|entry| entry.created_at_ms <= log.last_arrival_ms)
+            (log.last_arrival_ms, log.next_seq_num)
+                > (saved.log.last_arrival_ms, saved.log.next_seq_num)
+                && found
+                    .entries
+                    .last()
+                    .is_some_and(|entry| entry.created_at_ms <= log.last_arrival_ms)
         };
         // Only then can a repair save them.
         if found.object.is_none() && logs.iter().any(is_newer) {
@@ -154,7 +178,9 @@ impl Takeover {
             return Ok(Vacancy::Changed);
         }
         let lost = LostStream::find_among(store, identity, &found.entries, current).await?;
-        Ok(Vacancy::Free { has_remains: lost.is_some() })
+        Ok(Vacancy::Free {
+            has_remains: lost.is_some(),
+        })
     }
 
     /// Ends the journals that exist at the time of this call. Calls that wait for each other share one search.
@@ -193,7 +219,10 @@ impl Takeover {
     async fn in_journals(&self, store: &dyn Store, hash: &StreamHash) -> Result<Vec<LogState>> {
         let entries: Vec<_> = {
             let (_, journals) = &*self.journals.lock().await;
-            journals.iter().filter_map(|(id, newest)| Some((*id, *newest.get(hash)?))).collect()
+            journals
+                .iter()
+                .filter_map(|(id, newest)| Some((*id, *newest.get(hash)?)))
+                .collect()
         };
         let mut logs = Vec::new();
         for (id, number) in entries {

@@ -15,7 +15,9 @@ pub(super) async fn list(archive: &Archive) -> Result<Generations> {
     for key in archive.generations().await? {
         match archive.load(&key).await {
             Err(error) if error.is_damage() => list.problems.add(describe(&error)),
-            found => list.generations.extend(found?.map(|found| (&found.doc).into())),
+            found => list
+                .generations
+                .extend(found?.map(|found| (&found.doc).into())),
         }
     }
     Ok(list)
@@ -29,7 +31,10 @@ pub(super) async fn verify(archive: &Archive) -> Result<Verified> {
                 (found.doc.began_ms(), check.generation(&found.doc).await?)
             }
             Ok(_) => continue,
-            Err(error) => (backup::started_ms(key).unwrap_or_default(), vec![problem(error)?]),
+            Err(error) => (
+                backup::started_ms(key).unwrap_or_default(),
+                vec![problem(error)?],
+            ),
         };
         // The objects of a generation are pruned after it.
         if !problems.is_empty() && matches!(archive.load(key).await, Ok(None)) {
@@ -37,7 +42,10 @@ pub(super) async fn verify(archive: &Archive) -> Result<Verified> {
         }
         check.report.generations += 1;
         for problem in problems {
-            check.report.problems.add(format!("generation {}: {problem}", rfc3339(began_ms)));
+            check
+                .report
+                .problems
+                .add(format!("generation {}: {problem}", rfc3339(began_ms)));
         }
     }
     Ok(check.report)
@@ -45,7 +53,11 @@ pub(super) async fn verify(archive: &Archive) -> Result<Verified> {
 
 /// Describes damage, and passes other errors on.
 fn problem(error: Error) -> Result<String> {
-    if error.is_damage() { Ok(describe(&error)) } else { Err(error) }
+    if error.is_damage() {
+        Ok(describe(&error))
+    } else {
+        Err(error)
+    }
 }
 
 /// Reads the objects of generations, each once.
@@ -62,7 +74,13 @@ impl Check {
     pub(super) fn new(archive: &Archive) -> Self {
         let progress = archive.progress(|| Progress::show("Verifying", "objects"));
         let (report, intact, problems_of_packs) = Default::default();
-        Self { archive: archive.strict(), progress, report, intact, problems_of_packs }
+        Self {
+            archive: archive.strict(),
+            progress,
+            report,
+            intact,
+            problems_of_packs,
+        }
     }
 
     /// Leaves out the chunks that a generation names, as far as it can be read.
@@ -70,8 +88,12 @@ impl Check {
         for pack in generation.packs().filter(|pack| pack.names_chunks) {
             let rows = self.archive.load_pack(pack).await;
             for row in rows.or_else(|error| problem(error).map(|_| Vec::new()))? {
-                let chunks = row.manifest().map(|manifest| row.chunks(&manifest)).unwrap_or_default();
-                self.intact.extend(chunks.iter().map(|(_, key)| parse_object_key(key)));
+                let chunks = row
+                    .manifest()
+                    .map(|manifest| row.chunks(&manifest))
+                    .unwrap_or_default();
+                self.intact
+                    .extend(chunks.iter().map(|(_, key)| parse_object_key(key)));
             }
         }
         Ok(())
@@ -85,7 +107,13 @@ impl Check {
                 let found = self.pack(pack).await?;
                 self.problems_of_packs.insert(pack.key.clone(), found);
             }
-            problems.extend(self.problems_of_packs.get(&pack.key).into_iter().flatten().cloned());
+            problems.extend(
+                self.problems_of_packs
+                    .get(&pack.key)
+                    .into_iter()
+                    .flatten()
+                    .cloned(),
+            );
         }
         Ok(problems.into_iter().collect())
     }
@@ -100,13 +128,18 @@ impl Check {
         self.count(pack.bytes);
         let (mut chunks, mut problems) = (Vec::new(), Vec::new());
         for row in rows.iter().filter(|row| row.metered_bytes.is_some()) {
-            let manifest = row.manifest().map_err(|why| Error::damaged(&pack.key, why))?;
+            let manifest = row
+                .manifest()
+                .map_err(|why| Error::damaged(&pack.key, why))?;
             let new = row.chunks(&manifest).into_iter();
             let new = new.filter(|(_, key)| !self.intact.contains(&parse_object_key(key)));
-            chunks.extend(new.map(|(r, key)| (row.key.clone(), manifest.header.incarnation, r, key)));
+            chunks
+                .extend(new.map(|(r, key)| (row.key.clone(), manifest.header.incarnation, r, key)));
         }
         let reads = stream::iter(chunks).map(|(row, incarnation, r, key)| async move {
-            let read = archive.load_chunk(&*archive.store, &key, r, incarnation).await;
+            let read = archive
+                .load_chunk(&*archive.store, &key, r, incarnation)
+                .await;
             (row, key, read.map(|_| r.chunk_bytes()))
         });
         let mut reads = reads.buffered(CHUNKS_AT_ONCE);
@@ -116,7 +149,9 @@ impl Check {
                     self.count(bytes);
                     self.intact.insert(parse_object_key(&key));
                 }
-                Err(error) => problems.push(format!("{}: {}", Subject::describe(&row), problem(error)?)),
+                Err(error) => {
+                    problems.push(format!("{}: {}", Subject::describe(&row), problem(error)?))
+                }
             }
         }
         Ok(problems)

@@ -126,37 +126,60 @@ impl DurableReport {
                 bytes: page.object.metered_bytes,
                 oldest_append_at: rfc3339(page.oldest_ms),
             }),
-            forked_from: durable.fork_source.as_ref().map(|fork_source| ForkSourceReport {
-                source: StreamIdReport::new(&fork_source.stream),
-                at: fork_source.at,
-                sub_offset: fork_source.beyond,
-            }),
+            forked_from: durable
+                .fork_source
+                .as_ref()
+                .map(|fork_source| ForkSourceReport {
+                    source: StreamIdReport::new(&fork_source.stream),
+                    at: fork_source.at,
+                    sub_offset: fork_source.beyond,
+                }),
             forks: durable.forks.iter().map(StreamIdReport::new).collect(),
-            snapshot: durable.snapshot_ref.as_ref().map(|snapshot| SnapshotReport {
-                at: snapshot.at,
-                content_type: snapshot.content_type.as_str().to_owned(),
-                bytes: snapshot.object.metered_bytes,
-                id: snapshot.object.id.to_string(),
-            }),
+            snapshot: durable
+                .snapshot_ref
+                .as_ref()
+                .map(|snapshot| SnapshotReport {
+                    at: snapshot.at,
+                    content_type: snapshot.content_type.as_str().to_owned(),
+                    bytes: snapshot.object.metered_bytes,
+                    id: snapshot.object.id.to_string(),
+                }),
         }
     }
 
     /// State in the list of streams of a bucket.
     pub(crate) fn state(&self) -> &'static str {
-        if self.is_closed && self.stage == "ready" { "closed" } else { self.stage }
+        if self.is_closed && self.stage == "ready" {
+            "closed"
+        } else {
+            self.stage
+        }
     }
 }
 
 impl StreamIdReport {
     fn new(stream_id: &StreamId) -> Self {
-        let StreamId { bucket, name, incarnation } = stream_id;
-        Self { bucket: bucket.to_string(), stream: name.to_string(), incarnation: incarnation.to_string() }
+        let StreamId {
+            bucket,
+            name,
+            incarnation,
+        } = stream_id;
+        Self {
+            bucket: bucket.to_string(),
+            stream: name.to_string(),
+            incarnation: incarnation.to_string(),
+        }
     }
 }
 
 impl fmt::Display for StreamIdReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (incarnation {})", quoted(&self.stream), self.incarnation)
+        write!(
+            f,
+            "{} (incarnation {})",
+            quoted(&self.stream),
+            self.incarnation
+        )
     }
 }
 
@@ -166,7 +189,11 @@ impl fmt::Display for DurableReport {
         write_property(f, "content type", &self.content_type)?;
         match (&self.expires_at, self.ttl_secs) {
             (Some(at), Some(secs)) => {
-                write_property(f, "expires", format_args!("{at}, {} after the last use", duration(secs)))?;
+                write_property(
+                    f,
+                    "expires",
+                    format_args!("{at}, {} after the last use", duration(secs)),
+                )?;
             }
             (Some(at), None) => write_property(f, "expires", at)?,
             (None, _) => write_property(f, "expires", "never")?,
@@ -174,11 +201,26 @@ impl fmt::Display for DurableReport {
         if let Some(seq) = &self.writer_seq {
             write_property(f, "stream-seq", format_args!("{seq:?}"))?;
         }
-        if let Some(SnapshotReport { at, content_type, bytes, id: _ }) = &self.snapshot {
+        if let Some(SnapshotReport {
+            at,
+            content_type,
+            bytes,
+            id: _,
+        }) = &self.snapshot
+        {
             let bytes = size(*bytes);
-            write_property(f, "snapshot", format_args!("at offset {at:016x}, {bytes} of {content_type}"))?;
+            write_property(
+                f,
+                "snapshot",
+                format_args!("at offset {at:016x}, {bytes} of {content_type}"),
+            )?;
         }
-        if let Some(ForkSourceReport { source, at, sub_offset }) = &self.forked_from {
+        if let Some(ForkSourceReport {
+            source,
+            at,
+            sub_offset,
+        }) = &self.forked_from
+        {
             write_property(
                 f,
                 "forked from",
@@ -188,16 +230,31 @@ impl fmt::Display for DurableReport {
         for fork in &self.forks {
             write_property(f, "fork", fork)?;
         }
-        for ProducerReport { id, epoch, seq, last_append_at } in &self.producers {
+        for ProducerReport {
+            id,
+            epoch,
+            seq,
+            last_append_at,
+        } in &self.producers
+        {
             write_property(
                 f,
                 "producer",
                 format_args!("{id:?}, epoch {epoch}, seq {seq}, last append {last_append_at}"),
             )?;
         }
-        if let Some(ProducerPageReport { bytes, oldest_append_at, id: _ }) = &self.producer_page {
+        if let Some(ProducerPageReport {
+            bytes,
+            oldest_append_at,
+            id: _,
+        }) = &self.producer_page
+        {
             let bytes = size(*bytes);
-            write_property(f, "more producers", format_args!("{bytes}, oldest append {oldest_append_at}"))?;
+            write_property(
+                f,
+                "more producers",
+                format_args!("{bytes}, oldest append {oldest_append_at}"),
+            )?;
         }
         Ok(())
     }

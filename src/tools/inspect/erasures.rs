@@ -54,11 +54,21 @@ impl ErasuresReport {
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
     ) -> Result<Option<Self>, storage::Error> {
-        let prefix =
-            container.map_or_else(|| key::ERASURES.to_owned(), |container| key::erasures(container, None));
-        let Listing { mut erasures, damaged } = StoredErasure::list(store, prefix).await?;
+        let prefix = container.map_or_else(
+            || key::ERASURES.to_owned(),
+            |container| key::erasures(container, None),
+        );
+        let Listing {
+            mut erasures,
+            damaged,
+        } = StoredErasure::list(store, prefix).await?;
         erasures.retain(|of| {
-            stream.is_none_or(|name| of.doc.parts.iter().any(|part| part.identity().name == *name))
+            stream.is_none_or(|name| {
+                of.doc
+                    .parts
+                    .iter()
+                    .any(|part| part.identity().name == *name)
+            })
         });
         erasures.sort_by_key(|of| of.doc.started_ms);
         let pending = erasures.iter().filter(|of| of.doc.stage() != Stage::Clean);
@@ -79,15 +89,27 @@ impl fmt::Display for ErasuresReport {
             self.pending.len(),
             self.clean
         )?;
-        for Pending { container, stream, started_at, records, sweep_after, .. } in &self.pending {
-            write!(f, "  {started_at}  {container} {stream:?}, {}: ", count(*records, "record"))?;
+        for Pending {
+            container,
+            stream,
+            started_at,
+            records,
+            sweep_after,
+            ..
+        } in &self.pending
+        {
+            write!(
+                f,
+                "  {started_at}  {container} {stream:?}, {}: ",
+                count(*records, "record")
+            )?;
             match sweep_after {
                 Some(time) => writeln!(f, "erased; the last bytes wait for a sweep after {time}")?,
                 None => writeln!(f, "not complete; repeat the request, or run a sweep")?,
             }
         }
-        self.damaged
-            .iter()
-            .try_for_each(|key| writeln!(f, "  `{key}` is damaged: remove it, and repeat its request"))
+        self.damaged.iter().try_for_each(|key| {
+            writeln!(f, "  `{key}` is damaged: remove it, and repeat its request")
+        })
     }
 }

@@ -14,9 +14,12 @@ use futures::TryStreamExt;
 use serde::Serialize;
 
 pub use durable::{
-    DurableReport, ForkSourceReport, ProducerPageReport, ProducerReport, SnapshotReport, StreamIdReport,
+    DurableReport, ForkSourceReport, ProducerPageReport, ProducerReport, SnapshotReport,
+    StreamIdReport,
 };
-pub use show::{ContainerReport, ContainerSummary, JournalReport, ObjectReport, StoreReport, StreamReport};
+pub use show::{
+    ContainerReport, ContainerSummary, JournalReport, ObjectReport, StoreReport, StreamReport,
+};
 pub(crate) use verify::{Damage, Finding, verify};
 pub use verify::{Problem, Verification};
 
@@ -112,7 +115,9 @@ impl fmt::Display for Overview {
             Report::Container(container) => container.write(f, &self.settings, &self.event_indexes),
             Report::Stream(stream) => stream.write(f, self.event_indexes.first()),
         }?;
-        self.erasures.iter().try_for_each(|erasures| erasures.fmt(f))
+        self.erasures
+            .iter()
+            .try_for_each(|erasures| erasures.fmt(f))
     }
 }
 
@@ -130,7 +135,11 @@ impl Inspector {
     #[must_use]
     pub fn new(store: Arc<dyn Store>, record: StoreRecord) -> Self {
         let engine = Engine::new(store.clone(), Clock::system(), engine::Options::default());
-        Self { store, record, engine }
+        Self {
+            store,
+            record,
+            engine,
+        }
     }
 
     /// Reports on a stream, on a container if `stream` is `None`, or on the store if both are `None`.
@@ -146,10 +155,18 @@ impl Inspector {
                 let manifest = self.load_live_stream(container, stream).await?;
                 let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
                 let event_indexes = IndexReport::new(stream, &manifest).into_iter().collect();
-                Overview { report, settings: Vec::new(), event_indexes, erasures: None }
+                Overview {
+                    report,
+                    settings: Vec::new(),
+                    event_indexes,
+                    erasures: None,
+                }
             }
         };
-        Ok(Overview { erasures: ErasuresReport::load(&*self.store, container, stream).await?, ..overview })
+        Ok(Overview {
+            erasures: ErasuresReport::load(&*self.store, container, stream).await?,
+            ..overview
+        })
     }
 
     async fn inspect_store(&self) -> Result<Overview> {
@@ -157,7 +174,9 @@ impl Inspector {
         for name in Container::names(&*self.store).await? {
             let summary = match Container::load(&*self.store, &name).await {
                 Ok(Some(found)) => {
-                    settings.extend((found.header().state != State::Tombstone).then(|| settings_of(&found)));
+                    settings.extend(
+                        (found.header().state != State::Tombstone).then(|| settings_of(&found)),
+                    );
                     summary_of(&found)
                 }
                 Ok(None) => continue,
@@ -169,21 +188,44 @@ impl Inspector {
                 ContainerName::Bucket(_) => buckets.push(summary),
             }
         }
-        let journals = self.engine.list_journals().await?.into_iter().map(JournalReport::from).collect();
-        let report = StoreReport { journals, ..StoreReport::new(&self.record, basins, buckets) };
-        Ok(Overview { report: Report::Store(report), settings, event_indexes: Vec::new(), erasures: None })
+        let journals = self
+            .engine
+            .list_journals()
+            .await?
+            .into_iter()
+            .map(JournalReport::from)
+            .collect();
+        let report = StoreReport {
+            journals,
+            ..StoreReport::new(&self.record, basins, buckets)
+        };
+        Ok(Overview {
+            report: Report::Store(report),
+            settings,
+            event_indexes: Vec::new(),
+            erasures: None,
+        })
     }
 
     async fn inspect_container(&self, name: &ContainerName) -> Result<Overview> {
         let container = self.load_existing_container(name).await?;
         let id = container.header().incarnation;
-        let catalog: Vec<_> = walk::objects(&*self.store, &key::catalog(id), None).try_collect().await?;
-        let (mut streams, mut damaged_streams, mut event_indexes) = (Vec::new(), Vec::new(), Vec::new());
-        for entry in catalog.iter().filter_map(|listed| key::parse_catalog_entry(id, &listed.key)) {
+        let catalog: Vec<_> = walk::objects(&*self.store, &key::catalog(id), None)
+            .try_collect()
+            .await?;
+        let (mut streams, mut damaged_streams, mut event_indexes) =
+            (Vec::new(), Vec::new(), Vec::new());
+        for entry in catalog
+            .iter()
+            .filter_map(|listed| key::parse_catalog_entry(id, &listed.key))
+        {
             match self.load_stream(&container.identity(&entry.name)).await {
                 Ok(Some(manifest)) => {
                     let report = StreamReport::new(&entry.name, &manifest);
-                    streams.push(StreamReport { objects: Vec::new(), ..report });
+                    streams.push(StreamReport {
+                        objects: Vec::new(),
+                        ..report
+                    });
                     event_indexes.extend(IndexReport::new(&entry.name, &manifest));
                 }
                 Ok(None) => {}
@@ -194,7 +236,12 @@ impl Inspector {
             }
         }
         let summary = summary_of(&container);
-        let report = ContainerReport { kind: name.kind(), summary, streams, damaged_streams };
+        let report = ContainerReport {
+            kind: name.kind(),
+            summary,
+            streams,
+            damaged_streams,
+        };
         Ok(Overview {
             report: Report::Container(report),
             settings: vec![settings_of(&container)],
@@ -209,15 +256,26 @@ impl Inspector {
         found.ok_or_else(|| Error::ContainerNotFound(name.clone()))
     }
 
-    async fn load_live_stream(&self, container: &ContainerName, stream: &StreamName) -> Result<Manifest> {
-        let identity = self.load_existing_container(container).await?.identity(stream);
+    async fn load_live_stream(
+        &self,
+        container: &ContainerName,
+        stream: &StreamName,
+    ) -> Result<Manifest> {
+        let identity = self
+            .load_existing_container(container)
+            .await?
+            .identity(stream);
         let found = self.load_stream(&identity).await?;
         let found = found.filter(|manifest| manifest.header.is_live());
         found.ok_or_else(|| Error::StreamNotFound(container.clone(), stream.clone()))
     }
 
     async fn load_stream(&self, identity: &Identity) -> Result<Option<Manifest>> {
-        Ok(self.engine.load_stream(identity).await?.map(|found| found.doc.clone()))
+        Ok(self
+            .engine
+            .load_stream(identity)
+            .await?
+            .map(|found| found.doc.clone()))
     }
 }
 
@@ -234,15 +292,22 @@ impl From<JournalSummary> for JournalReport {
 }
 
 fn summary_of(container: &Container) -> ContainerSummary {
-    ContainerSummary::new(&container.name(), container.header().state, container.created_at_ms())
+    ContainerSummary::new(
+        &container.name(),
+        container.header().state,
+        container.created_at_ms(),
+    )
 }
 
 fn settings_of(container: &Container) -> Settings {
     let name = container.name();
     let retention_secs = match container {
-        Container::Basin(basin) => {
-            basin.config.default_stream_config.retention_policy.unwrap_or_default().age_secs()
-        }
+        Container::Basin(basin) => basin
+            .config
+            .default_stream_config
+            .retention_policy
+            .unwrap_or_default()
+            .age_secs(),
         Container::Bucket(_) => None,
     };
     Settings {

@@ -89,8 +89,16 @@ impl IndexReport {
     /// `None` if the stream has no index.
     pub(super) fn new(name: &StreamName, manifest: &Manifest) -> Option<Self> {
         let index = manifest.header.event_index()?;
-        let state = if index.is_incomplete { "building" } else { "ready" };
-        Some(Self { stream: name.to_string(), id: index.id.to_string(), state })
+        let state = if index.is_incomplete {
+            "building"
+        } else {
+            "ready"
+        };
+        Some(Self {
+            stream: name.to_string(),
+            id: index.id.to_string(),
+            state,
+        })
     }
 }
 
@@ -186,7 +194,10 @@ impl StoreReport {
         Self {
             id: record.id.to_string(),
             created_at: rfc3339(record.created_at_ms),
-            probed_at: record.probe.as_ref().map(|probe| rfc3339(probe.passed_at_ms)),
+            probed_at: record
+                .probe
+                .as_ref()
+                .map(|probe| rfc3339(probe.passed_at_ms)),
             probed_endpoint: record.probe.as_ref().map(|probe| probe.endpoint.clone()),
             express_store: record.express.as_ref().map(|express| express.url.clone()),
             basins,
@@ -198,11 +209,19 @@ impl StoreReport {
 
 impl ContainerSummary {
     pub(crate) fn new(name: &ContainerName, state: State, created_at_ms: u64) -> Self {
-        Self { name: name.as_str().to_owned(), state: state_name(state), created_at: rfc3339(created_at_ms) }
+        Self {
+            name: name.as_str().to_owned(),
+            state: state_name(state),
+            created_at: rfc3339(created_at_ms),
+        }
     }
 
     pub(crate) fn damaged(name: &ContainerName) -> Self {
-        Self { name: name.as_str().to_owned(), state: "damaged", created_at: "unknown".to_owned() }
+        Self {
+            name: name.as_str().to_owned(),
+            state: "damaged",
+            created_at: "unknown".to_owned(),
+        }
     }
 }
 
@@ -210,7 +229,12 @@ impl StreamReport {
     pub(crate) fn new(name: &StreamName, manifest: &Manifest) -> Self {
         let log = &manifest.log;
         let refs = || manifest.levels.iter().rev().flatten();
-        let inline_bytes = manifest.tail.0.iter().map(|commit| commit.metered_bytes).sum::<u64>();
+        let inline_bytes = manifest
+            .tail
+            .0
+            .iter()
+            .map(|commit| commit.metered_bytes)
+            .sum::<u64>();
         Self {
             name: name.to_string(),
             state: state_name(manifest.header.state),
@@ -230,8 +254,13 @@ impl StreamReport {
             inline_records: manifest.tail.count(),
             journal: manifest.journal.map(|at| at.journal.to_string()),
             merged_to: manifest.maintenance.compacted_to,
-            copies_pending: manifest.maintenance.copy.map(|copy| (copy.from, copy.to.saturating_sub(1))),
-            next_sweep_at: key::due_at_ms(&manifest.due).filter(|_| manifest.has_marker()).map(rfc3339),
+            copies_pending: manifest
+                .maintenance
+                .copy
+                .map(|copy| (copy.from, copy.to.saturating_sub(1))),
+            next_sweep_at: key::due_at_ms(&manifest.due)
+                .filter(|_| manifest.has_marker())
+                .map(rfc3339),
             objects: refs().map(|r| ObjectReport::new(manifest, r)).collect(),
         }
     }
@@ -268,7 +297,10 @@ fn retention(secs: Option<u64>) -> String {
 impl Settings {
     /// Retention and protection as text.
     fn cells(&self) -> [String; 2] {
-        [retention(self.retention_secs), if self.protected { "yes" } else { "no" }.to_owned()]
+        [
+            retention(self.retention_secs),
+            if self.protected { "yes" } else { "no" }.to_owned(),
+        ]
     }
 }
 
@@ -283,7 +315,9 @@ impl StoreReport {
         writeln!(f, "Store {}", self.id)?;
         write_property(f, "created", &self.created_at)?;
         match (&self.probed_at, &self.probed_endpoint) {
-            (Some(at), Some(endpoint)) => write_property(f, "probed", format_args!("{at} at {endpoint}"))?,
+            (Some(at), Some(endpoint)) => {
+                write_property(f, "probed", format_args!("{at} at {endpoint}"))?
+            }
             _ => write_property(f, "probed", "never")?,
         }
         if let Some(url) = &self.express_store {
@@ -294,7 +328,9 @@ impl StoreReport {
         }
         for (kind, containers) in [("BASIN", &self.basins), ("BUCKET", &self.buckets)] {
             if !containers.is_empty() {
-                let of_kind = settings.iter().filter(|of| of.kind.eq_ignore_ascii_case(kind));
+                let of_kind = settings
+                    .iter()
+                    .filter(|of| of.kind.eq_ignore_ascii_case(kind));
                 let by_name: HashMap<_, _> = of_kind.map(|of| (&of.name, of)).collect();
                 let row = |c: &ContainerSummary| {
                     let mut row = vec![c.name.clone(), c.state.to_owned(), c.created_at.clone()];
@@ -314,7 +350,13 @@ impl StoreReport {
         let row = |journal: &JournalReport| {
             let address = journal.address.clone().unwrap_or_default();
             let (state, entries) = (journal.state.to_owned(), journal.entries.to_string());
-            vec![journal.id.clone(), state, entries, journal.last_entry_at.clone(), address]
+            vec![
+                journal.id.clone(),
+                state,
+                entries,
+                journal.last_entry_at.clone(),
+                address,
+            ]
         };
         let header = ["JOURNAL", "STATE", "ENTRIES", "LAST ENTRY", "SERVER"];
         write_table(f, &header, self.journals.iter().map(row).collect())
@@ -335,7 +377,12 @@ impl ContainerReport {
         indexes: &[IndexReport],
     ) -> fmt::Result {
         let is_bucket = self.kind == "bucket";
-        writeln!(f, "{} {}", if is_bucket { "Bucket" } else { "Basin" }, self.summary.name)?;
+        writeln!(
+            f,
+            "{} {}",
+            if is_bucket { "Bucket" } else { "Basin" },
+            self.summary.name
+        )?;
         write_property(f, "state", self.summary.state)?;
         write_property(f, "created", &self.summary.created_at)?;
         if let Some([retention, protected]) = settings.first().map(Settings::cells) {
@@ -343,7 +390,11 @@ impl ContainerReport {
             write_property(f, "protected", protected)?;
         }
         for IndexReport { stream, state, .. } in indexes {
-            write_property(f, "event index", format_args!("{}, {state}", quoted(stream)))?;
+            write_property(
+                f,
+                "event index",
+                format_args!("{}, {state}", quoted(stream)),
+            )?;
         }
         for stream in &self.damaged_streams {
             write_property(f, "damaged", quoted(stream))?;
@@ -351,17 +402,27 @@ impl ContainerReport {
         if self.streams.is_empty() && self.damaged_streams.is_empty() {
             return writeln!(f, "\nThe {} has no streams.", self.kind);
         }
-        let or_never = |time: Option<&String>| time.map_or_else(|| "never".to_owned(), String::clone);
+        let or_never =
+            |time: Option<&String>| time.map_or_else(|| "never".to_owned(), String::clone);
         let row = |stream: &StreamReport| {
             let mut row = vec![
-                stream.durable.as_ref().map_or(stream.state, DurableReport::state).to_owned(),
+                stream
+                    .durable
+                    .as_ref()
+                    .map_or(stream.state, DurableReport::state)
+                    .to_owned(),
                 stream.first_seq_num.to_string(),
                 stream.next_seq_num.to_string(),
                 size(stream.metered_bytes),
                 or_never(stream.last_append_at.as_ref()),
             ];
             if is_bucket {
-                row.push(or_never(stream.durable.as_ref().and_then(|durable| durable.expires_at.as_ref())));
+                row.push(or_never(
+                    stream
+                        .durable
+                        .as_ref()
+                        .and_then(|durable| durable.expires_at.as_ref()),
+                ));
             } else {
                 row.push(retention(stream.retention_secs));
             }
@@ -382,17 +443,33 @@ impl fmt::Display for StreamReport {
 }
 
 impl StreamReport {
-    pub(super) fn write(&self, f: &mut fmt::Formatter<'_>, index: Option<&IndexReport>) -> fmt::Result {
+    pub(super) fn write(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        index: Option<&IndexReport>,
+    ) -> fmt::Result {
         writeln!(f, "Stream {}", quoted(&self.name))?;
         write_property(f, "created", &self.created_at)?;
-        write_property(f, "last append", self.last_append_at.as_deref().unwrap_or("never"))?;
+        write_property(
+            f,
+            "last append",
+            self.last_append_at.as_deref().unwrap_or("never"),
+        )?;
         let records = self.next_seq_num.saturating_sub(self.first_seq_num);
         match self.next_seq_num.checked_sub(1).filter(|_| records > 0) {
             Some(last) => {
                 let first = self.first_seq_num;
-                write_property(f, "records", format_args!("{records}, sequence numbers {first} to {last}"))?;
+                write_property(
+                    f,
+                    "records",
+                    format_args!("{records}, sequence numbers {first} to {last}"),
+                )?;
             }
-            None => write_property(f, "records", format_args!("none, the next is {}", self.next_seq_num))?,
+            None => write_property(
+                f,
+                "records",
+                format_args!("none, the next is {}", self.next_seq_num),
+            )?,
         }
         write_property(f, "size", size(self.metered_bytes))?;
         write_property(f, "storage class", self.storage_class)?;
@@ -408,9 +485,16 @@ impl StreamReport {
         }
         writeln!(f, "\nStorage")?;
         write_property(f, "incarnation", &self.incarnation)?;
-        let (manifest, inline) = (size(self.manifest_bytes as u64), count(self.inline_records, "record"));
+        let (manifest, inline) = (
+            size(self.manifest_bytes as u64),
+            count(self.inline_records, "record"),
+        );
         let version = self.version;
-        write_property(f, "manifest", format_args!("{manifest} with {inline}, version {version}"))?;
+        write_property(
+            f,
+            "manifest",
+            format_args!("{manifest} with {inline}, version {version}"),
+        )?;
         if let Some(journal) = &self.journal {
             write_property(f, "journal", journal)?;
         }
@@ -418,12 +502,24 @@ impl StreamReport {
             write_property(f, "event index", format_args!("{state}, id {id}"))?;
         }
         if self.merged_to > 0 {
-            write_property(f, "merged", format_args!("up to sequence number {}", self.merged_to))?;
+            write_property(
+                f,
+                "merged",
+                format_args!("up to sequence number {}", self.merged_to),
+            )?;
         }
         if let Some((first, last)) = self.copies_pending {
-            write_property(f, "to be copied", format_args!("sequence numbers {first} to {last}"))?;
+            write_property(
+                f,
+                "to be copied",
+                format_args!("sequence numbers {first} to {last}"),
+            )?;
         }
-        write_property(f, "next sweep", self.next_sweep_at.as_deref().unwrap_or("never"))?;
+        write_property(
+            f,
+            "next sweep",
+            self.next_sweep_at.as_deref().unwrap_or("never"),
+        )?;
         if self.objects.is_empty() {
             return Ok(());
         }

@@ -21,12 +21,20 @@ pub(crate) fn write_table(
     let rows: Vec<Vec<String>> = std::iter::once(header).chain(rows).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns)
-        .map(|column| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max())
+        .map(|column| {
+            rows.iter()
+                .filter_map(|row| row.get(column))
+                .map(|cell| cell.chars().count())
+                .max()
+        })
         .map(Option::unwrap_or_default)
         .collect();
     writeln!(f)?;
     for row in rows {
-        let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, &width)| format!("{cell:<width$}"));
         writeln!(f, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
     }
     Ok(())
@@ -35,5 +43,9 @@ pub(crate) fn write_table(
 /// Stream name for a terminal: quoted if it contains spaces, quotes or control characters.
 pub(crate) fn quoted(name: &str) -> String {
     let quoted = format!("{name:?}");
-    if quoted.len() == name.len() + 2 && !name.contains(' ') { name.to_owned() } else { quoted }
+    if quoted.len() == name.len() + 2 && !name.contains(' ') {
+        name.to_owned()
+    } else {
+        quoted
+    }
 }

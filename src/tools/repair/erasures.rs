@@ -11,7 +11,11 @@ use crate::types::{error::describe, id::Incarnation, time::Deadline};
 pub(super) async fn repair(work: &mut Work<'_>, key: &str) -> Result<()> {
     let object = work.store().get(key).await?.ok_or(Error::Changed)?;
     let read = Salvaged::read(&object.bytes, Erasure::from_stored);
-    if read.map_err(|why| storage::Error::damaged(key, why))?.into_doc().is_some() {
+    if read
+        .map_err(|why| storage::Error::damaged(key, why))?
+        .into_doc()
+        .is_some()
+    {
         work.does("continue the erasure, and write its marker again");
         return Ok(());
     }
@@ -28,8 +32,9 @@ pub(super) async fn repair(work: &mut Work<'_>, key: &str) -> Result<()> {
 pub(super) async fn warn_of_new_name(work: &mut Work<'_>, renamed: &Identity) -> Result<()> {
     let erasures = StoredErasure::list_pending(work.store()).await?.erasures;
     let mut origins = erasures.iter().map(|stored| stored.doc.own().identity());
-    if origins.any(|of| of.container == renamed.container && [of.name, parked_name()].contains(&renamed.name))
-    {
+    if origins.any(|of| {
+        of.container == renamed.container && [of.name, parked_name()].contains(&renamed.name)
+    }) {
         work.loses("the effect of recent erasures: send their requests again, for its new name");
     }
     Ok(())
@@ -42,10 +47,14 @@ pub(super) async fn warn_of_revival(
     revived: &Identity,
     incarnation: Incarnation,
 ) -> Result<()> {
-    let erasures = StoredErasure::list(work.store(), key::ERASURES.to_owned()).await?.erasures;
+    let erasures = StoredErasure::list(work.store(), key::ERASURES.to_owned())
+        .await?
+        .erasures;
     let mut origins = erasures.iter().map(|stored| stored.doc.own());
     if origins.any(|origin| origin.identity() == *revived && origin.incarnation() != incarnation) {
-        work.loses("the effect of erasures in other streams of this name: send their requests again");
+        work.loses(
+            "the effect of erasures in other streams of this name: send their requests again",
+        );
     }
     Ok(())
 }
@@ -53,10 +62,17 @@ pub(super) async fn warn_of_revival(
 /// Repeats every erasure whose bytes may still be in the store (I-38). If one fails, or the repair is interrupted, the sweeper
 /// continues it.
 pub(super) async fn repeat_all(service: &Service) -> service::Result<()> {
-    for mut stored in StoredErasure::list_pending(&**service.engine().store()).await?.erasures {
+    for mut stored in StoredErasure::list_pending(&**service.engine().store())
+        .await?
+        .erasures
+    {
         // Damage that a later plan repairs may be in its way.
         if let Err(error) = Box::pin(repeat(service, &mut stored)).await {
-            tracing::warn!(error = describe(&error), key = stored.key, "an erasure cannot be repeated yet");
+            tracing::warn!(
+                error = describe(&error),
+                key = stored.key,
+                "an erasure cannot be repeated yet"
+            );
         }
     }
     Ok(())
@@ -66,10 +82,19 @@ async fn repeat(service: &Service, stored: &mut StoredErasure) -> service::Resul
     let engine = service.engine();
     stored.doc.is_cleaning = false;
     stored.doc.restart();
-    stored.schedule(&**engine.store(), engine.clock().now_ms()).await?;
-    while matches!(stored.doc.stage(), Stage::Records | Stage::Feeds | Stage::Parked) {
+    stored
+        .schedule(&**engine.store(), engine.clock().now_ms())
+        .await?;
+    while matches!(
+        stored.doc.stage(),
+        Stage::Records | Stage::Feeds | Stage::Parked
+    ) {
         let deadline = Deadline::after(engine.options().write_timeout);
-        service.erasures().stages(Mode::Erase).advance_stored(stored, deadline).await?;
+        service
+            .erasures()
+            .stages(Mode::Erase)
+            .advance_stored(stored, deadline)
+            .await?;
     }
     Ok(())
 }

@@ -38,18 +38,30 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
                 documents.push(found.encode());
             }
             Ok(None) => {}
-            Err(error) if error.is_damaged() => work.loses(format!("the damaged subscription {name:?}")),
+            Err(error) if error.is_damaged() => {
+                work.loses(format!("the damaged subscription {name:?}"))
+            }
             Err(error) => return Err(error.into()),
         }
     }
     if !work.may_commit()? {
         return Ok(());
     }
-    let options = Options { engine: work.engine.options().clone(), ..Options::default() };
-    let service = Service::new(Arc::new(work.placement.clone()), work.engine.clock().clone(), options);
+    let options = Options {
+        engine: work.engine.options().clone(),
+        ..Options::default()
+    };
+    let service = Service::new(
+        Arc::new(work.placement.clone()),
+        work.engine.clock().clone(),
+        options,
+    );
     let failed = |error: durable::Error| Error::Impossible(describe(&error));
-    let rebuilt =
-        service.feeds().rebuild(container, &lost.config, Some(lost.feed.id)).await.map_err(failed)?;
+    let rebuilt = service
+        .feeds()
+        .rebuild(container, &lost.config, Some(lost.feed.id))
+        .await
+        .map_err(failed)?;
     for document in &documents {
         Box::pin(service.subscriptions().manage().restore_subscription(
             container,
@@ -69,12 +81,20 @@ pub(super) async fn replace_checkpoint(
     link: &FeedLink,
 ) -> Result<()> {
     let (id, key) = (link.feed.id, Checkpoint::key(&link.feed.id));
-    let end = work.engine.stream(events).refresh_live().await?.doc.first_held();
+    let end = work
+        .engine
+        .stream(events)
+        .refresh_live()
+        .await?
+        .doc
+        .first_held();
     let base = match salvage::<Checkpoint>(work.store(), &id).await? {
         Some((Salvaged::Corrected(_, original), object)) => {
             return work.correct(&key, original, &object).await;
         }
-        Some((Salvaged::Intact(found), _)) if found.collected.end >= end => return Err(Error::Changed),
+        Some((Salvaged::Intact(found), _)) if found.collected.end >= end => {
+            return Err(Error::Changed);
+        }
         found => found.map(|(_, object)| object),
     };
     work.does("write a new checkpoint");
@@ -82,21 +102,36 @@ pub(super) async fn replace_checkpoint(
         work.loses("what its expired events were: the feed may repeat some of them");
     }
     let header = DocumentHeader::first(id, State::Live).restored();
-    let checkpoint = Checkpoint { header, collected: Collected { end, ..Collected::default() } };
-    work.overwrite(&key, checkpoint.encode(), base.as_ref()).await
+    let checkpoint = Checkpoint {
+        header,
+        collected: Collected {
+            end,
+            ..Collected::default()
+        },
+    };
+    work.overwrite(&key, checkpoint.encode(), base.as_ref())
+        .await
 }
 
 /// Writes the marker of a stream again, or adds the stream to its feed.
-pub(super) async fn add_member(work: &mut Work<'_>, identity: &Identity, feed: &FeedRef) -> Result<()> {
+pub(super) async fn add_member(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    feed: &FeedRef,
+) -> Result<()> {
     let stream = work.engine.stream(identity);
     let base = &stream.refresh_live().await?.doc;
     match base.header.membership() {
         Some(member) if member.feed == *feed => {
             work.does("write the feed marker again");
             let key = Marked::Stream(base.hash, member.marker.ok_or(Error::Changed)?).key(feed.id);
-            return work.put(&key, FeedMarker::encode(feed, Some(identity))).await;
+            return work
+                .put(&key, FeedMarker::encode(feed, Some(identity)))
+                .await;
         }
-        Some(member) if member.feed.since_version > feed.since_version => return Err(Error::Changed),
+        Some(member) if member.feed.since_version > feed.since_version => {
+            return Err(Error::Changed);
+        }
         _ => work.does("let the feed show the stream from its start, under a new incarnation"),
     }
     let now_ms = work.now_ms();
@@ -116,7 +151,10 @@ pub(super) async fn feed_at(work: &Work<'_>, identity: &Identity) -> Result<Opti
     for name in Container::names(work.store()).await? {
         match Container::load(work.store(), &name).await {
             Ok(Some(found)) if found.header().incarnation == identity.container => {
-                let link = found.header().feed_link().filter(|link| link.config.name == identity.name);
+                let link = found
+                    .header()
+                    .feed_link()
+                    .filter(|link| link.config.name == identity.name);
                 return Ok(link.map(|link| link.feed.clone()));
             }
             Err(error) if !error.is_damaged() => return Err(error.into()),
@@ -127,31 +165,64 @@ pub(super) async fn feed_at(work: &Work<'_>, identity: &Identity) -> Result<Opti
 }
 
 /// The header for the new record of a basin or bucket, with the feed that is among its streams.
-pub(super) async fn header_with_feed(work: &mut Work<'_>, record: &Container) -> Result<DocumentHeader> {
-    let (mut header, mut streams) = (record.header().clone(), walk::streams(work.engine, record, Names::All));
+pub(super) async fn header_with_feed(
+    work: &mut Work<'_>,
+    record: &Container,
+) -> Result<DocumentHeader> {
+    let (mut header, mut streams) = (
+        record.header().clone(),
+        walk::streams(work.engine, record, Names::All),
+    );
     while let Some(found) = streams.try_next().await? {
-        let Found::Stream(found) = found else { continue };
-        let version = found.version.or_else(|error| if error.is_damage() { Ok(None) } else { Err(error) })?;
+        let Found::Stream(found) = found else {
+            continue;
+        };
+        let version = found.version.or_else(|error| {
+            if error.is_damage() {
+                Ok(None)
+            } else {
+                Err(error)
+            }
+        })?;
         let Some(version) = version else { continue };
-        let Some(FeedRole::Events { feed, .. }) = version.doc.header.feed_role() else { continue };
+        let Some(FeedRole::Events { feed, .. }) = version.doc.header.feed_role() else {
+            continue;
+        };
         if feed.container != record.name() {
-            work.loses("its feed, which needs the former name: `leat export` still reads the events");
+            work.loses(
+                "its feed, which needs the former name: `leat export` still reads the events",
+            );
             break;
         }
         let stream = work.engine.stream(&found.identity);
         let from = version.doc.log.next_seq_num.saturating_sub(1_000);
-        let newest =
-            match stream.read_batch(&version, from, ReadLimits::default(), BATCH_METERED_BYTES_MAX).await {
-                Err(crate::engine::Error::Unreadable { .. }) => Vec::new(),
-                batch => batch?.records,
-            };
+        let newest = match stream
+            .read_batch(
+                &version,
+                from,
+                ReadLimits::default(),
+                BATCH_METERED_BYTES_MAX,
+            )
+            .await
+        {
+            Err(crate::engine::Error::Unreadable { .. }) => Vec::new(),
+            batch => batch?.records,
+        };
         // Copies that nobody wanted could not be taken back.
-        let bodies = newest.iter().filter_map(FeedEvent::parse).any(|event| event.kind == EventKind::Record);
+        let bodies = newest
+            .iter()
+            .filter_map(FeedEvent::parse)
+            .any(|event| event.kind == EventKind::Record);
         work.loses(format!(
             "the settings of its feed, which goes on with `bodies` {bodies} and `history` false"
         ));
         let retention_policy = Some(version.doc.config.retention_policy);
-        let config = FeedConfig { name: found.identity.name, bodies, history: false, retention_policy };
+        let config = FeedConfig {
+            name: found.identity.name,
+            bodies,
+            history: false,
+            retention_policy,
+        };
         let link = FeedLink {
             feed: feed.clone(),
             config,

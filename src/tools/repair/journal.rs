@@ -73,17 +73,23 @@ impl Pending {
 
     /// Sequence number and arrival time of the first record.
     pub(super) fn first(&self) -> Option<(u64, u64)> {
-        self.commits.first_key_value().map(|(seq_num, commit)| (*seq_num, commit.arrival_ms))
+        self.commits
+            .first_key_value()
+            .map(|(seq_num, commit)| (*seq_num, commit.arrival_ms))
     }
 
     /// Adds the records to a manifest, with placeholders for those between them.
     pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) {
         let (mut end, mut timestamp) = (next.log.next_seq_num, next.log.last_timestamp);
-        for (seq_num, commit) in
-            self.commits.range(end..).filter(|(_, of)| of.arrival_ms >= next.log.last_arrival_ms)
+        for (seq_num, commit) in self
+            .commits
+            .range(end..)
+            .filter(|(_, of)| of.arrival_ms >= next.log.last_arrival_ms)
         {
             if *seq_num > end {
-                next.tail.0.push(writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms));
+                next.tail
+                    .0
+                    .push(writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms));
             }
             if *seq_num >= end {
                 next.tail.0.push(commit.clone());
@@ -92,7 +98,11 @@ impl Pending {
         }
         if end > next.log.next_seq_num {
             let trim_point = self.log.trim_point.max(next.log.trim_point);
-            next.log = LogState { next_seq_num: end, trim_point, ..self.log.clone() };
+            next.log = LogState {
+                next_seq_num: end,
+                trim_point,
+                ..self.log.clone()
+            };
         }
     }
 }
@@ -102,7 +112,12 @@ impl Journals {
         let mut journals = Self::default();
         for damage in all {
             if let Damage::Attached(identity, at) = damage {
-                journals.damaged.entry(at.journal).or_default().streams.insert(identity.hash(), at.from);
+                journals
+                    .damaged
+                    .entry(at.journal)
+                    .or_default()
+                    .streams
+                    .insert(identity.hash(), at.from);
             } else if let Damage::Manifest(identity) | Damage::LostManifest(identity, _) = damage {
                 journals.searched.insert(identity.hash());
             }
@@ -111,8 +126,16 @@ impl Journals {
     }
 
     /// The newest records of a stream without a manifest. Ends all journals, unless the step is being planned.
-    pub(super) async fn search(&self, work: &Work<'_>, hash: &StreamHash) -> Result<Option<&Pending>> {
-        Ok(self.found.get_or_try_init(|| Box::pin(self.search_all(work))).await?.get(hash))
+    pub(super) async fn search(
+        &self,
+        work: &Work<'_>,
+        hash: &StreamHash,
+    ) -> Result<Option<&Pending>> {
+        Ok(self
+            .found
+            .get_or_try_init(|| Box::pin(self.search_all(work)))
+            .await?
+            .get(hash))
     }
 
     async fn search_all(&self, work: &Work<'_>) -> Result<ByStream> {
@@ -122,27 +145,42 @@ impl Journals {
         }
         let search = |id| async move {
             let mut found = Vec::new();
-            for (hash, newest) in
-                Survey::of(store, id).await?.newest.into_iter().filter(|(of, _)| self.searched.contains(of))
+            for (hash, newest) in Survey::of(store, id)
+                .await?
+                .newest
+                .into_iter()
+                .filter(|(of, _)| self.searched.contains(of))
             {
                 let portion = async |number| {
-                    journal_survey::entry(store, id, number).await.map(|entry| entry?.portion(&hash).cloned())
+                    journal_survey::entry(store, id, number)
+                        .await
+                        .map(|entry| entry?.portion(&hash).cloned())
                 };
-                let Some(last) = portion(newest).await? else { continue };
+                let Some(last) = portion(newest).await? else {
+                    continue;
+                };
                 let mut pending = Pending::default();
                 for number in &last.earlier {
-                    portion(*number).await?.iter().for_each(|earlier| pending.add(*number, earlier));
+                    portion(*number)
+                        .await?
+                        .iter()
+                        .for_each(|earlier| pending.add(*number, earlier));
                 }
                 pending.add(newest, &last);
                 found.push((hash, pending));
             }
             Ok::<_, Error>(found)
         };
-        let mut searches =
-            stream::iter(journal_survey::ids(store).await?).map(search).buffered(READS_AT_ONCE);
+        let mut searches = stream::iter(journal_survey::ids(store).await?)
+            .map(search)
+            .buffered(READS_AT_ONCE);
         let age = |of: &Pending| (of.log.last_arrival_ms, of.log.next_seq_num);
         while let Some(mut more) = searches.try_next().await? {
-            more.retain(|(hash, pending)| found.get(hash).is_none_or(|known| age(known) < age(pending)));
+            more.retain(|(hash, pending)| {
+                found
+                    .get(hash)
+                    .is_none_or(|known| age(known) < age(pending))
+            });
             found.extend(more);
         }
         Ok(found)
@@ -154,9 +192,15 @@ impl DamagedJournal {
         if work.accepted.is_some() {
             journal_survey::end(work.store(), id, work.now_ms()).await?;
         }
-        let mut found: ByStream = self.streams.keys().map(|hash| (*hash, Pending::default())).collect();
+        let mut found: ByStream = self
+            .streams
+            .keys()
+            .map(|hash| (*hash, Pending::default()))
+            .collect();
         let streams = &self.streams;
-        let each = |Entry { number, content, .. }: &Entry| {
+        let each = |Entry {
+                        number, content, ..
+                    }: &Entry| {
             let counts = |hash: &StreamHash| streams.get(hash).is_some_and(|from| from <= number);
             match content {
                 Content::Append(portions) => {
@@ -166,7 +210,11 @@ impl DamagedJournal {
                 }
                 Content::Release(hashes) => {
                     for hash in hashes.iter().filter(|hash| counts(hash)) {
-                        found.entry(*hash).or_default().left_at.get_or_insert(*number);
+                        found
+                            .entry(*hash)
+                            .or_default()
+                            .left_at
+                            .get_or_insert(*number);
                     }
                 }
                 Content::End => {}
@@ -189,10 +237,19 @@ pub(super) async fn detach(
     at: Attachment,
 ) -> Result<()> {
     let journal = journals.damaged.get(&at.journal).ok_or(Error::Changed)?;
-    let (survey, found) = journal.read.get_or_try_init(|| Box::pin(journal.read(work, at.journal))).await?;
+    let (survey, found) = journal
+        .read
+        .get_or_try_init(|| Box::pin(journal.read(work, at.journal)))
+        .await?;
     let base = load::<Manifest>(work.store(), identity).await?;
     let base = base
-        .filter(|base| base.doc.journal == Some(Attachment { included: at.from, ..at }))
+        .filter(|base| {
+            base.doc.journal
+                == Some(Attachment {
+                    included: at.from,
+                    ..at
+                })
+        })
         .ok_or(Error::Changed)?;
     check_writer(&base.doc, identity)?;
     let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
@@ -200,13 +257,23 @@ pub(super) async fn detach(
     pending.append_to(&mut next, &mut writer);
     writer.shrink(&mut next).await?;
     let saved = next.log.next_seq_num - base.doc.log.next_seq_num - writer.finish();
-    work.does(format!("take the stream out of the journal, with {} from there", count(saved, "record")));
+    work.does(format!(
+        "take the stream out of the journal, with {} from there",
+        count(saved, "record")
+    ));
     // Entries that may have had later records.
-    let later = pending.newest.map_or(at.from, |newest| newest + 1)..pending.left_at.unwrap_or(u64::MAX);
+    let later =
+        pending.newest.map_or(at.from, |newest| newest + 1)..pending.left_at.unwrap_or(u64::MAX);
     let is_cut_off = survey.is_empty() || at.from > survey.end.unwrap_or(survey.reach);
     let may_be_shorter = is_cut_off
-        || survey.newest.get(&next.hash).is_some_and(|newest| *newest >= later.start)
-        || survey.lost.iter().any(|lost| lost.start < later.end && lost.end > later.start);
+        || survey
+            .newest
+            .get(&next.hash)
+            .is_some_and(|newest| *newest >= later.start)
+        || survey
+            .lost
+            .iter()
+            .any(|lost| lost.start < later.end && lost.end > later.start);
     if may_be_shorter {
         work.loses_from(next.log.next_seq_num);
     }
@@ -217,10 +284,16 @@ pub(super) async fn detach(
         return Ok(());
     }
     let has_index = next.header.event_index().is_some();
-    if has_index || next.levels != base.doc.levels || next.log.last_trim() > base.doc.log.last_trim() {
+    if has_index
+        || next.levels != base.doc.levels
+        || next.log.last_trim() > base.doc.log.last_trim()
+    {
         // The sweeper has new work (I-13).
-        next.due =
-            work.engine.stream(identity).schedule_visit(next.header.incarnation, work.now_ms()).await?;
+        next.due = work
+            .engine
+            .stream(identity)
+            .schedule_visit(next.header.incarnation, work.now_ms())
+            .await?;
     }
     if may_be_shorter {
         next.header.begin_history();
@@ -231,8 +304,17 @@ pub(super) async fn detach(
         mark_repaired(work.store(), &mut next).await?;
     }
     let options = work.engine.options();
-    let (limits, deadline) = (&options.manifest_limits, Deadline::after(options.write_timeout));
-    let commit = Commit { id: identity, base: Some(&base), next: &next, limits, deadline };
+    let (limits, deadline) = (
+        &options.manifest_limits,
+        Deadline::after(options.write_timeout),
+    );
+    let commit = Commit {
+        id: identity,
+        base: Some(&base),
+        next: &next,
+        limits,
+        deadline,
+    };
     match commit.send(work.store(), work.engine.latency()).await? {
         Outcome::Committed(_) => Ok(()),
         Outcome::Conflict(_) => Err(Error::Changed),
@@ -256,12 +338,27 @@ pub(super) async fn repair(work: &mut Work<'_>, id: Incarnation) -> Result<()> {
     }
     for number in survey.damaged {
         let key = key::journal_entry(id, number);
-        match salvage::<Entry>(store, &EntryId { journal: id, number }).await? {
-            Some((Salvaged::Corrected(_, original), object)) => work.correct(&key, original, &object).await?,
+        match salvage::<Entry>(
+            store,
+            &EntryId {
+                journal: id,
+                number,
+            },
+        )
+        .await?
+        {
+            Some((Salvaged::Corrected(_, original), object)) => {
+                work.correct(&key, original, &object).await?
+            }
             _ => work.set_aside(&key).await?,
         }
     }
-    match survey.lost.iter().map(|lost| lost.end - lost.start).sum::<u64>() {
+    match survey
+        .lost
+        .iter()
+        .map(|lost| lost.end - lost.start)
+        .sum::<u64>()
+    {
         0 if survey.has_index => return Ok(()),
         0 => work.does("rebuild the index from the entries"),
         lost => {

@@ -52,11 +52,16 @@ impl Chunk {
         let slots = salvage::records(object, &r, stream.header.incarnation);
         let all = || slots.iter().flatten().map(|(_, record)| record);
         let end = |slot: Option<&Slot>| {
-            slot?.as_ref().map(|(at_ms, record)| (*at_ms, crc32c::crc32c(&record.body)))
+            slot?
+                .as_ref()
+                .map(|(at_ms, record)| (*at_ms, crc32c::crc32c(&record.body)))
         };
         // Snapshots and producer pages have no timestamp.
         (!is_durable || r.last_timestamp > 0).then(|| Self {
-            r: Ref { metered_bytes: all().map(|record| metered_bytes(stream, record)).sum(), ..r },
+            r: Ref {
+                metered_bytes: all().map(|record| metered_bytes(stream, record)).sum(),
+                ..r
+            },
             ends: [end(slots.first()), end(slots.last())],
             is_json: is_durable && all().all(|of| is_json_message(&of.body)),
             is_text: is_durable && all().all(|of| std::str::from_utf8(&of.body).is_ok()),
@@ -67,20 +72,41 @@ impl Chunk {
     /// Whether a chunk that does not begin later has its records, too.
     fn is_part_of(&self, other: &Self) -> bool {
         let (own, outer) = (self.r, other.r);
-        let shares_end = self.ends.iter().zip(other.ends).any(|(own, other)| own.is_some() && *own == other);
-        let is_inside =
-            outer.first_arrival_ms < own.last_arrival_ms && own.first_arrival_ms < outer.last_arrival_ms;
-        own.last_arrival_ms <= outer.last_arrival_ms && own.count <= outer.count && (shares_end || is_inside)
+        let shares_end = self
+            .ends
+            .iter()
+            .zip(other.ends)
+            .any(|(own, other)| own.is_some() && *own == other);
+        let is_inside = outer.first_arrival_ms < own.last_arrival_ms
+            && own.first_arrival_ms < outer.last_arrival_ms;
+        own.last_arrival_ms <= outer.last_arrival_ms
+            && own.count <= outer.count
+            && (shares_end || is_inside)
     }
 }
 
 fn is_feed_event(record: &StampedRecord) -> bool {
-    let StampedRecord { timestamp, headers, body } = record.clone();
-    FeedEvent::parse(&SequencedRecord { seq_num: 0, timestamp, headers, body }).is_some()
+    let StampedRecord {
+        timestamp,
+        headers,
+        body,
+    } = record.clone();
+    FeedEvent::parse(&SequencedRecord {
+        seq_num: 0,
+        timestamp,
+        headers,
+        body,
+    })
+    .is_some()
 }
 
 fn times(r: &Ref) -> [u64; 4] {
-    [r.first_arrival_ms, r.timestamp_floor, r.last_arrival_ms, r.last_timestamp]
+    [
+        r.first_arrival_ms,
+        r.timestamp_floor,
+        r.last_arrival_ms,
+        r.last_timestamp,
+    ]
 }
 
 /// Whether the times of chunks leave no doubt about their order.
@@ -113,47 +139,76 @@ fn after(r: &Ref, all: &Ref) -> Ref {
 
 impl Loose {
     /// Reads all objects of a stream but the `used` ones.
-    pub(super) async fn load(store: &dyn Store, stream: &Manifest, used: &HashSet<ObjectId>) -> Result<Self> {
-        let (hash, incarnation, mut loose) = (&stream.hash, stream.header.incarnation, Self::default());
+    pub(super) async fn load(
+        store: &dyn Store,
+        stream: &Manifest,
+        used: &HashSet<ObjectId>,
+    ) -> Result<Self> {
+        let (hash, incarnation, mut loose) =
+            (&stream.hash, stream.header.incarnation, Self::default());
         // Segments of an event index lie among the index pages, but have no object id.
         let unused = async |prefix| -> Result<Vec<(ObjectId, String)>> {
             let listed = list_all(store, prefix).await?.into_iter();
             Ok(listed
-                .filter_map(|of| Some((key::object_id(&of.key).filter(|id| !used.contains(id))?, of.key)))
+                .filter_map(|of| {
+                    Some((
+                        key::object_id(&of.key).filter(|id| !used.contains(id))?,
+                        of.key,
+                    ))
+                })
                 .collect())
         };
         for class in DataClass::ALL {
             let keys = unused(key::chunks(class, hash, incarnation)).await?;
             let reads = stream::iter(&keys).map(|(id, key)| async move {
-                store.get(key).await.map(|found| Chunk::read(stream, &found?.bytes, *id, class))
+                store
+                    .get(key)
+                    .await
+                    .map(|found| Chunk::read(stream, &found?.bytes, *id, class))
             });
             let chunks: Vec<_> = reads.buffered(READS_AT_ONCE).try_collect().await?;
             loose.chunks.extend(chunks.into_iter().flatten());
             loose.keys.extend(keys);
         }
         for (_, key) in unused(key::pages(hash, incarnation)).await? {
-            let Some(object) = store.get(&key).await? else { continue };
+            let Some(object) = store.get(&key).await? else {
+                continue;
+            };
             let page = Salvaged::read(&object.bytes, |bytes| Page::decode(bytes, incarnation));
-            let page = page.map_err(|why| crate::storage::Error::damaged(key, why))?.into_doc();
+            let page = page
+                .map_err(|why| crate::storage::Error::damaged(key, why))?
+                .into_doc();
             loose.numbered.extend(
-                page.into_iter().flat_map(|page| page.refs).filter(|r| loose.keys.contains_key(&r.id)),
+                page.into_iter()
+                    .flat_map(|page| page.refs)
+                    .filter(|r| loose.keys.contains_key(&r.id)),
             );
         }
         loose.forget_copies();
-        loose.chunks.sort_by_key(|chunk| (chunk.r.first_arrival_ms, u64::MAX - chunk.r.count));
-        loose.numbered.sort_by_key(|r| (r.base_seq, u64::MAX - r.count));
+        loose
+            .chunks
+            .sort_by_key(|chunk| (chunk.r.first_arrival_ms, u64::MAX - chunk.r.count));
+        loose
+            .numbered
+            .sort_by_key(|r| (r.base_seq, u64::MAX - r.count));
         Ok(loose)
     }
 
     /// Leaves out the copies of chunks that an earlier repair has made, or else their originals if a page names the copy.
     fn forget_copies(&mut self) {
         let content = |r: &Ref| match r.target {
-            Target::Chunk { footer_crc, bytes, .. } => Some((footer_crc, bytes, r.last_arrival_ms)),
+            Target::Chunk {
+                footer_crc, bytes, ..
+            } => Some((footer_crc, bytes, r.last_arrival_ms)),
             Target::Page { .. } => None,
         };
         let numbered: HashSet<_> = self.numbered.iter().map(|r| r.id).collect();
-        let mut seen: HashSet<_> =
-            self.chunks.iter().filter(|of| numbered.contains(&of.r.id)).map(|of| content(&of.r)).collect();
+        let mut seen: HashSet<_> = self
+            .chunks
+            .iter()
+            .filter(|of| numbered.contains(&of.r.id))
+            .map(|of| content(&of.r))
+            .collect();
         let is_copy = |of: &mut Chunk| !numbered.contains(&of.r.id) && !seen.insert(content(&of.r));
         for copy in self.chunks.extract_if(.., is_copy) {
             self.keys.remove(&copy.r.id);
@@ -178,13 +233,19 @@ impl Loose {
 
     /// Number of the records in chunks that were complete at this time.
     pub(super) fn records_until(&self, arrival_ms: u64) -> u64 {
-        self.select(|r| r.last_arrival_ms <= arrival_ms).iter().map(|r| r.count).sum()
+        self.select(|r| r.last_arrival_ms <= arrival_ms)
+            .iter()
+            .map(|r| r.count)
+            .sum()
     }
 
     /// Chunks without a place, in order and without duplicates.
     fn select(&self, is_wanted: impl Fn(&Ref) -> bool) -> Vec<Ref> {
-        let mut chunks: Vec<_> =
-            self.chunks.iter().filter(|of| self.keys.contains_key(&of.r.id) && is_wanted(&of.r)).collect();
+        let mut chunks: Vec<_> = self
+            .chunks
+            .iter()
+            .filter(|of| self.keys.contains_key(&of.r.id) && is_wanted(&of.r))
+            .collect();
         chunks.dedup_by(|later, earlier| later.is_part_of(earlier));
         chunks.sort_by_key(|chunk| times(&chunk.r));
         chunks.into_iter().map(|chunk| chunk.r).collect()
@@ -194,14 +255,18 @@ impl Loose {
     fn within(&self, span: &Ref) -> Vec<Ref> {
         let numbered: HashSet<_> = self.numbered.iter().map(|r| r.id).collect();
         self.select(|r| {
-            let has_arrived =
-                r.first_arrival_ms >= span.first_arrival_ms && r.last_arrival_ms <= span.last_arrival_ms;
+            let has_arrived = r.first_arrival_ms >= span.first_arrival_ms
+                && r.last_arrival_ms <= span.last_arrival_ms;
             has_arrived && r.last_timestamp <= span.last_timestamp && !numbered.contains(&r.id)
         })
     }
 
     /// The records of a chunk from those into which or from which it was merged, if their number, size and times agree.
-    pub(super) async fn copy_of(&mut self, writer: &Writer<'_, '_>, lost: &Ref) -> Result<Option<Vec<Slot>>> {
+    pub(super) async fn copy_of(
+        &mut self,
+        writer: &Writer<'_, '_>,
+        lost: &Ref,
+    ) -> Result<Option<Vec<Slot>>> {
         let arrivals = lost.first_arrival_ms..=lost.last_arrival_ms;
         let chunks = self.select(|r| {
             r.first_arrival_ms <= lost.last_arrival_ms
@@ -210,13 +275,29 @@ impl Loose {
         });
         let mut found = Vec::new();
         for r in &chunks {
-            let object =
-                writer.work.store().get(&writer.key(r)).await?.map(|of| of.bytes).unwrap_or_default();
+            let object = writer
+                .work
+                .store()
+                .get(&writer.key(r))
+                .await?
+                .map(|of| of.bytes)
+                .unwrap_or_default();
             let slots = salvage::records(&object, r, writer.stream.header.incarnation);
-            found.extend(slots.into_iter().flatten().filter(|(at_ms, _)| arrivals.contains(at_ms)));
+            found.extend(
+                slots
+                    .into_iter()
+                    .flatten()
+                    .filter(|(at_ms, _)| arrivals.contains(at_ms)),
+            );
         }
-        let metered: u64 = found.iter().map(|(_, record)| metered_bytes(writer.stream, record)).sum();
-        let last = found.last().map_or(0, |(_, record)| record.timestamp).max(lost.timestamp_floor);
+        let metered: u64 = found
+            .iter()
+            .map(|(_, record)| metered_bytes(writer.stream, record))
+            .sum();
+        let last = found
+            .last()
+            .map_or(0, |(_, record)| record.timestamp)
+            .max(lost.timestamp_floor);
         let agrees = (found.len() as u64, metered, last)
             == (lost.count, lost.metered_bytes, lost.last_timestamp)
             && is_ordered(&chunks);
@@ -225,14 +306,22 @@ impl Loose {
     }
 
     /// Refs of chunks for all records of a span.
-    pub(super) async fn cover(&mut self, writer: &mut Writer<'_, '_>, mut rest: Ref) -> Result<Vec<Ref>> {
+    pub(super) async fn cover(
+        &mut self,
+        writer: &mut Writer<'_, '_>,
+        mut rest: Ref,
+    ) -> Result<Vec<Ref>> {
         let mut refs = self.cover_numbered(writer, &mut rest).await?;
         refs.extend(self.fill(writer, rest).await?);
         Ok(refs)
     }
 
     /// Refs of all chunks of a stream without a manifest. They begin at `first`, unless an index page knows better.
-    pub(super) async fn cover_all(&mut self, writer: &mut Writer<'_, '_>, first: u64) -> Result<Vec<Ref>> {
+    pub(super) async fn cover_all(
+        &mut self,
+        writer: &mut Writer<'_, '_>,
+        first: u64,
+    ) -> Result<Vec<Ref>> {
         let first = self.numbered.first().map_or(first, |r| r.base_seq);
         let mut rest = span(first..u64::MAX, (0, u64::MAX), (0, u64::MAX));
         let mut refs = self.cover_numbered(writer, &mut rest).await?;
@@ -252,14 +341,24 @@ impl Loose {
     }
 
     /// Covers a span up to its last chunk with a sequence number.
-    async fn cover_numbered(&mut self, writer: &mut Writer<'_, '_>, rest: &mut Ref) -> Result<Vec<Ref>> {
+    async fn cover_numbered(
+        &mut self,
+        writer: &mut Writer<'_, '_>,
+        rest: &mut Ref,
+    ) -> Result<Vec<Ref>> {
         let mut refs = Vec::new();
         for r in self.numbered.clone() {
             if r.base_seq >= rest.base_seq && r.end_seq() <= rest.end_seq() {
-                let (timestamps, arrivals_ms) =
-                    ((rest.timestamp_floor, r.timestamp_floor), (rest.first_arrival_ms, r.first_arrival_ms));
+                let (timestamps, arrivals_ms) = (
+                    (rest.timestamp_floor, r.timestamp_floor),
+                    (rest.first_arrival_ms, r.first_arrival_ms),
+                );
                 refs.extend(
-                    self.fill(writer, span(rest.base_seq..r.base_seq, timestamps, arrivals_ms)).await?,
+                    self.fill(
+                        writer,
+                        span(rest.base_seq..r.base_seq, timestamps, arrivals_ms),
+                    )
+                    .await?,
                 );
                 refs.push(r);
                 self.keys.remove(&r.id);
@@ -275,11 +374,15 @@ impl Loose {
             return Ok(Vec::new());
         }
         let mut chunks = self.within(&gap);
-        let sums =
-            |chunks: &[Ref]| chunks.iter().fold((0, 0), |sum, r| (sum.0 + r.count, sum.1 + r.metered_bytes));
+        let sums = |chunks: &[Ref]| {
+            chunks
+                .iter()
+                .fold((0, 0), |sum, r| (sum.0 + r.count, sum.1 + r.metered_bytes))
+        };
         let all = sums(&chunks);
         // The chunk of a failed append is recognised if no other one has its size.
-        let is_surplus = |r: &Ref| (gap.count + r.count, gap.metered_bytes + r.metered_bytes) == all;
+        let is_surplus =
+            |r: &Ref| (gap.count + r.count, gap.metered_bytes + r.metered_bytes) == all;
         if chunks.iter().filter(|r| is_surplus(r)).count() == 1 {
             chunks.retain(|r| !is_surplus(r));
         }
@@ -300,20 +403,40 @@ impl Loose {
     }
 
     /// Puts copies of chunks at the start of a span. A running server may have uploaded one in advance, and still removes it.
-    async fn take(&mut self, writer: &Writer<'_, '_>, chunks: Vec<Ref>, rest: &mut Ref) -> Result<Vec<Ref>> {
-        let placed =
-            chunks.into_iter().filter_map(|chunk| self.keys.remove(&chunk.id).map(|_| place(chunk, rest)));
+    async fn take(
+        &mut self,
+        writer: &Writer<'_, '_>,
+        chunks: Vec<Ref>,
+        rest: &mut Ref,
+    ) -> Result<Vec<Ref>> {
+        let placed = chunks
+            .into_iter()
+            .filter_map(|chunk| self.keys.remove(&chunk.id).map(|_| place(chunk, rest)));
         let copy = |chunk: Ref| async move {
-            let copy = Ref { id: ObjectId::fresh(), ..chunk };
-            writer.work.copy(&writer.key(&chunk), &writer.key(&copy)).await.map(|()| copy)
+            let copy = Ref {
+                id: ObjectId::fresh(),
+                ..chunk
+            };
+            writer
+                .work
+                .copy(&writer.key(&chunk), &writer.key(&copy))
+                .await
+                .map(|()| copy)
         };
-        stream::iter(placed).map(copy).buffered(READS_AT_ONCE).try_collect().await
+        stream::iter(placed)
+            .map(copy)
+            .buffered(READS_AT_ONCE)
+            .try_collect()
+            .await
     }
 
     /// Keeps copies of the chunks that may have lost records, because the sweeper removes what nothing names.
     pub(super) async fn set_aside(self, work: &mut Work<'_>) -> Result<()> {
         if self.has_doubts && !self.keys.is_empty() {
-            work.does(format!("set {} without a known place aside", count(self.keys.len() as u64, "chunk")));
+            work.does(format!(
+                "set {} without a known place aside",
+                count(self.keys.len() as u64, "chunk")
+            ));
             for key in self.keys.values() {
                 work.set_aside(key).await?;
             }

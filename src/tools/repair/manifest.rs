@@ -13,7 +13,9 @@ use crate::storage::cas::{
 };
 use crate::storage::feed_role::former_feed_name;
 use crate::storage::format::erased::Form;
-use crate::storage::format::{durable_state::DurableState, identity::Identity, maintenance::PendingCopy};
+use crate::storage::format::{
+    durable_state::DurableState, identity::Identity, maintenance::PendingCopy,
+};
 use crate::storage::format::{manifest::Manifest, salvage::Salvaged, usage::UsageStream};
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
@@ -41,7 +43,10 @@ pub(super) async fn replace_damaged(
     journals: &Journals,
     identity: &Identity,
 ) -> Result<()> {
-    if restore(work, Some(journals), &identity.hash()).await?.is_none() {
+    if restore(work, Some(journals), &identity.hash())
+        .await?
+        .is_none()
+    {
         return Ok(());
     }
     let found = UnusableManifest::load(work.store(), identity).await?;
@@ -52,25 +57,35 @@ pub(super) async fn replace_damaged(
     if UsageStream::ALL.iter().any(|usage| usage.has(identity)) {
         return reset_usage(work, identity, &found).await;
     }
-    let entry = found
-        .entries
-        .last()
-        .ok_or_else(|| Error::Impossible("the stream is not listed; repair the whole store".to_owned()))?;
+    let entry = found.entries.last().ok_or_else(|| {
+        Error::Impossible("the stream is not listed; repair the whole store".to_owned())
+    })?;
     rebuild(work, journals, identity, &found, entry).await
 }
 
 /// Replaces a damaged or missing manifest that has no catalog entry, such as that of a deleted stream.
-pub(super) async fn replace_stray(work: &mut Work<'_>, journals: &Journals, hash: &StreamHash) -> Result<()> {
+pub(super) async fn replace_stray(
+    work: &mut Work<'_>,
+    journals: &Journals,
+    hash: &StreamHash,
+) -> Result<()> {
     let mut object = match work.store().get(&key::manifest(hash)).await {
-        Err(error) if is_lost(&error) => return restore(work, Some(journals), hash).await.map(drop),
+        Err(error) if is_lost(&error) => {
+            return restore(work, Some(journals), hash).await.map(drop);
+        }
         found => found?,
     };
     if object.is_some() {
-        let Some(destroyed) = restore(work, None, hash).await? else { return Ok(()) };
+        let Some(destroyed) = restore(work, None, hash).await? else {
+            return Ok(());
+        };
         if let Some((identity, id)) = find_by_marker(work, hash).await? {
-            return match list_all(work.store(), key::catalog_name(identity.container, &identity.name))
-                .await?
-                .is_empty()
+            return match list_all(
+                work.store(),
+                key::catalog_name(identity.container, &identity.name),
+            )
+            .await?
+            .is_empty()
             {
                 true => list_again(work, &identity, id).await,
                 false => Box::pin(replace_damaged(work, journals, &identity)).await,
@@ -86,8 +101,13 @@ pub(super) async fn replace_stray(work: &mut Work<'_>, journals: &Journals, hash
     let any = UsageStream::Minutes.identity();
     let entry = CatalogEntry::unknown(any.name.clone(), Incarnation::fresh());
     let tombstone = Manifest::tombstone_of_creation(&any, None, &entry, String::new());
-    let tombstone = Manifest { hash: *hash, header: tombstone.header.restored(), ..tombstone };
-    work.overwrite(&key::manifest(hash), tombstone.encode(), object.as_ref()).await
+    let tombstone = Manifest {
+        hash: *hash,
+        header: tombstone.header.restored(),
+        ..tombstone
+    };
+    work.overwrite(&key::manifest(hash), tombstone.encode(), object.as_ref())
+        .await
 }
 
 /// Corrects a flipped bit, or returns to the copy in the pointer of an express stream. Otherwise returns the damaged object.
@@ -103,15 +123,20 @@ async fn restore(
     };
     if let Some(object) = &found {
         let decode = |bytes: &Bytes| {
-            let manifest =
-                Manifest::decode_any(Pointer::decode(bytes)?.as_ref().map_or(bytes, |of| &of.copy))?;
+            let manifest = Manifest::decode_any(
+                Pointer::decode(bytes)?
+                    .as_ref()
+                    .map_or(bytes, |of| &of.copy),
+            )?;
             if manifest.hash == *hash {
                 Ok(())
             } else {
                 Err(Damaged::new("manifest", "it belongs to another stream"))
             }
         };
-        match Salvaged::read(&object.bytes, decode).map_err(|why| storage::Error::damaged(&key, why))? {
+        match Salvaged::read(&object.bytes, decode)
+            .map_err(|why| storage::Error::damaged(&key, why))?
+        {
             Salvaged::Intact(()) => return Err(Error::Changed),
             Salvaged::Corrected((), original) => {
                 // Otherwise a flipped bit in the version behind it would look like the same problem again.
@@ -123,11 +148,17 @@ async fn restore(
             Salvaged::Destroyed => work.set_aside(&key).await?,
         }
     }
-    let lost = match work.placement.find_unless(&key, |bytes| Manifest::decode_any(bytes).is_ok()).await {
+    let lost = match work
+        .placement
+        .find_unless(&key, |bytes| Manifest::decode_any(bytes).is_ok())
+        .await
+    {
         Err(store::Error::Refused { source, .. }) if source.is::<Damaged>() => None,
         lost => lost?,
     };
-    let Some(lost) = lost else { return found.map(Some).ok_or(Error::Changed) };
+    let Some(lost) = lost else {
+        return found.map(Some).ok_or(Error::Changed);
+    };
     if let Some(identity) = &lost.copy.identity {
         check_writer(&lost.copy, identity)?;
     }
@@ -143,7 +174,11 @@ async fn restore(
 }
 
 /// Ends a usage stream. The next write creates it again.
-async fn reset_usage(work: &mut Work<'_>, identity: &Identity, found: &UnusableManifest<'_>) -> Result<()> {
+async fn reset_usage(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    found: &UnusableManifest<'_>,
+) -> Result<()> {
     work.does("start the usage figures again");
     work.loses("the history of the metrics");
     if !work.may_commit()? {
@@ -152,7 +187,12 @@ async fn reset_usage(work: &mut Work<'_>, identity: &Identity, found: &UnusableM
     // It names sequence numbers of the other one.
     let hours = UsageStream::Hours.identity();
     let sums = UnusableManifest::load(work.store(), &hours).await?;
-    if hours != *identity && sums.intact.as_ref().is_some_and(|sums| sums.header.is_live()) {
+    if hours != *identity
+        && sums
+            .intact
+            .as_ref()
+            .is_some_and(|sums| sums.header.is_live())
+    {
         sums.end(&[], work.now_ms()).await?;
     }
     Ok(found.end(&[], work.now_ms()).await?)
@@ -169,8 +209,14 @@ pub(super) async fn replace_lost(
     if !found.entries.contains(entry) || found.object.is_some() != found.intact.is_some() {
         return Err(Error::Changed);
     }
-    match found.intact.as_ref().map(|of| (of.header.incarnation == entry.incarnation, of.header.state)) {
-        None | Some((false, State::Tombstone)) if is_being_restored(work, identity, entry).await? => {
+    match found
+        .intact
+        .as_ref()
+        .map(|of| (of.header.incarnation == entry.incarnation, of.header.state))
+    {
+        None | Some((false, State::Tombstone))
+            if is_being_restored(work, identity, entry).await? =>
+        {
             return Err(Error::Impossible(
                 "its restore is not complete; let `leat restore` finish it".to_owned(),
             ));
@@ -193,7 +239,9 @@ pub(super) async fn replace_lost(
         }
     }
     if work.may_commit()? {
-        found.schedule_visit(entry.incarnation, work.now_ms()).await?;
+        found
+            .schedule_visit(entry.incarnation, work.now_ms())
+            .await?;
         found.unlist(entry).await?;
     }
     Ok(())
@@ -211,8 +259,11 @@ async fn stop_appends(
     }
     journals.search(work, &identity.hash()).await?;
     for listed in list_all(work.store(), key::all_in_express(&Manifest::key(identity))).await? {
-        let version =
-            work.store().get(&listed.key).await?.and_then(|of| Manifest::decode_any(&of.bytes).ok());
+        let version = work
+            .store()
+            .get(&listed.key)
+            .await?
+            .and_then(|of| Manifest::decode_any(&of.bytes).ok());
         if version.is_some_and(|version| version.header.incarnation == lost) {
             work.set_aside(&listed.key).await?;
             work.store().delete(&listed.key).await?;
@@ -222,8 +273,14 @@ async fn stop_appends(
 }
 
 /// Whether the chunks of an incarnation are only a part of what a backup has.
-async fn is_being_restored(work: &Work<'_>, identity: &Identity, entry: &CatalogEntry) -> Result<bool> {
-    let Some(note) = key::restore_note(&identity.hash(), entry.incarnation) else { return Ok(false) };
+async fn is_being_restored(
+    work: &Work<'_>,
+    identity: &Identity,
+    entry: &CatalogEntry,
+) -> Result<bool> {
+    let Some(note) = key::restore_note(&identity.hash(), entry.incarnation) else {
+        return Ok(false);
+    };
     Ok(work.store().get(&note).await?.is_some())
 }
 
@@ -241,15 +298,21 @@ async fn copy_to_free_name(
         [&chunks[..], &[key::pages(&of.hash(), id)]].concat()
     };
     // The sweeper removes everything below the former prefixes, so the name must lead to others.
-    let names =
-        (0..64).filter_map(|n| StreamName::try_from(format!("{name}{}", "-".repeat(n)).as_str()).ok());
-    let free =
-        names.map(|name| Identity { name, ..identity.clone() }).find(|of| prefixes(of) != prefixes(identity));
+    let names = (0..64)
+        .filter_map(|n| StreamName::try_from(format!("{name}{}", "-".repeat(n)).as_str()).ok());
+    let free = names
+        .map(|name| Identity {
+            name,
+            ..identity.clone()
+        })
+        .find(|of| prefixes(of) != prefixes(identity));
     let free = free.expect("one name in 256 has the same prefixes");
     work.does(format!("move its records to the stream {}", free.name));
     let store = work.store();
     if !work.may_commit()?
-        || !list_all(store, key::catalog_name(free.container, &free.name)).await?.is_empty()
+        || !list_all(store, key::catalog_name(free.container, &free.name))
+            .await?
+            .is_empty()
     {
         return Ok(());
     }
@@ -262,12 +325,20 @@ async fn copy_to_free_name(
                 .map_err(storage::Error::Store)
         };
         // Segments of an event index have no object id, and are of no use to the rebuilt stream.
-        let objects =
-            walk::objects(store, from, None).try_filter(|of| ready(key::object_id(&of.key).is_some()));
+        let objects = walk::objects(store, from, None)
+            .try_filter(|of| ready(key::object_id(&of.key).is_some()));
         objects.try_for_each_concurrent(16, copy).await?;
     }
-    let entry = CatalogEntry { name: free.name, ..entry.clone() };
-    work.overwrite(&key::catalog_entry(free.container, &entry), Bytes::new(), None).await
+    let entry = CatalogEntry {
+        name: free.name,
+        ..entry.clone()
+    };
+    work.overwrite(
+        &key::catalog_entry(free.container, &entry),
+        Bytes::new(),
+        None,
+    )
+    .await
 }
 
 /// Writes a manifest with what is left of an incarnation, or a tombstone if that is nothing.
@@ -283,18 +354,26 @@ async fn rebuild(
         work.loses("the newest events, and the positions of the readers of the feed: it is built again from the streams");
         copy_to_free_name(work, identity, entry, former_feed_name(feed.id).as_str()).await?;
         if work.may_commit()? {
-            found.end(std::slice::from_ref(entry), work.now_ms()).await?;
+            found
+                .end(std::slice::from_ref(entry), work.now_ms())
+                .await?;
         }
         return Ok(());
     }
     // A journal does not say to which incarnation its records belong.
     let is_latest = found.entries.last() == Some(entry)
-        && found.intact.iter().all(|of| of.created_at_ms < entry.created_at_ms);
+        && found
+            .intact
+            .iter()
+            .all(|of| of.created_at_ms < entry.created_at_ms);
     let pending = journals.search(work, &identity.hash()).await?;
     let mut since_ms = entry.created_at_ms;
     // It has the time of creation of its predecessor. For other streams, the time of the object may be that of a copy.
     if key::is_restored(entry.incarnation) {
-        let listed = work.store().get(&key::catalog_entry(identity.container, entry)).await?;
+        let listed = work
+            .store()
+            .get(&key::catalog_entry(identity.container, entry))
+            .await?;
         since_ms = listed.ok_or(Error::Changed)?.last_modified_ms;
     }
     let pending = pending.filter(|pending| is_latest && pending.log.last_arrival_ms >= since_ms);
@@ -307,18 +386,27 @@ async fn rebuild(
     };
     if next.log.next_seq_num == 0 && pending.is_none() {
         work.does("remove the stream, because no records of it are left");
-        work.loses("its records, if it had any: a new stream of this name begins at sequence number 0");
+        work.loses(
+            "its records, if it had any: a new stream of this name begins at sequence number 0",
+        );
         if work.may_commit()? {
-            found.end(std::slice::from_ref(entry), work.now_ms()).await?;
+            found
+                .end(std::slice::from_ref(entry), work.now_ms())
+                .await?;
         }
         return Ok(());
     }
     let stream = next.clone();
     let mut writer = Writer::new(work, &stream);
-    pending.iter().for_each(|pending| pending.append_to(&mut next, &mut writer));
+    pending
+        .iter()
+        .for_each(|pending| pending.append_to(&mut next, &mut writer));
     writer.shrink(&mut next).await?;
     writer.finish();
-    work.does(format!("write a new manifest with {}", records(&(next.first_held()..next.log.next_seq_num))));
+    work.does(format!(
+        "write a new manifest with {}",
+        records(&(next.first_held()..next.log.next_seq_num))
+    ));
     work.loses_from(next.log.next_seq_num);
     if work.may_commit()? {
         found.replace(next, work.now_ms()).await?;
@@ -336,15 +424,25 @@ async fn newest_in_express(
     let mut versions = Vec::new();
     for key in &found.in_express {
         work.set_aside(key).await?;
-        let Some(object) = work.store().get(key).await? else { continue };
+        let Some(object) = work.store().get(key).await? else {
+            continue;
+        };
         let version = Salvaged::read(&object.bytes, |bytes| Manifest::decode(bytes, identity));
-        versions.extend(version.map_err(|why| storage::Error::damaged(key, why))?.into_doc());
+        versions.extend(
+            version
+                .map_err(|why| storage::Error::damaged(key, why))?
+                .into_doc(),
+        );
     }
     versions.retain(|version| version.header.incarnation == entry.incarnation);
-    versions.iter().try_for_each(|version| check_writer(version, identity))?;
+    versions
+        .iter()
+        .try_for_each(|version| check_writer(version, identity))?;
     // Any number of commits may have followed one that has left the express store.
-    let newest =
-        versions.into_iter().max_by_key(Manifest::revision).filter(|newest| newest.place == Place::Express);
+    let newest = versions
+        .into_iter()
+        .max_by_key(Manifest::revision)
+        .filter(|newest| newest.place == Place::Express);
     Ok(newest.map(|newest| newest.next()))
 }
 
@@ -358,20 +456,35 @@ fn warn_of_copies(work: &mut Work<'_>, rebuilt: &Manifest, loose: &Loose) {
 }
 
 /// Fills an empty manifest with the chunks of its incarnation.
-async fn from_chunks(work: &mut Work<'_>, mut next: Manifest, pending: Option<&Pending>) -> Result<Manifest> {
+async fn from_chunks(
+    work: &mut Work<'_>,
+    mut next: Manifest,
+    pending: Option<&Pending>,
+) -> Result<Manifest> {
     let mut loose = Loose::load(work.store(), &next, &HashSet::new()).await?;
     warn_of_copies(work, &next, &loose);
-    let known = pending.map(|pending| pending.log.clone()).unwrap_or_default();
+    let known = pending
+        .map(|pending| pending.log.clone())
+        .unwrap_or_default();
     next.config.retention_policy = RetentionPolicy::Infinite;
     next.log.fencing_token = known.fencing_token;
     let mut loss =
         "its configuration, and perhaps trims and a fencing token: it now keeps its records for ever"
             .to_owned();
-    if next.identity.as_ref().is_some_and(|identity| identity.kind == StreamKind::Durable) {
-        let content_type = ContentType::new(loose.content_type()).expect("these content types are valid");
-        let durable = known
-            .durable
-            .unwrap_or_else(|| Box::new(DurableState::new(content_type, Lifetime::Unlimited, work.now_ms())));
+    if next
+        .identity
+        .as_ref()
+        .is_some_and(|identity| identity.kind == StreamKind::Durable)
+    {
+        let content_type =
+            ContentType::new(loose.content_type()).expect("these content types are valid");
+        let durable = known.durable.unwrap_or_else(|| {
+            Box::new(DurableState::new(
+                content_type,
+                Lifetime::Unlimited,
+                work.now_ms(),
+            ))
+        });
         loss = format!(
             "perhaps its lifetime, producers, snapshot and closing: its content type is now {:?}",
             durable.content_type.as_str()
@@ -382,8 +495,12 @@ async fn from_chunks(work: &mut Work<'_>, mut next: Manifest, pending: Option<&P
     // Trimmed records may still be there, but older chunks end before the records of the journal.
     let latest = pending
         .and_then(Pending::first)
-        .map_or(0, |(seq_num, at_ms)| seq_num.saturating_sub(loose.records_until(at_ms)));
-    let chunks = loose.cover_all(&mut writer, known.trim_point.min(latest)).await?;
+        .map_or(0, |(seq_num, at_ms)| {
+            seq_num.saturating_sub(loose.records_until(at_ms))
+        });
+    let chunks = loose
+        .cover_all(&mut writer, known.trim_point.min(latest))
+        .await?;
     writer.finish();
     loose.set_aside(work).await?;
     if !chunks.is_empty() || pending.is_some() {
@@ -392,10 +509,15 @@ async fn from_chunks(work: &mut Work<'_>, mut next: Manifest, pending: Option<&P
     if next.cipher.is_some() && !chunks.is_empty() {
         // The key of a restored stream depends on the incarnation that wrote its oldest chunks.
         let own = next.header.incarnation;
-        match chunks.iter().map(|chunk| chunk.target.written_by(own)).find(|writer| *writer != own) {
+        match chunks
+            .iter()
+            .map(|chunk| chunk.target.written_by(own))
+            .find(|writer| *writer != own)
+        {
             Some(origin) => next.header.set_origin(origin),
             None if key::is_restored(own) => {
-                let why = "its records could not be decrypted; delete the stream, and restore it again";
+                let why =
+                    "its records could not be decrypted; delete the stream, and restore it again";
                 return Err(Error::Impossible(why.to_owned()));
             }
             None => {}
@@ -403,15 +525,20 @@ async fn from_chunks(work: &mut Work<'_>, mut next: Manifest, pending: Option<&P
         work.loses("perhaps the means to decrypt its records, if their numbers differ or it was restored from a backup");
     }
     let log = &mut next.log;
-    log.trim_point = chunks.first().map_or(known.trim_point, |first| first.base_seq);
+    log.trim_point = chunks
+        .first()
+        .map_or(known.trim_point, |first| first.base_seq);
     log.next_seq_num = log.trim_point;
     if let Some(last) = chunks.last() {
         (log.next_seq_num, log.last_timestamp, log.last_arrival_ms) =
             (last.end_seq(), last.last_timestamp, last.last_arrival_ms);
         log.trim_point = known.trim_point.clamp(log.trim_point, log.next_seq_num);
         // Lifecycle rules would remove the chunks after the former retention.
-        next.maintenance.copy =
-            Some(PendingCopy { from: log.trim_point, to: log.next_seq_num, since_ms: work.now_ms() });
+        next.maintenance.copy = Some(PendingCopy {
+            from: log.trim_point,
+            to: log.next_seq_num,
+            since_ms: work.now_ms(),
+        });
     }
     chunks.into_iter().for_each(|chunk| next.push_chunk(chunk));
     Ok(next)

@@ -66,22 +66,42 @@ impl Repairer {
     /// A repairer for a store, which includes its express store.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, clock: Clock, options: engine::Options) -> Self {
-        let options = engine::Options { journal: None, has_express_store: false, ..options };
-        Self { placement: Placement::new(store), clock, options, shows_progress: false }
+        let options = engine::Options {
+            journal: None,
+            has_express_store: false,
+            ..options
+        };
+        Self {
+            placement: Placement::new(store),
+            clock,
+            options,
+            shows_progress: false,
+        }
     }
 
     /// Shows the progress on the terminal.
     pub(crate) fn with_progress(self) -> Self {
-        Self { shows_progress: true, ..self }
+        Self {
+            shows_progress: true,
+            ..self
+        }
     }
 
     /// An engine that remembers nothing of the store as it was before.
     fn engine(&self) -> Engine {
-        Engine::new(Arc::new(self.placement.clone()), self.clock.clone(), self.options.clone())
+        Engine::new(
+            Arc::new(self.placement.clone()),
+            self.clock.clone(),
+            self.options.clone(),
+        )
     }
 
     fn progress(&self, activity: &'static str, things: &'static str) -> Progress {
-        if self.shows_progress { Progress::show(activity, things) } else { Progress::default() }
+        if self.shows_progress {
+            Progress::show(activity, things)
+        } else {
+            Progress::default()
+        }
     }
 
     /// Verifies a stream, a container if `stream` is `None`, or the store if both are `None`, and plans its repair.
@@ -90,61 +110,99 @@ impl Repairer {
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
     ) -> inspect::Result<Plan> {
-        let verified =
-            inspect::verify(&self.engine(), container, stream, self.progress("Verifying", "streams")).await?;
-        let steps: Vec<_> = verified.findings.iter().map(|finding| (finding, None)).collect();
+        let verified = inspect::verify(
+            &self.engine(),
+            container,
+            stream,
+            self.progress("Verifying", "streams"),
+        )
+        .await?;
+        let steps: Vec<_> = verified
+            .findings
+            .iter()
+            .map(|finding| (finding, None))
+            .collect();
         let effects = self.run(&steps, self.progress("Planning", "repairs")).await;
-        Ok(Plan { streams: verified.streams, steps: verified.findings.into_iter().zip(effects).collect() })
+        Ok(Plan {
+            streams: verified.streams,
+            steps: verified.findings.into_iter().zip(effects).collect(),
+        })
     }
 
     /// Carries out a plan. Returns the steps that have failed, or would have lost more than the plan says.
     pub async fn apply(&self, plan: &Plan) -> Vec<Problem> {
-        let steps =
-            plan.steps.iter().filter_map(|(finding, effect)| Some((finding, Some(effect.as_ref().ok()?))));
+        let steps = plan
+            .steps
+            .iter()
+            .filter_map(|(finding, effect)| Some((finding, Some(effect.as_ref().ok()?))));
         let (journals, others): (Vec<_>, Vec<_>) =
             steps.partition(|(of, _)| matches!(of.damage, Damage::Journal(_)));
-        let mut effects = self.run(&others, self.progress("Repairing", "problems")).await;
+        let mut effects = self
+            .run(&others, self.progress("Repairing", "problems"))
+            .await;
         // A stream that is still in a journal when its gaps are closed would lose records without being named.
-        let may_be_attached = |((finding, _), done): (&(&Finding, _), &Result<_, _>)| match finding.damage {
-            Damage::Attached(..) => done.is_err(),
-            Damage::Objects(..)
-            | Damage::EventIndex(..)
-            | Damage::LostEvents(..)
-            | Damage::Marker(_)
-            | Damage::JournalMarker(_)
-            | Damage::Feed(_)
-            | Damage::Checkpoint(..)
-            | Damage::Member(..)
-            | Damage::Erasure(_)
-            | Damage::UnlistedBasin(..)
-            | Damage::LostManifest(..) => false,
-            _ => true,
-        };
+        let may_be_attached =
+            |((finding, _), done): (&(&Finding, _), &Result<_, _>)| match finding.damage {
+                Damage::Attached(..) => done.is_err(),
+                Damage::Objects(..)
+                | Damage::EventIndex(..)
+                | Damage::LostEvents(..)
+                | Damage::Marker(_)
+                | Damage::JournalMarker(_)
+                | Damage::Feed(_)
+                | Damage::Checkpoint(..)
+                | Damage::Member(..)
+                | Damage::Erasure(_)
+                | Damage::UnlistedBasin(..)
+                | Damage::LostManifest(..) => false,
+                _ => true,
+            };
         let is_unknown = |(finding, effect): &(Finding, Result<_, _>)| {
             effect.is_err() && finding.damage != Damage::Inconsistent
         };
         if !others.iter().zip(&effects).any(may_be_attached) && !plan.steps.iter().any(is_unknown) {
-            effects.extend(self.run(&journals, self.progress("Repairing", "journals")).await);
+            effects.extend(
+                self.run(&journals, self.progress("Repairing", "journals"))
+                    .await,
+            );
         }
-        let waits = "a journal is repaired after the other problems, which may hide streams that need it";
+        let waits =
+            "a journal is repaired after the other problems, which may hide streams that need it";
         effects.resize(others.len() + journals.len(), Err(waits.to_owned()));
         let erasures = self.repeat_erasures().await;
         let done = others.iter().chain(&journals).zip(effects);
         done.filter_map(|((of, _), done)| {
-            Some(Problem { message: done.err()?, ..of.problems.first()?.clone() })
+            Some(Problem {
+                message: done.err()?,
+                ..of.problems.first()?.clone()
+            })
         })
         .chain(erasures)
         .collect()
     }
 
     async fn repeat_erasures(&self) -> Option<Problem> {
-        let options = service::Options { engine: self.options.clone(), ..service::Options::default() };
-        let service = Service::new(Arc::new(self.placement.clone()), self.clock.clone(), options);
+        let options = service::Options {
+            engine: self.options.clone(),
+            ..service::Options::default()
+        };
+        let service = Service::new(
+            Arc::new(self.placement.clone()),
+            self.clock.clone(),
+            options,
+        );
         let repeated = erasures::repeat_all(&service).await;
         service.wait_until_idle().await;
-        let message =
-            format!("erased records may be back until the cleanup of their erasure: {}", repeated.err()?);
-        Some(Problem { basin: None, bucket: None, stream: None, message })
+        let message = format!(
+            "erased records may be back until the cleanup of their erasure: {}",
+            repeated.err()?
+        );
+        Some(Problem {
+            basin: None,
+            bucket: None,
+            stream: None,
+            message,
+        })
     }
 
     /// Plans the steps without an accepted effect, and carries out the others.
@@ -157,10 +215,21 @@ impl Repairer {
         let journals = Journals::new(steps.iter().map(|(finding, _)| &finding.damage));
         let (engine, journals, large, progress) = (&engine, &journals, &large, &progress);
         let runs = stream::iter(steps).map(|&(Finding { damage, .. }, accepted)| async move {
-            let is_large =
-                matches!(damage, Damage::Objects(..) | Damage::Manifest(_) | Damage::LostManifest(..));
-            let _permit = if is_large { large.acquire().await.ok() } else { None };
-            let mut work = Work { engine, placement: &self.placement, accepted, effect: Effect::default() };
+            let is_large = matches!(
+                damage,
+                Damage::Objects(..) | Damage::Manifest(_) | Damage::LostManifest(..)
+            );
+            let _permit = if is_large {
+                large.acquire().await.ok()
+            } else {
+                None
+            };
+            let mut work = Work {
+                engine,
+                placement: &self.placement,
+                accepted,
+                effect: Effect::default(),
+            };
             let done = step(&mut work, journals, damage).await;
             progress.add(1);
             done.map(|()| work.effect).map_err(|error| describe(&error))
@@ -176,7 +245,8 @@ fn step<'a>(
     journals: &'a Journals,
     damage: &'a Damage,
 ) -> LocalBoxFuture<'a, work::Result<()>> {
-    let impossible = |why: &str| std::future::ready(Err(Error::Impossible(why.to_owned()))).boxed_local();
+    let impossible =
+        |why: &str| std::future::ready(Err(Error::Impossible(why.to_owned()))).boxed_local();
     match damage {
         Damage::Container(name) => catalog::replace_container(work, name).boxed_local(),
         Damage::LostContainer(kind, id) => catalog::add_container(work, *kind, *id).boxed_local(),
@@ -184,19 +254,29 @@ fn step<'a>(
         Damage::CatalogKey(key) => catalog::remove_key(work, key).boxed_local(),
         Damage::UnlistedStream(identity) => catalog::list_stream(work, identity).boxed_local(),
         Damage::Marker(identity) => catalog::add_marker(work, identity).boxed_local(),
-        Damage::Manifest(identity) => manifest::replace_damaged(work, journals, identity).boxed_local(),
+        Damage::Manifest(identity) => {
+            manifest::replace_damaged(work, journals, identity).boxed_local()
+        }
         Damage::StrayManifest(hash) => manifest::replace_stray(work, journals, hash).boxed_local(),
         Damage::LostManifest(identity, entry) => {
             manifest::replace_lost(work, journals, identity, entry).boxed_local()
         }
-        Damage::Attached(identity, at) => journal::detach(work, journals, identity, *at).boxed_local(),
+        Damage::Attached(identity, at) => {
+            journal::detach(work, journals, identity, *at).boxed_local()
+        }
         Damage::Journal(id) => journal::repair(work, *id).boxed_local(),
         Damage::JournalMarker(id) => journal::add_marker(work, *id).boxed_local(),
         Damage::Objects(identity, ids) => objects::replace(work, identity, ids).boxed_local(),
-        Damage::EventIndex(identity, id) => objects::renew_event_index(work, identity, *id).boxed_local(),
-        Damage::LostEvents(identity, id) => objects::begin_history(work, identity, *id).boxed_local(),
+        Damage::EventIndex(identity, id) => {
+            objects::renew_event_index(work, identity, *id).boxed_local()
+        }
+        Damage::LostEvents(identity, id) => {
+            objects::begin_history(work, identity, *id).boxed_local()
+        }
         Damage::Feed(link) => feed::rebuild(work, link).boxed_local(),
-        Damage::Checkpoint(events, link) => feed::replace_checkpoint(work, events, link).boxed_local(),
+        Damage::Checkpoint(events, link) => {
+            feed::replace_checkpoint(work, events, link).boxed_local()
+        }
         Damage::Member(identity, of) => feed::add_member(work, identity, of).boxed_local(),
         Damage::Erasure(key) => erasures::repair(work, key).boxed_local(),
         Damage::Inconsistent => {
@@ -221,22 +301,32 @@ impl Plan {
 
     /// Whether it has a repair that the plan before it has not tried.
     pub(crate) fn is_progress_after(&self, previous: Option<&Self>) -> bool {
-        self.effects().next().is_some() && previous.is_none_or(|previous| previous.steps != self.steps)
+        self.effects().next().is_some()
+            && previous.is_none_or(|previous| previous.steps != self.steps)
     }
 
     fn effects(&self) -> impl Iterator<Item = &Effect> {
-        self.steps.iter().filter_map(|(_, effect)| effect.as_ref().ok())
+        self.steps
+            .iter()
+            .filter_map(|(_, effect)| effect.as_ref().ok())
     }
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (finding, effect) in &self.steps {
-            finding.problems.iter().try_for_each(|problem| writeln!(f, "{problem}"))?;
+            finding
+                .problems
+                .iter()
+                .try_for_each(|problem| writeln!(f, "{problem}"))?;
             match effect {
                 Ok(Effect { actions, losses }) => {
-                    actions.iter().try_for_each(|action| writeln!(f, "  repair: {action}"))?;
-                    losses.iter().try_for_each(|loss| writeln!(f, "  LOST:   {loss}"))?;
+                    actions
+                        .iter()
+                        .try_for_each(|action| writeln!(f, "  repair: {action}"))?;
+                    losses
+                        .iter()
+                        .try_for_each(|loss| writeln!(f, "  LOST:   {loss}"))?;
                 }
                 Err(why) => writeln!(f, "  stays as it is: {why}")?,
             }
@@ -245,9 +335,16 @@ impl fmt::Display for Plan {
         if self.is_empty() {
             return writeln!(f, "found no problems.");
         }
-        let lossy = self.effects().filter(|effect| !effect.losses.is_empty()).count();
+        let lossy = self
+            .effects()
+            .filter(|effect| !effect.losses.is_empty())
+            .count();
         let possible = self.effects().count();
-        write!(f, "{} without loss, {lossy} with loss", count((possible - lossy) as u64, "repair"))?;
+        write!(
+            f,
+            "{} without loss, {lossy} with loss",
+            count((possible - lossy) as u64, "repair")
+        )?;
         match self.steps.len() - possible {
             0 => writeln!(f, "."),
             others => writeln!(f, ", {others} not possible."),

@@ -6,18 +6,25 @@ use crate::engine::Updated;
 use crate::storage::cas::{commit::check_writer, header::DocumentHeader};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::salvage::{self, Slot};
-use crate::storage::format::{identity::Identity, manifest::Manifest, placeholder::replace_objects};
+use crate::storage::format::{
+    identity::Identity, manifest::Manifest, placeholder::replace_objects,
+};
 use crate::storage::index_page::StoredPage;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{loose::Loose, writer::Writer};
 use crate::types::{display::count, id::ObjectId};
 
 /// Commits a version of a stream that names none of these objects. Appends may go on meanwhile.
-pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &[ObjectId]) -> Result<()> {
+pub(super) async fn replace(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    damaged: &[ObjectId],
+) -> Result<()> {
     let stream = work.engine.stream(identity);
     let base = &stream.refresh_live().await?.doc;
     check_writer(base, identity)?;
-    let mut index = Rewrite::load(Writer::new(work, base), damaged.iter().copied().collect()).await?;
+    let mut index =
+        Rewrite::load(Writer::new(work, base), damaged.iter().copied().collect()).await?;
     let mut replaced = HashMap::new();
     for r in base.levels.iter().rev().flatten() {
         let new = index.rewrite(*r).await?;
@@ -29,8 +36,15 @@ pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &
             .as_ref()
             .map(|of| (of.object, format!("the snapshot at offset {:016x}", of.at)));
         let producers = "the state of older producers: their repeated appends are not recognised";
-        let producers = durable.producers.page.map(|of| (of.object, producers.to_owned()));
-        for (r, loss) in snapshot.into_iter().chain(producers).filter(|(r, _)| damaged.contains(&r.id)) {
+        let producers = durable
+            .producers
+            .page
+            .map(|of| (of.object, producers.to_owned()));
+        for (r, loss) in snapshot
+            .into_iter()
+            .chain(producers)
+            .filter(|(r, _)| damaged.contains(&r.id))
+        {
             replaced.insert(r.id, index.rewrite_side_object(r, loss).await?);
         }
     }
@@ -44,7 +58,10 @@ pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &
     ));
     loose.set_aside(work).await?;
     if work.may_commit()?
-        && matches!(stream.update(|now| edit(base, now, &replaced)).await?, Updated::Unchanged(_))
+        && matches!(
+            stream.update(|now| edit(base, now, &replaced)).await?,
+            Updated::Unchanged(_)
+        )
     {
         return Err(Error::Changed);
     }
@@ -52,13 +69,28 @@ pub(super) async fn replace(work: &mut Work<'_>, identity: &Identity, damaged: &
 }
 
 /// Replaces the event index with this id by one without segments. Queries and the sweeper build them from the records.
-pub(super) async fn renew_event_index(work: &mut Work<'_>, identity: &Identity, id: ObjectId) -> Result<()> {
+pub(super) async fn renew_event_index(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    id: ObjectId,
+) -> Result<()> {
     replace_event_index(work, identity, id, DocumentHeader::renew_event_index).await
 }
 
 /// Gives a stream whose newest events are lost another history and another index, because their positions are used again (I-34).
-pub(super) async fn begin_history(work: &mut Work<'_>, identity: &Identity, id: ObjectId) -> Result<()> {
-    let tail = work.engine.stream(identity).refresh_live().await?.doc.log.next_seq_num;
+pub(super) async fn begin_history(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    id: ObjectId,
+) -> Result<()> {
+    let tail = work
+        .engine
+        .stream(identity)
+        .refresh_live()
+        .await?
+        .doc
+        .log
+        .next_seq_num;
     work.loses_from(tail);
     replace_event_index(work, identity, id, DocumentHeader::begin_history).await
 }
@@ -73,7 +105,11 @@ async fn replace_event_index(
     check_writer(&stream.refresh_live().await?.doc, identity)?;
     work.does("start a new event index; queries are slower until a sweep has built it");
     let renew = |now: &Manifest| {
-        let mut next = now.header.event_index().filter(|index| index.id == id).map(|_| now.next())?;
+        let mut next = now
+            .header
+            .event_index()
+            .filter(|index| index.id == id)
+            .map(|_| now.next())?;
         replace(&mut next.header);
         Some(next)
     };
@@ -84,7 +120,11 @@ async fn replace_event_index(
 }
 
 /// The version after `now` with other refs, if it still has all that they replace and may name the new objects (I-8).
-fn edit(base: &Manifest, now: &Manifest, replaced: &HashMap<ObjectId, Option<Ref>>) -> Option<Manifest> {
+fn edit(
+    base: &Manifest,
+    now: &Manifest,
+    replaced: &HashMap<ObjectId, Option<Ref>>,
+) -> Option<Manifest> {
     let mut next = now.next();
     let found = replace_objects(&mut next, replaced);
     next.header.renew_event_index();
@@ -106,13 +146,24 @@ impl<'a, 'w> Rewrite<'a, 'w> {
     async fn load(writer: Writer<'a, 'w>, damaged: HashSet<ObjectId>) -> Result<Self> {
         let (store, stream) = (writer.work.store(), writer.stream);
         let mut open = stream.levels.concat();
-        open.extend(stream.log.durable.iter().flat_map(|durable| durable.objects()));
+        open.extend(
+            stream
+                .log
+                .durable
+                .iter()
+                .flat_map(|durable| durable.objects()),
+        );
         let (mut used, mut pages) = (HashSet::new(), HashMap::new());
         while let Some(r) = open.pop() {
             // An intact object may lie under the key of another one.
             used.extend(Some(r.id).filter(|id| !damaged.contains(id)));
-            let Target::Page { .. } = r.target else { continue };
-            match StoredPage::fetch(store, &stream.hash, stream.header.incarnation, &r).await?.salvage()? {
+            let Target::Page { .. } = r.target else {
+                continue;
+            };
+            match StoredPage::fetch(store, &stream.hash, stream.header.incarnation, &r)
+                .await?
+                .salvage()?
+            {
                 Some(page) => {
                     open.extend(&page.refs);
                     pages.insert(r.id, page.refs);
@@ -121,14 +172,23 @@ impl<'a, 'w> Rewrite<'a, 'w> {
                 None => return Err(Error::Changed),
             }
         }
-        Ok(Self { loose: Loose::load(store, stream, &used).await?, writer, damaged, pages })
+        Ok(Self {
+            loose: Loose::load(store, stream, &used).await?,
+            writer,
+            damaged,
+            pages,
+        })
     }
 
     /// A ref to the same records that leads to no damaged object.
     async fn rewrite(&mut self, r: Ref) -> Result<Ref> {
         let is_damaged = self.damaged.contains(&r.id);
         let Target::Page { level, .. } = r.target else {
-            return if is_damaged { self.rewrite_chunk(r).await } else { Ok(r) };
+            return if is_damaged {
+                self.rewrite_chunk(r).await
+            } else {
+                Ok(r)
+            };
         };
         let mut refs = Vec::new();
         if let Some(old) = self.pages.remove(&r.id) {
@@ -164,14 +224,26 @@ impl<'a, 'w> Rewrite<'a, 'w> {
             self.writer.work.loses(loss);
             return Ok(None);
         }
-        Ok(Some(Ref { metered_bytes: r.metered_bytes, ..self.writer.chunk(r, slots).await? }))
+        Ok(Some(Ref {
+            metered_bytes: r.metered_bytes,
+            ..self.writer.chunk(r, slots).await?
+        }))
     }
 
     /// Sets a chunk aside, and reads what is left of it.
     async fn salvage(&self, r: &Ref) -> Result<Vec<Slot>> {
         let (work, key) = (&self.writer.work, self.writer.key(r));
         work.set_aside(&key).await?;
-        let object = work.store().get(&key).await?.map(|object| object.bytes).unwrap_or_default();
-        Ok(salvage::records(&object, r, self.writer.stream.header.incarnation))
+        let object = work
+            .store()
+            .get(&key)
+            .await?
+            .map(|object| object.bytes)
+            .unwrap_or_default();
+        Ok(salvage::records(
+            &object,
+            r,
+            self.writer.stream.header.incarnation,
+        ))
     }
 }

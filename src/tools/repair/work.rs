@@ -69,7 +69,13 @@ impl<'a> Work<'a> {
     pub(super) fn may_commit(&self) -> Result<bool> {
         match self.accepted {
             None => Ok(false),
-            Some(accepted) if self.effect.losses.iter().all(|loss| accepted.losses.contains(loss)) => {
+            Some(accepted)
+                if self
+                    .effect
+                    .losses
+                    .iter()
+                    .all(|loss| accepted.losses.contains(loss)) =>
+            {
                 Ok(true)
             }
             Some(_) => Err(Error::Changed),
@@ -103,7 +109,12 @@ impl<'a> Work<'a> {
     }
 
     /// Writes a document over nothing, or over one that is set aside first.
-    pub(super) async fn overwrite(&self, key: &str, bytes: Bytes, base: Option<&Object>) -> Result<()> {
+    pub(super) async fn overwrite(
+        &self,
+        key: &str,
+        bytes: Bytes,
+        base: Option<&Object>,
+    ) -> Result<()> {
         if !self.may_commit()? {
             return Ok(());
         }
@@ -114,7 +125,12 @@ impl<'a> Work<'a> {
     }
 
     /// Puts the original bytes in the place of a document with a flipped bit.
-    pub(super) async fn correct(&mut self, key: &str, original: Bytes, damaged: &Object) -> Result<()> {
+    pub(super) async fn correct(
+        &mut self,
+        key: &str,
+        original: Bytes,
+        damaged: &Object,
+    ) -> Result<()> {
         self.does("correct one flipped bit");
         self.overwrite(key, original, Some(damaged)).await
     }

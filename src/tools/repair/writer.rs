@@ -40,7 +40,11 @@ pub(super) fn span(seq_nums: Range<u64>, timestamps: (u64, u64), arrivals_ms: (u
 
 impl<'a, 'w> Writer<'a, 'w> {
     pub(super) fn new(work: &'a mut Work<'w>, stream: &'a Manifest) -> Self {
-        Self { work, stream, lost: Vec::new() }
+        Self {
+            work,
+            stream,
+            lost: Vec::new(),
+        }
     }
 
     pub(super) fn key(&self, r: &Ref) -> String {
@@ -49,10 +53,16 @@ impl<'a, 'w> Writer<'a, 'w> {
 
     /// Reports the lost records, apart from trimmed ones. Returns their number.
     pub(super) fn finish(self) -> u64 {
-        let readable = self.lost.iter().map(|lost| lost.start.max(self.stream.log.trim_point)..lost.end);
+        let readable = self
+            .lost
+            .iter()
+            .map(|lost| lost.start.max(self.stream.log.trim_point)..lost.end);
         let mut count = 0;
         for lost in readable.filter(|lost| !lost.is_empty()) {
-            self.work.loses(format!("{}: each lost record becomes a placeholder", records(&lost)));
+            self.work.loses(format!(
+                "{}: each lost record becomes a placeholder",
+                records(&lost)
+            ));
             count += lost.end - lost.start;
         }
         count
@@ -61,7 +71,8 @@ impl<'a, 'w> Writer<'a, 'w> {
     /// Writes a chunk with the numbers and times of `span`. Records beyond the slots are lost.
     pub(super) async fn chunk(&mut self, span: Ref, slots: Vec<Slot>) -> Result<Ref> {
         let Rebuilt { chunk, bytes, lost } = rebuild(self.stream, span, slots);
-        lost.into_iter().for_each(|lost| add_range(&mut self.lost, lost));
+        lost.into_iter()
+            .for_each(|lost| add_range(&mut self.lost, lost));
         self.work.put(&self.key(&chunk), bytes).await?;
         Ok(chunk)
     }
@@ -71,9 +82,19 @@ impl<'a, 'w> Writer<'a, 'w> {
         let mut chunks = Vec::new();
         while rest.count > 0 {
             let chunk = self
-                .chunk(Ref { count: rest.count.min(PLACEHOLDERS_MAX.into()), ..rest }, Vec::new())
+                .chunk(
+                    Ref {
+                        count: rest.count.min(PLACEHOLDERS_MAX.into()),
+                        ..rest
+                    },
+                    Vec::new(),
+                )
                 .await?;
-            rest = span(chunk.end_seq()..rest.end_seq(), (rest.last_timestamp, 0), (rest.last_arrival_ms, 0));
+            rest = span(
+                chunk.end_seq()..rest.end_seq(),
+                (rest.last_timestamp, 0),
+                (rest.last_arrival_ms, 0),
+            );
             chunks.push(chunk);
         }
         Ok(chunks)
@@ -87,17 +108,33 @@ impl<'a, 'w> Writer<'a, 'w> {
         arrival_ms: u64,
     ) -> InlineCommit {
         add_range(&mut self.lost, lost.clone());
-        let (record, mut run) = (placeholder(self.stream, last_timestamp), RunWriter::default());
+        let (record, mut run) = (
+            placeholder(self.stream, last_timestamp),
+            RunWriter::default(),
+        );
         lost.for_each(|_| run.push(last_timestamp, &record.headers, &record.body));
-        let (count, metered_bytes) = (run.count(), run.count() * metered_bytes(self.stream, &record));
-        InlineCommit { arrival_ms, last_timestamp, count, metered_bytes, run: run.finish() }
+        let (count, metered_bytes) = (
+            run.count(),
+            run.count() * metered_bytes(self.stream, &record),
+        );
+        InlineCommit {
+            arrival_ms,
+            last_timestamp,
+            count,
+            metered_bytes,
+            run: run.finish(),
+        }
     }
 
     /// Writes one index page with refs of this level.
     pub(super) async fn page(&self, level: u8, refs: Vec<Ref>) -> Result<Ref> {
-        let r =
-            Ref::over(ObjectId::fresh(), level, &refs).expect("a ref has records, so something replaces it");
-        let page = Page { incarnation: self.stream.header.incarnation, level, refs };
+        let r = Ref::over(ObjectId::fresh(), level, &refs)
+            .expect("a ref has records, so something replaces it");
+        let page = Page {
+            incarnation: self.stream.header.incarnation,
+            level,
+            refs,
+        };
         self.work.put(&self.key(&r), page.encode()).await?;
         Ok(r)
     }
@@ -115,17 +152,21 @@ impl<'a, 'w> Writer<'a, 'w> {
     pub(super) async fn shrink(&self, next: &mut Manifest) -> Result<()> {
         let limits = self.work.engine.options().manifest_limits;
         if next.tail.bytes() > limits.inline_bytes_max {
-            let (chunk, bytes) =
-                move_tail(next).map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
+            let (chunk, bytes) = move_tail(next)
+                .map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
             self.work.put(&self.key(&chunk), bytes).await?;
         }
         let mut level = 0u8;
-        while let Some(refs) =
-            next.levels.get_mut(usize::from(level)).filter(|refs| refs.len() > limits.refs_max)
+        while let Some(refs) = next
+            .levels
+            .get_mut(usize::from(level))
+            .filter(|refs| refs.len() > limits.refs_max)
         {
             let pages = self.pages(level, &std::mem::take(refs)).await?;
             level += 1;
-            pages.into_iter().for_each(|page| next.push_ref(level.into(), page));
+            pages
+                .into_iter()
+                .for_each(|page| next.push_ref(level.into(), page));
         }
         Ok(())
     }

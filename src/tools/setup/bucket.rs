@@ -36,10 +36,17 @@ impl Bucket {
             object_lock: object_lock.clone().unwrap_or_default(),
             encryption: encryption.clone().unwrap_or_default(),
         };
-        write(report, "lifecycle", self.ensure_rules(state.versioning).await)?;
+        write(
+            report,
+            "lifecycle",
+            self.ensure_rules(state.versioning).await,
+        )?;
         let problems = self.client.target.problems(&state);
         for (step, setting) in [
-            ("versioning", versioning.map(|versioning| versioning.as_str().to_owned())),
+            (
+                "versioning",
+                versioning.map(|versioning| versioning.as_str().to_owned()),
+            ),
             ("object lock", object_lock.map(|_| "off".to_owned())),
             ("encryption", encryption.map(describe_encryption)),
         ] {
@@ -55,16 +62,20 @@ impl Bucket {
     /// Creates the bucket of an express store if it does not exist, and checks its lifecycle rules.
     pub(crate) async fn set_up_express(&self, report: &mut Report) -> io::Result<()> {
         let outcome = match self.client.target.zone() {
-            Some(zone) => write(report, "express bucket", self.ensure_directory_bucket(zone).await)?,
+            Some(zone) => write(
+                report,
+                "express bucket",
+                self.ensure_directory_bucket(zone).await,
+            )?,
             None => write(report, "bucket", self.ensure_exists().await)?,
         };
         if outcome != Outcome::Ok {
             return Ok(());
         }
         let checked = match self.client.lifecycle().await {
-            Ok(lifecycle) => {
-                self.check_rules(&lifecycle).map(|()| (Outcome::Ok, "no rule removes data".to_owned()))
-            }
+            Ok(lifecycle) => self
+                .check_rules(&lifecycle)
+                .map(|()| (Outcome::Ok, "no rule removes data".to_owned())),
             // The permission is optional, because Leat installs no rules here.
             Err(Failure::Other(reason)) => Ok((Outcome::Skipped, reason)),
             Err(failure) => Err(failure),
@@ -75,29 +86,49 @@ impl Bucket {
     /// Reports the steps for a bucket that a dry run has not created.
     async fn plan_new(&self, report: &mut Report) -> io::Result<()> {
         report.step("public access", Outcome::Planned, "block public access")?;
-        let rules = self.install_rules(&Lifecycle::default(), Versioning::Off, Uploads::Abort).await;
+        let rules = self
+            .install_rules(&Lifecycle::default(), Versioning::Off, Uploads::Abort)
+            .await;
         write(report, "lifecycle", rules)?;
-        report.step("checks", Outcome::Skipped, "a new bucket has the right settings")
+        report.step(
+            "checks",
+            Outcome::Skipped,
+            "a new bucket has the right settings",
+        )
     }
 
     async fn ensure_exists(&self) -> Step {
-        let Target { bucket, region, endpoint, .. } = &self.client.target;
-        let server = endpoint.as_ref().map(|endpoint| format!(" at {endpoint}")).unwrap_or_default();
+        let Target {
+            bucket,
+            region,
+            endpoint,
+            ..
+        } = &self.client.target;
+        let server = endpoint
+            .as_ref()
+            .map(|endpoint| format!(" at {endpoint}"))
+            .unwrap_or_default();
         let exists = (Outcome::Ok, format!("`{bucket}` exists{server}"));
         match self.client.head().await {
             Err(Failure::NotFound) => {}
             found => return found.map(|()| exists),
         }
         if self.dry_run {
-            return Ok((Outcome::Planned, format!("create `{bucket}` in {region}{server}")));
+            return Ok((
+                Outcome::Planned,
+                format!("create `{bucket}` in {region}{server}"),
+            ));
         }
         match self.create().await {
-            Ok(()) => Ok((Outcome::Done, format!("created `{bucket}` in {region}{server}"))),
+            Ok(()) => Ok((
+                Outcome::Done,
+                format!("created `{bucket}` in {region}{server}"),
+            )),
             // Another process has created it in the meantime.
             Err(_) if self.client.head().await.is_ok() => Ok(exists),
-            Err(Failure::NotFound | Failure::Unsupported) => {
-                Err(Failure::Other("the store does not support creating buckets".to_owned()))
-            }
+            Err(Failure::NotFound | Failure::Unsupported) => Err(Failure::Other(
+                "the store does not support creating buckets".to_owned(),
+            )),
             Err(failure) => Err(failure),
         }
     }
@@ -105,11 +136,16 @@ impl Bucket {
     async fn ensure_directory_bucket(&self, zone: &str) -> Step {
         let bucket = &self.client.target.bucket;
         if self.dry_run {
-            return Ok((Outcome::Planned, format!("create `{bucket}` in zone {zone} if it is missing")));
+            return Ok((
+                Outcome::Planned,
+                format!("create `{bucket}` in zone {zone} if it is missing"),
+            ));
         }
         match self.client.create().await {
             Err(Failure::Exists) => Ok((Outcome::Ok, format!("`{bucket}` exists"))),
-            created => created.map(|()| (Outcome::Done, format!("created `{bucket}` in zone {zone}"))),
+            created => {
+                created.map(|()| (Outcome::Done, format!("created `{bucket}` in zone {zone}")))
+            }
         }
     }
 
@@ -136,24 +172,48 @@ impl Bucket {
     }
 
     fn check_rules(&self, lifecycle: &Lifecycle) -> Result<()> {
-        self.client.target.check_rules(&lifecycle.rules).map_err(|error| Failure::Other(error.0))
+        self.client
+            .target
+            .check_rules(&lifecycle.rules)
+            .map_err(|error| Failure::Other(error.0))
     }
 
     async fn ensure_rules(&self, versioning: Versioning) -> Step {
         let current = self.client.lifecycle().await?;
         self.check_rules(&current)?;
-        match self.install_rules(&current, versioning, Uploads::Abort).await {
-            Err(Failure::Invalid(_)) => self.install_rules(&current, versioning, Uploads::LeaveToStore).await,
+        match self
+            .install_rules(&current, versioning, Uploads::Abort)
+            .await
+        {
+            Err(Failure::Invalid(_)) => {
+                self.install_rules(&current, versioning, Uploads::LeaveToStore)
+                    .await
+            }
             installed => installed,
         }
     }
 
     /// Adds the missing lifecycle rules.
-    async fn install_rules(&self, current: &Lifecycle, versioning: Versioning, uploads: Uploads) -> Step {
-        let merge = self.client.target.merge(&current.rules, versioning, uploads);
-        let Merge { rules, installed, foreign } = merge.map_err(|error| Failure::Other(error.0))?;
+    async fn install_rules(
+        &self,
+        current: &Lifecycle,
+        versioning: Versioning,
+        uploads: Uploads,
+    ) -> Step {
+        let merge = self
+            .client
+            .target
+            .merge(&current.rules, versioning, uploads);
+        let Merge {
+            rules,
+            installed,
+            foreign,
+        } = merge.map_err(|error| Failure::Other(error.0))?;
         if installed.is_empty() {
-            return Ok((Outcome::Ok, format!("all rules of Leat exist, with {foreign} other rules")));
+            return Ok((
+                Outcome::Ok,
+                format!("all rules of Leat exist, with {foreign} other rules"),
+            ));
         }
         let installed = installed.join(", ");
         if let Some(extension) = &current.extension {
@@ -170,14 +230,20 @@ impl Bucket {
             ));
         }
         self.client.replace_rules(current, rules).await?;
-        Ok((Outcome::Done, format!("installed the rules {installed}; kept {foreign} other rules")))
+        Ok((
+            Outcome::Done,
+            format!("installed the rules {installed}; kept {foreign} other rules"),
+        ))
     }
 }
 
 fn describe_encryption(encryption: Option<Encryption>) -> String {
     match encryption {
         None => "default of the store".to_owned(),
-        Some(Encryption { algorithm, bucket_key: true }) => format!("{algorithm} with a bucket key"),
+        Some(Encryption {
+            algorithm,
+            bucket_key: true,
+        }) => format!("{algorithm} with a bucket key"),
         Some(Encryption { algorithm, .. }) => algorithm,
     }
 }
@@ -185,11 +251,18 @@ fn describe_encryption(encryption: Option<Encryption>) -> String {
 /// Writes the line of a step and returns its outcome.
 fn write(report: &mut Report, name: &str, step: Step) -> io::Result<Outcome> {
     let (outcome, what) = step.unwrap_or_else(|failure| match failure {
-        Failure::NotFound => (Outcome::Failed, "the bucket was deleted while this command ran".to_owned()),
-        Failure::Exists => {
-            (Outcome::Failed, "the bucket was created, but it is not available yet: try again".to_owned())
-        }
-        Failure::Unsupported => (Outcome::Skipped, "the store does not support this setting".to_owned()),
+        Failure::NotFound => (
+            Outcome::Failed,
+            "the bucket was deleted while this command ran".to_owned(),
+        ),
+        Failure::Exists => (
+            Outcome::Failed,
+            "the bucket was created, but it is not available yet: try again".to_owned(),
+        ),
+        Failure::Unsupported => (
+            Outcome::Skipped,
+            "the store does not support this setting".to_owned(),
+        ),
         Failure::Invalid(reason) | Failure::Other(reason) => (Outcome::Failed, reason),
     });
     report.step(name, outcome, &what).map(|()| outcome)

@@ -9,15 +9,17 @@ use aws_sdk_s3::config::interceptors::{
 use aws_sdk_s3::config::{self, ConfigBag, Intercept, RuntimeComponents};
 use aws_sdk_s3::error::{BoxError, ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::types::{
-    BucketInfo, BucketLifecycleConfiguration, BucketType, CreateBucketConfiguration, DataRedundancy,
-    LocationInfo, LocationType, ObjectLockEnabled, PublicAccessBlockConfiguration,
+    BucketInfo, BucketLifecycleConfiguration, BucketType, CreateBucketConfiguration,
+    DataRedundancy, LocationInfo, LocationType, ObjectLockEnabled, PublicAccessBlockConfiguration,
     TransitionDefaultMinimumObjectSize,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 
-use crate::store::{DEFAULT_REGION, Source, check_endpoint, explain_sdk_error, root_element, service_config};
+use crate::store::{
+    DEFAULT_REGION, Source, check_endpoint, explain_sdk_error, root_element, service_config,
+};
 use crate::tools::setup::plan::{Encryption, Target, Versioning};
 use crate::tools::setup::rule::{Rule, unknown_element};
 
@@ -55,15 +57,23 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) async fn new(target: Target, profile: Option<&str>) -> std::result::Result<Self, Source> {
+    pub(crate) async fn new(
+        target: Target,
+        profile: Option<&str>,
+    ) -> std::result::Result<Self, Source> {
         let mut config = config::Builder::from(&service_config(profile).await?);
         config.set_endpoint_url(None);
         if let Some(endpoint) = &target.endpoint {
             check_endpoint(endpoint)?;
             let url = format!("{}/{}", endpoint.trim_end_matches('/'), target.bucket);
-            config = config.endpoint_resolver(BucketUrl(url)).interceptor(ContentMd5);
+            config = config
+                .endpoint_resolver(BucketUrl(url))
+                .interceptor(ContentMd5);
         }
-        Ok(Self { s3: aws_sdk_s3::Client::from_conf(config.build()), target })
+        Ok(Self {
+            s3: aws_sdk_s3::Client::from_conf(config.build()),
+            target,
+        })
     }
 
     pub(crate) async fn head(&self) -> Result<()> {
@@ -76,41 +86,73 @@ impl Client {
         let settings = CreateBucketConfiguration::builder();
         let settings = match self.target.zone() {
             Some(zone) => {
-                let location = LocationInfo::builder().r#type(LocationType::AvailabilityZone).name(zone);
+                let location = LocationInfo::builder()
+                    .r#type(LocationType::AvailabilityZone)
+                    .name(zone);
                 let kind = BucketInfo::builder().r#type(BucketType::Directory);
                 let kind = kind.data_redundancy(DataRedundancy::SingleAvailabilityZone);
-                Some(settings.location(location.build()).bucket(kind.build()).build())
+                Some(
+                    settings
+                        .location(location.build())
+                        .bucket(kind.build())
+                        .build(),
+                )
             }
             // S3 does not accept the name of this region here.
             None if region == DEFAULT_REGION => None,
             None => Some(settings.location_constraint(region.as_str().into()).build()),
         };
-        let request = self.s3.create_bucket().bucket(bucket).set_create_bucket_configuration(settings);
+        let request = self
+            .s3
+            .create_bucket()
+            .bucket(bucket)
+            .set_create_bucket_configuration(settings);
         self.call("CreateBucket", || request.send()).await.map(drop)
     }
 
     pub(crate) async fn is_public_access_blocked(&self) -> Result<bool> {
-        let request = self.s3.get_public_access_block().bucket(&self.target.bucket);
-        let found = optional(self.call("GetBucketPublicAccessBlock", || request.send()).await)?;
+        let request = self
+            .s3
+            .get_public_access_block()
+            .bucket(&self.target.bucket);
+        let found = optional(
+            self.call("GetBucketPublicAccessBlock", || request.send())
+                .await,
+        )?;
         Ok(found.and_then(|found| found.public_access_block_configuration) == Some(all_blocks()))
     }
 
     pub(crate) async fn block_public_access(&self) -> Result<()> {
-        let request = self.s3.put_public_access_block().bucket(&self.target.bucket);
+        let request = self
+            .s3
+            .put_public_access_block()
+            .bucket(&self.target.bucket);
         let request = request.public_access_block_configuration(all_blocks());
-        self.call("PutBucketPublicAccessBlock", || request.send()).await.map(drop)
+        self.call("PutBucketPublicAccessBlock", || request.send())
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn lifecycle(&self) -> Result<Lifecycle> {
         let text = ResponseText::default();
-        let request = self.s3.get_bucket_lifecycle_configuration().bucket(&self.target.bucket);
+        let request = self
+            .s3
+            .get_bucket_lifecycle_configuration()
+            .bucket(&self.target.bucket);
         let request = request.customize().interceptor(text.clone());
-        let found = optional(self.call("GetLifecycleConfiguration", || request.send()).await)?;
-        let Some(found) = found else { return Ok(Lifecycle::default()) };
+        let found = optional(
+            self.call("GetLifecycleConfiguration", || request.send())
+                .await,
+        )?;
+        let Some(found) = found else {
+            return Ok(Lifecycle::default());
+        };
         let text = text.0.lock();
         // The SDK accepts a document that is cut off. Its missing rules would be deleted.
         if root_element(text.trim()).is_none_or(|root| !root.contains("Lifecycle")) {
-            return Err(Failure::Other("the store did not send its complete rules: try again".to_owned()));
+            return Err(Failure::Other(
+                "the store did not send its complete rules: try again".to_owned(),
+            ));
         }
         Ok(Lifecycle {
             rules: found.rules.into_iter().flatten().map(Rule).collect(),
@@ -128,7 +170,9 @@ impl Client {
             .bucket(&self.target.bucket)
             .lifecycle_configuration(rules.build().expect("the rules are set"))
             .set_transition_default_minimum_object_size(current.minimum_size.clone());
-        self.call("PutLifecycleConfiguration", || request.send()).await.map(drop)
+        self.call("PutLifecycleConfiguration", || request.send())
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn versioning(&self) -> Result<Versioning> {
@@ -142,20 +186,38 @@ impl Client {
     }
 
     pub(crate) async fn has_object_lock(&self) -> Result<bool> {
-        let request = self.s3.get_object_lock_configuration().bucket(&self.target.bucket);
-        let found = optional(self.call("GetBucketObjectLockConfiguration", || request.send()).await)?;
+        let request = self
+            .s3
+            .get_object_lock_configuration()
+            .bucket(&self.target.bucket);
+        let found = optional(
+            self.call("GetBucketObjectLockConfiguration", || request.send())
+                .await,
+        )?;
         let enabled = found.and_then(|found| found.object_lock_configuration?.object_lock_enabled);
         Ok(enabled == Some(ObjectLockEnabled::Enabled))
     }
 
     pub(crate) async fn encryption(&self) -> Result<Option<Encryption>> {
         let request = self.s3.get_bucket_encryption().bucket(&self.target.bucket);
-        let found = optional(self.call("GetEncryptionConfiguration", || request.send()).await)?;
+        let found = optional(
+            self.call("GetEncryptionConfiguration", || request.send())
+                .await,
+        )?;
         let settings = found.and_then(|found| found.server_side_encryption_configuration);
-        Ok(settings.into_iter().flat_map(|settings| settings.rules).find_map(|rule| {
-            let algorithm = rule.apply_server_side_encryption_by_default?.sse_algorithm.to_string();
-            Some(Encryption { algorithm, bucket_key: rule.bucket_key_enabled == Some(true) })
-        }))
+        Ok(settings
+            .into_iter()
+            .flat_map(|settings| settings.rules)
+            .find_map(|rule| {
+                let algorithm = rule
+                    .apply_server_side_encryption_by_default?
+                    .sse_algorithm
+                    .to_string();
+                Some(Encryption {
+                    algorithm,
+                    bucket_key: rule.bucket_key_enabled == Some(true),
+                })
+            }))
     }
 
     /// Sends a request that needs the permission for this action.
@@ -169,29 +231,43 @@ impl Client {
             Ok(output) => return Ok(output),
             Err(error) => error,
         };
-        let Target { bucket, region, endpoint, .. } = &self.target;
+        let Target {
+            bucket,
+            region,
+            endpoint,
+            ..
+        } = &self.target;
         let reason = explain_sdk_error(endpoint.as_deref().unwrap_or("S3"), &error);
-        let Some(response) = error.raw_response() else { return Err(Failure::Other(reason)) };
-        let actual_region = response.headers().get("x-amz-bucket-region").unwrap_or(region);
-        Err(match (error.code().unwrap_or_default(), response.status().as_u16()) {
-            ("NotImplemented" | "MethodNotAllowed", _) | (_, 405 | 501) => Failure::Unsupported,
-            // The response to a HEAD request has no error code.
-            ("AccessDenied" | "", 403) => Failure::Other(format!(
-                "access denied: this step needs valid credentials with the permission {}",
-                self.target.permission(action)
-            )),
-            ("NoSuchBucket", _) => Failure::Other(format!("`{bucket}` does not exist")),
-            ("BucketAlreadyOwnedByYou", _) => Failure::Exists,
-            ("BucketAlreadyExists", _) => {
-                Failure::Other(format!("`{bucket}` belongs to another AWS account: choose another name"))
-            }
-            (_, 404) => Failure::NotFound,
-            (_, 301 | 400) if actual_region != region => Failure::Other(format!(
-                "`{bucket}` is in the region {actual_region}, not in {region}: set AWS_REGION={actual_region}"
-            )),
-            ("InvalidArgument" | "InvalidRequest" | "MalformedXML", _) => Failure::Invalid(reason),
-            _ => Failure::Other(reason),
-        })
+        let Some(response) = error.raw_response() else {
+            return Err(Failure::Other(reason));
+        };
+        let actual_region = response
+            .headers()
+            .get("x-amz-bucket-region")
+            .unwrap_or(region);
+        Err(
+            match (error.code().unwrap_or_default(), response.status().as_u16()) {
+                ("NotImplemented" | "MethodNotAllowed", _) | (_, 405 | 501) => Failure::Unsupported,
+                // The response to a HEAD request has no error code.
+                ("AccessDenied" | "", 403) => Failure::Other(format!(
+                    "access denied: this step needs valid credentials with the permission {}",
+                    self.target.permission(action)
+                )),
+                ("NoSuchBucket", _) => Failure::Other(format!("`{bucket}` does not exist")),
+                ("BucketAlreadyOwnedByYou", _) => Failure::Exists,
+                ("BucketAlreadyExists", _) => Failure::Other(format!(
+                    "`{bucket}` belongs to another AWS account: choose another name"
+                )),
+                (_, 404) => Failure::NotFound,
+                (_, 301 | 400) if actual_region != region => Failure::Other(format!(
+                    "`{bucket}` is in the region {actual_region}, not in {region}: set AWS_REGION={actual_region}"
+                )),
+                ("InvalidArgument" | "InvalidRequest" | "MalformedXML", _) => {
+                    Failure::Invalid(reason)
+                }
+                _ => Failure::Other(reason),
+            },
+        )
     }
 }
 
@@ -239,8 +315,15 @@ impl Intercept for ContentMd5 {
         _: &mut ConfigBag,
     ) -> std::result::Result<(), BoxError> {
         let request = context.request_mut();
-        if let Some(digest) = request.body().bytes().filter(|body| !body.is_empty()).map(Md5::digest) {
-            request.headers_mut().insert("content-md5", BASE64_STANDARD.encode(digest));
+        if let Some(digest) = request
+            .body()
+            .bytes()
+            .filter(|body| !body.is_empty())
+            .map(Md5::digest)
+        {
+            request
+                .headers_mut()
+                .insert("content-md5", BASE64_STANDARD.encode(digest));
         }
         Ok(())
     }

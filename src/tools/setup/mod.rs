@@ -34,7 +34,12 @@ impl Setup {
     pub async fn new(url: &StoreUrl, config: SetupConfig, out: Box<dyn Write + Send>) -> Self {
         let target = target(url, None).await;
         let report = Report::new(out, config.format);
-        Self { store_url: url.to_string(), target, dry_run: config.dry_run, report }
+        Self {
+            store_url: url.to_string(),
+            target,
+            dry_run: config.dry_run,
+            report,
+        }
     }
 
     /// Creates or checks the bucket, its access settings and its lifecycle rules.
@@ -54,26 +59,50 @@ impl Setup {
             return self.report.step("bucket", Outcome::Failed, &what);
         }
         match Client::new(target, None).await {
-            Ok(client) => Bucket { client, dry_run: self.dry_run }.set_up(&mut self.report).await,
-            Err(error) => self.report.step("bucket", Outcome::Failed, &error.to_string()),
+            Ok(client) => {
+                Bucket {
+                    client,
+                    dry_run: self.dry_run,
+                }
+                .set_up(&mut self.report)
+                .await
+            }
+            Err(error) => self
+                .report
+                .step("bucket", Outcome::Failed, &error.to_string()),
         }
     }
 
     /// Creates the bucket of the express store if it does not exist.
     pub async fn express_bucket(&mut self, url: &StoreUrl) -> io::Result<()> {
-        let Some(target) = target(url, None).await else { return Ok(()) };
+        let Some(target) = target(url, None).await else {
+            return Ok(());
+        };
         match Client::new(target, None).await {
-            Ok(client) => Bucket { client, dry_run: self.dry_run }.set_up_express(&mut self.report).await,
-            Err(error) => self.report.step("express bucket", Outcome::Failed, &error.to_string()),
+            Ok(client) => {
+                Bucket {
+                    client,
+                    dry_run: self.dry_run,
+                }
+                .set_up_express(&mut self.report)
+                .await
+            }
+            Err(error) => self
+                .report
+                .step("express bucket", Outcome::Failed, &error.to_string()),
         }
     }
 
     /// Whether to run the consistency probe now. If not, the report says why.
     pub fn should_probe(&mut self) -> io::Result<bool> {
         if !self.report.is_ok() {
-            self.report.step("probe", Outcome::Skipped, "fix the problems above first")?;
+            self.report
+                .step("probe", Outcome::Skipped, "fix the problems above first")?;
         } else if self.dry_run {
-            let what = format!("test conditional writes with an object in {}", self.store_url);
+            let what = format!(
+                "test conditional writes with an object in {}",
+                self.store_url
+            );
             self.report.step("probe", Outcome::Planned, &what)?;
         } else {
             return Ok(true);
@@ -82,18 +111,37 @@ impl Setup {
     }
 
     /// Reports the result of the consistency probe.
-    pub fn probed(&mut self, opened: Result<OpenedStore, Box<dyn Error + Send + Sync>>) -> io::Result<()> {
+    pub fn probed(
+        &mut self,
+        opened: Result<OpenedStore, Box<dyn Error + Send + Sync>>,
+    ) -> io::Result<()> {
         let (outcome, what) = match opened {
-            Ok(OpenedStore { was_recorded, record, .. }) => (
-                if was_recorded { Outcome::Done } else { Outcome::Ok },
-                format!("the store passed the consistency probe; store id {}", record.id),
+            Ok(OpenedStore {
+                was_recorded,
+                record,
+                ..
+            }) => (
+                if was_recorded {
+                    Outcome::Done
+                } else {
+                    Outcome::Ok
+                },
+                format!(
+                    "the store passed the consistency probe; store id {}",
+                    record.id
+                ),
             ),
             Err(error) => {
-                let needed = self
-                    .target
-                    .as_ref()
-                    .map(|target| format!("; Leat needs the permissions {}", target.object_permissions()));
-                (Outcome::Failed, format!("{}{}", describe(&*error), needed.unwrap_or_default()))
+                let needed = self.target.as_ref().map(|target| {
+                    format!(
+                        "; Leat needs the permissions {}",
+                        target.object_permissions()
+                    )
+                });
+                (
+                    Outcome::Failed,
+                    format!("{}{}", describe(&*error), needed.unwrap_or_default()),
+                )
             }
         };
         self.report.step("probe", outcome, &what)
@@ -104,10 +152,14 @@ impl Setup {
         match known {
             Ok(()) => Ok(()),
             // It is there to replace a lost one.
-            Err(error @ StartupError::OtherExpressStore(_)) => {
-                self.report.step("express store", Outcome::Skipped, &format!("not used yet, because {error}"))
-            }
-            Err(error) => self.report.step("express store", Outcome::Failed, &describe(&error)),
+            Err(error @ StartupError::OtherExpressStore(_)) => self.report.step(
+                "express store",
+                Outcome::Skipped,
+                &format!("not used yet, because {error}"),
+            ),
+            Err(error) => self
+                .report
+                .step("express store", Outcome::Failed, &describe(&error)),
         }
     }
 
@@ -123,13 +175,18 @@ pub(crate) async fn check_kept(
     profile: Option<&str>,
     folders: &[&str],
 ) -> Result<(), Source> {
-    let Some(target) = target(url, profile).await else { return Ok(()) };
+    let Some(target) = target(url, profile).await else {
+        return Ok(());
+    };
     let client = Client::new(target, profile).await?;
     let rules = match client.lifecycle().await {
         Ok(found) => found.rules,
         // A backup that may expire is better than none.
         Err(Failure::Invalid(why) | Failure::Other(why)) => {
-            tracing::warn!(why, "cannot check that no lifecycle rule removes the backup");
+            tracing::warn!(
+                why,
+                "cannot check that no lifecycle rule removes the backup"
+            );
             return Ok(());
         }
         Err(Failure::NotFound | Failure::Exists | Failure::Unsupported) => return Ok(()),
@@ -146,7 +203,9 @@ pub(crate) async fn check_kept(
 /// The bucket that [`crate::store::open`] uses for this URL; `None` if the store is not in a bucket.
 async fn target(url: &StoreUrl, profile: Option<&str>) -> Option<Target> {
     let (bucket, prefix) = url.bucket()?;
-    let S3Options { endpoint, region, .. } = url.options(&S3Options::new(&profile_config(profile).await));
+    let S3Options {
+        endpoint, region, ..
+    } = url.options(&S3Options::new(&profile_config(profile).await));
     Some(Target {
         bucket: bucket.to_owned(),
         prefix: prefix.to_owned(),

@@ -30,13 +30,20 @@ impl Target {
 
     /// Zone in the name of a directory bucket, such as `use1-az4` in `fast--use1-az4--x-s3`.
     pub(crate) fn zone(&self) -> Option<&str> {
-        let (_, zone) = self.bucket.strip_suffix(DIRECTORY_BUCKET_SUFFIX)?.rsplit_once("--")?;
+        let (_, zone) = self
+            .bucket
+            .strip_suffix(DIRECTORY_BUCKET_SUFFIX)?
+            .rsplit_once("--")?;
         Some(zone)
     }
 
     /// ARN of the bucket.
     pub(crate) fn arn(&self) -> String {
-        format!("arn:{}:s3:::{}", Partition::of(&self.region).name, self.bucket)
+        format!(
+            "arn:{}:s3:::{}",
+            Partition::of(&self.region).name,
+            self.bucket
+        )
     }
 
     /// Permission for an action on the bucket, such as `CreateBucket`.
@@ -65,20 +72,38 @@ impl Target {
         let rule = |name: &str, below: &str, action| {
             // Several stores can share a bucket.
             let store = self.prefix.trim_end_matches('/');
-            let id = if store.is_empty() { format!("leat-{name}") } else { format!("leat-{name}:{store}") };
+            let id = if store.is_empty() {
+                format!("leat-{name}")
+            } else {
+                format!("leat-{name}:{store}")
+            };
             Rule::new(&id, &format!("{}{below}", self.prefix), action, form)
         };
-        let mut rules = vec![rule("inbox", "inbox/", Action::Expire { days: UNUSED_DAYS })];
+        let mut rules = vec![rule(
+            "inbox",
+            "inbox/",
+            Action::Expire { days: UNUSED_DAYS },
+        )];
         if uploads == Uploads::Abort {
-            rules.push(rule("uploads", "", Action::AbortUploads { days: UNUSED_DAYS }));
+            rules.push(rule(
+                "uploads",
+                "",
+                Action::AbortUploads { days: UNUSED_DAYS },
+            ));
         }
         // Each deletion leaves a marker then, and listings get slower with each.
         if versioning == Versioning::Suspended {
             rules.push(rule("delete-markers", "", Action::RemoveDeleteMarkers));
         }
         rules.extend(DataClass::ALL.into_iter().filter_map(|class| {
-            let action = Action::Expire { days: i32::try_from(class.days()?).ok()? };
-            Some(rule(&format!("data-{}", class.as_str()), &key::class(class), action))
+            let action = Action::Expire {
+                days: i32::try_from(class.days()?).ok()?,
+            };
+            Some(rule(
+                &format!("data-{}", class.as_str()),
+                &key::class(class),
+                action,
+            ))
         }));
         rules
     }
@@ -87,8 +112,12 @@ impl Target {
     pub(crate) fn check_rules(&self, existing: &[Rule]) -> Result<(), Invalid> {
         let own = self.rules(Form::Filter, Versioning::Off, Uploads::Abort);
         // Changed rules of Leat are restored.
-        let foreign = existing.iter().filter(|rule| own.iter().all(|own| own.id() != rule.id()));
-        let harms: Vec<_> = foreign.filter_map(|rule| self.harm(rule, &own, &key::FOLDERS)).collect();
+        let foreign = existing
+            .iter()
+            .filter(|rule| own.iter().all(|own| own.id() != rule.id()));
+        let harms: Vec<_> = foreign
+            .filter_map(|rule| self.harm(rule, &own, &key::FOLDERS))
+            .collect();
         if harms.is_empty() {
             return Ok(());
         }
@@ -101,22 +130,32 @@ impl Target {
     /// Describes what a rule does to objects in these folders before the `own` rules of Leat would delete them.
     pub(crate) fn harm(&self, rule: &Rule, own: &[Rule], folders: &[&str]) -> Option<String> {
         let (Loss { verb, days }, prefix) = (rule.first_loss()?, rule.prefix());
-        let mut folders = folders.iter().map(|folder| format!("{}{folder}", self.prefix));
-        let applies = folders.any(|folder| folder.starts_with(prefix) || prefix.starts_with(&folder));
+        let mut folders = folders
+            .iter()
+            .map(|folder| format!("{}{folder}", self.prefix));
+        let applies =
+            folders.any(|folder| folder.starts_with(prefix) || prefix.starts_with(&folder));
         let is_earlier = |own: &Rule| {
-            prefix.starts_with(own.prefix()) && own.first_loss().is_some_and(|loss| loss.days <= days)
+            prefix.starts_with(own.prefix())
+                && own.first_loss().is_some_and(|loss| loss.days <= days)
         };
         if !applies || own.iter().any(is_earlier) {
             return None;
         }
-        let objects =
-            if prefix.is_empty() { "in the whole bucket".to_owned() } else { format!("under `{prefix}`") };
+        let objects = if prefix.is_empty() {
+            "in the whole bucket".to_owned()
+        } else {
+            format!("under `{prefix}`")
+        };
         let when = match days {
             Some(1) => "after 1 day".to_owned(),
             Some(days) => format!("after {days} days"),
             None => "from a fixed date".to_owned(),
         };
-        Some(format!("the rule `{}` {verb} objects {objects} {when}", rule.id()))
+        Some(format!(
+            "the rule `{}` {verb} objects {objects} {when}",
+            rule.id()
+        ))
     }
 
     /// Adds the rules of Leat to the existing rules of the bucket.
@@ -132,13 +171,19 @@ impl Target {
             rules = rules.into_iter().map(Rule::with_filter).collect();
         }
         // S3 does not accept both forms in one bucket.
-        let form =
-            if rules.iter().any(|rule| rule.form() == Form::Prefix) { Form::Prefix } else { Form::Filter };
+        let form = if rules.iter().any(|rule| rule.form() == Form::Prefix) {
+            Form::Prefix
+        } else {
+            Form::Filter
+        };
         let wanted = self.rules(form, versioning, uploads);
         let mut installed = Vec::new();
         for rule in &wanted {
             let current = rules.iter_mut().find(|known| known.id() == rule.id());
-            if current.as_ref().is_some_and(|known| known.has_effect_of(rule)) {
+            if current
+                .as_ref()
+                .is_some_and(|known| known.has_effect_of(rule))
+            {
                 continue;
             }
             installed.push(rule.id().to_owned());
@@ -155,7 +200,11 @@ impl Target {
                 rules.len()
             )));
         }
-        Ok(Merge { rules, installed, foreign })
+        Ok(Merge {
+            rules,
+            installed,
+            foreign,
+        })
     }
 
     /// Problems that the user must fix before Leat uses the bucket.
@@ -168,21 +217,33 @@ impl Target {
                  --versioning-configuration Status=Suspended`",
                 self.bucket
             );
-            problems.push(Problem { step: "versioning", description });
+            problems.push(Problem {
+                step: "versioning",
+                description,
+            });
         }
         if state.object_lock {
             let description = "Object Lock is enabled, which prevents deletions and needs versioning, and cannot be \
                                disabled: use another bucket";
-            problems.push(Problem { step: "object lock", description: description.to_owned() });
+            problems.push(Problem {
+                step: "object lock",
+                description: description.to_owned(),
+            });
         }
-        if let Some(Encryption { algorithm, bucket_key: false }) = &state.encryption
+        if let Some(Encryption {
+            algorithm,
+            bucket_key: false,
+        }) = &state.encryption
             && algorithm.starts_with("aws:kms")
         {
             let description = format!(
                 "new objects are encrypted with {algorithm} without a bucket key, so each request also needs a paid and \
                  limited request to AWS KMS: enable the bucket key (for aws:kms), or use SSE-S3"
             );
-            problems.push(Problem { step: "encryption", description });
+            problems.push(Problem {
+                step: "encryption",
+                description,
+            });
         }
         problems
     }
@@ -277,7 +338,9 @@ mod tests {
     }
 
     fn changed(merge: Result<Merge, Invalid>) -> (Vec<Rule>, Vec<String>) {
-        let Merge { rules, installed, .. } = merge.expect("the rules fit");
+        let Merge {
+            rules, installed, ..
+        } = merge.expect("the rules fit");
         assert!(!installed.is_empty());
         (rules, installed)
     }
@@ -285,7 +348,9 @@ mod tests {
     /// Checks that all rules of Leat exist beside this number of others.
     #[track_caller]
     fn assert_unchanged(merge: Result<Merge, Invalid>, others: usize) {
-        let Merge { installed, foreign, .. } = merge.expect("the rules fit");
+        let Merge {
+            installed, foreign, ..
+        } = merge.expect("the rules fit");
         assert_eq!((installed.len(), foreign), (0, others));
     }
 
@@ -294,17 +359,39 @@ mod tests {
         let (rules, installed) = changed(merge("", &[]));
         assert_eq!(
             installed,
-            ["leat-inbox", "leat-uploads", "leat-data-4d", "leat-data-32d", "leat-data-400d"]
+            [
+                "leat-inbox",
+                "leat-uploads",
+                "leat-data-4d",
+                "leat-data-32d",
+                "leat-data-400d"
+            ]
         );
         let prefixes: Vec<_> = rules.iter().map(Rule::prefix).collect();
-        assert_eq!(prefixes, ["inbox/", "", "data/4d/", "data/32d/", "data/400d/"]);
+        assert_eq!(
+            prefixes,
+            ["inbox/", "", "data/4d/", "data/32d/", "data/400d/"]
+        );
         let days: Vec<_> = rules.iter().map(|rule| rule.0.expiration()?.days).collect();
         assert_eq!(days, [Some(1), None, Some(4), Some(32), Some(400)]);
-        assert_eq!(rules[1].0.abort_incomplete_multipart_upload().unwrap().days_after_initiation, Some(1));
+        assert_eq!(
+            rules[1]
+                .0
+                .abort_incomplete_multipart_upload()
+                .unwrap()
+                .days_after_initiation,
+            Some(1)
+        );
         let (rules, installed) = changed(merge("team/leat/", &[]));
-        assert_eq!(installed[..2], ["leat-inbox:team/leat", "leat-uploads:team/leat"]);
+        assert_eq!(
+            installed[..2],
+            ["leat-inbox:team/leat", "leat-uploads:team/leat"]
+        );
         let prefixes: Vec<_> = rules.iter().map(Rule::prefix).collect();
-        assert_eq!(prefixes[..3], ["team/leat/inbox/", "team/leat/", "team/leat/data/4d/"]);
+        assert_eq!(
+            prefixes[..3],
+            ["team/leat/inbox/", "team/leat/", "team/leat/data/4d/"]
+        );
     }
 
     #[test]
@@ -332,9 +419,15 @@ mod tests {
             |rule| rule.status = ExpirationStatus::Disabled,
             |rule| rule.expiration.as_mut().unwrap().days = Some(2),
             |rule| rule.filter.as_mut().unwrap().prefix = None,
-            |rule| rule.filter.as_mut().unwrap().tag = Tag::builder().key("k").value("v").build().ok(),
             |rule| {
-                rule.transitions = Some(vec![Transition::builder().storage_class("GLACIER".into()).build()]);
+                rule.filter.as_mut().unwrap().tag = Tag::builder().key("k").value("v").build().ok()
+            },
+            |rule| {
+                rule.transitions = Some(vec![
+                    Transition::builder()
+                        .storage_class("GLACIER".into())
+                        .build(),
+                ]);
             },
         ];
         for change in changes {
@@ -342,7 +435,11 @@ mod tests {
             change(&mut bad[0].0);
             assert_eq!(target("p/").check_rules(&bad), Ok(()));
             let (rules, installed) = changed(merge("p/", &bad));
-            assert_eq!((rules, installed), (good.clone(), vec!["leat-inbox:p".to_owned()]), "{bad:?}");
+            assert_eq!(
+                (rules, installed),
+                (good.clone(), vec!["leat-inbox:p".to_owned()]),
+                "{bad:?}"
+            );
         }
     }
 
@@ -376,9 +473,17 @@ mod tests {
             ("", "backups/", 1, true),
         ] {
             for form in [Form::Filter, Form::Prefix] {
-                let checked =
-                    target(store).check_rules(&[Rule::new("r", prefix, Action::Expire { days }, form)]);
-                assert_eq!(checked.is_ok(), is_allowed, "`{prefix}` for `{store}`: {checked:?}");
+                let checked = target(store).check_rules(&[Rule::new(
+                    "r",
+                    prefix,
+                    Action::Expire { days },
+                    form,
+                )]);
+                assert_eq!(
+                    checked.is_ok(),
+                    is_allowed,
+                    "`{prefix}` for `{store}`: {checked:?}"
+                );
             }
         }
     }
@@ -386,33 +491,59 @@ mod tests {
     #[test]
     fn every_documented_key_is_protected_from_foreign_rules() {
         let lines = include_str!("../../storage/key.rs").lines();
-        let keys: Vec<_> = lines.filter_map(|line| line.strip_prefix("//! | `")).collect();
+        let keys: Vec<_> = lines
+            .filter_map(|line| line.strip_prefix("//! | `"))
+            .collect();
         assert!(keys.len() >= key::FOLDERS.len());
         for key in keys {
-            assert!(key::FOLDERS.iter().any(|folder| key.starts_with(folder)), "{key}");
+            assert!(
+                key::FOLDERS.iter().any(|folder| key.starts_with(folder)),
+                "{key}"
+            );
         }
     }
 
     #[test]
     fn a_bucket_can_have_a_thousand_rules() {
-        let many = |count: usize| (0..count).map(|number| foreign(&number.to_string())).collect::<Vec<_>>();
+        let many = |count: usize| {
+            (0..count)
+                .map(|number| foreign(&number.to_string()))
+                .collect::<Vec<_>>()
+        };
         assert_eq!(changed(merge("", &many(995))).0.len(), 1_000);
         let error = merge("", &many(996)).unwrap_err();
-        assert!(error.to_string().contains("1001 lifecycle rules, but S3 allows 1000"), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains("1001 lifecycle rules, but S3 allows 1000"),
+            "{error}"
+        );
     }
 
     #[test]
     fn versioning_object_lock_and_encryption_without_a_bucket_key_are_problems() {
         let encrypted = |algorithm: &str, bucket_key| State {
-            encryption: Some(Encryption { algorithm: algorithm.to_owned(), bucket_key }),
+            encryption: Some(Encryption {
+                algorithm: algorithm.to_owned(),
+                bucket_key,
+            }),
             ..State::default()
         };
-        let versioning = |versioning| State { versioning, ..State::default() };
+        let versioning = |versioning| State {
+            versioning,
+            ..State::default()
+        };
         let table = [
             (State::default(), vec![]),
             (versioning(Versioning::Suspended), vec![]),
             (versioning(Versioning::Enabled), vec!["versioning"]),
-            (State { object_lock: true, ..State::default() }, vec!["object lock"]),
+            (
+                State {
+                    object_lock: true,
+                    ..State::default()
+                },
+                vec!["object lock"],
+            ),
             (encrypted("AES256", false), vec![]),
             (encrypted("aws:kms", true), vec![]),
             (encrypted("aws:kms", false), vec!["encryption"]),
@@ -433,16 +564,32 @@ mod tests {
             ("eusc-de-east-1", "arn:aws-eusc:s3:::logs"),
             ("us-gov-west-1", "arn:aws-us-gov:s3:::logs"),
         ] {
-            assert_eq!(Target { region: region.to_owned(), ..target("p/") }.arn(), arn);
+            assert_eq!(
+                Target {
+                    region: region.to_owned(),
+                    ..target("p/")
+                }
+                .arn(),
+                arn
+            );
         }
         let permissions = target("p/").object_permissions();
         assert!(
             permissions.contains("s3:PutObject") && permissions.contains("arn:aws:s3:::logs/p/*"),
             "{permissions}"
         );
-        assert!(Target { bucket: "logs--euc1-az1--x-s3".to_owned(), ..target("") }.is_directory_bucket());
+        assert!(
+            Target {
+                bucket: "logs--euc1-az1--x-s3".to_owned(),
+                ..target("")
+            }
+            .is_directory_bucket()
+        );
         assert!(!target("").is_directory_bucket());
-        let fast = Target { bucket: "my--fast--use1-az4--x-s3".to_owned(), ..target("") };
+        let fast = Target {
+            bucket: "my--fast--use1-az4--x-s3".to_owned(),
+            ..target("")
+        };
         assert_eq!((fast.zone(), target("").zone()), (Some("use1-az4"), None));
     }
 }

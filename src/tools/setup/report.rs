@@ -53,7 +53,13 @@ pub(crate) struct Report {
 impl Report {
     #[must_use]
     pub(crate) fn new(out: Box<dyn Write + Send>, format: OutputFormat) -> Self {
-        Self { out, format, changes: 0, planned: 0, failures: 0 }
+        Self {
+            out,
+            format,
+            changes: 0,
+            planned: 0,
+            failures: 0,
+        }
     }
 
     /// Writes the line of a step.
@@ -77,12 +83,22 @@ impl Report {
     pub(crate) fn end(mut self) -> io::Result<bool> {
         let is_ok = self.is_ok();
         let (outcome, what) = match (self.failures, self.changes, self.planned) {
-            (0, 0, 0) => (Outcome::Ok, "nothing changed; the store was already set up".to_owned()),
-            (0, 0, planned) => (Outcome::Planned, format!("nothing changed; changes to make: {planned}")),
-            (0, changes, _) => (Outcome::Done, format!("the store is set up; changes made: {changes}")),
-            (failures, ..) => {
-                (Outcome::Failed, format!("the store is not set up; problems to fix: {failures}"))
-            }
+            (0, 0, 0) => (
+                Outcome::Ok,
+                "nothing changed; the store was already set up".to_owned(),
+            ),
+            (0, 0, planned) => (
+                Outcome::Planned,
+                format!("nothing changed; changes to make: {planned}"),
+            ),
+            (0, changes, _) => (
+                Outcome::Done,
+                format!("the store is set up; changes made: {changes}"),
+            ),
+            (failures, ..) => (
+                Outcome::Failed,
+                format!("the store is not set up; problems to fix: {failures}"),
+            ),
         };
         self.line("setup", outcome, &what)?;
         self.out.flush()?;
@@ -93,7 +109,12 @@ impl Report {
         match self.format {
             OutputFormat::Text => writeln!(self.out, "{:<7}{step:<15}{what}", outcome.as_str()),
             OutputFormat::Json => {
-                let line = serde_json::to_string(&Line { step, outcome, what }).map_err(io::Error::other)?;
+                let line = serde_json::to_string(&Line {
+                    step,
+                    outcome,
+                    what,
+                })
+                .map_err(io::Error::other)?;
                 writeln!(self.out, "{line}")
             }
         }

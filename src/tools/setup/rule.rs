@@ -1,6 +1,9 @@
 //! Lifecycle rules of buckets, and their effect on objects (*pure*).
 
-#![allow(deprecated, reason = "buckets still have rules in the old form, with `prefix` instead of `filter`")]
+#![allow(
+    deprecated,
+    reason = "buckets still have rules in the old form, with `prefix` instead of `filter`"
+)]
 
 use aws_sdk_s3::types::{
     AbortIncompleteMultipartUpload, ExpirationStatus, LifecycleExpiration, LifecycleRule,
@@ -49,7 +52,10 @@ pub(crate) struct Loss {
 impl Rule {
     /// Creates an enabled rule.
     pub(crate) fn new(id: &str, prefix: &str, action: Action, form: Form) -> Self {
-        let rule = LifecycleRule::builder().id(id).prefix(prefix).status(ExpirationStatus::Enabled);
+        let rule = LifecycleRule::builder()
+            .id(id)
+            .prefix(prefix)
+            .status(ExpirationStatus::Enabled);
         let expiration = LifecycleExpiration::builder();
         let rule = match action {
             Action::Expire { days } => rule.expiration(expiration.days(days).build()),
@@ -57,17 +63,27 @@ impl Rule {
                 rule.expiration(expiration.expired_object_delete_marker(true).build())
             }
             Action::AbortUploads { days } => rule.abort_incomplete_multipart_upload(
-                AbortIncompleteMultipartUpload::builder().days_after_initiation(days).build(),
+                AbortIncompleteMultipartUpload::builder()
+                    .days_after_initiation(days)
+                    .build(),
             ),
         };
         let rule = Self(rule.build().expect("the status is set"));
-        if form == Form::Filter { rule.with_filter() } else { rule }
+        if form == Form::Filter {
+            rule.with_filter()
+        } else {
+            rule
+        }
     }
 
     /// Converts the rule to the form with `Filter`.
     pub(crate) fn with_filter(mut self) -> Self {
         if self.form() == Form::Prefix {
-            self.0.filter = Some(LifecycleRuleFilter::builder().set_prefix(self.0.prefix.take()).build());
+            self.0.filter = Some(
+                LifecycleRuleFilter::builder()
+                    .set_prefix(self.0.prefix.take())
+                    .build(),
+            );
         }
         self
     }
@@ -77,28 +93,47 @@ impl Rule {
     }
 
     pub(crate) fn form(&self) -> Form {
-        if self.0.filter.is_some() { Form::Filter } else { Form::Prefix }
+        if self.0.filter.is_some() {
+            Form::Filter
+        } else {
+            Form::Prefix
+        }
     }
 
     /// Prefix of the objects that the rule can apply to.
     pub(crate) fn prefix(&self) -> &str {
         let filter = self.0.filter();
         let of_and = filter.and_then(|filter| filter.and()?.prefix());
-        let prefixes = [of_and, filter.and_then(LifecycleRuleFilter::prefix), self.0.prefix()];
-        prefixes.into_iter().flatten().find(|prefix| !prefix.is_empty()).unwrap_or_default()
+        let prefixes = [
+            of_and,
+            filter.and_then(LifecycleRuleFilter::prefix),
+            self.0.prefix(),
+        ];
+        prefixes
+            .into_iter()
+            .flatten()
+            .find(|prefix| !prefix.is_empty())
+            .unwrap_or_default()
     }
 
     fn needs_tags(&self) -> bool {
-        let Some(filter) = self.0.filter() else { return false };
+        let Some(filter) = self.0.filter() else {
+            return false;
+        };
         let of_and = filter.and().into_iter().flat_map(|and| and.tags());
         of_and.chain(filter.tag()).any(|tag| !tag.key().is_empty())
     }
 
     fn limits_size(&self) -> bool {
-        let Some(filter) = self.0.filter() else { return false };
+        let Some(filter) = self.0.filter() else {
+            return false;
+        };
         let limits = match filter.and() {
             Some(and) => [and.object_size_greater_than, and.object_size_less_than],
-            None => [filter.object_size_greater_than, filter.object_size_less_than],
+            None => [
+                filter.object_size_greater_than,
+                filter.object_size_less_than,
+            ],
         };
         limits.into_iter().flatten().any(|bytes| bytes > 0)
     }
@@ -110,25 +145,42 @@ impl Rule {
             return None;
         }
         // Some stores report 0 days for a rule that only removes delete markers.
-        let expiration = self.0.expiration().filter(|it| it.date.is_some() || it.days > Some(0));
-        let deletion = expiration.map(|it| Loss { verb: "deletes", days: it.days });
+        let expiration = self
+            .0
+            .expiration()
+            .filter(|it| it.date.is_some() || it.days > Some(0));
+        let deletion = expiration.map(|it| Loss {
+            verb: "deletes",
+            days: it.days,
+        });
         let transitions = self.0.transitions().iter();
-        let to_archives = transitions.filter(|it| matches!(it.storage_class, Some(Glacier | DeepArchive)));
-        let losses = to_archives.map(|it| Loss { verb: "archives", days: it.days }).chain(deletion);
+        let to_archives =
+            transitions.filter(|it| matches!(it.storage_class, Some(Glacier | DeepArchive)));
+        let losses = to_archives
+            .map(|it| Loss {
+                verb: "archives",
+                days: it.days,
+            })
+            .chain(deletion);
         losses.min_by_key(|loss| loss.days)
     }
 
     /// Whether the rule has the same effect as one of Leat, even if it is written differently.
     pub(crate) fn has_effect_of(&self, wanted: &Self) -> bool {
-        let removes_markers =
-            |rule: &Self| rule.0.expiration().and_then(|it| it.expired_object_delete_marker) == Some(true);
+        let removes_markers = |rule: &Self| {
+            rule.0
+                .expiration()
+                .and_then(|it| it.expired_object_delete_marker)
+                == Some(true)
+        };
         self.0.status == wanted.0.status
             && self.prefix() == wanted.prefix()
             && !self.needs_tags()
             && !self.limits_size()
             && self.first_loss() == wanted.first_loss()
             && removes_markers(self) == removes_markers(wanted)
-            && self.0.abort_incomplete_multipart_upload == wanted.0.abort_incomplete_multipart_upload
+            && self.0.abort_incomplete_multipart_upload
+                == wanted.0.abort_incomplete_multipart_upload
             && self.0.transitions().is_empty()
             && self.0.noncurrent_version_transitions().is_empty()
             && self.0.noncurrent_version_expiration.is_none()
@@ -138,7 +190,10 @@ impl Rule {
 /// The first element in the rules of a lifecycle configuration that the SDK does not know.
 pub(crate) fn unknown_element(xml: &str) -> Option<&str> {
     let rules = xml.get(xml.find("<Rule>")?..xml.rfind("</Rule>")?)?;
-    let mut names = rules.split("</").skip(1).filter_map(|tag| tag.split('>').next());
+    let mut names = rules
+        .split("</")
+        .skip(1)
+        .filter_map(|tag| tag.split('>').next());
     names.find(|name| !ELEMENTS.split(' ').any(|known| known == *name))
 }
 
@@ -152,9 +207,17 @@ mod tests {
     fn rules_with_the_same_effect_are_equal() {
         let wanted = Rule::new("a", "p/", Action::Expire { days: 1 }, Form::Filter);
         let mut other = wanted.clone();
-        let and = LifecycleRuleAndOperator::builder().prefix("p/").object_size_greater_than(0).build();
+        let and = LifecycleRuleAndOperator::builder()
+            .prefix("p/")
+            .object_size_greater_than(0)
+            .build();
         other.0.filter = Some(LifecycleRuleFilter::builder().and(and).build());
-        other.0.expiration.as_mut().unwrap().expired_object_delete_marker = Some(false);
+        other
+            .0
+            .expiration
+            .as_mut()
+            .unwrap()
+            .expired_object_delete_marker = Some(false);
         assert!(other.has_effect_of(&wanted) && other != wanted, "{other:?}");
         let longer = Rule::new("a", "p/", Action::Expire { days: 2 }, Form::Filter);
         assert!(!longer.has_effect_of(&wanted));

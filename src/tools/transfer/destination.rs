@@ -13,7 +13,9 @@ use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::{BoxError, Failure, explain};
 use crate::tools::walk::Container;
 use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer};
-use crate::types::{durable::ContentType, encryption::Cipher, error::describe, name::ContainerName};
+use crate::types::{
+    durable::ContentType, encryption::Cipher, error::describe, name::ContainerName,
+};
 
 /// A timestamp that is less far ahead comes from an inexact clock.
 pub(super) const FUTURE_MS_MIN: u64 = 60_000;
@@ -25,7 +27,9 @@ pub(super) async fn open_container(
     summary: &Mutex<Summary>,
 ) -> Result<Container, BoxError> {
     let name = &config.scope.container;
-    if let Some(found) = Container::load(&**service.engine().store(), name).await?.filter(Container::is_open)
+    if let Some(found) = Container::load(&**service.engine().store(), name)
+        .await?
+        .filter(Container::is_open)
     {
         return Ok(found);
     }
@@ -55,7 +59,10 @@ pub(super) async fn open_container(
 
 /// With the built-in retention, imported history would be gone after a week.
 fn for_good() -> StreamConfigLayer {
-    StreamConfigLayer { retention_policy: Some(RetentionPolicy::Infinite), ..StreamConfigLayer::default() }
+    StreamConfigLayer {
+        retention_policy: Some(RetentionPolicy::Infinite),
+        ..StreamConfigLayer::default()
+    }
 }
 
 /// The streams into which lines are imported.
@@ -75,23 +82,31 @@ impl Destination<'_> {
         entries: &[Entry],
     ) -> Result<Arc<ManifestVersion>, Failure> {
         let failed = |why| Failure(first.line, why);
-        let version =
-            match crate::service::live_version(stream).await.map_err(|error| failed(explain(&error)))? {
-                Some(version) => version,
-                None => self.create(stream, first, entries).await?,
-            };
+        let version = match crate::service::live_version(stream)
+            .await
+            .map_err(|error| failed(explain(&error)))?
+        {
+            Some(version) => version,
+            None => self.create(stream, first, entries).await?,
+        };
         if version.doc.is_feed() {
             return Err(failed(
-                "it is a feed, which gets its events from the other streams: import those".to_owned(),
+                "it is a feed, which gets its events from the other streams: import those"
+                    .to_owned(),
             ));
         }
         let durable = version.doc.log.durable.as_deref();
         if durable.is_some_and(|durable| durable.check_usable(self.now_ms()).is_err()) {
             return Err(failed(
-                "its name is not free yet: it has expired, was deleted or is being created".to_owned(),
+                "its name is not free yet: it has expired, was deleted or is being created"
+                    .to_owned(),
             ));
         }
-        self.check(version.doc.cipher, durable.map(|durable| &durable.content_type), entries)?;
+        self.check(
+            version.doc.cipher,
+            durable.map(|durable| &durable.content_type),
+            entries,
+        )?;
         Ok(version)
     }
 
@@ -102,7 +117,12 @@ impl Destination<'_> {
         entries: &[Entry],
     ) -> Result<Arc<ManifestVersion>, Failure> {
         let config = for_good();
-        let mut empty = EmptyStream { next_seq_num: first.seq_num, config, cipher: None, content_type: None };
+        let mut empty = EmptyStream {
+            next_seq_num: first.seq_num,
+            config,
+            cipher: None,
+            content_type: None,
+        };
         let mut future = None;
         let created = match self.container {
             Container::Basin(basin) => {
@@ -110,7 +130,9 @@ impl Destination<'_> {
                 empty.cipher = basin.config.stream_cipher;
                 if empty.config.timestamping_uncapped.is_none() {
                     let present = Some(self.now_ms() + FUTURE_MS_MIN);
-                    future = entries.iter().find(|entry| entry.record.timestamp > present);
+                    future = entries
+                        .iter()
+                        .find(|entry| entry.record.timestamp > present);
                     empty.config.timestamping_uncapped = Some(future.is_some());
                 }
                 self.check(empty.cipher, None, entries)?;
@@ -121,8 +143,10 @@ impl Destination<'_> {
                     .map_err(|error| explain(&error))
             }
             Container::Bucket(bucket) => {
-                empty.content_type =
-                    first.content_type.clone().or_else(|| ContentType::new("application/json").ok());
+                empty.content_type = first
+                    .content_type
+                    .clone()
+                    .or_else(|| ContentType::new("application/json").ok());
                 self.check(None, empty.content_type.as_ref(), entries)?;
                 self.service
                     .transfer()
@@ -150,7 +174,8 @@ impl Destination<'_> {
         content_type: Option<&ContentType>,
         entries: &[Entry],
     ) -> Result<(), Failure> {
-        let check = |entry: &Entry| match (content_type, &entry.content_type) {
+        let check = |entry: &Entry| {
+            match (content_type, &entry.content_type) {
             _ if cipher.is_none() && self.config.scope.key.is_some() => {
                 Err("it has no cipher, so that the records would not be encrypted: leave out --key-file"
                     .to_owned())
@@ -160,8 +185,11 @@ impl Destination<'_> {
             }
             (Some(own), _) => durable::check_message(own, &entry.record),
             (None, _) => Ok(()),
+        }
         };
-        entries.iter().try_for_each(|entry| check(entry).map_err(|why| Failure(entry.line, why)))
+        entries
+            .iter()
+            .try_for_each(|entry| check(entry).map_err(|why| Failure(entry.line, why)))
     }
 
     fn now_ms(&self) -> u64 {

@@ -17,7 +17,9 @@ use crate::tools::progress::Progress;
 use crate::tools::transfer::{BoxError, explain, line, printable, sorter::Sorter};
 use crate::tools::walk::{self, Container, Found, FoundStream, Names};
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::record::{BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord};
+use crate::types::record::{
+    BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord,
+};
 use crate::types::{display::count, encryption::EncryptionKey, feed::FeedConfig, query::Query};
 
 /// Streams whose first batch is read ahead.
@@ -54,7 +56,12 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "Exported {} of {}.", count(self.records, "record"), count(self.streams, "stream"))?;
+        writeln!(
+            f,
+            "Exported {} of {}.",
+            count(self.records, "record"),
+            count(self.streams, "stream")
+        )?;
         if self.snapshots > 0 {
             writeln!(
                 f,
@@ -67,11 +74,19 @@ impl fmt::Display for Summary {
             let why = "Either a creation is not complete, or a manifest was lost: `leat inspect --verify` names them.";
             writeln!(f, "Found no stream for {absent}. {why}")?;
         }
-        self.feed.iter().try_for_each(|note| writeln!(f, "{note}"))?;
+        self.feed
+            .iter()
+            .try_for_each(|note| writeln!(f, "{note}"))?;
         if !self.is_complete() {
-            writeln!(f, "error: the export lacks records of {}:", count(self.incomplete, "stream"))?;
+            writeln!(
+                f,
+                "error: the export lacks records of {}:",
+                count(self.incomplete, "stream")
+            )?;
         }
-        self.problems.iter().try_for_each(|problem| writeln!(f, "  {problem}"))
+        self.problems
+            .iter()
+            .try_for_each(|problem| writeln!(f, "  {problem}"))
     }
 }
 
@@ -124,27 +139,53 @@ impl From<service::Error> for Failure {
 
 impl<'a> Export<'a> {
     /// Checks the names in the command, before an output file is replaced.
-    pub(crate) async fn open(service: &'a Service, config: &'a ExportConfig) -> Result<Self, BoxError> {
+    pub(crate) async fn open(
+        service: &'a Service,
+        config: &'a ExportConfig,
+    ) -> Result<Self, BoxError> {
         let (engine, name) = (service.engine(), &config.scope.container);
-        let container = Container::load(&**engine.store(), name).await?.filter(Container::is_open);
-        let container = container
-            .ok_or_else(|| format!("there is no {name}; `leat inspect` lists the basins and buckets"))?;
+        let container = Container::load(&**engine.store(), name)
+            .await?
+            .filter(Container::is_open);
+        let container = container.ok_or_else(|| {
+            format!("there is no {name}; `leat inspect` lists the basins and buckets")
+        })?;
         if let Some(stream) = &config.scope.stream {
             let found = walk::load_stream(engine, &container.identity(stream)).await?;
             if !found.is_some_and(|found| is_usable(service, &found)) {
                 let error = inspect::Error::StreamNotFound(name.clone(), stream.clone());
                 let is_feed = *stream == FeedConfig::default().name;
-                let advice =
-                    if is_feed { "; without a feed, --ordered exports all streams in one order" } else { "" };
+                let advice = if is_feed {
+                    "; without a feed, --ordered exports all streams in one order"
+                } else {
+                    ""
+                };
                 return Err(format!("{error}{advice}").into());
             }
         }
-        Ok(Self { service, config, container })
+        Ok(Self {
+            service,
+            config,
+            container,
+        })
     }
 
-    pub(crate) async fn run(&self, out: &mut dyn Write, progress: Progress) -> Result<Summary, BoxError> {
-        let ExportConfig { scope, prefix, query, .. } = self.config;
-        let names = scope.stream.clone().map(Names::Only).or(prefix.clone().map(Names::WithPrefix));
+    pub(crate) async fn run(
+        &self,
+        out: &mut dyn Write,
+        progress: Progress,
+    ) -> Result<Summary, BoxError> {
+        let ExportConfig {
+            scope,
+            prefix,
+            query,
+            ..
+        } = self.config;
+        let names = scope
+            .stream
+            .clone()
+            .map(Names::Only)
+            .or(prefix.clone().map(Names::WithPrefix));
         let read_ahead = |found| {
             let (service, key, query) = (self.service.clone(), scope.key.clone(), query.clone());
             walk::spawned(async move {
@@ -154,7 +195,11 @@ impl<'a> Export<'a> {
                 })
             })
         };
-        let found = walk::streams(self.service.engine(), &self.container, names.unwrap_or(Names::All));
+        let found = walk::streams(
+            self.service.engine(),
+            &self.container,
+            names.unwrap_or(Names::All),
+        );
         let mut feed = None;
         let found = found.try_filter(|found| {
             let is_feed = self.is_feed(found);
@@ -170,10 +215,17 @@ impl<'a> Export<'a> {
         let mut summary = Summary::default();
         let mut sorter = self.config.is_ordered.then(Sorter::new).transpose()?;
         while let Some(found) = streams.try_next().await? {
-            let Listed { name, has_manifest, lost, begun } = match found {
+            let Listed {
+                name,
+                has_manifest,
+                lost,
+                begun,
+            } = match found {
                 Ok(listed) => listed,
                 Err(key) => {
-                    summary.problem(&format!("catalog entry `{key}` is damaged; run `leat repair`"));
+                    summary.problem(&format!(
+                        "catalog entry `{key}` is damaged; run `leat repair`"
+                    ));
                     continue;
                 }
             };
@@ -181,7 +233,16 @@ impl<'a> Export<'a> {
                 Ok(Some(begun)) => {
                     let (sorter, summary) = (sorter.as_mut(), &mut summary);
                     begun
-                        .write(self, &mut Lines { name: &name, out, sorter, summary, progress: &progress })
+                        .write(
+                            self,
+                            &mut Lines {
+                                name: &name,
+                                out,
+                                sorter,
+                                summary,
+                                progress: &progress,
+                            },
+                        )
                         .await
                 }
                 nothing => nothing.map(drop),
@@ -203,7 +264,13 @@ impl<'a> Export<'a> {
 
     /// Former feeds and parked events are streams. In one order with the others, they would repeat their records, too.
     fn is_feed(&self, found: &Found) -> bool {
-        let Found::Stream(FoundStream { version: Ok(Some(of)), .. }) = found else { return false };
+        let Found::Stream(FoundStream {
+            version: Ok(Some(of)),
+            ..
+        }) = found
+        else {
+            return false;
+        };
         of.doc.is_feed() || self.config.is_ordered && Form::of(&of.doc).has_copies()
     }
 
@@ -216,7 +283,13 @@ impl<'a> Export<'a> {
         stop: impl Future,
     ) -> Result<Summary, BoxError> {
         let mut summary = Summary::default();
-        let mut lines = Lines { name, out, sorter: None, summary: &mut summary, progress: &progress };
+        let mut lines = Lines {
+            name,
+            out,
+            sorter: None,
+            summary: &mut summary,
+            progress: &progress,
+        };
         let followed = tokio::select! {
             biased;
             _ = stop => Ok(()),
@@ -238,22 +311,38 @@ impl<'a> Export<'a> {
         let deleted = || Failure::Stream("it was deleted or restored during the export".to_owned());
         let version = walk::load_stream(self.service.engine(), &identity).await;
         let version = version.map_err(|error| service::stream_error(&identity.name, error))?;
-        let begun = begin(self.service, &identity, version, scope.key.clone(), query.clone()).await?;
+        let begun = begin(
+            self.service,
+            &identity,
+            version,
+            scope.key.clone(),
+            query.clone(),
+        )
+        .await?;
         let begun = begun.ok_or_else(deleted)?;
-        let (history, mut next) = (begun.version.doc.header.history(), begun.version.doc.log.next_seq_num);
+        let (history, mut next) = (
+            begun.version.doc.header.history(),
+            begun.version.doc.log.next_seq_num,
+        );
         begun.write(self, lines).await?;
         let mut session = Box::pin(self.open_session(&identity.name, next)).await?;
         loop {
-            lines.out.flush().map_err(|error| Failure::Fatal(error.into()))?;
-            let Some(event) = session.next().await.transpose()? else { return Ok(()) };
+            lines
+                .out
+                .flush()
+                .map_err(|error| Failure::Fatal(error.into()))?;
+            let Some(event) = session.next().await.transpose()? else {
+                return Ok(());
+            };
             let manifest = session.reader().manifest();
             if manifest.header.history() != history {
                 return Err(deleted());
             }
             let (first, mut records) = match event {
-                ReadEvent::Batch(batch) => {
-                    (batch.records.first().map_or(next, |of| of.seq_num), batch.records)
-                }
+                ReadEvent::Batch(batch) => (
+                    batch.records.first().map_or(next, |of| of.seq_num),
+                    batch.records,
+                ),
                 ReadEvent::Heartbeat(_) => (session.reader().next_seq_num(), Vec::new()),
             };
             if first > next {
@@ -267,7 +356,11 @@ impl<'a> Export<'a> {
                 });
             }
             lines.write(manifest, &mut records, &[])?;
-            let is_closed = manifest.log.durable.as_ref().is_some_and(|durable| durable.is_closed);
+            let is_closed = manifest
+                .log
+                .durable
+                .as_ref()
+                .is_some_and(|durable| durable.is_closed);
             if is_closed && next >= manifest.log.next_seq_num {
                 return Ok(());
             }
@@ -278,10 +371,18 @@ impl<'a> Export<'a> {
     async fn open_session(&self, name: &StreamName, from: u64) -> service::Result<ReadSession> {
         let (scope, name) = (&self.config.scope, name.clone());
         let (start, limits) = (ReadStart::SeqNum(from), ReadLimits::default());
-        let request = ReadRequest { start, beyond_tail: BeyondTail::Refuse, limits, wait_secs: None };
+        let request = ReadRequest {
+            start,
+            beyond_tail: BeyondTail::Refuse,
+            limits,
+            wait_secs: None,
+        };
         match scope.container.clone() {
             ContainerName::Basin(basin) => {
-                let target = StreamRef { key: scope.key.clone(), ..StreamRef::new(basin, name) };
+                let target = StreamRef {
+                    key: scope.key.clone(),
+                    ..StreamRef::new(basin, name)
+                };
                 self.service.read_session(&target, request).await
             }
             ContainerName::Bucket(bucket) => {
@@ -289,7 +390,11 @@ impl<'a> Export<'a> {
                     .service
                     .details()
                     .durable_records(
-                        &DurableRef { bucket, name, missing_bucket: durable::MissingBucket::Refuse },
+                        &DurableRef {
+                            bucket,
+                            name,
+                            missing_bucket: durable::MissingBucket::Refuse,
+                        },
                         request,
                     )
                     .await;
@@ -305,7 +410,12 @@ impl<'a> Export<'a> {
 fn is_usable(service: &Service, version: &ManifestVersion) -> bool {
     let now_ms = service.engine().clock().now_ms();
     version.doc.header.is_live()
-        && version.doc.log.durable.as_ref().is_none_or(|durable| durable.check_usable(now_ms).is_ok())
+        && version
+            .doc
+            .log
+            .durable
+            .as_ref()
+            .is_none_or(|durable| durable.check_usable(now_ms).is_ok())
 }
 
 impl Listed {
@@ -315,17 +425,29 @@ impl Listed {
         key: Option<EncryptionKey>,
         query: Option<Query>,
     ) -> Self {
-        let FoundStream { identity, entries, version } = found;
+        let FoundStream {
+            identity,
+            entries,
+            version,
+        } = found;
         let (has_manifest, mut lost) = (!matches!(version, Ok(None)), None);
         let begun = async {
             let version = version.map_err(|error| service::stream_error(&identity.name, error))?;
-            let (store, current) = (&**service.engine().store(), version.as_ref().map(|of| &of.doc));
+            let (store, current) = (
+                &**service.engine().store(),
+                version.as_ref().map(|of| &of.doc),
+            );
             let found = LostStream::find_among(store, &identity, &entries, current).await;
             lost = found.map_err(service::Error::from)?;
             begin(service, &identity, version, key, query).await
         }
         .await;
-        Self { name: identity.name, has_manifest, lost, begun }
+        Self {
+            name: identity.name,
+            has_manifest,
+            lost,
+            begun,
+        }
     }
 }
 
@@ -337,7 +459,9 @@ async fn begin(
     key: Option<EncryptionKey>,
     query: Option<Query>,
 ) -> Result<Option<Begun>, Failure> {
-    let Some(version) = version.filter(|version| is_usable(service, version)) else { return Ok(None) };
+    let Some(version) = version.filter(|version| is_usable(service, version)) else {
+        return Ok(None);
+    };
     let stream = service.engine().stream(identity);
     let (records, rest) = match query {
         Some(_) if version.doc.cipher.is_some() => {
@@ -349,36 +473,60 @@ async fn begin(
             (search.next_batch().await?, Rest::Matches(search))
         }
         None => {
-            let mut session = Box::new(service::read_version(stream, version.clone(), 0, key.as_ref())?);
+            let mut session = Box::new(service::read_version(
+                stream,
+                version.clone(),
+                0,
+                key.as_ref(),
+            )?);
             let records = session.first_batch().await?.records;
             // Streams that wait for their turn must not use up the memory budget of the current one.
             drop(session.take_held());
             (records, Rest::All(session))
         }
     };
-    Ok(Some(Begun { version, rest, records }))
+    Ok(Some(Begun {
+        version,
+        rest,
+        records,
+    }))
 }
 
 impl Begun {
     async fn write(mut self, export: &Export<'_>, lines: &mut Lines<'_>) -> Result<(), Failure> {
         let log = &self.version.doc.log;
         lines.summary.streams += 1;
-        lines.summary.snapshots +=
-            u64::from(log.durable.as_ref().is_some_and(|durable| durable.snapshot_ref.is_some()));
+        lines.summary.snapshots += u64::from(
+            log.durable
+                .as_ref()
+                .is_some_and(|durable| durable.snapshot_ref.is_some()),
+        );
         let mut gap = None;
         while let Some(next) = self.records.last().map(|last| last.seq_num + 1) {
             let mut times = Vec::new();
             if lines.sorter.is_some() {
-                let (transfer, identity) = (export.service.transfer(), export.container.identity(lines.name));
-                times =
-                    Box::pin(transfer.arrival_times(&identity, self.version.clone(), &self.records)).await?;
+                let (transfer, identity) = (
+                    export.service.transfer(),
+                    export.container.identity(lines.name),
+                );
+                times = Box::pin(transfer.arrival_times(
+                    &identity,
+                    self.version.clone(),
+                    &self.records,
+                ))
+                .await?;
             }
             lines.write(&self.version.doc, &mut self.records, &times)?;
             match &mut self.rest {
                 Rest::Matches(search) => self.records = search.next_batch().await?,
                 Rest::All(session) => {
                     self.records = session.first_batch().await?.records;
-                    if self.records.first().map_or(log.next_seq_num, |first| first.seq_num) > next {
+                    if self
+                        .records
+                        .first()
+                        .map_or(log.next_seq_num, |first| first.seq_num)
+                        > next
+                    {
                         gap.get_or_insert(next);
                     }
                 }
@@ -392,7 +540,9 @@ impl Begun {
 }
 
 fn removed(at: u64) -> Failure {
-    Failure::Stream(format!("records from `seq_num` {at} on were trimmed or expired during the export"))
+    Failure::Stream(format!(
+        "records from `seq_num` {at} on were trimmed or expired during the export"
+    ))
 }
 
 /// Writes and counts the lines of one stream.
@@ -413,8 +563,10 @@ impl Lines<'_> {
         records: &mut [SequencedRecord],
         times: &[u64],
     ) -> Result<(), Failure> {
-        let (content_type, mut text) =
-            (log.durable.as_ref().map(|durable| &durable.content_type), Vec::new());
+        let (content_type, mut text) = (
+            log.durable.as_ref().map(|durable| &durable.content_type),
+            Vec::new(),
+        );
         for (index, record) in records.iter_mut().enumerate() {
             line::cancel_lost_trim(record, log.last_trim());
             let start = text.len();
@@ -428,7 +580,9 @@ impl Lines<'_> {
             self.summary.records += 1;
         }
         if self.sorter.is_none() {
-            self.out.write_all(&text).map_err(|error| Failure::Fatal(error.into()))?;
+            self.out
+                .write_all(&text)
+                .map_err(|error| Failure::Fatal(error.into()))?;
         }
         self.progress.add(records.len() as u64);
         self.progress.add_bytes(text.len() as u64);

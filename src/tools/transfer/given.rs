@@ -63,8 +63,17 @@ impl Line {
     pub(super) fn parse(json: &[u8], unit_ns: Option<u64>) -> Result<Self, Invalid> {
         let mut given = parse_object(json)?;
         let is_event = given.is_event()?;
-        let mut record = if is_event { given.event()? } else { given.record()? };
-        let mut notes = Vec::from_iter(given.data.filter(|data| is_quoted_json(data)).map(|_| Note::Quoted));
+        let mut record = if is_event {
+            given.event()?
+        } else {
+            given.record()?
+        };
+        let mut notes = Vec::from_iter(
+            given
+                .data
+                .filter(|data| is_quoted_json(data))
+                .map(|_| Note::Quoted),
+        );
         if let Some(raw) = given.timestamp {
             let Time { ms, doubt } = Time::parse(raw, unit_ns)?;
             // The timestamp of a record can be any whole number, and every export must be accepted.
@@ -81,25 +90,48 @@ impl Line {
         }
         let seq_num = match (given.seq_num, given.position) {
             (Some(_), Some(_)) => {
-                return Err(Invalid("give either `seq_num` or `position`, not both".to_owned()));
+                return Err(Invalid(
+                    "give either `seq_num` or `position`, not both".to_owned(),
+                ));
             }
             (Some(raw), None) => Some(value::whole_number("seq_num", raw)?),
-            (None, raw) => raw.map(|raw| value::whole_number("position", raw)).transpose()?,
+            (None, raw) => raw
+                .map(|raw| value::whole_number("position", raw))
+                .transpose()?,
         };
         let in_field = |field| move |why| Invalid(format!("`{field}`: {why}"));
-        let stream = given.stream.map(|raw| value::name("stream", raw)).transpose()?;
-        let stream = stream.as_deref().map(StreamName::try_from).transpose().map_err(in_field("stream"))?;
-        let content_type = given.content_type.as_deref().map(ContentType::new).transpose();
+        let stream = given
+            .stream
+            .map(|raw| value::name("stream", raw))
+            .transpose()?;
+        let stream = stream
+            .as_deref()
+            .map(StreamName::try_from)
+            .transpose()
+            .map_err(in_field("stream"))?;
+        let content_type = given
+            .content_type
+            .as_deref()
+            .map(ContentType::new)
+            .transpose();
         let content_type = content_type.map_err(in_field("content_type"))?;
-        Ok(Self { stream, seq_num, content_type, record, is_event, notes })
+        Ok(Self {
+            stream,
+            seq_num,
+            content_type,
+            record,
+            is_event,
+            notes,
+        })
     }
 }
 
 impl Given<'_> {
     /// A field that is `null` decides nothing, because data frames give every line all columns.
     fn is_event(&self) -> Result<bool, Invalid> {
-        let first =
-            |fields: &[(&'static str, bool)]| fields.iter().find(|field| field.1).map(|field| field.0);
+        let first = |fields: &[(&'static str, bool)]| {
+            fields.iter().find(|field| field.1).map(|field| field.0)
+        };
         let of_record = first(&[
             ("body", self.body.is_some()),
             ("headers", self.headers.is_some()),
@@ -127,46 +159,77 @@ impl Given<'_> {
     }
 
     fn record(&mut self) -> Result<Record, Invalid> {
-        let headers = headers("headers", self.headers.take(), self.headers_encoding.unwrap_or_default())?;
+        let headers = headers(
+            "headers",
+            self.headers.take(),
+            self.headers_encoding.unwrap_or_default(),
+        )?;
         let missing = || Invalid("`body` is missing or null; an empty body is \"\"".to_owned());
         let body = value::text("body", self.body.ok_or_else(missing)?)?;
         Ok(Record {
             timestamp: None,
             headers,
-            body: self.body_encoding.unwrap_or_default().decode("body", body)?,
+            body: self
+                .body_encoding
+                .unwrap_or_default()
+                .decode("body", body)?,
         })
     }
 
     /// Takes an event as it is appended, or as it is read.
     fn event(&mut self) -> Result<Record, Invalid> {
         let marks = [(LOST, self.lost), (ERASED, self.erased)];
-        let marks = || marks.into_iter().filter(|(_, is_set)| *is_set == Some(true)).map(|(name, _)| name);
-        let event_type = not_null(self.event_type).map(|raw| value::name("type", raw)).transpose()?;
+        let marks = || {
+            marks
+                .into_iter()
+                .filter(|(_, is_set)| *is_set == Some(true))
+                .map(|(name, _)| name)
+        };
+        let event_type = not_null(self.event_type)
+            .map(|raw| value::name("type", raw))
+            .transpose()?;
         let has_type = event_type.is_some();
         // A read has `"type":null` for a record without that header.
         let is_from_read = self.event_type.is_some() && self.position.is_some();
         if !has_type && !is_from_read && marks().next().is_none() {
             return Err(Invalid(
-                "`type` is missing or null; a line without a type has `body` instead of `data`".to_owned(),
+                "`type` is missing or null; a line without a type has `body` instead of `data`"
+                    .to_owned(),
             ));
         }
-        let data = if marks().next().is_some() { not_null(self.data) } else { self.data };
+        let data = if marks().next().is_some() {
+            not_null(self.data)
+        } else {
+            self.data
+        };
         let data = event_data(data, self.data_base64.as_deref())?.into_owned();
         if self.erased == Some(true) && !data.is_empty() {
-            return Err(Invalid("an event that is `erased` cannot have `data`".to_owned()));
+            return Err(Invalid(
+                "an event that is `erased` cannot have `data`".to_owned(),
+            ));
         }
         let mut event = NewEvent::new(event_type.unwrap_or_else(|| "none".to_owned()), data);
-        event.tags =
-            self.tags.iter().flatten().map(|tag| value::name("tags", tag)).collect::<Result<_, _>>()?;
+        event.tags = self
+            .tags
+            .iter()
+            .flatten()
+            .map(|tag| value::name("tags", tag))
+            .collect::<Result<_, _>>()?;
         event.id = self.id.map(|id| value::name("id", id)).transpose()?;
         for (name, raw) in self.metadata.take().into_iter().flatten() {
             if let Some(raw) = raw.filter(|_| marks().all(|mark| mark != name)) {
                 event = event.with_metadata(name, value::text("metadata", raw)?);
             }
         }
-        event.metadata.extend(headers("metadata_base64", self.metadata_base64.take(), Encoding::Base64)?);
+        event.metadata.extend(headers(
+            "metadata_base64",
+            self.metadata_base64.take(),
+            Encoding::Base64,
+        )?);
         let mut record = Record::try_from(event)?;
-        record.headers.retain(|header| has_type || header.name != TYPE);
+        record
+            .headers
+            .retain(|header| has_type || header.name != TYPE);
         Ok(marks().fold(record, |record, mark| record.with_header(mark, "true")))
     }
 }
@@ -184,14 +247,20 @@ fn headers(
     pairs
         .into_iter()
         .flatten()
-        .map(|(name, value)| Ok(Header { name: decode(name)?, value: decode(value)? }))
+        .map(|(name, value)| {
+            Ok(Header {
+                name: decode(name)?,
+                value: decode(value)?,
+            })
+        })
         .collect()
 }
 
 /// Whether a value is a string with a JSON object in it, as a database makes of a column of text.
 fn is_quoted_json(raw: &RawValue) -> bool {
     raw.get().starts_with("\"{")
-        && value::text("data", raw).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(&text).is_ok())
+        && value::text("data", raw)
+            .is_ok_and(|text| serde_json::from_str::<IgnoredAny>(&text).is_ok())
 }
 
 fn parse_object(json: &[u8]) -> Result<Given<'_>, Invalid> {
@@ -203,9 +272,14 @@ fn parse_object(json: &[u8]) -> Result<Given<'_>, Invalid> {
         }
         [b'{', ..] => {
             return serde_json::from_slice(json).map_err(|error| {
-                let why = explain_json(json, &error).0.replace(" at line 1 column", " at column");
-                let advice =
-                    if json.contains(&b'\r') { "; lines must end with LF or CR LF, not CR" } else { "" };
+                let why = explain_json(json, &error)
+                    .0
+                    .replace(" at line 1 column", " at column");
+                let advice = if json.contains(&b'\r') {
+                    "; lines must end with LF or CR LF, not CR"
+                } else {
+                    ""
+                };
                 Invalid(invalid_field(json).unwrap_or_default() + &why + advice)
             });
         }
@@ -216,9 +290,10 @@ fn parse_object(json: &[u8]) -> Result<Given<'_>, Invalid> {
 
 /// The beginning of an error, which names the field whose value is wrong. Parsing every line like this would be slower.
 fn invalid_field(json: &[u8]) -> Option<String> {
-    let error =
-        serde_path_to_error::deserialize::<_, Given<'_>>(&mut serde_json::Deserializer::from_slice(json))
-            .err()?;
+    let error = serde_path_to_error::deserialize::<_, Given<'_>>(
+        &mut serde_json::Deserializer::from_slice(json),
+    )
+    .err()?;
     let (path, why) = (error.path().to_string(), error.inner());
     let is_useless =
         why.is_eof() || path.ends_with(['.', '?']) || why.to_string().starts_with("unknown field");

@@ -102,14 +102,25 @@ struct Target {
 
 impl Import<'_> {
     async fn part(&self, part: &Part) -> Result<(), Invalid> {
-        let streams: Vec<Run<'_>> = part.iter().map(|(name, entries)| (name, entries.as_slice())).collect();
+        let streams: Vec<Run<'_>> = part
+            .iter()
+            .map(|(name, entries)| (name, entries.as_slice()))
+            .collect();
         if !self.config.is_unordered {
             self.announce(in_line_order(&streams).len());
         }
-        let rest = for_each(streams, STREAMS_AT_ONCE, async |run| Box::pin(self.prepare(run)).await).await?;
-        let (runs, at_once) =
-            if self.config.is_unordered { (rest, STREAMS_AT_ONCE) } else { (in_line_order(&rest), 1) };
-        for_each(runs, at_once, async |run| Box::pin(self.write(run)).await).await.map(drop)
+        let rest = for_each(streams, STREAMS_AT_ONCE, async |run| {
+            Box::pin(self.prepare(run)).await
+        })
+        .await?;
+        let (runs, at_once) = if self.config.is_unordered {
+            (rest, STREAMS_AT_ONCE)
+        } else {
+            (in_line_order(&rest), 1)
+        };
+        for_each(runs, at_once, async |run| Box::pin(self.write(run)).await)
+            .await
+            .map(drop)
     }
 
     fn announce(&self, runs: usize) {
@@ -124,16 +135,26 @@ impl Import<'_> {
 
     /// Opens or creates a stream, and compares the lines that it has already. Yields the others.
     async fn prepare<'r>(&self, (name, mut entries): Run<'r>) -> Result<Run<'r>, Failure> {
-        let Some(first) = entries.first() else { return Ok((name, entries)) };
+        let Some(first) = entries.first() else {
+            return Ok((name, entries));
+        };
         check_order(first, entries)?;
         let stream = self.service.engine().stream(&self.container.identity(name));
         let version = self.destination().open(&stream, first, entries).await?;
-        let target = Target { stream, tail: version.doc.tail_position(), version };
-        let needs_index = |entry: &Entry| entry.is_event && entry.seq_num + 1 >= INDEXED_RECORDS_MIN;
+        let target = Target {
+            stream,
+            tail: version.doc.tail_position(),
+            version,
+        };
+        let needs_index =
+            |entry: &Entry| entry.is_event && entry.seq_num + 1 >= INDEXED_RECORDS_MIN;
         if target.version.doc.cipher.is_none() && entries.iter().any(needs_index) {
             self.to_index.lock().insert(name.clone());
         }
-        while let Some(first) = entries.first().filter(|first| first.seq_num != target.tail.seq_num) {
+        while let Some(first) = entries
+            .first()
+            .filter(|first| first.seq_num != target.tail.seq_num)
+        {
             let span = self.take_span(&target, first, &mut entries)?;
             self.compare(&target, span).await?;
         }
@@ -142,13 +163,19 @@ impl Import<'_> {
 
     /// Appends lines to a stream that was prepared. Those that the input repeats are compared.
     async fn write(&self, (name, mut entries): Run<'_>) -> Result<(), Failure> {
-        let Some(first) = entries.first() else { return Ok(()) };
+        let Some(first) = entries.first() else {
+            return Ok(());
+        };
         let stream = self.service.engine().stream(&self.container.identity(name));
         let version = match stream.known_live() {
             Ok(known) => known,
             Err(_) => Box::pin(self.destination().open(&stream, first, entries)).await?,
         };
-        let mut target = Target { stream, tail: version.doc.tail_position(), version };
+        let mut target = Target {
+            stream,
+            tail: version.doc.tail_position(),
+            version,
+        };
         while let Some(first) = entries.first() {
             let span = self.take_span(&target, first, &mut entries)?;
             if first.seq_num < target.tail.seq_num {
@@ -161,7 +188,11 @@ impl Import<'_> {
                 }
                 Container::Bucket(_) => self.append_messages(&mut target, span).await,
             };
-            let failed = || span.iter().find(|entry| entry.seq_num == target.tail.seq_num).unwrap_or(first);
+            let failed = || {
+                span.iter()
+                    .find(|entry| entry.seq_num == target.tail.seq_num)
+                    .unwrap_or(first)
+            };
             appended.map_err(|why| Failure(failed().line, why))?;
         }
         Ok(())
@@ -186,11 +217,16 @@ impl Import<'_> {
     ) -> Result<&'e [Entry], Failure> {
         let (seq_num, tail) = (first.seq_num, target.tail.seq_num);
         if seq_num > tail {
-            let why = format!("`seq_num` is {seq_num}, but the next one must be {tail}{}", self.advice(tail));
+            let why = format!(
+                "`seq_num` is {seq_num}, but the next one must be {tail}{}",
+                self.advice(tail)
+            );
             return Err(Failure(first.line, why));
         }
         let adjacent = (seq_num..).zip(*entries).take_while(|(next, entry)| {
-            !is_command(&entry.record) && entry.seq_num == *next && (*next < tail) == (seq_num < tail)
+            !is_command(&entry.record)
+                && entry.seq_num == *next
+                && (*next < tail) == (seq_num < tail)
         });
         let count = adjacent.take(DURABLE_APPEND_RECORDS_MAX).count();
         let bytes_max = match self.container {
@@ -202,7 +238,9 @@ impl Import<'_> {
 
     /// Builds the indexes of long streams of events, so that the first queries and conditions need not wait for them.
     async fn index(&self) -> Result<(), BoxError> {
-        let Container::Basin(basin) = &self.container else { return Ok(()) };
+        let Container::Basin(basin) = &self.container else {
+            return Ok(());
+        };
         let names = std::mem::take(&mut *self.to_index.lock());
         for name in names {
             let stream = StreamRef::new(basin.name.clone(), name);
@@ -214,7 +252,14 @@ impl Import<'_> {
                 ))
             };
             for _ in 0..INDEX_STEPS_MAX {
-                if self.service.events().index(&stream).await.map_err(failed)?.is_complete {
+                if self
+                    .service
+                    .events()
+                    .index(&stream)
+                    .await
+                    .map_err(failed)?
+                    .is_complete
+                {
                     self.summary.lock().indexed += 1;
                     break;
                 }
@@ -225,9 +270,14 @@ impl Import<'_> {
 
     /// Checks that the stream has these records. Timestamps may differ, because the stream has adjusted them.
     async fn compare(&self, target: &Target, batch: &[Entry]) -> Result<(), Failure> {
-        let version = target.stream.known().filter(|known| known.doc.header.is_live());
+        let version = target
+            .stream
+            .known()
+            .filter(|known| known.doc.header.is_live());
         let version = version.unwrap_or_else(|| target.version.clone());
-        let Some(first) = batch.first() else { return Ok(()) };
+        let Some(first) = batch.first() else {
+            return Ok(());
+        };
         let session = crate::service::read_version(
             target.stream.clone(),
             version,
@@ -236,9 +286,19 @@ impl Import<'_> {
         );
         let mut session = session.map_err(|error| Failure(first.line, explain(&error)))?;
         let mut stored = Vec::new().into_iter().peekable();
-        for Entry { line, seq_num, is_place_given, record, .. } in batch {
+        for Entry {
+            line,
+            seq_num,
+            is_place_given,
+            record,
+            ..
+        } in batch
+        {
             if stored.peek().is_none() {
-                let read = session.first_batch().await.map_err(|error| Failure(*line, explain(&error)))?;
+                let read = session
+                    .first_batch()
+                    .await
+                    .map_err(|error| Failure(*line, explain(&error)))?;
                 stored = read.records.into_iter().peekable();
             }
             match stored.next_if(|stored| stored.seq_num == *seq_num) {
@@ -246,7 +306,10 @@ impl Import<'_> {
                 Some(same) if same.body == record.body && same.headers == record.headers => {
                     let mut summary = self.summary.lock();
                     summary.present += 1;
-                    if record.timestamp.is_some_and(|given| given != same.timestamp) {
+                    if record
+                        .timestamp
+                        .is_some_and(|given| given != same.timestamp)
+                    {
                         summary.note(Note::OtherTime, *line);
                     }
                 }
@@ -254,9 +317,15 @@ impl Import<'_> {
                     self.summary.lock().note(Note::Erased, *line);
                 }
                 other => {
-                    let has = if other.is_some() { "another record" } else { "no record any more" };
-                    let why =
-                        format!("it has {has} at `seq_num` {seq_num}{}", self.advice(target.tail.seq_num));
+                    let has = if other.is_some() {
+                        "another record"
+                    } else {
+                        "no record any more"
+                    };
+                    let why = format!(
+                        "it has {has} at `seq_num` {seq_num}{}",
+                        self.advice(target.tail.seq_num)
+                    );
                     return Err(Failure(*line, why));
                 }
             }
@@ -290,28 +359,37 @@ impl Import<'_> {
         mut span: &[Entry],
     ) -> Result<(), String> {
         let key = self.config.scope.key.clone();
-        let stream = StreamRef { key, ..StreamRef::new(basin.clone(), target.stream.identity.name.clone()) };
+        let stream = StreamRef {
+            key,
+            ..StreamRef::new(basin.clone(), target.stream.identity.name.clone())
+        };
         let mut batches = Vec::new();
         while let Some(first) = span.first() {
             let batch = take(&mut span, BATCH_RECORDS_MAX, BATCH_METERED_BYTES_MAX);
-            let input =
-                AppendInput::new(records(batch), Some(first.seq_num), None).map_err(|Invalid(why)| why)?;
+            let input = AppendInput::new(records(batch), Some(first.seq_num), None)
+                .map_err(|Invalid(why)| why)?;
             if span.is_empty() && batches.is_empty() {
-                let ack =
-                    Box::pin(self.service.append(&stream, input)).await.map_err(|error| explain(&error))?;
+                let ack = Box::pin(self.service.append(&stream, input))
+                    .await
+                    .map_err(|error| explain(&error))?;
                 self.advance(target, batch, ack.end);
                 return Ok(());
             }
             batches.push((batch, input));
         }
-        let session =
-            Box::pin(self.service.append_session(&stream)).await.map_err(|error| explain(&error))?;
+        let session = Box::pin(self.service.append_session(&stream))
+            .await
+            .map_err(|error| explain(&error))?;
         let mut queued = Vec::new();
         for (batch, input) in batches {
             queued.push((batch, session.append(session.prepare(input).await, None)));
         }
         for (batch, outcome) in queued {
-            self.advance(target, batch, outcome.await.map_err(|error| explain(&error))?.end);
+            self.advance(
+                target,
+                batch,
+                outcome.await.map_err(|error| explain(&error))?.end,
+            );
         }
         Ok(())
     }
@@ -319,7 +397,11 @@ impl Import<'_> {
     /// Appends messages at the tail of a Durable Stream.
     async fn append_messages(&self, target: &mut Target, span: &[Entry]) -> Result<(), String> {
         let incarnation = target.version.doc.header.incarnation;
-        let state = StateTag { incarnation, tail: target.tail.seq_num, is_closed: false };
+        let state = StateTag {
+            incarnation,
+            tail: target.tail.seq_num,
+            is_closed: false,
+        };
         let appended = crate::service::append_messages(&target.stream, state, records(span)).await;
         let ack = appended.map_err(|error| match error {
             durable::Error::StateMismatch => "another writer has changed it meanwhile".to_owned(),
@@ -331,13 +413,18 @@ impl Import<'_> {
 
     /// Moves the tail past appended records. Counts them, and what the stream has made of their timestamps.
     fn advance(&self, target: &mut Target, batch: &[Entry], end: StreamPosition) {
-        let (config, now_ms) = (target.version.doc.config, self.service.engine().clock().now_ms());
+        let (config, now_ms) = (
+            target.version.doc.config,
+            self.service.engine().clock().now_ms(),
+        );
         let mut last = std::mem::replace(&mut target.tail, end).timestamp;
         self.progress.add(batch.len() as u64);
         let mut summary = self.summary.lock();
         summary.imported += batch.len() as u64;
         for Entry { line, record, .. } in batch {
-            last = last.max(record.timestamp.unwrap_or(now_ms)).min(end.timestamp);
+            last = last
+                .max(record.timestamp.unwrap_or(now_ms))
+                .min(end.timestamp);
             match record.timestamp {
                 Some(_) if config.timestamping.mode == TimestampingMode::Arrival => {
                     summary.note(Note::Replaced, *line);
@@ -384,7 +471,10 @@ fn is_erased(stream: &Manifest, record: &SequencedRecord) -> bool {
 
 /// Whether a record changes its stream. A trim to 0 does not: a repair puts it in place of each lost record of an encrypted stream.
 fn is_command(record: &Record) -> bool {
-    matches!(record.command(), Ok(Some(Command::Fence(_) | Command::Trim(1..))))
+    matches!(
+        record.command(),
+        Ok(Some(Command::Fence(_) | Command::Trim(1..)))
+    )
 }
 
 /// Takes as many of the first entries as the limits allow, but at least one.
@@ -405,7 +495,9 @@ fn records(entries: &[Entry]) -> Vec<Record> {
 /// Splits the lines of each stream wherever the input has another stream between them, and sorts these runs like the input.
 fn in_line_order<'r>(streams: &[Run<'r>]) -> Vec<Run<'r>> {
     let split = |&(name, entries): &Run<'r>| {
-        entries.chunk_by(|_, next| next.continues_run).map(move |run| (name, run))
+        entries
+            .chunk_by(|_, next| next.continues_run)
+            .map(move |run| (name, run))
     };
     let mut runs: Vec<_> = streams.iter().flat_map(split).collect();
     runs.sort_by_key(|(_, run)| run.first().map(|first| first.line));
@@ -419,15 +511,24 @@ async fn for_each<'r, T>(
     work: impl AsyncFn(Run<'r>) -> Result<T, Failure>,
 ) -> Result<Vec<T>, Invalid> {
     let has_failed = AtomicBool::new(false);
-    let runs = runs.into_iter().take_while(|_| !has_failed.load(Ordering::Relaxed));
+    let runs = runs
+        .into_iter()
+        .take_while(|_| !has_failed.load(Ordering::Relaxed));
     let outcomes = runs.map(async |run| {
         work(run).await.map_err(|Failure(line, why)| {
             has_failed.store(true, Ordering::Relaxed);
             (line, format!("stream `{}`: {why}", run.0))
         })
     });
-    let outcomes: Vec<_> = futures::stream::iter(outcomes).buffer_unordered(at_once).collect().await;
-    match outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).min() {
+    let outcomes: Vec<_> = futures::stream::iter(outcomes)
+        .buffer_unordered(at_once)
+        .collect()
+        .await;
+    match outcomes
+        .iter()
+        .filter_map(|outcome| outcome.as_ref().err())
+        .min()
+    {
         Some((line, why)) => Err(at_line(*line, why)),
         None => Ok(outcomes.into_iter().flatten().collect()),
     }

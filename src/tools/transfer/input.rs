@@ -79,8 +79,9 @@ impl<'a> Input<'a> {
     pub(super) fn next_part(&mut self) -> Result<Part, Invalid> {
         let (mut part, mut bytes, mut text) = (Part::new(), 0, Vec::new());
         while bytes < PART_BYTES && !self.has_ended {
-            let parsed =
-                self.next_line(&mut text).and_then(|line| line.map(|line| self.place(line)).transpose());
+            let parsed = self
+                .next_line(&mut text)
+                .and_then(|line| line.map(|line| self.place(line)).transpose());
             if let Some((stream, entry)) = parsed.map_err(|why| at_line(self.line, why))? {
                 bytes += text.len()
                     + 2 * size_of::<Entry>()
@@ -95,10 +96,16 @@ impl<'a> Input<'a> {
     fn next_line(&mut self, text: &mut Vec<u8>) -> Result<Option<Line>, Invalid> {
         text.clear();
         self.line += 1;
-        let read = (&mut *self.reader).take(LINE_BYTES_MAX).read_until(b'\n', text);
-        if read.map_err(|error| Invalid(format!("cannot read the input: {error}")))? as u64 == LINE_BYTES_MAX
+        let read = (&mut *self.reader)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', text);
+        if read.map_err(|error| Invalid(format!("cannot read the input: {error}")))? as u64
+            == LINE_BYTES_MAX
         {
-            return Err(Invalid(format!("a line must be shorter than {}", size(LINE_BYTES_MAX))));
+            return Err(Invalid(format!(
+                "a line must be shorter than {}",
+                size(LINE_BYTES_MAX)
+            )));
         }
         self.has_ended = !text.ends_with(b"\n");
         // Files that were joined have a byte order mark in the middle.
@@ -111,9 +118,15 @@ impl<'a> Input<'a> {
             && let Some(last) = self.replaced.insert(line.stream.clone(), seq_num)
             && last.checked_add(1) != Some(seq_num)
         {
-            line.notes.push(if seq_num > last { Note::Gap } else { Note::Backwards });
+            line.notes.push(if seq_num > last {
+                Note::Gap
+            } else {
+                Note::Backwards
+            });
         }
-        line.notes.iter().for_each(|note| self.summary.lock().note(*note, self.line));
+        line.notes
+            .iter()
+            .for_each(|note| self.summary.lock().note(*note, self.line));
         match &self.config.stream_tag {
             Some(prefix) => self.tag(line, prefix),
             None => Ok(Some(line)),
@@ -127,24 +140,47 @@ impl<'a> Input<'a> {
             return Ok(None);
         }
         let missing = || Invalid("`stream` is missing, and --stream-tag needs it".to_owned());
-        let tag = format!("{prefix}{}", line.stream.as_ref().ok_or_else(missing)?.as_str());
+        let tag = format!(
+            "{prefix}{}",
+            line.stream.as_ref().ok_or_else(missing)?.as_str()
+        );
         check_length("the tag for `stream`", tag.len(), 1..=TERM_BYTES_MAX)?;
-        let tag = Header { name: TAG.into(), value: tag.into() };
+        let tag = Header {
+            name: TAG.into(),
+            value: tag.into(),
+        };
         if !line.record.headers.contains(&tag) {
             line.record.headers.push(tag);
         }
-        Ok(Some(Line { is_event: true, ..line }))
+        Ok(Some(Line {
+            is_event: true,
+            ..line
+        }))
     }
 
     /// Finds the stream and the sequence number of a line.
     fn place(
         &mut self,
-        Line { stream, seq_num, content_type, record, is_event, .. }: Line,
+        Line {
+            stream,
+            seq_num,
+            content_type,
+            record,
+            is_event,
+            ..
+        }: Line,
     ) -> Result<(StreamName, Entry), Invalid> {
         let refuse = |why: &str| Err(Invalid(why.to_owned()));
-        let ImportConfig { scope, start_at, stream_tag, .. } = self.config;
+        let ImportConfig {
+            scope,
+            start_at,
+            stream_tag,
+            ..
+        } = self.config;
         let own = seq_num.filter(|_| start_at.is_none());
-        let (is_numbered, first_stream) = self.first.get_or_insert_with(|| (own.is_some(), stream.clone()));
+        let (is_numbered, first_stream) = self
+            .first
+            .get_or_insert_with(|| (own.is_some(), stream.clone()));
         if *is_numbered != own.is_some() {
             return refuse("either all lines or none must have a `seq_num`");
         }
@@ -160,7 +196,10 @@ impl<'a> Input<'a> {
             return refuse("`stream` is missing: add it, or name a stream in the command");
         };
         let place = own.unwrap_or_else(|| {
-            let next = self.counted.entry(stream.clone()).or_insert(start_at.unwrap_or(0));
+            let next = self
+                .counted
+                .entry(stream.clone())
+                .or_insert(start_at.unwrap_or(0));
             std::mem::replace(next, next.saturating_add(1))
         });
         if place > SEQ_NUM_MAX {
@@ -186,10 +225,15 @@ impl<'a> Input<'a> {
             ContainerName::Bucket(_) => (record.body.len() as u64, DURABLE_APPEND_BYTES_MAX as u64),
         };
         if bytes > bytes_max {
-            return refuse(&format!("a record must have at most {bytes_max} bytes, got {bytes}"));
+            return refuse(&format!(
+                "a record must have at most {bytes_max} bytes, got {bytes}"
+            ));
         }
         let is_place_given = own.is_some();
-        let continues_run = self.last.replace(stream.clone()).is_some_and(|last| last == stream);
+        let continues_run = self
+            .last
+            .replace(stream.clone())
+            .is_some_and(|last| last == stream);
         Ok((
             stream,
             Entry {

@@ -22,7 +22,11 @@ impl Encoding {
     fn of<'a>(parts: impl IntoIterator<Item = &'a Bytes>) -> Self {
         // Many programs end a text at a zero byte.
         let is_text = |part: &Bytes| str::from_utf8(part).is_ok() && !part.contains(&0);
-        if parts.into_iter().all(is_text) { Self::Text } else { Self::Base64 }
+        if parts.into_iter().all(is_text) {
+            Self::Text
+        } else {
+            Self::Base64
+        }
     }
 
     fn encode(self, bytes: &[u8]) -> Cow<'_, str> {
@@ -60,7 +64,8 @@ struct Written<'a> {
 /// Turns a trim command that its stream has not followed into a trim to 0. A repair has then rebuilt the stream, perhaps with other
 /// numbers, and an import would delete records that the stream has.
 pub(super) fn cancel_lost_trim(record: &mut SequencedRecord, trimmed_to: u64) {
-    let is_trim = matches!(&*record.headers, [only] if only.name.is_empty() && only.value == "trim");
+    let is_trim =
+        matches!(&*record.headers, [only] if only.name.is_empty() && only.value == "trim");
     let to = <[u8; 8]>::try_from(&*record.body).map(u64::from_be_bytes);
     if is_trim && to.is_ok_and(|to| to.min(record.seq_num + 1) > trimmed_to) {
         record.body = Bytes::from_static(&[0; 8]);
@@ -74,13 +79,23 @@ pub(super) fn write(
     content_type: Option<&ContentType>,
     record: &SequencedRecord,
 ) {
-    let headers = || record.headers.iter().map(|header| [&header.name, &header.value]);
-    let (headers_encoding, body_encoding) = (Encoding::of(headers().flatten()), Encoding::of([&record.body]));
+    let headers = || {
+        record
+            .headers
+            .iter()
+            .map(|header| [&header.name, &header.value])
+    };
+    let (headers_encoding, body_encoding) = (
+        Encoding::of(headers().flatten()),
+        Encoding::of([&record.body]),
+    );
     let line = Written {
         stream: stream.as_str(),
         seq_num: record.seq_num,
         timestamp: record.timestamp,
-        headers: headers().map(|pair| pair.map(|part| headers_encoding.encode(part))).collect(),
+        headers: headers()
+            .map(|pair| pair.map(|part| headers_encoding.encode(part)))
+            .collect(),
         body: body_encoding.encode(&record.body),
         headers_encoding,
         body_encoding,

@@ -19,8 +19,12 @@ use crate::types::error::{Invalid, describe};
 /// Describes an error of the service, with advice for the command line.
 fn explain(error: &service::Error) -> String {
     match error {
-        service::Error::InvalidKey { .. } => "it is encrypted: give its key with --key-file".to_owned(),
-        service::Error::SeqNumMismatch { .. } => "another writer has appended to it meanwhile".to_owned(),
+        service::Error::InvalidKey { .. } => {
+            "it is encrypted: give its key with --key-file".to_owned()
+        }
+        service::Error::SeqNumMismatch { .. } => {
+            "another writer has appended to it meanwhile".to_owned()
+        }
         error => describe(error),
     }
 }
@@ -35,7 +39,15 @@ fn at_line(number: u64, why: impl Display) -> Invalid {
 
 /// Escapes control characters, which names and input may contain.
 fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
+    text.chars()
+        .map(|c| {
+            if c.is_control() {
+                c.escape_debug().to_string()
+            } else {
+                c.to_string()
+            }
+        })
+        .collect()
 }
 
 type BoxError = Box<dyn Error + Send + Sync>;

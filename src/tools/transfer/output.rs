@@ -39,14 +39,26 @@ impl Output {
         // What has this name may be a link, or be open in another export.
         unless_missing(fs::remove_file(&partial))?;
         let mode = earlier.as_ref().map_or(0o666, Metadata::mode);
-        let file = File::options().write(true).create_new(true).mode(mode).open(&partial)?;
-        earlier.iter().try_for_each(|earlier| file.set_permissions(earlier.permissions()))?;
-        Ok(Self { file, paths: Some(Paths { partial, complete }) })
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&partial)?;
+        earlier
+            .iter()
+            .try_for_each(|earlier| file.set_permissions(earlier.permissions()))?;
+        Ok(Self {
+            file,
+            paths: Some(Paths { partial, complete }),
+        })
     }
 
     /// Replaces the content of a file at once, so that others can read it while it grows.
     pub(crate) fn in_place(path: &Path) -> io::Result<Self> {
-        Ok(Self { file: File::create(path)?, paths: None })
+        Ok(Self {
+            file: File::create(path)?,
+            paths: None,
+        })
     }
 
     /// The file with the records until the export is finished.
@@ -61,16 +73,25 @@ impl Output {
 
     fn finish_with(&self, mut sync: impl FnMut(&File) -> io::Result<()>) -> io::Result<()> {
         use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
-        let Some(Paths { partial, complete }) = &self.paths else { return Ok(()) };
+        let Some(Paths { partial, complete }) = &self.paths else {
+            return Ok(());
+        };
         sync(&self.file)?;
-        if unless_missing(partial.metadata())?.map(|it| it.ino()) != Some(self.file.metadata()?.ino()) {
-            let why = format!("`{}` was removed meanwhile: run one export at a time", partial.display());
+        if unless_missing(partial.metadata())?.map(|it| it.ino())
+            != Some(self.file.metadata()?.ino())
+        {
+            let why = format!(
+                "`{}` was removed meanwhile: run one export at a time",
+                partial.display()
+            );
             return Err(io::Error::other(why));
         }
         fs::rename(partial, complete)?;
         match File::open(complete.parent().unwrap_or(complete)).and_then(|folder| sync(&folder)) {
             // Some folders can only be written, and some file systems cannot sync folders.
-            Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => Ok(()),
+            Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
+                Ok(())
+            }
             synced => synced,
         }
     }
@@ -101,14 +122,26 @@ mod tests {
         let (path, mut syncs) = (folder.path().join("out"), Vec::new());
         for text in ["first", "second"] {
             let note = |file: &File| {
-                let kind = if file.metadata()?.is_dir() { "folder" } else { "file" };
-                syncs.push(format!("{kind}: {}", fs::read_to_string(&path).unwrap_or_default()));
+                let kind = if file.metadata()?.is_dir() {
+                    "folder"
+                } else {
+                    "file"
+                };
+                syncs.push(format!(
+                    "{kind}: {}",
+                    fs::read_to_string(&path).unwrap_or_default()
+                ));
                 Ok(())
             };
             written(&path, text).finish_with(note).unwrap();
         }
-        assert_eq!(syncs, ["file: ", "folder: first", "file: first", "folder: second"]);
-        written(&path, "third").finish_with(|_| Err(io::ErrorKind::StorageFull.into())).unwrap_err();
+        assert_eq!(
+            syncs,
+            ["file: ", "folder: first", "file: first", "folder: second"]
+        );
+        written(&path, "third")
+            .finish_with(|_| Err(io::ErrorKind::StorageFull.into()))
+            .unwrap_err();
         assert_eq!(fs::read_to_string(&path).unwrap(), "second");
     }
 
@@ -117,7 +150,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out");
         let (first, second) = (written(&path, "complete"), written(&path, "half"));
-        assert!(first.finish().unwrap_err().to_string().contains("one export at a time") && !path.exists());
+        assert!(
+            first
+                .finish()
+                .unwrap_err()
+                .to_string()
+                .contains("one export at a time")
+                && !path.exists()
+        );
         second.finish().unwrap();
     }
 }

@@ -33,7 +33,10 @@ impl Sorter {
     }
 
     pub(super) fn write_sorted(mut self, out: &mut dyn Write) -> io::Result<()> {
-        let mut file = self.file.into_inner().map_err(|failed| explain(failed.error()))?;
+        let mut file = self
+            .file
+            .into_inner()
+            .map_err(|failed| explain(failed.error()))?;
         self.pieces.sort_unstable_by_key(|(order, _)| *order);
         for (_, bytes) in self.pieces {
             file.seek(SeekFrom::Start(bytes.start))?;

@@ -59,10 +59,18 @@ impl fmt::Display for Summary {
             count(self.new_streams, "stream")
         )?;
         if self.present > 0 {
-            writeln!(f, "Skipped {} that the store already has.", count(self.present, "record"))?;
+            writeln!(
+                f,
+                "Skipped {} that the store already has.",
+                count(self.present, "record")
+            )?;
         }
         if self.indexed > 0 {
-            writeln!(f, "Completed the event index of {}.", count(self.indexed, "stream"))?;
+            writeln!(
+                f,
+                "Completed the event index of {}.",
+                count(self.indexed, "stream")
+            )?;
         }
         for (note, (lines, first)) in &self.notes {
             let [records, timestamps, streams] =
@@ -71,22 +79,46 @@ impl fmt::Display for Summary {
                 Note::Undated => write!(f, "Dated {records} without a timestamp to the present"),
                 Note::Raised => write!(f, "Raised {timestamps} to that of the record before"),
                 Note::Lowered => write!(f, "Lowered {timestamps} from the future to the present"),
-                Note::Replaced => write!(f, "Replaced {timestamps} in streams that use the arrival time"),
+                Note::Replaced => write!(
+                    f,
+                    "Replaced {timestamps} in streams that use the arrival time"
+                ),
                 Note::Uncapped => {
-                    write!(f, "Created {streams} as `uncapped`, to keep timestamps in the future")
+                    write!(
+                        f,
+                        "Created {streams} as `uncapped`, to keep timestamps in the future"
+                    )
                 }
-                Note::Gone => write!(f, "Skipped {records} at sequence numbers that are trimmed or expired"),
-                Note::OtherTime => write!(f, "Took {records} for stored ones that have another timestamp"),
-                Note::Command => write!(f, "Executed {} to trim or fence", count(*lines, "command")),
+                Note::Gone => write!(
+                    f,
+                    "Skipped {records} at sequence numbers that are trimmed or expired"
+                ),
+                Note::OtherTime => write!(
+                    f,
+                    "Took {records} for stored ones that have another timestamp"
+                ),
+                Note::Command => {
+                    write!(f, "Executed {} to trim or fence", count(*lines, "command"))
+                }
                 Note::CommandLeftOut => {
-                    write!(f, "Left out {} to trim or fence a former stream", count(*lines, "command"))
+                    write!(
+                        f,
+                        "Left out {} to trim or fence a former stream",
+                        count(*lines, "command")
+                    )
                 }
                 Note::Erased => write!(f, "Skipped {records} that the store has erased"),
                 Note::OtherUnit => {
-                    write!(f, "warning: found {timestamps} before 1973 or after 2286; check --time-unit")
+                    write!(
+                        f,
+                        "warning: found {timestamps} before 1973 or after 2286; check --time-unit"
+                    )
                 }
                 Note::Exponent => {
-                    write!(f, "warning: found {timestamps} with an exponent, which may be rounded")
+                    write!(
+                        f,
+                        "warning: found {timestamps} with an exponent, which may be rounded"
+                    )
                 }
                 Note::FromOne => write!(
                     f,
@@ -110,7 +142,9 @@ impl fmt::Display for Summary {
                     f,
                     "warning: joined {records} of other streams without their names; --stream-tag keeps them"
                 ),
-                Note::Expires(secs) => write!(f, "Retention will delete {records} in {}", duration(*secs)),
+                Note::Expires(secs) => {
+                    write!(f, "Retention will delete {records} in {}", duration(*secs))
+                }
             }?;
             writeln!(f, " (first in line {first}).")?;
         }

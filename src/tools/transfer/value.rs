@@ -25,9 +25,15 @@ pub(super) fn name(field: &str, raw: &RawValue) -> Result<String, Invalid> {
     if raw.get().starts_with('"') {
         return text(field, raw);
     }
-    let invalid =
-        |_| Invalid(format!("`{field}` has {:.40}; it must be a string or a whole number", raw.get()));
-    whole_number(field, raw).map(|number| number.to_string()).map_err(invalid)
+    let invalid = |_| {
+        Invalid(format!(
+            "`{field}` has {:.40}; it must be a string or a whole number",
+            raw.get()
+        ))
+    };
+    whole_number(field, raw)
+        .map(|number| number.to_string())
+        .map_err(invalid)
 }
 
 /// A number of 64 bits. Programs without such numbers write them as strings, and data frames write `7.0`.
@@ -49,7 +55,10 @@ fn number(text: &str) -> Option<(u64, u64)> {
     }
     let decimal = text.parse::<f64>().ok()?.to_string();
     let (whole, fraction) = decimal.split_once('.').unwrap_or((&decimal, ""));
-    Some((whole.parse().ok().filter(|whole| *whole < EXACT_MAX)?, format!("{fraction:0<9.9}").parse().ok()?))
+    Some((
+        whole.parse().ok().filter(|whole| *whole < EXACT_MAX)?,
+        format!("{fraction:0<9.9}").parse().ok()?,
+    ))
 }
 
 /// The timestamp of a line.
@@ -66,8 +75,8 @@ impl Time {
         let invalid = |why| Invalid(format!("`timestamp` is {:.60}; {why}", raw.get()));
         if let Some((whole, billionths)) = number(&text) {
             let unit_ns = unit_ns.unwrap_or(NS_PER_MS);
-            let ns =
-                u128::from(whole) * u128::from(unit_ns) + u128::from(billionths * unit_ns / 1_000_000_000);
+            let ns = u128::from(whole) * u128::from(unit_ns)
+                + u128::from(billionths * unit_ns / 1_000_000_000);
             let ms = u64::try_from(ns / u128::from(NS_PER_MS))
                 .map_err(|_size| invalid("that is too large for its --time-unit"))?;
             // Timestamps never decrease, so all later records of the stream would get this one.
@@ -75,15 +84,16 @@ impl Time {
                 return Err(invalid("that is too large for its --time-unit"));
             }
             let is_unusual = whole != 0 && !USUAL_MS.contains(&ms);
-            let doubt =
-                is_unusual.then_some(Note::OtherUnit).or(text.contains(['e', 'E']).then_some(Note::Exponent));
+            let doubt = is_unusual
+                .then_some(Note::OtherUnit)
+                .or(text.contains(['e', 'E']).then_some(Note::Exponent));
             return Ok(Self { ms, doubt });
         }
         match date_ms(text.trim()) {
             Some(ms) => Ok(Self { ms, doubt: None }),
-            None if date_ms(&format!("{}Z", text.trim())).is_some() => {
-                Err(invalid("it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`"))
-            }
+            None if date_ms(&format!("{}Z", text.trim())).is_some() => Err(invalid(
+                "it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`",
+            )),
             None => Err(invalid(
                 "it must be a number below 2^64 with all its digits, \
                  or a time since 1970 with its zone, such as \"2026-01-31T12:00:00Z\"",
@@ -95,9 +105,16 @@ impl Time {
 /// Parses RFC 3339, and what databases and languages make of it, such as `2026-01-31 13:00:00,5 +01`.
 fn date_ms(text: &str) -> Option<u64> {
     // The parser turns earlier times into 0.
-    let (date, rest) = text.split_once(['T', 't', ' ']).filter(|(date, _)| *date >= "1970")?;
-    let (clock, zone) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);
-    let seconds = if clock.len() == "12:00".len() { ":00" } else { "" };
+    let (date, rest) = text
+        .split_once(['T', 't', ' '])
+        .filter(|(date, _)| *date >= "1970")?;
+    let (clock, zone) =
+        rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);
+    let seconds = if clock.len() == "12:00".len() {
+        ":00"
+    } else {
+        ""
+    };
     let offset = match zone.trim_start() {
         "UTC" | "GMT" => "Z".to_owned(),
         // Java and Go add the name of the zone to its offset.
@@ -107,7 +124,10 @@ fn date_ms(text: &str) -> Option<u64> {
             offset => offset.to_owned(),
         },
     };
-    let ns = parse_rfc3339_ns(&format!("{date}T{}{seconds}{offset}", clock.replace(',', ".")))?;
+    let ns = parse_rfc3339_ns(&format!(
+        "{date}T{}{seconds}{offset}",
+        clock.replace(',', ".")
+    ))?;
     // PostgreSQL writes the era after the zone.
     (!zone.ends_with(" BC")).then_some(ns / NS_PER_MS)
 }

@@ -7,21 +7,38 @@ use super::*;
 
 async fn append_later(process: &Process, record: Record) {
     process.clock.advance_ms(10);
-    process.append_input("s", batch(vec![record])).await.expect("appended");
+    process
+        .append_input("s", batch(vec![record]))
+        .await
+        .expect("appended");
     process.clock.advance_ms(10);
 }
 
 async fn has_pending_erasure(process: &Process) -> bool {
-    process.service_list("due/").await.iter().any(|marker| marker.key.contains("/erasure-"))
+    process
+        .service_list("due/")
+        .await
+        .iter()
+        .any(|marker| marker.key.contains("/erasure-"))
 }
 
 #[apply(simulated_test!)]
 async fn a_deleted_stream_that_a_repair_brings_back_is_erased_but_its_newer_records_stay() {
     let (cluster, process) = with_feed().await;
     let key = manifest_key(&process, "s").await;
-    process.service.erasures().delete_and_erase(&basin(), &name("s")).boxed().await.expect("erased");
+    process
+        .service
+        .erasures()
+        .delete_and_erase(&basin(), &name("s"))
+        .boxed()
+        .await
+        .expect("erased");
     process.service.wait_until_idle().await;
-    cluster.store.put(&key, "damaged".into()).await.expect("written");
+    cluster
+        .store
+        .put(&key, "damaged".into())
+        .await
+        .expect("written");
     repair(&cluster).await;
     let process = cluster.process();
     assert_eq!(process.bodies("s").await, ["", ""]);
@@ -39,12 +56,30 @@ async fn a_repair_says_that_it_brings_back_another_stream_than_that_of_an_erasur
     let process = keeping(&cluster).await;
     fill(&process, &[1_100]).await;
     let key = manifest_key(&process, "s").await;
-    process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .boxed()
+        .await
+        .expect("deleted");
     append_later(&process, note(1, 20)).await;
-    process.service.erasures().delete_and_erase(&basin(), &name("s")).boxed().await.expect("erased");
-    cluster.store.put(&key, "damaged".into()).await.expect("written");
+    process
+        .service
+        .erasures()
+        .delete_and_erase(&basin(), &name("s"))
+        .boxed()
+        .await
+        .expect("erased");
+    cluster
+        .store
+        .put(&key, "damaged".into())
+        .await
+        .expect("written");
     let plan = repair(&cluster).await;
-    assert!(plan.contains("the effect of erasures in other streams of this name"), "{plan}");
+    assert!(
+        plan.contains("the effect of erasures in other streams of this name"),
+        "{plan}"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -53,11 +88,22 @@ async fn a_new_record_at_the_position_of_a_lost_one_stays_even_with_an_old_times
     let process = keeping(&cluster).await;
     fill(&process, &[1_100, 1_100, 20]).await;
     erase(&process, &odd()).await.expect("erased");
-    cluster.store.delete(&manifest_key(&process, "s").await).await.expect("deleted");
+    cluster
+        .store
+        .delete(&manifest_key(&process, "s").await)
+        .await
+        .expect("deleted");
     repair(&cluster).await;
     let process = cluster.process();
     assert_eq!(process.tail("s").await.expect("repaired"), 2);
-    append_later(&process, Record { timestamp: Some(1), ..note(5, 20) }).await;
+    append_later(
+        &process,
+        Record {
+            timestamp: Some(1),
+            ..note(5, 20)
+        },
+    )
+    .await;
     clean_up(&cluster).await;
     assert_eq!(secrets(&process).await, [0, 5]);
 }
@@ -70,12 +116,20 @@ async fn a_repaired_stream_is_erased_exactly_up_to_the_time_of_the_request() {
         let process = keeping(&cluster).await;
         fill(&process, &vec![300; older]).await;
         let eraser = cluster.process();
-        eraser.faults.inject(Operation::Put, "data/", usize::MAX, Fault::Refused);
-        erase(&eraser, &Erase::everything()).await.expect_err("interrupted");
+        eraser
+            .faults
+            .inject(Operation::Put, "data/", usize::MAX, Fault::Refused);
+        erase(&eraser, &Erase::everything())
+            .await
+            .expect_err("interrupted");
         for number in older..40 {
             append_later(&process, note(number, 300)).await;
         }
-        cluster.store.delete(&manifest_key(&process, "s").await).await.expect("deleted");
+        cluster
+            .store
+            .delete(&manifest_key(&process, "s").await)
+            .await
+            .expect("deleted");
         repair(&cluster).await;
         let bodies = cluster.process().bodies("s").await;
         assert_eq!(bodies.iter().position(|body| !body.is_empty()), Some(older));
@@ -88,7 +142,11 @@ async fn a_repaired_stream_is_erased_exactly_up_to_the_time_of_the_request() {
 async fn erasing_a_placeholder_destroys_nothing_that_is_left_of_its_record() {
     let cluster = small();
     let process = keeping(&cluster).await;
-    process.service.enable_feed(&(&basin()).into(), &FeedConfig::default()).await.expect("enabled");
+    process
+        .service
+        .enable_feed(&(&basin()).into(), &FeedConfig::default())
+        .await
+        .expect("enabled");
     // Without terms, the record has the fingerprint of its placeholder.
     let body = format!("{:1100}", secret(0));
     append_later(&process, Record::new(body.clone())).await;
@@ -96,30 +154,59 @@ async fn erasing_a_placeholder_destroys_nothing_that_is_left_of_its_record() {
     assert_eq!(process.tail("$all").await.expect("collected"), 2);
     process.service.wait_until_idle().await;
     let intact = process.save().await;
-    cluster.store.put(&chunk, secret(1).into()).await.expect("written");
+    cluster
+        .store
+        .put(&chunk, secret(1).into())
+        .await
+        .expect("written");
     repair(&cluster).await;
 
     let process = cluster.process();
     // The repeat finds a placeholder that is erased already.
     for records in [1, 0] {
-        let erased = erase(&process, &Erase::positions([0])).await.expect("erased");
+        let erased = erase(&process, &Erase::positions([0]))
+            .await
+            .expect("erased");
         assert_eq!((erased.records, erased.copies), (records, 0));
     }
     clean_up(&cluster).await;
     assert_eq!(cluster.process().bodies("$all").await[1], body);
     assert!(secrets_in(&*cluster.store).await[&1].starts_with("meta/damaged/"));
-    assert_eq!(process.save().await.generation.damage.count, 1, "the backup keeps the lost record");
-    assert_eq!(process.copy(Some(&intact)).await.0.bodies("s").await, [body]);
+    assert_eq!(
+        process.save().await.generation.damage.count,
+        1,
+        "the backup keeps the lost record"
+    );
+    assert_eq!(
+        process.copy(Some(&intact)).await.0.bodies("s").await,
+        [body]
+    );
 }
 
 #[apply(simulated_test!)]
 async fn the_copies_of_a_lost_feed_are_erased_even_if_a_new_feed_has_its_name() {
     let (cluster, process) = with_feed().await;
-    cluster.store.delete(&manifest_key(&process, "$all").await).await.expect("deleted");
+    cluster
+        .store
+        .delete(&manifest_key(&process, "$all").await)
+        .await
+        .expect("deleted");
     let process = cluster.process();
-    process.service.remove_feed(&(&basin()).into()).boxed().await.expect("removed");
-    process.service.enable_feed(&(&basin()).into(), &FeedConfig::default()).boxed().await.expect("enabled");
-    erase(&process, &odd()).await.expect_err("it waits for the repair");
+    process
+        .service
+        .remove_feed(&(&basin()).into())
+        .boxed()
+        .await
+        .expect("removed");
+    process
+        .service
+        .enable_feed(&(&basin()).into(), &FeedConfig::default())
+        .boxed()
+        .await
+        .expect("enabled");
+    erase(&process, &odd())
+        .await
+        .expect_err("it waits for the repair");
     let plan = repair(&cluster).await;
     assert!(plan.contains("to the stream $former-feed-"), "{plan}");
     clean_up(&cluster).await;
@@ -129,10 +216,23 @@ async fn the_copies_of_a_lost_feed_are_erased_even_if_a_new_feed_has_its_name() 
 #[apply(simulated_test!)]
 async fn a_repair_says_that_erasures_do_not_reach_a_lost_feed_that_was_removed() {
     let (cluster, process) = with_feed().await;
-    cluster.store.delete(&manifest_key(&process, "$all").await).await.expect("deleted");
-    cluster.process().service.remove_feed(&(&basin()).into()).boxed().await.expect("removed");
+    cluster
+        .store
+        .delete(&manifest_key(&process, "$all").await)
+        .await
+        .expect("deleted");
+    cluster
+        .process()
+        .service
+        .remove_feed(&(&basin()).into())
+        .boxed()
+        .await
+        .expect("removed");
     let plan = repair(&cluster).await;
-    assert!(plan.contains("no erasure reaches the copies in it"), "{plan}");
+    assert!(
+        plan.contains("no erasure reaches the copies in it"),
+        "{plan}"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -149,16 +249,32 @@ async fn a_journal_with_a_lost_or_damaged_marker_does_not_keep_erased_records() 
         cluster.options.journal = None;
         erase(&cluster.process(), &odd()).await.expect("erased");
         assert!(secrets_in(&*cluster.store).await[&7].starts_with("journal/"));
-        for marker in owner.service_list("due/").await.iter().filter(|of| of.key.contains("/journal-")) {
+        for marker in owner
+            .service_list("due/")
+            .await
+            .iter()
+            .filter(|of| of.key.contains("/journal-"))
+        {
             cluster.store.delete(&marker.key).await.expect("deleted");
             if !is_lost {
-                cluster.store.put(&marker.key, "damaged".into()).await.expect("written");
+                cluster
+                    .store
+                    .put(&marker.key, "damaged".into())
+                    .await
+                    .expect("written");
             }
         }
-        assert_eq!(repair(&cluster).await.contains("has no due marker"), is_lost);
+        assert_eq!(
+            repair(&cluster).await.contains("has no due marker"),
+            is_lost
+        );
         clean_up(&cluster).await;
         assert_eq!(secrets(&owner).await, [0, 2, 4, 6]);
-        assert_eq!(repair(&cluster).await, "", "a journal without records needs no marker");
+        assert_eq!(
+            repair(&cluster).await,
+            "",
+            "a journal without records needs no marker"
+        );
     }
 }
 
@@ -168,15 +284,34 @@ async fn the_cleanup_removes_an_abandoned_submission_from_the_express_store() {
         let cluster = small().with_express();
         let process = keeping(&cluster).await;
         fill(&process, &[20, 20]).await;
-        let stored = process.service_list("express/manifest/").await.remove(0).key;
-        let stored = cluster.store.get(&stored).await.expect("read").expect("listed");
+        let stored = process
+            .service_list("express/manifest/")
+            .await
+            .remove(0)
+            .key;
+        let stored = cluster
+            .store
+            .get(&stored)
+            .await
+            .expect("read")
+            .expect("listed");
         let manifest = Manifest::decode_any(&stored.bytes).expect("intact");
         let inbox = key::express_inbox(&manifest.hash, manifest.header.incarnation);
-        let submission = key::submission(&inbox, 0, ObjectId::from_slice(&[1; 16]).expect("16 bytes"));
-        cluster.store.put(&submission, secret(1).into()).await.expect("written");
+        let submission =
+            key::submission(&inbox, 0, ObjectId::from_slice(&[1; 16]).expect("16 bytes"));
+        cluster
+            .store
+            .put(&submission, secret(1).into())
+            .await
+            .expect("written");
         erase(&process, &odd()).await.expect("erased");
         if is_deleted {
-            process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+            process
+                .service
+                .delete_stream(&basin(), &name("s"))
+                .boxed()
+                .await
+                .expect("deleted");
         }
         clean_up(&cluster).await;
         assert!(!secrets(&process).await.contains(&1));
@@ -190,7 +325,13 @@ async fn a_record_without_room_for_the_mark_is_erased_and_stays_readable() {
     append_later(&process, Record::new("private").with_header("tag", tag)).await;
     append_later(&process, Record::new("next")).await;
     for records in [1, 0] {
-        assert_eq!(erase(&process, &Erase::positions([0])).await.expect("erased").records, records);
+        assert_eq!(
+            erase(&process, &Erase::positions([0]))
+                .await
+                .expect("erased")
+                .records,
+            records
+        );
     }
     assert_eq!(process.bodies("s").await, ["", "next"]);
 }

@@ -10,12 +10,22 @@ fn one_stream() -> Selection {
 }
 
 async fn delete(process: &Process) {
-    process.service.delete_stream(&basin(), &name("s")).boxed().await.expect("deleted");
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .boxed()
+        .await
+        .expect("deleted");
 }
 
 async fn delete_and_erase(process: &Process) -> Result<Erased, Error> {
     process.clock.advance_ms(10);
-    process.service.erasures().delete_and_erase(&basin(), &name("s")).boxed().await
+    process
+        .service
+        .erasures()
+        .delete_and_erase(&basin(), &name("s"))
+        .boxed()
+        .await
 }
 
 /// The secrets that the restore of a generation brings into a new store.
@@ -29,7 +39,11 @@ async fn a_restore_erases_the_records_that_the_stream_had_lost_before_the_reques
     let process = keeping(&cluster).await;
     fill(&process, &[1_100, 20, 20]).await;
     let whole = process.save().await;
-    cluster.store.delete(&manifest_key(&process, "s").await).await.expect("deleted");
+    cluster
+        .store
+        .delete(&manifest_key(&process, "s").await)
+        .await
+        .expect("deleted");
     repair(&cluster).await;
     let process = cluster.process();
     assert_eq!(erase(&process, &odd()).await.expect("erased").records, 0);
@@ -47,8 +61,15 @@ async fn a_restore_erases_a_stream_that_had_the_name_between_a_deletion_and_a_re
     let interim = process.save().await;
     delete(&process).await;
     let at_ms = rfc3339_ms(&first.generation.started_at);
-    let found = process.backup().restore(&process.service, one_stream(), at_ms).await.expect("found");
-    found.run(Expired::Remove, Mode::Apply).await.expect("restored");
+    let found = process
+        .backup()
+        .restore(&process.service, one_stream(), at_ms)
+        .await
+        .expect("found");
+    found
+        .run(Expired::Remove, Mode::Apply)
+        .await
+        .expect("restored");
     erase(&process, &odd()).await.expect("erased");
     process.save().await;
     assert_eq!(secrets_of(&process, &interim).await, [0, 2]);
@@ -63,7 +84,10 @@ async fn a_restore_keeps_what_was_appended_after_an_unfinished_erasure() {
             process.clock.advance_ms(10);
             delete(&process).await;
         }
-        process.append_input("s", batch(vec![note(5, 0)])).await.expect("appended");
+        process
+            .append_input("s", batch(vec![note(5, 0)]))
+            .await
+            .expect("appended");
         let saved = process.save().await;
         let (copy, _) = process.copy(Some(&saved)).await;
         assert_eq!(secrets(&copy).await, [0, 2, 5]);
@@ -85,9 +109,21 @@ async fn damage_beside_a_stream_does_not_repeat_its_undone_erasure() {
     fill(&process, &[20, 20]).await;
     process.save().await;
     delete_and_erase(&process).await.expect("erased");
-    let found = process.backup().restore(&process.service, one_stream(), None).await.expect("found");
-    found.undoing_erasures().run(Expired::Remove, Mode::Apply).await.expect("restored");
-    process.faults.create("meta/erasures/basin-test-basin/other", "damaged".into()).await.expect("written");
+    let found = process
+        .backup()
+        .restore(&process.service, one_stream(), None)
+        .await
+        .expect("found");
+    found
+        .undoing_erasures()
+        .run(Expired::Remove, Mode::Apply)
+        .await
+        .expect("restored");
+    process
+        .faults
+        .create("meta/erasures/basin-test-basin/other", "damaged".into())
+        .await
+        .expect("written");
     let saved = process.save().await;
     assert_eq!(saved.generation.damage.count, 1);
     assert_eq!(secrets_of(&process, &saved).await, [0, 1]);
@@ -99,19 +135,31 @@ async fn every_generation_after_the_deletion_of_a_basin_tells_of_its_erasures() 
     fill(&process, &[20, 20]).await;
     // So many unchanged rows that the next generation would use their pack again.
     for number in 0..30 {
-        process.create(&format!("other-{number}"), &crate::durable::new("a")).await.expect("created");
+        process
+            .create(&format!("other-{number}"), &crate::durable::new("a"))
+            .await
+            .expect("created");
     }
     let before = process.save().await;
     erase(&process, &odd()).await.expect("erased");
     delete_basin(&process).await;
     process.save().await;
-    let first_after = process.service_list("generations/").await.pop().expect("saved").key;
+    let first_after = process
+        .service_list("generations/")
+        .await
+        .pop()
+        .expect("saved")
+        .key;
     assert_eq!(secrets_of(&process, &before).await, [0]);
     process.save().await;
     process.faults.delete(&first_after).await.expect("deleted");
     assert_eq!(secrets_of(&process, &before).await, [0]);
 
-    process.backup().prune(u64::MAX, Mode::Apply).await.expect("pruned");
+    process
+        .backup()
+        .prune(u64::MAX, Mode::Apply)
+        .await
+        .expect("pruned");
     assert!(!secrets(&process).await.contains(&1));
 }
 
@@ -133,14 +181,22 @@ async fn an_erasure_is_refused_until_a_restore_has_ended() {
         let (process, slow) = with_slow_restore().await;
         let try_to_erase = async {
             slow.faults.seen(1, Operation::Put, "data/").await;
-            for refused in [delete_and_erase(&process).await, erase(&process, &odd()).await] {
+            for refused in [
+                delete_and_erase(&process).await,
+                erase(&process, &odd()).await,
+            ] {
                 let error = refused.expect_err("refused");
-                assert!(!error.is_indefinite() && error.to_string().contains("`leat restore`"), "{error}");
+                assert!(
+                    !error.is_indefinite() && error.to_string().contains("`leat restore`"),
+                    "{error}"
+                );
             }
             slow.faults.release();
         };
-        let (restored, ()) =
-            tokio::join!(restore(&slow, selection, Expired::Remove).boxed_local(), try_to_erase);
+        let (restored, ()) = tokio::join!(
+            restore(&slow, selection, Expired::Remove).boxed_local(),
+            try_to_erase
+        );
         assert_eq!(restored.expect("restored").problems.count, 0);
         assert_eq!(erase(&process, &odd()).await.expect("erased").records, 1);
     }
@@ -150,10 +206,17 @@ async fn an_erasure_is_refused_until_a_restore_has_ended() {
 async fn an_interrupted_restore_delays_erasures_for_a_day() {
     let (process, slow) = with_slow_restore().await;
     let stopped = restore(&slow, whole_basin(), Expired::Remove).boxed_local();
-    tokio::time::timeout(Duration::from_secs(1), stopped).await.expect_err("interrupted");
+    tokio::time::timeout(Duration::from_secs(1), stopped)
+        .await
+        .expect_err("interrupted");
     delete_and_erase(&process).await.expect_err("refused");
     process.clock.advance_ms(DAY);
-    assert!(delete_and_erase(&process).await.expect("erased").is_complete);
+    assert!(
+        delete_and_erase(&process)
+            .await
+            .expect("erased")
+            .is_complete
+    );
 }
 
 #[apply(simulated_test!)]
@@ -161,35 +224,75 @@ async fn a_restore_names_an_erasure_that_has_missed_its_marker() {
     let (process, slow) = with_slow_restore().await;
     let erase_unnoticed = async {
         slow.faults.seen(1, Operation::Put, "data/").await;
-        process.faults.delete("meta/restore-basin-test-basin").await.expect("deleted");
+        process
+            .faults
+            .delete("meta/restore-basin-test-basin")
+            .await
+            .expect("deleted");
         delete_and_erase(&process).await.expect("erased");
         slow.faults.release();
     };
-    let (restored, ()) =
-        tokio::join!(restore(&slow, whole_basin(), Expired::Remove).boxed_local(), erase_unnoticed);
+    let (restored, ()) = tokio::join!(
+        restore(&slow, whole_basin(), Expired::Remove).boxed_local(),
+        erase_unnoticed
+    );
     let restored = restored.expect("restored");
     assert_eq!(restored.problems.count, 1);
-    assert!(restored.to_string().contains("\"s\": an erasure has begun during the restore"), "{restored}");
+    assert!(
+        restored
+            .to_string()
+            .contains("\"s\": an erasure has begun during the restore"),
+        "{restored}"
+    );
 }
 
 #[apply(simulated_test!)]
 async fn the_restore_of_a_basin_ends_the_interrupted_restore_of_one_stream() {
     let (process, slow) = with_slow_restore().await;
     let stopped = restore(&slow, one_stream(), Expired::Remove).boxed_local();
-    tokio::time::timeout(Duration::from_secs(1), stopped).await.expect_err("interrupted");
+    tokio::time::timeout(Duration::from_secs(1), stopped)
+        .await
+        .expect_err("interrupted");
     delete_and_erase(&process).await.expect_err("refused");
-    restore(&process, whole_basin(), Expired::Remove).boxed_local().await.expect("restored");
-    assert!(delete_and_erase(&process).await.expect("erased").is_complete);
+    restore(&process, whole_basin(), Expired::Remove)
+        .boxed_local()
+        .await
+        .expect("restored");
+    assert!(
+        delete_and_erase(&process)
+            .await
+            .expect("erased")
+            .is_complete
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_restore_erases_the_headers_of_a_record_that_only_looks_like_a_placeholder() {
     let process = keeping(&small()).await;
-    let record = Record::new("").with_header("leat-lost", "true").with_header("email", "secret");
-    process.append_input("s", batch(vec![record])).await.expect("appended");
+    let record = Record::new("")
+        .with_header("leat-lost", "true")
+        .with_header("email", "secret");
+    process
+        .append_input("s", batch(vec![record]))
+        .await
+        .expect("appended");
     let before = process.save().await;
-    erase(&process, &Erase::positions(vec![0])).await.expect("erased");
+    erase(&process, &Erase::positions(vec![0]))
+        .await
+        .expect("erased");
     process.save().await;
-    let restored = process.copy(Some(&before)).await.0.read_all("s", 0).await.expect("readable");
-    assert!(restored[0].headers.iter().all(|header| header.name != "email"), "{restored:?}");
+    let restored = process
+        .copy(Some(&before))
+        .await
+        .0
+        .read_all("s", 0)
+        .await
+        .expect("readable");
+    assert!(
+        restored[0]
+            .headers
+            .iter()
+            .all(|header| header.name != "email"),
+        "{restored:?}"
+    );
 }

@@ -27,7 +27,11 @@ async fn manifest_of(cluster: &Cluster, stream: &str) -> Manifest {
     for key in keys(cluster, "manifest/").await {
         let object = cluster.store.get(&key).await.expect("read").expect("there");
         let manifest = Manifest::decode_any(&object.bytes).expect("intact");
-        if manifest.identity.as_ref().is_some_and(|of| of.name == name(stream)) {
+        if manifest
+            .identity
+            .as_ref()
+            .is_some_and(|of| of.name == name(stream))
+        {
             return manifest;
         }
     }
@@ -43,16 +47,26 @@ async fn assert_unchanged(process: &Process) {
 async fn uncollected_changes_and_deletions_are_no_damage() {
     let (cluster, _) = with_feed().await;
     assert_eq!(repair(&cluster).await, "");
-    cluster.process().service.delete_stream(&basin(), &name("s")).await.expect("deleted");
+    cluster
+        .process()
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
     assert_eq!(repair(&cluster).await, "");
-    assert_eq!(events(&cluster.process(), 3).await, ["s:record:2", "s:deleted:3"]);
+    assert_eq!(
+        events(&cluster.process(), 3).await,
+        ["s:record:2", "s:deleted:3"]
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_marker_and_a_checkpoint_are_replaced_without_loss() {
-    for (prefix, how) in
-        [("feed-markers/", Harm::Removed), ("feeds/", Harm::FlippedBit), ("feeds/", Harm::Overwritten)]
-    {
+    for (prefix, how) in [
+        ("feed-markers/", Harm::Removed),
+        ("feeds/", Harm::FlippedBit),
+        ("feeds/", Harm::Overwritten),
+    ] {
         let (cluster, _) = with_feed().await;
         harm(&cluster, &keys(&cluster, prefix).await[0], how).await;
         assert_loss(&drill(&cluster, assert_unchanged).await, None);
@@ -62,19 +76,39 @@ async fn a_marker_and_a_checkpoint_are_replaced_without_loss() {
 #[apply(simulated_test!)]
 async fn a_feed_with_expired_events_goes_on_after_the_loss_of_its_checkpoint() {
     let (cluster, _) = with_feed().await;
-    let brief = FeedConfig { retention_policy: Some(RetentionPolicy::Age(60)), ..FeedConfig::default() };
-    cluster.process().service.enable_feed(&container(), &brief).await.expect("changed");
+    let brief = FeedConfig {
+        retention_policy: Some(RetentionPolicy::Age(60)),
+        ..FeedConfig::default()
+    };
+    cluster
+        .process()
+        .service
+        .enable_feed(&container(), &brief)
+        .await
+        .expect("changed");
     sweep_all(&cluster).await;
     harm(&cluster, &keys(&cluster, "feeds/").await[0], Harm::Removed).await;
-    cluster.process().append("s", &["3"]).await.expect("appended");
-    assert_loss(&repair(&cluster).await, Some("what its expired events were"));
+    cluster
+        .process()
+        .append("s", &["3"])
+        .await
+        .expect("appended");
+    assert_loss(
+        &repair(&cluster).await,
+        Some("what its expired events were"),
+    );
     assert_eq!(events(&cluster.process(), 4).await, ["s:record:3"]);
 }
 
 #[apply(simulated_test!)]
 async fn a_rebuilt_stream_appears_again() {
     let (cluster, _) = with_feed().await;
-    harm(&cluster, &key::manifest(&manifest_of(&cluster, "s").await.hash), Harm::Overwritten).await;
+    harm(
+        &cluster,
+        &key::manifest(&manifest_of(&cluster, "s").await.hash),
+        Harm::Overwritten,
+    )
+    .await;
     drill(&cluster, async |process| {
         assert_eq!(events(process, 3).await, ["s:created:0", "s:record:0"]);
         assert_agrees(process, &["s"]).await;
@@ -86,11 +120,19 @@ async fn a_rebuilt_stream_appears_again() {
 async fn a_feed_without_its_manifest_is_built_again_above_its_positions() {
     for how in [Harm::Overwritten, Harm::Removed] {
         let (cluster, feed) = with_feed().await;
-        harm(&cluster, &key::manifest(&manifest_of(&cluster, "$all").await.hash), how).await;
+        harm(
+            &cluster,
+            &key::manifest(&manifest_of(&cluster, "$all").await.hash),
+            how,
+        )
+        .await;
         let shown = drill(&cluster, async |process| {
             // After a crash of the repair, it finishes the new feed.
             process.sweep().await.expect("swept");
-            assert_eq!(events(process, 3).await, ["s:created:0", "s:record:0", "s:record:1", "s:record:2"]);
+            assert_eq!(
+                events(process, 3).await,
+                ["s:created:0", "s:record:0", "s:record:1", "s:record:2"]
+            );
             assert_eq!(process.bodies(&former(&feed)).await, ["", &body(0)]);
             assert_agrees(process, &["s"]).await;
         });
@@ -102,15 +144,27 @@ async fn a_feed_without_its_manifest_is_built_again_above_its_positions() {
 async fn a_feed_goes_on_after_placeholders_for_its_own_events() {
     let (cluster, _) = with_feed().await;
     let feed = manifest_of(&cluster, "$all").await;
-    harm(&cluster, &feed.levels[0][0].key(&feed.hash, feed.header.incarnation), Harm::Removed).await;
+    harm(
+        &cluster,
+        &feed.levels[0][0].key(&feed.hash, feed.header.incarnation),
+        Harm::Removed,
+    )
+    .await;
     harm(&cluster, &keys(&cluster, "feeds/").await[0], Harm::Removed).await;
     assert_loss(&repair(&cluster).await, Some("records 0 to 1"));
-    assert_eq!(events(&cluster.process(), 2).await, ["s:record:1", "s:record:2"]);
+    assert_eq!(
+        events(&cluster.process(), 2).await,
+        ["s:record:1", "s:record:2"]
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_basin_keeps_its_feed_when_its_record_is_replaced() {
-    for (how, is_swept) in [(Harm::Overwritten, false), (Harm::Removed, false), (Harm::Removed, true)] {
+    for (how, is_swept) in [
+        (Harm::Overwritten, false),
+        (Harm::Removed, false),
+        (Harm::Removed, true),
+    ] {
         let (cluster, feed) = with_feed().await;
         harm(&cluster, &key::basin(&basin()), how).await;
         if is_swept {
@@ -146,11 +200,27 @@ async fn streams_of_a_damaged_journal_agree_with_their_feed() {
 
 #[apply(simulated_test!)]
 async fn subscriptions_wait_at_the_start_of_a_feed_that_was_built_again() {
-    let ((cluster, _), path) = (with_feed().await, "/v1/basins/test-basin/subscriptions/mailer");
+    let ((cluster, _), path) = (
+        with_feed().await,
+        "/v1/basins/test-basin/subscriptions/mailer",
+    );
     call(&cluster.process(), "PUT", path, r#"{"url":"receiver"}"#).await;
-    harm(&cluster, &key::manifest(&manifest_of(&cluster, "$all").await.hash), Harm::Overwritten).await;
+    harm(
+        &cluster,
+        &key::manifest(&manifest_of(&cluster, "$all").await.hash),
+        Harm::Overwritten,
+    )
+    .await;
     repair(&cluster).await;
-    let first = cluster.process().read_all("$all", 0).await.expect("readable")[0].seq_num;
+    let first = cluster
+        .process()
+        .read_all("$all", 0)
+        .await
+        .expect("readable")[0]
+        .seq_num;
     let shown = call(&cluster.process(), "GET", path, "").await;
-    assert!(shown["status"] == "paused" && shown["position"] == first, "{shown}");
+    assert!(
+        shown["status"] == "paused" && shown["position"] == first,
+        "{shown}"
+    );
 }

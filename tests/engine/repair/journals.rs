@@ -12,7 +12,12 @@ use crate::journals::{cluster_with_interval, streams, with_journal};
 async fn journal() -> (Cluster, Process, Vec<String>) {
     let cluster = cluster_with_interval(1);
     let owner = with_journal(&cluster, &streams(2)).await;
-    for (stream, body) in [("s0", "3          "), ("s1", "3"), ("s0", "4"), ("s1", &format!("{:<100}", 4))] {
+    for (stream, body) in [
+        ("s0", "3          "),
+        ("s1", "3"),
+        ("s0", "4"),
+        ("s1", &format!("{:<100}", 4)),
+    ] {
         owner.append(stream, &[body]).await.expect("appended");
     }
     let mut keys = keys(&cluster, "journal/").await;
@@ -34,9 +39,12 @@ async fn sweep_for_days(cluster: &Cluster) {
 
 #[apply(simulated_test!)]
 async fn an_index_or_a_flipped_bit_needs_no_operator() {
-    for (object, how) in
-        [(4, Harm::FlippedBit), (4, Harm::Overwritten), (4, Harm::Removed), (3, Harm::FlippedBit)]
-    {
+    for (object, how) in [
+        (4, Harm::FlippedBit),
+        (4, Harm::Overwritten),
+        (4, Harm::Removed),
+        (3, Harm::FlippedBit),
+    ] {
         let (cluster, _, keys) = journal().await;
         harm(&cluster, &keys[object], how).await;
         assert_whole(&copy(&cluster).await.process()).await;
@@ -62,7 +70,11 @@ async fn a_journal_whose_entries_were_removed_is_read_without_its_index() {
 
 #[apply(simulated_test!)]
 async fn the_records_after_a_lost_entry_are_saved() {
-    for (how, has_ended) in [(Harm::Overwritten, false), (Harm::Removed, false), (Harm::Removed, true)] {
+    for (how, has_ended) in [
+        (Harm::Overwritten, false),
+        (Harm::Removed, false),
+        (Harm::Removed, true),
+    ] {
         let (cluster, owner, keys) = journal().await;
         if has_ended {
             owner.service.close_journal().await;
@@ -102,11 +114,22 @@ async fn sequence_numbers_that_are_used_again_are_named() {
 async fn a_server_loses_no_append_while_its_journal_is_repaired() {
     let (cluster, owner, keys) = journal().await;
     harm(&cluster, &keys[1], Harm::Overwritten).await;
-    let slow =
-        crate::simulated::Simulated::over(cluster.store.clone(), crate::simulated::STANDARD, Duration::ZERO);
+    let slow = crate::simulated::Simulated::over(
+        cluster.store.clone(),
+        crate::simulated::STANDARD,
+        Duration::ZERO,
+    );
     tokio::join!(repair_through(&cluster, slow), async {
         for n in 5..300 {
-            assert_eq!(owner.append("s1", &[&n.to_string()]).await.expect("appended").start.seq_num, n);
+            assert_eq!(
+                owner
+                    .append("s1", &[&n.to_string()])
+                    .await
+                    .expect("appended")
+                    .start
+                    .seq_num,
+                n
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
@@ -115,7 +138,12 @@ async fn a_server_loses_no_append_while_its_journal_is_repaired() {
 
 async fn harm_manifest_of_s0(cluster: &Cluster) -> Manifest {
     let all = crate::sweeps::manifests(cluster).await;
-    harm(cluster, &leat::storage::key::manifest(&all[0].hash), Harm::Overwritten).await;
+    harm(
+        cluster,
+        &leat::storage::key::manifest(&all[0].hash),
+        Harm::Overwritten,
+    )
+    .await;
     all[0].clone()
 }
 
@@ -123,7 +151,10 @@ async fn harm_manifest_of_s0(cluster: &Cluster) -> Manifest {
 async fn a_journal_knows_the_end_of_a_stream_without_a_manifest() {
     let (cluster, owner, _) = journal().await;
     let lost = 0..harm_manifest_of_s0(&cluster).await.log.next_seq_num;
-    drill(&cluster, async |process| assert_stream(process, "s0", 5, lost.clone()).await).await;
+    drill(&cluster, async |process| {
+        assert_stream(process, "s0", 5, lost.clone()).await
+    })
+    .await;
     repair(&cluster).await;
     owner.append("s0", &["5"]).await.expect("appended");
     assert_stream(&function(&cluster), "s0", 6, lost).await;
@@ -137,8 +168,20 @@ async fn a_server_appends_nothing_to_a_damaged_stream_that_was_deleted() {
             true => drop(harm_manifest_of_s0(&cluster).await),
             false => harm(&cluster, &keys[0], Harm::Overwritten).await,
         }
-        function(&cluster).service.delete_stream(&basin(), &name("s0")).await.expect("deleted");
-        assert_eq!(owner.append("s0", &["0"]).await.expect("created again").start.seq_num, 0);
+        function(&cluster)
+            .service
+            .delete_stream(&basin(), &name("s0"))
+            .await
+            .expect("deleted");
+        assert_eq!(
+            owner
+                .append("s0", &["0"])
+                .await
+                .expect("created again")
+                .start
+                .seq_num,
+            0
+        );
         repair(&cluster).await;
         assert_stream(&function(&cluster), "s0", 1, 0..0).await;
         assert_stream(&function(&cluster), "s1", 5, 0..0).await;
@@ -152,6 +195,9 @@ async fn a_stream_that_only_a_journal_names_is_given_up() {
     for key in [&manifest, &keys(&cluster, "catalog/").await[0]] {
         harm(&cluster, key, Harm::Removed).await;
     }
-    let shown = drill(&cluster, async |process| assert_stream(process, "s0", 0, 0..0).await).await;
+    let shown = drill(&cluster, async |process| {
+        assert_stream(process, "s0", 0, 0..0).await
+    })
+    .await;
     assert_loss(&shown, Some("the stream, unless"));
 }

@@ -42,19 +42,38 @@ async fn harm(cluster: &Cluster, key: &str, harm: Harm) {
 }
 
 async fn edit(cluster: &Cluster, key: &str, change: impl FnOnce(&mut Vec<u8>)) {
-    let mut bytes = cluster.store.get(key).await.expect("read").expect("there").bytes.to_vec();
+    let mut bytes = cluster
+        .store
+        .get(key)
+        .await
+        .expect("read")
+        .expect("there")
+        .bytes
+        .to_vec();
     change(&mut bytes);
     cluster.store.put(key, bytes.into()).await.expect("written");
 }
 
 async fn keys(cluster: &Cluster, prefix: &str) -> Vec<String> {
-    list_all(&*cluster.store, prefix.to_owned()).await.expect("listed").into_iter().map(|of| of.key).collect()
+    list_all(&*cluster.store, prefix.to_owned())
+        .await
+        .expect("listed")
+        .into_iter()
+        .map(|of| of.key)
+        .collect()
 }
 
 /// An empty store with the time and the settings of another one, but without journals.
 fn empty_like(cluster: &Cluster) -> Cluster {
     let clock = Clock::manual(cluster.clock.now_ms());
-    Cluster { store: Timed::by(&clock), clock, options: Options { journal: None, ..cluster.options.clone() } }
+    Cluster {
+        store: Timed::by(&clock),
+        clock,
+        options: Options {
+            journal: None,
+            ..cluster.options.clone()
+        },
+    }
 }
 
 async fn copy_keys(from: &Cluster, to: &Cluster, keys: &[String]) {
@@ -79,7 +98,9 @@ fn repairer(cluster: &Cluster, store: Arc<dyn Store>) -> Repairer {
 async fn repair_through(cluster: &Cluster, store: Arc<dyn Store>) -> String {
     let (repairer, mut shown) = (repairer(cluster, store), String::new());
     for _ in 0..8 {
-        let Ok(plan) = repairer.plan(None, None).await else { continue };
+        let Ok(plan) = repairer.plan(None, None).await else {
+            continue;
+        };
         if plan.is_empty() {
             return shown;
         }
@@ -97,20 +118,33 @@ pub(crate) async fn repair(cluster: &Cluster) -> String {
 async fn drill(damaged: &Cluster, check: impl AsyncFn(&Process)) -> String {
     let cluster = copy(damaged).await;
     let store = Faulty::over(cluster.store.clone());
-    assert!(!repairer(&cluster, Arc::new(store.clone())).plan(None, None).await.expect("planned").is_empty());
+    assert!(
+        !repairer(&cluster, Arc::new(store.clone()))
+            .plan(None, None)
+            .await
+            .expect("planned")
+            .is_empty()
+    );
     let planned = store.log().len();
     assert!(!store.log().iter().any(is_write), "a plan changes nothing");
     let shown = repair_through(&cluster, Arc::new(store.clone())).await;
     check(&copy(&cluster).await.process()).await;
     for _ in 0..3 {
         cluster.clock.advance_ms(26 * 3_600_000);
-        assert_eq!(cluster.process().sweep().await.expect("swept").failures, 0, "{shown}");
+        assert_eq!(
+            cluster.process().sweep().await.expect("swept").failures,
+            0,
+            "{shown}"
+        );
     }
     check(&cluster.process()).await;
     assert_eq!(repair(&cluster).await, "");
 
     let log = store.log().split_off(planned);
-    for (index, request) in log.iter().enumerate().take(log.iter().rposition(is_write).expect("a write") + 1)
+    for (index, request) in log
+        .iter()
+        .enumerate()
+        .take(log.iter().rposition(is_write).expect("a write") + 1)
     {
         // Without the record of a basin, its streams are unknown to the rest of the verification.
         let is_sampled = index % 8 == 0 || request.1 == "basins/test-basin";
@@ -121,12 +155,18 @@ async fn drill(damaged: &Cluster, check: impl AsyncFn(&Process)) -> String {
         let store = Faulty::over(cluster.store.clone());
         if is_write(request) {
             store.die_after(index, Fault::DropAfterApply);
-            tokio::time::timeout(Duration::from_secs(600), repair_through(&cluster, Arc::new(store)))
-                .await
-                .expect_err("it has died");
+            tokio::time::timeout(
+                Duration::from_secs(600),
+                repair_through(&cluster, Arc::new(store)),
+            )
+            .await
+            .expect_err("it has died");
             repair(&cluster).await;
         } else {
-            let earlier = log[..index].iter().filter(|(operation, _)| *operation == request.0).count();
+            let earlier = log[..index]
+                .iter()
+                .filter(|(operation, _)| *operation == request.0)
+                .count();
             store.inject_after((earlier, 1), request.0, "", Fault::Unavailable);
             repair_through(&cluster, Arc::new(store)).await;
         }
@@ -136,7 +176,10 @@ async fn drill(damaged: &Cluster, check: impl AsyncFn(&Process)) -> String {
 }
 
 fn is_write((operation, _): &(Operation, String)) -> bool {
-    !matches!(operation, Operation::Get | Operation::GetRange | Operation::List)
+    !matches!(
+        operation,
+        Operation::Get | Operation::GetRange | Operation::List
+    )
 }
 
 /// A record that says its number, and needs a chunk of its own under small limits.
@@ -145,7 +188,13 @@ fn body(seq_num: u64) -> String {
 }
 
 fn small() -> Cluster {
-    Cluster { options: Options { manifest_limits: SMALL, ..Options::default() }, ..Cluster::timed() }
+    Cluster {
+        options: Options {
+            manifest_limits: SMALL,
+            ..Options::default()
+        },
+        ..Cluster::timed()
+    }
 }
 
 /// A store whose stream `s` has so many chunks of one record.
@@ -154,7 +203,10 @@ async fn with_chunks(count: u64) -> Cluster {
     let process = cluster.process_with_basin().await;
     for seq_num in 0..count {
         cluster.clock.advance_ms(10);
-        process.append("s", &[&body(seq_num)]).await.expect("appended");
+        process
+            .append("s", &[&body(seq_num)])
+            .await
+            .expect("appended");
     }
     process.service.wait_until_idle().await;
     cluster
@@ -167,12 +219,34 @@ async fn assert_stream(process: &Process, stream: &str, count: u64, lost: Range<
         Some(header) => String::from_utf8_lossy(&header.name).into_owned(),
         None => String::from_utf8_lossy(&record.body).trim_end().to_owned(),
     });
-    let expected = (0..count).map(|n| if lost.contains(&n) { "leat-lost".to_owned() } else { n.to_string() });
-    assert_eq!(found.collect::<Vec<_>>(), expected.collect::<Vec<_>>(), "{stream}");
-    assert_eq!(process.append(stream, &[&count.to_string()]).await.expect("appended").start.seq_num, count);
+    let expected = (0..count).map(|n| {
+        if lost.contains(&n) {
+            "leat-lost".to_owned()
+        } else {
+            n.to_string()
+        }
+    });
+    assert_eq!(
+        found.collect::<Vec<_>>(),
+        expected.collect::<Vec<_>>(),
+        "{stream}"
+    );
+    assert_eq!(
+        process
+            .append(stream, &[&count.to_string()])
+            .await
+            .expect("appended")
+            .start
+            .seq_num,
+        count
+    );
 }
 
 #[track_caller]
 fn assert_loss(shown: &str, loss: Option<&str>) {
-    assert_eq!(shown.contains(&format!("LOST:   {}", loss.unwrap_or_default())), loss.is_some(), "{shown}");
+    assert_eq!(
+        shown.contains(&format!("LOST:   {}", loss.unwrap_or_default())),
+        loss.is_some(),
+        "{shown}"
+    );
 }

@@ -21,7 +21,13 @@ async fn oldest(cluster: &Cluster, level: usize) -> (Ref, String) {
 
 async fn chunk_of(cluster: &Cluster, seq_num: u64) -> String {
     for key in keys(cluster, "data/").await {
-        let bytes = cluster.store.get(&key).await.expect("read").expect("there").bytes;
+        let bytes = cluster
+            .store
+            .get(&key)
+            .await
+            .expect("read")
+            .expect("there")
+            .bytes;
         if String::from_utf8_lossy(&bytes).contains(&body(seq_num)) {
             return key;
         }
@@ -41,7 +47,10 @@ async fn only_the_records_of_a_lost_chunk_become_placeholders() {
             let set_aside = process.service_list(&format!("meta/damaged/{key}")).await;
             assert_eq!(set_aside.len(), usize::from(how != Harm::Removed));
         });
-        assert_loss(&shown.await, (how != Harm::FlippedBit).then_some("record 1:"));
+        assert_loss(
+            &shown.await,
+            (how != Harm::FlippedBit).then_some("record 1:"),
+        );
     }
 }
 
@@ -55,13 +64,26 @@ async fn the_intact_blocks_of_a_chunk_are_saved_with_their_timestamps() {
         (|bytes| bytes.truncate(bytes.len() - 20), 0..0),
     ] {
         let cluster = Cluster::timed();
-        let mut records: Vec<_> = (0..6).map(|n| record(format!("{n:<40000}").as_bytes())).collect();
-        records.iter_mut().zip(100..).for_each(|(record, at)| record.timestamp = Some(at));
-        cluster.process_with_basin().await.append_input("s", batch(records)).await.expect("appended");
+        let mut records: Vec<_> = (0..6)
+            .map(|n| record(format!("{n:<40000}").as_bytes()))
+            .collect();
+        records
+            .iter_mut()
+            .zip(100..)
+            .for_each(|(record, at)| record.timestamp = Some(at));
+        cluster
+            .process_with_basin()
+            .await
+            .append_input("s", batch(records))
+            .await
+            .expect("appended");
         edit(&cluster, &keys(&cluster, "data/").await[0], change).await;
         repair(&cluster).await;
         let read = cluster.process().read_all("s", 0).await.expect("readable");
-        assert!(read.iter().all(|of| lost.contains(&of.seq_num) || of.timestamp == 100 + of.seq_num));
+        assert!(
+            read.iter()
+                .all(|of| lost.contains(&of.seq_num) || of.timestamp == 100 + of.seq_num)
+        );
         assert_stream(&cluster.process(), "s", 6, lost).await;
     }
 }
@@ -71,10 +93,19 @@ async fn an_index_page_is_rebuilt_without_loss() {
     for how in HARMS {
         let cluster = with_chunks(6).await;
         harm(&cluster, &oldest(&cluster, 1).await.1, how).await;
-        assert_loss(&drill(&cluster, async |process| assert_stream(process, "s", 6, 0..0).await).await, None);
+        assert_loss(
+            &drill(&cluster, async |process| {
+                assert_stream(process, "s", 6, 0..0).await
+            })
+            .await,
+            None,
+        );
     }
     let cluster = with_chunks(40).await;
-    for lost in [vec![oldest(&cluster, 2).await.1], keys(&cluster, "index/").await] {
+    for lost in [
+        vec![oldest(&cluster, 2).await.1],
+        keys(&cluster, "index/").await,
+    ] {
         let cluster = copy(&cluster).await;
         for key in lost {
             harm(&cluster, &key, Harm::Removed).await;
@@ -88,10 +119,18 @@ async fn an_index_page_is_rebuilt_without_loss() {
 async fn sequence_numbers_that_are_only_estimated_are_named() {
     let cluster = with_chunks(6).await;
     let (page, _) = oldest(&cluster, 1).await;
-    for key in [keys(&cluster, "index/").await, vec![chunk_of(&cluster, page.count - 1).await]].concat() {
+    for key in [
+        keys(&cluster, "index/").await,
+        vec![chunk_of(&cluster, page.count - 1).await],
+    ]
+    .concat()
+    {
         harm(&cluster, &key, Harm::Removed).await;
     }
-    assert_loss(&repair(&cluster).await, Some("the sequence numbers of records 0 to"));
+    assert_loss(
+        &repair(&cluster).await,
+        Some("the sequence numbers of records 0 to"),
+    );
     assert_stream(&cluster.process(), "s", 6, page.count - 1..page.count).await;
 }
 
@@ -101,7 +140,10 @@ async fn records_are_taken_from_the_chunks_before_or_after_a_merge() {
     let process = before.process_with_basin().await;
     for n in 0..33 {
         before.clock.advance_ms(10);
-        process.append("s", &[&format!("{n:<33000}")]).await.expect("appended");
+        process
+            .append("s", &[&format!("{n:<33000}")])
+            .await
+            .expect("appended");
     }
     let after = copy(&before).await;
     after.clock.advance_ms(2 * 86_400_000);
@@ -118,8 +160,11 @@ async fn records_are_taken_from_the_chunks_before_or_after_a_merge() {
 #[apply(simulated_test!)]
 async fn a_repair_keeps_later_appends_and_loses_no_more_than_its_plan_says() {
     let cluster = with_chunks(2).await;
-    let (key, repairer, server) =
-        (chunk_of(&cluster, 0).await, repairer(&cluster, cluster.store.clone()), cluster.process());
+    let (key, repairer, server) = (
+        chunk_of(&cluster, 0).await,
+        repairer(&cluster, cluster.store.clone()),
+        cluster.process(),
+    );
     harm(&cluster, &key, Harm::FlippedBit).await;
     let plan = repairer.plan(None, None).await.expect("planned");
     harm(&cluster, &key, Harm::Overwritten).await;
@@ -134,38 +179,84 @@ async fn a_repair_keeps_later_appends_and_loses_no_more_than_its_plan_says() {
 async fn an_encrypted_stream_and_its_basin_are_repaired_without_the_key() {
     let cluster = small();
     let (service, stream_cipher) = (cluster.process().service, Some(Cipher::Aegis256));
-    let config = BasinConfig { stream_cipher, create_stream_on_append: true, ..BasinConfig::default() };
-    service.ensure_basin(&basin(), config).await.expect("created");
+    let config = BasinConfig {
+        stream_cipher,
+        create_stream_on_append: true,
+        ..BasinConfig::default()
+    };
+    service
+        .ensure_basin(&basin(), config)
+        .await
+        .expect("created");
     let key = EncryptionKey::new("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=").expect("valid");
-    let stream = StreamRef { key: Some(key), ..target("s") };
+    let stream = StreamRef {
+        key: Some(key),
+        ..target("s")
+    };
     for n in 0..2 {
-        service.append(&stream, batch(vec![record(body(n).as_bytes())])).await.expect("appended");
+        service
+            .append(&stream, batch(vec![record(body(n).as_bytes())]))
+            .await
+            .expect("appended");
     }
     harm(&cluster, &oldest(&cluster, 0).await.1, Harm::Removed).await;
     harm(&cluster, "basins/test-basin", Harm::Overwritten).await;
     repair(&cluster).await;
-    let read = service.read(&stream, from_seq(0)).await.expect("readable").records;
+    let read = service
+        .read(&stream, from_seq(0))
+        .await
+        .expect("readable")
+        .records;
     assert!(read[0].headers[0].value == "trim" && read[1].body == body(1));
-    assert_eq!(service.basin_config(&basin()).await.expect("found").stream_cipher, stream_cipher);
+    assert_eq!(
+        service
+            .basin_config(&basin())
+            .await
+            .expect("found")
+            .stream_cipher,
+        stream_cipher
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_lost_message_of_a_durable_stream_keeps_its_offset() {
-    for (content_type, expected) in [("application/json", r#"{"leat-lost":true}1"#), ("text/plain", "1")] {
+    for (content_type, expected) in [
+        ("application/json", r#"{"leat-lost":true}1"#),
+        ("text/plain", "1"),
+    ] {
         let (cluster, content_type) = (small(), ContentType::new(content_type).ok());
         cluster
             .process()
-            .create("s", &Creation { content_type: content_type.clone(), ..new("") })
+            .create(
+                "s",
+                &Creation {
+                    content_type: content_type.clone(),
+                    ..new("")
+                },
+            )
             .await
             .expect("created");
         for text in [format!("{:?}", body(0)), "1".to_owned()] {
-            let append = Append { content_type: content_type.clone(), ..post(text.as_bytes()) };
+            let append = Append {
+                content_type: content_type.clone(),
+                ..post(text.as_bytes())
+            };
             cluster.process().post("s", append).await.expect("appended");
         }
         harm(&cluster, &chunk_of(&cluster, 0).await, Harm::Removed).await;
         repair(&cluster).await;
-        assert_eq!(cluster.process().text("s").await.expect("readable"), expected);
-        assert_eq!(cluster.process().text_from("s", ReadFrom::At(1)).await.expect("readable"), "1");
+        assert_eq!(
+            cluster.process().text("s").await.expect("readable"),
+            expected
+        );
+        assert_eq!(
+            cluster
+                .process()
+                .text_from("s", ReadFrom::At(1))
+                .await
+                .expect("readable"),
+            "1"
+        );
     }
 }
 
@@ -175,14 +266,31 @@ async fn a_snapshot_is_corrected_or_given_up() {
         let cluster = Cluster::timed();
         let process = cluster.process();
         process.create("s", &new("a")).await.expect("created");
-        let snapshot = StreamSnapshot { at: 1, content_type: text(), bytes: body(0).into() };
-        process.service.put_snapshot(&at("s"), &snapshot).await.expect("stored");
+        let snapshot = StreamSnapshot {
+            at: 1,
+            content_type: text(),
+            bytes: body(0).into(),
+        };
+        process
+            .service
+            .put_snapshot(&at("s"), &snapshot)
+            .await
+            .expect("stored");
         harm(&cluster, &chunk_of(&cluster, 0).await, how).await;
         let shown = drill(&cluster, async |process| {
             process.post("s", post(b"b")).await.expect("appended");
-            assert_eq!(process.text_from("s", ReadFrom::At(1)).await.expect("readable"), "b");
+            assert_eq!(
+                process
+                    .text_from("s", ReadFrom::At(1))
+                    .await
+                    .expect("readable"),
+                "b"
+            );
         });
-        assert_loss(&shown.await, (how != Harm::FlippedBit).then_some("the snapshot"));
+        assert_loss(
+            &shown.await,
+            (how != Harm::FlippedBit).then_some("the snapshot"),
+        );
     }
 }
 
@@ -195,7 +303,13 @@ async fn producers_can_append_again_after_their_page_was_lost() {
     for key in keys(&cluster, "data/").await {
         harm(&cluster, &key, Harm::Overwritten).await;
     }
-    assert_loss(&repair(&cluster).await, Some("the state of older producers"));
+    assert_loss(
+        &repair(&cluster).await,
+        Some("the state of older producers"),
+    );
     crate::producers::begin(&cluster.process(), 4..5).await;
-    assert_eq!(cluster.process().text("s").await.expect("readable"), ".....");
+    assert_eq!(
+        cluster.process().text("s").await.expect("readable"),
+        "....."
+    );
 }

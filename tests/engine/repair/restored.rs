@@ -13,7 +13,10 @@ async fn attached() -> (Cluster, Process) {
     cluster.options.journal = Some(eager());
     let server = cluster.process_with_basin().await;
     for seq_num in 0..4 {
-        server.append("s", &[&format!("{seq_num:<33000}")]).await.expect("appended");
+        server
+            .append("s", &[&format!("{seq_num:<33000}")])
+            .await
+            .expect("appended");
         cluster.clock.advance_ms(10);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -23,32 +26,66 @@ async fn attached() -> (Cluster, Process) {
 async fn append_small(server: &Process, seq_nums: Range<u64>) {
     for seq_num in seq_nums {
         server.clock.advance_ms(20_000);
-        server.append("s", &[&seq_num.to_string()]).await.expect("appended");
+        server
+            .append("s", &[&seq_num.to_string()])
+            .await
+            .expect("appended");
     }
     assert!(server.faults.count(Operation::Create, "journal/") > 1);
 }
 
 async fn delete_and_restore(process: &Process) {
-    process.service.delete_stream(&basin(), &name("s")).await.expect("deleted");
-    let restore =
-        process.backup().restore(&process.service, Selection::Container((&basin()).into()), None).await;
-    restore.expect("found").run(Expired::Remove, Mode::Apply).await.expect("restored");
+    process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
+    let restore = process
+        .backup()
+        .restore(
+            &process.service,
+            Selection::Container((&basin()).into()),
+            None,
+        )
+        .await;
+    restore
+        .expect("found")
+        .run(Expired::Remove, Mode::Apply)
+        .await
+        .expect("restored");
 }
 
 #[apply(simulated_test!)]
 async fn a_trim_moves_no_record_of_a_rebuilt_manifest() {
     let (cluster, server) = attached().await;
-    let headers = vec![Header { name: "".into(), value: "trim".into() }];
+    let headers = vec![Header {
+        name: "".into(),
+        value: "trim".into(),
+    }];
     server
-        .append_input("s", batch(vec![Record { headers, ..record(&2u64.to_be_bytes()) }]))
+        .append_input(
+            "s",
+            batch(vec![Record {
+                headers,
+                ..record(&2u64.to_be_bytes())
+            }]),
+        )
         .await
         .expect("trimmed");
     append_small(&server, 5..9).await;
-    harm(&cluster, &keys(&cluster, "manifest/").await[0], Harm::Overwritten).await;
+    harm(
+        &cluster,
+        &keys(&cluster, "manifest/").await[0],
+        Harm::Overwritten,
+    )
+    .await;
     let shown = repair(&cluster).await;
     let records = cluster.process().read_all("s", 0).await.expect("readable");
-    let bodies: Vec<_> =
-        records.iter().filter(|it| it.headers.is_empty()).map(|it| it.body[0] - b'0').collect();
+    let bodies: Vec<_> = records
+        .iter()
+        .filter(|it| it.headers.is_empty())
+        .map(|it| it.body[0] - b'0')
+        .collect();
     assert!(bodies.ends_with(&[2, 3, 5, 6, 7, 8]), "{bodies:?}\n{shown}");
     assert_eq!(cluster.process().tail("s").await.expect("there"), 9);
 }
@@ -60,7 +97,12 @@ async fn a_restored_stream_gets_no_records_of_its_predecessor() {
     append_small(&server, 4..8).await;
     cluster.clock.advance_ms(5_000);
     delete_and_restore(&server).await;
-    harm(&cluster, &keys(&cluster, "manifest/").await[0], Harm::Overwritten).await;
+    harm(
+        &cluster,
+        &keys(&cluster, "manifest/").await[0],
+        Harm::Overwritten,
+    )
+    .await;
     repair(&cluster).await;
     assert_stream(&cluster.process(), "s", 4, 0..0).await;
 }
@@ -70,9 +112,20 @@ async fn an_unfinished_restore_is_not_taken_for_a_lost_manifest() {
     let cluster = with_chunks(3).await;
     let process = cluster.process();
     process.save().await;
-    process.faults.inject(Operation::Put, "data/", 1, Fault::Hang);
-    tokio::time::timeout(Duration::from_secs(60), delete_and_restore(&process)).await.expect_err("it hangs");
+    process
+        .faults
+        .inject(Operation::Put, "data/", 1, Fault::Hang);
+    tokio::time::timeout(Duration::from_secs(60), delete_and_restore(&process))
+        .await
+        .expect_err("it hangs");
     cluster.clock.advance_ms(3_600_000);
-    let plan = repairer(&cluster, cluster.store.clone()).plan(None, None).await.expect("planned");
-    assert!(plan.to_string().contains("stays as it is: its restore is not complete"), "{plan}");
+    let plan = repairer(&cluster, cluster.store.clone())
+        .plan(None, None)
+        .await
+        .expect("planned");
+    assert!(
+        plan.to_string()
+            .contains("stays as it is: its restore is not complete"),
+        "{plan}"
+    );
 }

@@ -29,11 +29,17 @@ pub(super) fn list(store: &Arc<dyn Store>, prefix: &str) -> Vec<Listed> {
 }
 
 pub(super) fn keys(store: &Arc<dyn Store>, prefix: &str) -> Vec<String> {
-    list(store, prefix).into_iter().map(|listed| listed.key).collect()
+    list(store, prefix)
+        .into_iter()
+        .map(|listed| listed.key)
+        .collect()
 }
 
 pub(super) fn get(store: &Arc<dyn Store>, key: &str) -> Bytes {
-    now(store.get(key)).expect("readable").expect("listed").bytes
+    now(store.get(key))
+        .expect("readable")
+        .expect("listed")
+        .bytes
 }
 
 pub(super) fn put(store: &Arc<dyn Store>, key: &str, bytes: Bytes) {
@@ -51,14 +57,22 @@ pub(super) fn read_only(store: &Arc<dyn Store>) -> Arc<dyn Store> {
 
 /// Time of the earliest due marker.
 pub(super) fn next_due_ms(store: &Arc<dyn Store>) -> Option<u64> {
-    let times = list(store, key::DUE).into_iter().filter_map(|listed| key::due_at_ms(&listed.key));
+    let times = list(store, key::DUE)
+        .into_iter()
+        .filter_map(|listed| key::due_at_ms(&listed.key));
     Some(times.min()?.saturating_sub(START_MS))
 }
 
 /// The manifests in both stores, without the pointers between them.
 pub(super) fn stored_manifests(store: &Arc<dyn Store>) -> impl Iterator<Item = Manifest> {
-    let listed = [list(store, key::MANIFESTS), list(store, "express/manifest/")].concat();
-    let objects = listed.into_iter().filter_map(|listed| now(store.get(&listed.key)).expect("readable"));
+    let listed = [
+        list(store, key::MANIFESTS),
+        list(store, "express/manifest/"),
+    ]
+    .concat();
+    let objects = listed
+        .into_iter()
+        .filter_map(|listed| now(store.get(&listed.key)).expect("readable"));
     objects.filter_map(|object| Manifest::decode_any(&object.bytes).ok())
 }
 
@@ -66,17 +80,26 @@ pub(super) fn stored_manifests(store: &Arc<dyn Store>) -> impl Iterator<Item = M
 pub(super) fn next_expiry_ms(store: &Arc<dyn Store>) -> Option<u64> {
     let states = stored_manifests(store).filter_map(|manifest| manifest.log.durable);
     Some(
-        states.filter_map(|state| state.lifetime.ends_ms(state.last_used_ms)).min()?.saturating_sub(START_MS),
+        states
+            .filter_map(|state| state.lifetime.ends_ms(state.last_used_ms))
+            .min()?
+            .saturating_sub(START_MS),
     )
 }
 
 /// Checks that no manifest has more records or refs than its limits allow.
 pub(super) fn check_sizes(store: &Arc<dyn Store>, plan: &Plan) {
     let limits = plan.options(Role::Server).engine.manifest_limits;
-    for Manifest { hash, tail, levels, .. } in stored_manifests(store) {
+    for Manifest {
+        hash, tail, levels, ..
+    } in stored_manifests(store)
+    {
         let (bytes, refs) = (tail.bytes(), levels.iter().map(Vec::len).max().unwrap_or(0));
         let fits = bytes <= limits.inline_bytes_max && refs <= limits.refs_max;
-        assert!(fits, "manifest {hash} has {bytes} bytes of records, and a level with {refs} refs");
+        assert!(
+            fits,
+            "manifest {hash} has {bytes} bytes of records, and a level with {refs} refs"
+        );
     }
 }
 
@@ -90,25 +113,52 @@ pub(super) fn expire_submissions(store: &Arc<dyn Store>, now_ms: u64) {
 }
 
 pub(super) fn check(store: &Arc<dyn Store>) {
-    let cluster = Cluster { store: store.clone(), ..Cluster::new() };
+    let cluster = Cluster {
+        store: store.clone(),
+        ..Cluster::new()
+    };
     let streams = now(manifests(&cluster));
-    let exists = |incarnation| streams.iter().any(|stream| stream.header.incarnation == incarnation);
+    let exists = |incarnation| {
+        streams
+            .iter()
+            .any(|stream| stream.header.incarnation == incarnation)
+    };
     // No manifest names the objects of its index. `events::check_segments` looks closer at them.
-    for key in keys(store, "index/").into_iter().filter(|key| key.contains("events")) {
-        let incarnation = key.split('/').nth(2).and_then(Incarnation::parse).expect("an id");
+    for key in keys(store, "index/")
+        .into_iter()
+        .filter(|key| key.contains("events"))
+    {
+        let incarnation = key
+            .split('/')
+            .nth(2)
+            .and_then(Incarnation::parse)
+            .expect("an id");
         assert!(exists(incarnation), "{key} has outlived its stream");
         delete(store, &key);
     }
     now(assert_tidy(&cluster));
-    assert!(list(store, "due/catalog/").is_empty(), "a catalog was not checked");
+    assert!(
+        list(store, "due/catalog/").is_empty(),
+        "a catalog was not checked"
+    );
     check_journals(store);
-    for durable in streams.iter().filter_map(|stream| stream.log.durable.as_deref()) {
+    for durable in streams
+        .iter()
+        .filter_map(|stream| stream.log.durable.as_deref())
+    {
         let has_forks = durable.forks.iter().any(|fork| exists(fork.incarnation));
-        assert!(durable.stage == Stage::Ready || has_forks, "a stream is kept without forks: {durable:?}");
+        assert!(
+            durable.stage == Stage::Ready || has_forks,
+            "a stream is kept without forks: {durable:?}"
+        );
     }
     for listed in list(store, key::MANIFESTS) {
         let header = manifest(store, &listed.key).header;
-        assert!(!header.is_live() || exists(header.incarnation), "{} is live and not listed", listed.key);
+        assert!(
+            !header.is_live() || exists(header.incarnation),
+            "{} is live and not listed",
+            listed.key
+        );
     }
 }
 
@@ -117,11 +167,18 @@ pub(super) fn check_feeds(store: &Arc<dyn Store>) {
     let markers = list(store, "feed-markers/");
     assert!(markers.is_empty(), "markers are left: {markers:?}");
     for Listed { key, .. } in list(store, key::MANIFESTS) {
-        assert_ne!(manifest(store, &key).header.state, State::Deleting, "{key} has no tombstone");
+        assert_ne!(
+            manifest(store, &key).header.state,
+            State::Deleting,
+            "{key} has no tombstone"
+        );
     }
     for Listed { key, .. } in list(store, "feeds/") {
         let feed = Incarnation::parse(&key["feeds/".len()..]).expect("an id");
-        assert!(stream_of_feed(store, feed).is_some(), "{key} has outlived its feed");
+        assert!(
+            stream_of_feed(store, feed).is_some(),
+            "{key} has outlived its feed"
+        );
     }
 }
 
@@ -130,7 +187,9 @@ pub(super) fn stream_of_feed(store: &Arc<dyn Store>, feed: Incarnation) -> Optio
     let (id, name) = (feed.as_bytes(), FeedConfig::default().name);
     list(store, key::MANIFESTS).iter().find_map(|listed| {
         let bytes = get(store, &listed.key);
-        let Manifest { header, identity, .. } = Manifest::decode_any(&bytes).ok()?;
+        let Manifest {
+            header, identity, ..
+        } = Manifest::decode_any(&bytes).ok()?;
         (identity?.name == name && bytes.windows(id.len()).any(|part| part == id))
             .then_some(header.incarnation)
     })
@@ -142,13 +201,22 @@ fn manifest(store: &Arc<dyn Store>, key: &str) -> Manifest {
 
 /// Checks that the journals have no records any more.
 fn check_journals(store: &Arc<dyn Store>) {
-    for Listed { key, .. } in [list(store, key::JOURNALS), list(store, key::EXPRESS_JOURNALS)].concat() {
+    for Listed { key, .. } in [
+        list(store, key::JOURNALS),
+        list(store, key::EXPRESS_JOURNALS),
+    ]
+    .concat()
+    {
         let mut parts = key.rsplit('/');
-        let Some(Ok(number)) = parts.next().map(|number| u64::from_str_radix(number, 16)) else { continue };
+        let Some(Ok(number)) = parts.next().map(|number| u64::from_str_radix(number, 16)) else {
+            continue;
+        };
         let journal = parts.next().and_then(Incarnation::parse).expect("an id");
-        let entry =
-            now(load::<Entry>(&**store, &EntryId { journal, number })).expect("whole").expect("listed");
-        let has_records = matches!(entry.doc.content, Content::Append(portions) if !portions.is_empty());
+        let entry = now(load::<Entry>(&**store, &EntryId { journal, number }))
+            .expect("whole")
+            .expect("listed");
+        let has_records =
+            matches!(entry.doc.content, Content::Append(portions) if !portions.is_empty());
         assert!(!has_records, "{key} still has records");
     }
 }

@@ -28,7 +28,10 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn trace(&self, text: fmt::Arguments<'_>) {
-        self.network.trace.line(self.host.now_ms(), format_args!("{} {text}", self.host.name));
+        self.network.trace.line(
+            self.host.now_ms(),
+            format_args!("{} {text}", self.host.name),
+        );
     }
 
     pub(super) fn is_intact(&self) -> bool {
@@ -38,7 +41,13 @@ impl Client {
     /// Notes the start of a call, and returns its index.
     pub(super) fn begin(&self, stream: usize, request: Request) -> usize {
         let response = Response::Unknown("no response yet".to_owned());
-        let call = Call { stream, request, response, began_ms: self.host.now_ms(), ended_ms: u64::MAX };
+        let call = Call {
+            stream,
+            request,
+            response,
+            began_ms: self.host.now_ms(),
+            ended_ms: u64::MAX,
+        };
         self.trace(format_args!("> {call}"));
         let calls = &mut self.history.lock().calls;
         calls.push(call);
@@ -47,7 +56,9 @@ impl Client {
 
     /// Fails for an error that no fault of this seed explains.
     pub(super) fn judge(&self, response: Response) -> Response {
-        let Response::Damage(error) = response else { return response };
+        let Response::Damage(error) = response else {
+            return response;
+        };
         assert!(!self.is_intact(), "no fault explains this error: {error}");
         Response::Unknown(error)
     }
@@ -60,14 +71,26 @@ impl Client {
         call.response = self.judge(response);
         call.ended_ms = if call.is_unknown() { u64::MAX } else { now_ms };
         self.trace(format_args!("< {call}"));
-        let Response::Done(Status { incarnation, tail: Some(tail), .. }) = call.response else { return };
-        let Some(batch) = call.batch().cloned() else { return };
+        let Response::Done(Status {
+            incarnation,
+            tail: Some(tail),
+            ..
+        }) = call.response
+        else {
+            return;
+        };
+        let Some(batch) = call.batch().cloned() else {
+            return;
+        };
         for (position, mark) in (tail - batch.records.len() as u64..).zip(batch.records) {
             if let Some(incarnation) = incarnation {
                 history.note_record((incarnation, position), mark);
             }
             if let Some(sent) = self.ledger.lock().sent.get_mut(&mark) {
-                sent.ack = Some(Ack { at_ms: now_ms, position });
+                sent.ack = Some(Ack {
+                    at_ms: now_ms,
+                    position,
+                });
             }
         }
     }
@@ -76,7 +99,11 @@ impl Client {
     pub(super) fn imply(&self, call: usize, stream: usize, request: Request, response: Response) {
         let implied = {
             let calls = &mut self.history.lock().calls;
-            calls.push(Call { stream, request, ..calls[call].clone() });
+            calls.push(Call {
+                stream,
+                request,
+                ..calls[call].clone()
+            });
             calls.len() - 1
         };
         self.end(implied, response);
@@ -84,7 +111,11 @@ impl Client {
 
     /// Checks a record against the ledger. Returns its mark, unless it is erased or lost.
     pub(super) fn see(&self, sighting: &Sighting<'_>) -> Option<Mark> {
-        if self.reads_copy { mark(sighting.record) } else { self.ledger.lock().see(&self.plan, sighting) }
+        if self.reads_copy {
+            mark(sighting.record)
+        } else {
+            self.ledger.lock().see(&self.plan, sighting)
+        }
     }
 
     /// Notes the records in a response to a call. They must begin at `first` and have no gap.
@@ -96,10 +127,17 @@ impl Client {
         records: &[SequencedRecord],
     ) {
         let mut history = self.history.lock();
-        let Call { stream, began_ms, .. } = history.calls[call];
+        let Call {
+            stream, began_ms, ..
+        } = history.calls[call];
         for (position, record) in (first..).zip(records) {
             assert_eq!(record.seq_num, position, "a gap in a read of {incarnation}");
-            if let Some(mark) = self.see(&Sighting { stream, position, record, began_ms }) {
+            if let Some(mark) = self.see(&Sighting {
+                stream,
+                position,
+                record,
+                began_ms,
+            }) {
                 history.note_record((incarnation, position), mark);
             }
             history.note_timestamp((incarnation, position), record.timestamp);

@@ -1,8 +1,8 @@
 //! Sends requests for Durable Streams.
 
 use leat::service::durable::{
-    Append, Appended, Creation, DurableRef, Error, ForkOf, MissingBucket, Outcome, ReadFrom, Result,
-    StreamProperties, StreamSnapshot,
+    Append, Appended, Creation, DurableRef, Error, ForkOf, MissingBucket, Outcome, ReadFrom,
+    Result, StreamProperties, StreamSnapshot,
 };
 use leat::types::durable::{self, Closing, ContentType, Lifetime, Producer, StateTag, WriterSeq};
 use leat::types::name::BucketName;
@@ -19,32 +19,62 @@ pub(super) fn bucket() -> BucketName {
 }
 
 pub(super) fn target(plan: &Plan, stream: usize) -> DurableRef {
-    let missing_bucket = if plan.creates_on_use { MissingBucket::Create } else { MissingBucket::Refuse };
-    DurableRef { bucket: bucket(), name: name(&format!("s{stream}")), missing_bucket }
+    let missing_bucket = if plan.creates_on_use {
+        MissingBucket::Create
+    } else {
+        MissingBucket::Refuse
+    };
+    DurableRef {
+        bucket: bucket(),
+        name: name(&format!("s{stream}")),
+        missing_bucket,
+    }
 }
 
 fn content_type(kind: Kind) -> ContentType {
     let is_json = matches!(kind, Kind::Durable { is_json: true, .. });
-    ContentType::new(if is_json { "application/json" } else { "text/plain" }).expect("valid")
+    ContentType::new(if is_json {
+        "application/json"
+    } else {
+        "text/plain"
+    })
+    .expect("valid")
 }
 
 fn input(kind: Kind, batch: &Batch) -> Append {
     let mut append = Append::default();
     if !batch.records.is_empty() {
-        let bodies = batch.records.iter().copied().map(body).collect::<Vec<_>>().join(",");
-        append.body = if content_type(kind).is_json() { format!("[{bodies}]") } else { bodies }.into();
+        let bodies = batch
+            .records
+            .iter()
+            .copied()
+            .map(body)
+            .collect::<Vec<_>>()
+            .join(",");
+        append.body = if content_type(kind).is_json() {
+            format!("[{bodies}]")
+        } else {
+            bodies
+        }
+        .into();
         append.content_type = Some(content_type(kind));
     }
     if let [Clause::InIncarnation(incarnation), Clause::AtTail(tail)] = batch.clauses[..] {
-        append.expected = Some(vec![StateTag { incarnation, tail, is_closed: false }]);
+        append.expected = Some(vec![StateTag {
+            incarnation,
+            tail,
+            is_closed: false,
+        }]);
     }
     for clause in &batch.clauses {
         match *clause {
             Clause::Producer { id, epoch, seq } => {
-                append.producer = Some(Producer::new(&format!("client-{id}"), epoch, seq).expect("valid"));
+                append.producer =
+                    Some(Producer::new(&format!("client-{id}"), epoch, seq).expect("valid"));
             }
             Clause::WriterSeq(n) => {
-                append.writer_seq = Some(WriterSeq::new(format!("{n:06}").as_bytes()).expect("valid"));
+                append.writer_seq =
+                    Some(WriterSeq::new(format!("{n:06}").as_bytes()).expect("valid"));
             }
             Clause::Close => append.closing = Closing::Close,
             _ => {}
@@ -54,7 +84,11 @@ fn input(kind: Kind, batch: &Batch) -> Append {
 }
 
 fn snapshot(stream: usize, at: u64) -> StreamSnapshot {
-    StreamSnapshot { at, content_type: ContentType::octet_stream(), bytes: format!("{stream}@{at}").into() }
+    StreamSnapshot {
+        at,
+        content_type: ContentType::octet_stream(),
+        bytes: format!("{stream}@{at}").into(),
+    }
 }
 
 fn status(properties: &StreamProperties) -> Status {
@@ -68,10 +102,15 @@ fn status(properties: &StreamProperties) -> Status {
 
 impl From<Appended> for Response {
     fn from(Appended { outcome, tag }: Appended) -> Self {
-        let status = Status { is_closed: Some(tag.is_closed), ..Status::of(tag.incarnation, tag.tail) };
+        let status = Status {
+            is_closed: Some(tag.is_closed),
+            ..Status::of(tag.incarnation, tag.tail)
+        };
         match outcome {
             Outcome::Appended => Self::Done(status),
-            Outcome::Duplicate { epoch, seq } => Self::Refused(Refusal::Duplicate { epoch, seq }, status),
+            Outcome::Duplicate { epoch, seq } => {
+                Self::Refused(Refusal::Duplicate { epoch, seq }, status)
+            }
             Outcome::AlreadyClosed => Self::Refused(Refusal::Closed, status),
         }
     }
@@ -79,26 +118,50 @@ impl From<Appended> for Response {
 
 impl From<Error> for Response {
     fn from(error: Error) -> Self {
-        let (any, position) = (Status::default(), |status| Self::Refused(Refusal::Position, status));
+        let (any, position) = (Status::default(), |status| {
+            Self::Refused(Refusal::Position, status)
+        });
         match error {
             Error::BucketNotFound(_) | Error::StreamNotFound(_) => Self::Absent,
             Error::DeletedWithForks(_) | Error::SourceDeleted(_) => Self::DeletedWithForks,
             Error::Taken { how, .. } if how.starts_with("was deleted") => Self::DeletedWithForks,
             Error::Taken { .. } | Error::BucketExists(_) => Self::Refused(Refusal::Exists, any),
             Error::StateMismatch => position(any),
-            Error::Trimmed { start } => position(Status { start: Some(start), ..any }),
-            Error::OlderSnapshot { current } => position(Status { snapshot: Some(Some(current)), ..any }),
-            Error::SnapshotBeyondTail { tail } | Error::BeyondTail { tail } => position(Status::tail(tail)),
-            Error::Refused { why, tail, is_closed } => {
+            Error::Trimmed { start } => position(Status {
+                start: Some(start),
+                ..any
+            }),
+            Error::OlderSnapshot { current } => position(Status {
+                snapshot: Some(Some(current)),
+                ..any
+            }),
+            Error::SnapshotBeyondTail { tail } | Error::BeyondTail { tail } => {
+                position(Status::tail(tail))
+            }
+            Error::Refused {
+                why,
+                tail,
+                is_closed,
+            } => {
                 let refusal = match why {
                     durable::Refusal::Closed => Refusal::Closed,
                     durable::Refusal::StaleEpoch { epoch } => Refusal::StaleEpoch(epoch),
-                    durable::Refusal::EpochStartsAboveZero { .. } => Refusal::ProducerGap { expected: 0 },
-                    durable::Refusal::ProducerSeqGap { expected, .. } => Refusal::ProducerGap { expected },
+                    durable::Refusal::EpochStartsAboveZero { .. } => {
+                        Refusal::ProducerGap { expected: 0 }
+                    }
+                    durable::Refusal::ProducerSeqGap { expected, .. } => {
+                        Refusal::ProducerGap { expected }
+                    }
                     durable::Refusal::WriterSeqNotIncreasing { .. } => Refusal::WriterSeq,
                     _ => panic!("no request explains this refusal: {why}"),
                 };
-                Self::Refused(refusal, Status { is_closed: Some(is_closed), ..Status::tail(tail) })
+                Self::Refused(
+                    refusal,
+                    Status {
+                        is_closed: Some(is_closed),
+                        ..Status::tail(tail)
+                    },
+                )
             }
             Error::BucketNotEmpty(_) => Self::Failed(error.to_string()),
             Error::Other(error) => error.into(),
@@ -108,28 +171,35 @@ impl From<Error> for Response {
 }
 
 pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Response {
-    let (service, target, kind) =
-        (&client.service, target(&client.plan, stream), client.plan.streams[stream]);
+    let (service, target, kind) = (
+        &client.service,
+        target(&client.plan, stream),
+        client.plan.streams[stream],
+    );
     let call = client.begin(stream, request.clone());
     let outcome = match request {
         Request::Create(batch, fork) => create(client, (call, stream), &batch, fork).await,
-        Request::Append(batch) => {
-            service.append_durable(&target, input(kind, &batch)).await.map(Response::from)
-        }
+        Request::Append(batch) => service
+            .append_durable(&target, input(kind, &batch))
+            .await
+            .map(Response::from),
         Request::Snapshot(at) => {
             let tail = service.put_snapshot(&target, &snapshot(stream, at)).await;
             tail.map(|tail| Response::Done(Status::tail(tail)))
         }
-        Request::CheckTail => {
-            service.durable_properties(&target).await.map(|found| Response::Done(status(&found)))
-        }
+        Request::CheckTail => service
+            .durable_properties(&target)
+            .await
+            .map(|found| Response::Done(status(&found))),
         Request::Read { follow_ms, .. } => read(client, (call, stream), follow_ms).await,
         Request::Delete => service.delete_durable(&target).await.map(|()| {
             // Of concurrent deletions, all may succeed. But each has found the stream.
             client.imply(call, stream, Request::CheckTail, Response::done());
             Response::done()
         }),
-        Request::Configure(..) | Request::CopyTo { .. } => panic!("Durable Streams have no {request:?}"),
+        Request::Configure(..) | Request::CopyTo { .. } => {
+            panic!("Durable Streams have no {request:?}")
+        }
     };
     let response = client.judge(outcome.unwrap_or_else(Response::from));
     client.end(call, response.clone());
@@ -143,10 +213,19 @@ async fn create(
     fork: Option<Fork>,
 ) -> Result<Response> {
     let kind = client.plan.streams[stream];
-    let Append { body, closing, producer, writer_seq, .. } = input(kind, batch);
+    let Append {
+        body,
+        closing,
+        producer,
+        writer_seq,
+        ..
+    } = input(kind, batch);
     let creation = Creation {
         content_type: Some(content_type(kind)),
-        lifetime: Some(kind.idle_ms().map_or(Lifetime::Unlimited, |ms| Lifetime::IdleSecs(ms / SECOND))),
+        lifetime: Some(
+            kind.idle_ms()
+                .map_or(Lifetime::Unlimited, |ms| Lifetime::IdleSecs(ms / SECOND)),
+        ),
         fork: fork.map(|Fork { source, at, beyond }| ForkOf {
             source: target(&client.plan, source),
             at,
@@ -158,13 +237,31 @@ async fn create(
         writer_seq,
         ..Creation::default()
     };
-    match (client.service.create_durable(&target(&client.plan, stream), &creation).await, fork) {
+    match (
+        client
+            .service
+            .create_durable(&target(&client.plan, stream), &creation)
+            .await,
+        fork,
+    ) {
         (Ok((created, Provision::Created)), fork) => {
             if let Some(Fork { source, at, .. }) = fork {
                 let end = created.tail - batch.records.len() as u64;
                 let tail = at.is_none().then_some(end);
-                let found = Response::Done(Status { start: Some(created.start), tail, ..Status::default() });
-                client.imply(call, source, Request::CopyTo { fork: created.incarnation, end }, found);
+                let found = Response::Done(Status {
+                    start: Some(created.start),
+                    tail,
+                    ..Status::default()
+                });
+                client.imply(
+                    call,
+                    source,
+                    Request::CopyTo {
+                        fork: created.incarnation,
+                        end,
+                    },
+                    found,
+                );
             }
             Ok(Response::Done(status(&created)))
         }
@@ -173,7 +270,9 @@ async fn create(
             client.imply(call, BUCKET, Request::CheckTail, Response::Absent);
             Ok(Response::Failed(error.to_string()))
         }
-        (Err(error @ (Error::Taken { .. } | Error::Other(_))), _) | (Err(error), None) => Err(error),
+        (Err(error @ (Error::Taken { .. } | Error::Other(_))), _) | (Err(error), None) => {
+            Err(error)
+        }
         (Err(error), Some(Fork { source, .. })) => {
             let found = match error.clone().into() {
                 Response::Refused(_, status) => Response::Done(status),
@@ -192,20 +291,36 @@ async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -
         client.service.read_durable(&target, ReadFrom::Tail).await?
     } else {
         let (found, reader) = client.service.snapshot(&target).await?;
-        assert!(found.as_ref().is_none_or(|found| *found == snapshot(stream, reader.next())), "{found:?}");
+        assert!(
+            found
+                .as_ref()
+                .is_none_or(|found| *found == snapshot(stream, reader.next())),
+            "{found:?}"
+        );
         reader
     };
     let (incarnation, until_ms) = (reader.incarnation(), client.host.now_ms() + follow_ms);
     loop {
         let properties = reader.properties()?;
-        assert_eq!(properties.incarnation, incarnation, "a reader continues in another incarnation");
-        client.imply(call, stream, Request::CheckTail, Response::Done(status(&properties)));
+        assert_eq!(
+            properties.incarnation, incarnation,
+            "a reader continues in another incarnation"
+        );
+        client.imply(
+            call,
+            stream,
+            Request::CheckTail,
+            Response::Done(status(&properties)),
+        );
         while !reader.is_at_tail() {
             let first = reader.next();
             match reader.messages(pick(&[2_000, 1_000_000])).await {
                 Ok(messages) => client.note_read(call, incarnation, first, &messages),
                 Err(Error::Trimmed { start }) if start > first => {
-                    return Ok(Response::Done(Status { start: Some(start), ..Status::default() }));
+                    return Ok(Response::Done(Status {
+                        start: Some(start),
+                        ..Status::default()
+                    }));
                 }
                 Err(error) => return Err(error),
             }
@@ -220,14 +335,24 @@ async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -
 pub(super) async fn create_bucket(client: &Client) {
     let call = client.begin(BUCKET, Request::Create(Batch::default(), None));
     let outcome = client.service.create_bucket(&bucket()).await;
-    client.end(call, outcome.map_or_else(Response::from, |()| Response::done()));
+    client.end(
+        call,
+        outcome.map_or_else(Response::from, |()| Response::done()),
+    );
 }
 
 /// Deletes all streams and then the bucket, which must be empty at that moment.
 pub(super) async fn delete_bucket(client: &Client) {
     let streams = 0..client.plan.streams.len();
-    let streams: Vec<_> = streams.filter(|stream| client.plan.streams[*stream].is_durable()).collect();
-    futures::future::join_all(streams.iter().map(|stream| call(client, *stream, Request::Delete))).await;
+    let streams: Vec<_> = streams
+        .filter(|stream| client.plan.streams[*stream].is_durable())
+        .collect();
+    futures::future::join_all(
+        streams
+            .iter()
+            .map(|stream| call(client, *stream, Request::Delete)),
+    )
+    .await;
     let call = client.begin(BUCKET, Request::Delete);
     let outcome = client.service.delete_bucket(&bucket()).await;
     if outcome.is_ok() {
@@ -235,5 +360,8 @@ pub(super) async fn delete_bucket(client: &Client) {
             .into_iter()
             .for_each(|stream| client.imply(call, stream, Request::CheckTail, Response::Absent));
     }
-    client.end(call, outcome.map_or_else(Response::from, |()| Response::done()));
+    client.end(
+        call,
+        outcome.map_or_else(Response::from, |()| Response::done()),
+    );
 }

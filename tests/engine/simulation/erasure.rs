@@ -26,7 +26,15 @@ pub(super) async fn erase(client: &Client, stream: usize, wanted: Wanted) {
             if one_in(2) {
                 FeedJob::Read { follow_ms: 0 }.run(client, stream).await;
             }
-            s2::call(client, stream, Request::Read { from: 0, follow_ms: 0 }).await;
+            s2::call(
+                client,
+                stream,
+                Request::Read {
+                    from: 0,
+                    follow_ms: 0,
+                },
+            )
+            .await;
             return;
         }
     }
@@ -47,8 +55,16 @@ async fn request(client: &Client, stream: usize, wanted: &Wanted) -> Progress {
     let container = client.plan.streams[stream].container();
     let erasures = client.service.erasures();
     let outcome = match wanted.clone() {
-        Wanted::Tag(tag) => erasures.erase(&container, &target.name, &Erase::matching(Query::tag(tag))).await,
-        Wanted::Positions(all) => erasures.erase(&container, &target.name, &Erase::positions(all)).await,
+        Wanted::Tag(tag) => {
+            erasures
+                .erase(&container, &target.name, &Erase::matching(Query::tag(tag)))
+                .await
+        }
+        Wanted::Positions(all) => {
+            erasures
+                .erase(&container, &target.name, &Erase::positions(all))
+                .await
+        }
         Wanted::Everything => {
             // The answer does not say whether there was a stream to delete.
             client.begin(stream, Request::Delete);
@@ -64,7 +80,10 @@ async fn request(client: &Client, stream: usize, wanted: &Wanted) -> Progress {
         Err(Error::Invalid(_)) if matches!(wanted, Wanted::Positions(_)) => Progress::Refused,
         Err(error) if error.is_indefinite() => {
             let is_damage = describe(&error).contains("damaged");
-            assert!(!is_damage || !client.is_intact(), "damage is reported: {error:?}");
+            assert!(
+                !is_damage || !client.is_intact(),
+                "damage is reported: {error:?}"
+            );
             Progress::Begun
         }
         Err(error) => {
@@ -74,7 +93,12 @@ async fn request(client: &Client, stream: usize, wanted: &Wanted) -> Progress {
     };
     let mut ledger = client.ledger.lock();
     // After a repair or a restore, the clocks of two processes decide what is older than the request.
-    ledger.erasures[index].bound_ms = now_ms + if client.plan.has_damage() { AGE_ERROR_MS_MAX } else { 0 };
+    ledger.erasures[index].bound_ms = now_ms
+        + if client.plan.has_damage() {
+            AGE_ERROR_MS_MAX
+        } else {
+            0
+        };
     ledger.erasures[index].progress = progress;
     if progress == Progress::Complete {
         ledger.complete(index, &client.history.lock(), now_ms);
@@ -84,29 +108,55 @@ async fn request(client: &Client, stream: usize, wanted: &Wanted) -> Progress {
 
 /// After the cleanups, checks that no restore has erased content, and that no object of the store or the pruned backup has.
 pub(super) async fn check_bytes(client: Client, store: std::sync::Arc<dyn Store>, erased: Marks) {
-    let saved = Backup::new(store).save(&client.service, None, Copies::Changes).await.expect("saved");
+    let saved = Backup::new(store)
+        .save(&client.service, None, Copies::Changes)
+        .await
+        .expect("saved");
     let is_intact = client.is_intact();
-    assert!(saved.generation.damage.count == 0 || !is_intact, "an erasure is taken for a loss: {saved}");
+    assert!(
+        saved.generation.damage.count == 0 || !is_intact,
+        "an erasure is taken for a loss: {saved}"
+    );
     let store = &client.network.store;
-    let unfinished = bucket::keys(store, "due/").into_iter().find(|key| key.contains("erasure"));
+    let unfinished = bucket::keys(store, "due/")
+        .into_iter()
+        .find(|key| key.contains("erasure"));
     assert_eq!(unfinished, None, "a cleanup has not ended");
     let backup = Backup::new(store.clone());
     let mut generations = backup.list().await.expect("in memory").generations;
     generations.retain(|generation| generation.finished_at.is_some());
-    for generation in [&generations[0], &generations[fastrand::usize(..generations.len())]] {
+    for generation in [
+        &generations[0],
+        &generations[fastrand::usize(..generations.len())],
+    ] {
         let copy = memory();
-        let target = Service::new(copy.clone(), Clock::system(), client.plan.options(Role::Function));
+        let target = Service::new(
+            copy.clone(),
+            Clock::system(),
+            client.plan.options(Role::Function),
+        );
         let restore = async {
-            let restore =
-                backup.restore(&target, Selection::Store, rfc3339_ms(&generation.started_at)).await?;
+            let restore = backup
+                .restore(
+                    &target,
+                    Selection::Store,
+                    rfc3339_ms(&generation.started_at),
+                )
+                .await?;
             restore.run(Expired::Keep, Mode::Apply).await
         };
         let restored = Box::pin(restore).await;
-        assert!(!is_intact || restored.as_ref().is_ok_and(|it| it.problems.count == 0), "{restored:?}");
+        assert!(
+            !is_intact || restored.as_ref().is_ok_and(|it| it.problems.count == 0),
+            "{restored:?}"
+        );
         assert_lacks(&*copy, &erased, "a restored store").await;
     }
     if is_intact {
-        backup.prune(u64::MAX, Mode::Apply).await.expect("in memory");
+        backup
+            .prune(u64::MAX, Mode::Apply)
+            .await
+            .expect("in memory");
     } else {
         // A generation with records that the store has lost outlasts every pruning.
         bucket::keys(store, "")

@@ -14,7 +14,11 @@ const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
 
 /// Any combination of all features and faults.
 pub(super) fn everything() -> Plan {
-    let mut plan = if one_in(4) { Plan::random() } else { Plan::mixed() };
+    let mut plan = if one_in(4) {
+        Plan::random()
+    } else {
+        Plan::mixed()
+    };
     if one_in(2) {
         plan = plan.with_feeds();
     }
@@ -36,7 +40,11 @@ pub(super) fn everything() -> Plan {
 /// Both APIs, feeds and backups. Half of the seeds are narrowed down to one kind of race.
 pub(super) fn streams() -> Plan {
     let has_race = one_in(2);
-    let mut plan = if has_race { Plan::mixed() } else { Plan::random() };
+    let mut plan = if has_race {
+        Plan::mixed()
+    } else {
+        Plan::random()
+    };
     if plan.incidents.contains(&Backup) {
         plan.incidents.push(Prune);
     }
@@ -49,8 +57,16 @@ pub(super) fn streams() -> Plan {
 /// Commands of an operator and damage, between a few calls.
 pub(super) fn damage() -> Plan {
     let mut plan = Plan::random();
-    let kind =
-        pick(&[KEPT, KEPT, KEPT, Kind::S2(RETENTIONS[1]), Kind::Durable { is_json: true, idle_ms: None }]);
+    let kind = pick(&[
+        KEPT,
+        KEPT,
+        KEPT,
+        Kind::S2(RETENTIONS[1]),
+        Kind::Durable {
+            is_json: true,
+            idle_ms: None,
+        },
+    ]);
     plan.streams = vec![kind; pick(&[1, 2, 3])];
     plan.creates_on_use = true;
     plan.cipher = None;
@@ -63,15 +79,26 @@ pub(super) fn damage() -> Plan {
     plan.calls = 6..16;
     plan.gap_ms_max = 400;
     plan.incidents = vec![Crash];
-    Plan { calls_per_incident: 2, ..with_damage(plan) }
+    Plan {
+        calls_per_incident: 2,
+        ..with_damage(plan)
+    }
 }
 
 /// One stream with many appends and reads of events.
 pub(super) fn events() -> Plan {
     let mut plan = Plan::mixed();
-    plan.streams = vec![if one_in(3) { Kind::S2(RETENTIONS[0]) } else { KEPT }];
+    plan.streams = vec![if one_in(3) {
+        Kind::S2(RETENTIONS[0])
+    } else {
+        KEPT
+    }];
     plan.creates_on_use = true;
-    plan.actions = [vec![Append; 3], subset(&[TrimOrSnapshot, ConfigureOrFork, Delete])].concat();
+    plan.actions = [
+        vec![Append; 3],
+        subset(&[TrimOrSnapshot, ConfigureOrFork, Delete]),
+    ]
+    .concat();
     plan.record_sizes = &[0, 30, 300];
     plan.has_small_manifests = !one_in(10);
     plan.calls = 15..50;
@@ -83,9 +110,17 @@ pub(super) fn events() -> Plan {
         plan.first_pause = FirstPause::WithoutSweeps;
     }
     plan.incidents.retain(|incident| *incident != Backup);
-    plan.weak_keys = pick(&["events/", "events/", "data/", "manifest/", "journal/", "inbox/"]);
+    plan.weak_keys = pick(&[
+        "events/",
+        "events/",
+        "data/",
+        "manifest/",
+        "journal/",
+        "inbox/",
+    ]);
     let mut plan = with_events(plan);
-    plan.incidents.extend(EventHarm::some().into_iter().map(HarmEvents));
+    plan.incidents
+        .extend(EventHarm::some().into_iter().map(HarmEvents));
     plan.calls_per_incident = pick(&[2, 3, 10]);
     plan
 }
@@ -97,7 +132,12 @@ pub(super) fn erasure() -> Plan {
     plan.idle_streams = pick(&[0, 6, 6]);
     plan.streams = vec![KEPT; pick(&[1, 2]) + plan.idle_streams];
     plan.creates_on_use = true;
-    plan.actions = [vec![Append; 14], vec![Read; 3], subset(&[TrimOrSnapshot, Delete])].concat();
+    plan.actions = [
+        vec![Append; 14],
+        vec![Read; 3],
+        subset(&[TrimOrSnapshot, Delete]),
+    ]
+    .concat();
     plan.has_small_manifests = !one_in(10);
     plan.record_sizes = pick(&[&[20][..], &[20, 100, 900, 1_200]]);
     plan.bursts = 2..3;
@@ -106,8 +146,10 @@ pub(super) fn erasure() -> Plan {
     plan.pauses_ms = &[SECOND, 20 * MINUTE, 2 * DAY];
     plan.weak_keys = pick(&["data/", "manifest/", "journal/", "erasure", "due/"]);
     if !one_in(4) {
-        plan.feed =
-            Some(FeedConfig { retention_policy: Some(RetentionPolicy::Infinite), ..FeedConfig::default() });
+        plan.feed = Some(FeedConfig {
+            retention_policy: Some(RetentionPolicy::Infinite),
+            ..FeedConfig::default()
+        });
         plan.actions.push(ReadFeed);
     }
     if one_in(4) {
@@ -126,7 +168,14 @@ pub(super) fn erasure() -> Plan {
 /// Subscriptions of all types. In a quarter of the seeds, only receivers and workers fail.
 pub(super) fn subscriptions() -> Plan {
     let mut plan = Plan::random();
-    plan.streams = vec![if one_in(3) { Kind::S2(RetentionPolicy::Age(5)) } else { KEPT }, KEPT];
+    plan.streams = vec![
+        if one_in(3) {
+            Kind::S2(RetentionPolicy::Age(5))
+        } else {
+            KEPT
+        },
+        KEPT,
+    ];
     plan.actions = vec![Append; 8];
     plan.has_cold_readers = false;
     plan.record_sizes = &[0, 20];
@@ -168,9 +217,11 @@ fn with_events(plan: Plan) -> Plan {
     plan.tags = 12;
     if one_in(3) {
         // A chunk that returns after a cleanup would bring its erased content back.
-        let harms =
-            EventHarm::some().into_iter().filter(|harm| *harm != EventHarm::HideChunk || !plan.erases());
-        plan.incidents.extend(harms.map(HarmEvents).collect::<Vec<_>>());
+        let harms = EventHarm::some()
+            .into_iter()
+            .filter(|harm| *harm != EventHarm::HideChunk || !plan.erases());
+        plan.incidents
+            .extend(harms.map(HarmEvents).collect::<Vec<_>>());
     }
     plan
 }
@@ -179,8 +230,10 @@ fn with_erasure(mut plan: Plan) -> Plan {
     if plan.streams[0].is_durable() {
         plan.streams[0] = KEPT;
     }
-    plan.actions.extend([ErasePositions, Resend, Resend, Resend]);
-    plan.actions.extend(plan.cipher.is_none().then_some(EraseTag));
+    plan.actions
+        .extend([ErasePositions, Resend, Resend, Resend]);
+    plan.actions
+        .extend(plan.cipher.is_none().then_some(EraseTag));
     plan.actions.extend(one_in(3).then_some(DeleteAndErase));
     if plan.cipher.is_some() {
         plan.opening.retain(|incident| *incident != Erase);
@@ -192,18 +245,32 @@ fn with_subscriptions(plan: Plan) -> Plan {
     use SubscriptionJob::*;
     let mut plan = with_searches(plan);
     let feed = plan.feed.take().unwrap_or_default();
-    plan.feed = Some(FeedConfig { retention_policy: Some(RetentionPolicy::Infinite), ..feed });
+    plan.feed = Some(FeedConfig {
+        retention_policy: Some(RetentionPolicy::Infinite),
+        ..feed
+    });
     // A subscription needs its feed from the start, and ends with its feed or stream.
-    let endings: &[Action] =
-        if one_in(4) { &[] } else { &[Delete, DeleteAndErase, DeleteContainer, ReplaceFeed] };
+    let endings: &[Action] = if one_in(4) {
+        &[]
+    } else {
+        &[Delete, DeleteAndErase, DeleteContainer, ReplaceFeed]
+    };
     plan.actions.retain(|action| {
         !endings.contains(action) && !matches!(action, EnableFeed | Events(EventJob::Large))
     });
-    let jobs = [vec![AppendMessage; 4], vec![Work; 4], vec![DeleteMessages, Pause, Rewind, ParkOrResend]];
-    plan.actions.extend(jobs.concat().into_iter().map(Subscriptions));
+    let jobs = [
+        vec![AppendMessage; 4],
+        vec![Work; 4],
+        vec![DeleteMessages, Pause, Rewind, ParkOrResend],
+    ];
+    plan.actions
+        .extend(jobs.concat().into_iter().map(Subscriptions));
     // Servers that deliver are never idle, so long pauses would take long to simulate.
-    plan.pauses_ms =
-        if plan.has_only_failing_receivers() { &[20 * SECOND] } else { &[20 * SECOND, 5 * MINUTE] };
+    plan.pauses_ms = if plan.has_only_failing_receivers() {
+        &[20 * SECOND]
+    } else {
+        &[20 * SECOND, 5 * MINUTE]
+    };
     plan
 }
 
@@ -214,7 +281,9 @@ fn with_damage(mut plan: Plan) -> Plan {
     plan.requests_per_fault = plan.requests_per_fault.max(100);
     plan.actions.extend(one_in(3).then_some(Protect));
     plan.incidents.extend([HarmStore, Backup, Prune].repeat(3));
-    plan.incidents.extend([Repair, Repair, Restore, Restore, Verify, HarmBackup, Unmount]);
+    plan.incidents.extend([
+        Repair, Repair, Restore, Restore, Verify, HarmBackup, Unmount,
+    ]);
     plan.calls_per_incident = pick(&[3, 6]);
     plan.begins_with_appends = !plan.erases() || one_in(2);
     plan.bursts.end += u32::from(plan.begins_with_appends);

@@ -27,30 +27,47 @@ pub(super) const ORIGIN: &str = "origin";
 
 /// The body of a record, which is also a JSON value.
 pub(super) fn body(mark: Mark) -> String {
-    format!("\"{}{}\"", secret(mark as usize), ".".repeat(mark as usize % 10_000))
+    format!(
+        "\"{}{}\"",
+        secret(mark as usize),
+        ".".repeat(mark as usize % 10_000)
+    )
 }
 
 /// The marks in some bytes.
 pub(super) fn marks_in(bytes: &[u8]) -> Vec<Mark> {
     let text = String::from_utf8_lossy(bytes);
-    text.split("<secret ").skip(1).filter_map(|rest| rest.split_once('>')?.0.parse().ok()).collect()
+    text.split("<secret ")
+        .skip(1)
+        .filter_map(|rest| rest.split_once('>')?.0.parse().ok())
+        .collect()
 }
 
 pub(super) fn header_values<'a>(
     record: &'a SequencedRecord,
     name: &'a str,
 ) -> impl Iterator<Item = &'a [u8]> {
-    record.headers.iter().filter(move |header| header.name == name).map(|header| &*header.value)
+    record
+        .headers
+        .iter()
+        .filter(move |header| header.name == name)
+        .map(|header| &*header.value)
 }
 
 /// The mark of a record; `None` if it does not have the content that a client has sent.
 pub(super) fn mark(record: &SequencedRecord) -> Option<Mark> {
-    if record.headers.iter().any(|header| matches!(&header.value[..], b"trim" | b"fence")) {
+    if record
+        .headers
+        .iter()
+        .any(|header| matches!(&header.value[..], b"trim" | b"fence"))
+    {
         return Some(COMMAND);
     }
     match header_values(record, ORIGIN).next() {
         Some(origin) => marks_in(origin).pop(),
-        None => marks_in(&record.body).pop().filter(|mark| body(*mark) == record.body),
+        None => marks_in(&record.body)
+            .pop()
+            .filter(|mark| body(*mark) == record.body),
     }
 }
 
@@ -125,11 +142,17 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) fn tail(tail: u64) -> Self {
-        Self { tail: Some(tail), ..Self::default() }
+        Self {
+            tail: Some(tail),
+            ..Self::default()
+        }
     }
 
     pub(super) fn of(incarnation: Incarnation, tail: u64) -> Self {
-        Self { incarnation: Some(incarnation), ..Self::tail(tail) }
+        Self {
+            incarnation: Some(incarnation),
+            ..Self::tail(tail)
+        }
     }
 }
 
@@ -139,7 +162,8 @@ impl fmt::Debug for Status {
             self.incarnation.map(|incarnation| incarnation.to_string()),
             self.start.map(|start| format!("start {start}")),
             self.tail.map(|tail| format!("tail {tail}")),
-            self.is_closed.map(|is_closed| if is_closed { "closed" } else { "open" }.to_owned()),
+            self.is_closed
+                .map(|is_closed| if is_closed { "closed" } else { "open" }.to_owned()),
             self.snapshot.flatten().map(|at| format!("snapshot {at}")),
         ];
         f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
@@ -221,12 +245,17 @@ impl Call {
     }
 
     pub(super) fn may_delete(&self) -> bool {
-        self.request == Request::Delete && matches!(self.response, Response::Done(_) | Response::Unknown(_))
+        self.request == Request::Delete
+            && matches!(self.response, Response::Done(_) | Response::Unknown(_))
     }
 
     /// Whether the call has taken effect in this incarnation, or may have.
     pub(super) fn may_affect(&self, incarnation: Incarnation) -> bool {
-        let is_other = self.response.status().incarnation.is_some_and(|own| own != incarnation);
+        let is_other = self
+            .response
+            .status()
+            .incarnation
+            .is_some_and(|own| own != incarnation);
         matches!(self.response, Response::Done(_) | Response::Unknown(_)) && !is_other
     }
 
@@ -240,8 +269,18 @@ impl Call {
 
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { stream, request, response, began_ms, .. } = self;
-        let name = if *stream == BUCKET { "bucket".to_owned() } else { format!("s{stream}") };
+        let Self {
+            stream,
+            request,
+            response,
+            began_ms,
+            ..
+        } = self;
+        let name = if *stream == BUCKET {
+            "bucket".to_owned()
+        } else {
+            format!("s{stream}")
+        };
         write!(f, "{name} {request:?} of {}: {response:?}", time(*began_ms))
     }
 }
@@ -278,11 +317,17 @@ impl History {
     /// Notes a record. A position never has two.
     pub(super) fn note_record(&mut self, position: (Incarnation, u64), mark: Mark) {
         let known = *self.records.entry(position).or_insert(mark);
-        assert!(known == mark || self.is_rewritten, "two records at {position:?}: {known} and {mark}");
+        assert!(
+            known == mark || self.is_rewritten,
+            "two records at {position:?}: {known} and {mark}"
+        );
     }
 
     pub(super) fn note_timestamp(&mut self, position: (Incarnation, u64), timestamp: u64) {
         let known = *self.timestamps.entry(position).or_insert(timestamp);
-        assert!(known == timestamp || self.is_rewritten, "two timestamps at {position:?}");
+        assert!(
+            known == timestamp || self.is_rewritten,
+            "two timestamps at {position:?}"
+        );
     }
 }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leat::SequencedRecord;
 
-use super::history::{COMMAND, Call, Clause, History, Mark, Request, Response, header_values, mark};
+use super::history::{
+    COMMAND, Call, Clause, History, Mark, Request, Response, header_values, mark,
+};
 use super::plan::{AGE_ERROR_MS_MAX, Action, Incident, Kind, Plan};
 use super::{MINUTE, SECOND};
 
@@ -75,7 +77,9 @@ impl Erasure {
     fn selects(&self, tags: &[String], position: Option<u64>) -> bool {
         match &self.wanted {
             Wanted::Tag(tag) => tags.contains(tag),
-            Wanted::Positions(positions) => position.is_none_or(|position| positions.contains(&position)),
+            Wanted::Positions(positions) => {
+                position.is_none_or(|position| positions.contains(&position))
+            }
             Wanted::Everything => true,
         }
     }
@@ -109,7 +113,10 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn new(plan: &Plan) -> Self {
-        Self { safe_since_ms: (0..plan.streams.len()).map(|stream| (stream, 0)).collect(), ..Self::default() }
+        Self {
+            safe_since_ms: (0..plan.streams.len()).map(|stream| (stream, 0)).collect(),
+            ..Self::default()
+        }
     }
 
     pub(super) fn is_intact(&self) -> bool {
@@ -119,13 +126,27 @@ impl Ledger {
     /// Returns the mark of a new record.
     pub(super) fn add(&mut self, stream: usize, terms: Terms, size: u32, at_ms: u64) -> Mark {
         let mark = (self.sent.len() as u32 + 1) * 10_000 + size;
-        self.sent.insert(mark, Sent { stream, terms, at_ms, ack: None });
+        self.sent.insert(
+            mark,
+            Sent {
+                stream,
+                terms,
+                at_ms,
+                ack: None,
+            },
+        );
         mark
     }
 
     /// The acknowledged records of a stream, in the order in which they were made.
-    pub(super) fn acknowledged(&self, stream: usize) -> impl DoubleEndedIterator<Item = (Mark, Ack)> {
-        let own = self.sent.iter().filter(move |(_, sent)| sent.stream == stream);
+    pub(super) fn acknowledged(
+        &self,
+        stream: usize,
+    ) -> impl DoubleEndedIterator<Item = (Mark, Ack)> {
+        let own = self
+            .sent
+            .iter()
+            .filter(move |(_, sent)| sent.stream == stream);
         own.filter_map(|(mark, sent)| Some((*mark, sent.ack?)))
     }
 
@@ -136,8 +157,11 @@ impl Ledger {
         let mut erased = Vec::new();
         for (mark, ack) in self.acknowledged(erasure.stream) {
             let sent = &self.sent[&mark];
-            let mut deletions = history.calls_of(sent.stream).filter(|call| call.may_delete());
-            let is_same_stream = self.is_intact() && !deletions.any(|call| call.ended_ms >= sent.at_ms);
+            let mut deletions = history
+                .calls_of(sent.stream)
+                .filter(|call| call.may_delete());
+            let is_same_stream =
+                self.is_intact() && !deletions.any(|call| call.ended_ms >= sent.at_ms);
             // A position means the record that the stream has there at the time of the request.
             let is_meant = is_same_stream || !matches!(erasure.wanted, Wanted::Positions(_));
             if is_meant
@@ -160,20 +184,34 @@ impl Ledger {
 
     /// Checks that a record is erased if it must be, and only if it may be. Returns its mark if it has its content.
     pub(super) fn see(&mut self, plan: &Plan, sighting: &Sighting<'_>) -> Option<Mark> {
-        let Sighting { stream, position, record, began_ms } = *sighting;
+        let Sighting {
+            stream,
+            position,
+            record,
+            began_ms,
+        } = *sighting;
         let text = |value| String::from_utf8_lossy(value).into_owned();
         let tags: Vec<_> = header_values(record, "tag").map(text).collect();
         let id = header_values(record, "id").find_map(|id| text(id).parse::<Mark>().ok());
         let sent_ms = id.map_or(0, |mark| self.sent[&mark].at_ms);
-        let mut erasures = self.erasures.iter().filter(|erasure| erasure.may_reach(stream, sent_ms));
+        let mut erasures = self
+            .erasures
+            .iter()
+            .filter(|erasure| erasure.may_reach(stream, sent_ms));
         let may_be_erased = erasures.any(|erasure| erasure.selects(&tags, Some(position)));
         if header_values(record, "leat-erased").next().is_some() {
             assert!(may_be_erased, "nobody has erased {record:?} of s{stream}");
-            assert!(record.body.is_empty() && mark(record).is_none(), "{record:?} is erased in part");
+            assert!(
+                record.body.is_empty() && mark(record).is_none(),
+                "{record:?} is erased in part"
+            );
             if let Some(mark) = id {
                 let terms = &self.sent[&mark].terms;
                 let has_type = header_values(record, "type").eq([terms.event_type.as_bytes()]);
-                assert!(has_type && tags == terms.tags, "{record:?} has lost its terms {terms:?}");
+                assert!(
+                    has_type && tags == terms.tags,
+                    "{record:?} has lost its terms {terms:?}"
+                );
                 // Its erasure may not have reached the copies yet.
                 self.erased_ms.entry(mark).or_insert(u64::MAX);
             }
@@ -188,7 +226,10 @@ impl Ledger {
             return None;
         };
         // A repair can return content for a moment, and a server may know nothing of a loss.
-        let is_in_time = self.erased_ms.get(&mark).is_none_or(|erased_ms| began_ms <= *erased_ms);
+        let is_in_time = self
+            .erased_ms
+            .get(&mark)
+            .is_none_or(|erased_ms| began_ms <= *erased_ms);
         assert!(
             is_in_time || self.soundness == Soundness::Damaged,
             "a later read has the erased record {mark}"
@@ -201,17 +242,29 @@ impl Ledger {
         let is_left = |mark: &&Mark| {
             let sent = &self.sent[mark];
             let position = sent.ack.map(|ack| ack.position);
-            let mut erasures = self.erasures.iter().filter(|it| it.may_reach(sent.stream, sent.at_ms));
+            let mut erasures = self
+                .erasures
+                .iter()
+                .filter(|it| it.may_reach(sent.stream, sent.at_ms));
             let age_ms = (now_ms + AGE_ERROR_MS_MAX).saturating_sub(sent.at_ms);
             let is_kept = match plan.streams[sent.stream] {
-                Kind::S2(retention) => retention.age_secs().is_none_or(|secs| age_ms < secs * SECOND),
+                Kind::S2(retention) => retention
+                    .age_secs()
+                    .is_none_or(|secs| age_ms < secs * SECOND),
                 Kind::Durable { idle_ms, .. } => idle_ms.is_none_or(|idle_ms| age_ms < idle_ms),
             };
             is_kept
                 && !erasures.any(|erasure| erasure.selects(&sent.terms.tags, position))
-                && !history.calls_of(sent.stream).any(|call| may_remove(plan, call, sent, age_ms))
+                && !history
+                    .calls_of(sent.stream)
+                    .any(|call| may_remove(plan, call, sent, age_ms))
         };
-        marks.iter().filter(|mark| **mark != COMMAND).filter(is_left).copied().collect()
+        marks
+            .iter()
+            .filter(|mark| **mark != COMMAND)
+            .filter(is_left)
+            .copied()
+            .collect()
     }
 
     /// The acknowledged records that the store must have, unless they were removed.
@@ -220,7 +273,11 @@ impl Ledger {
             let since_ms = self.safe_since_ms.get(&sent.stream);
             sent.ack.is_some() && since_ms.is_some_and(|since_ms| sent.at_ms >= *since_ms)
         };
-        self.sent.iter().filter(|(_, sent)| is_safe(sent)).map(|(mark, _)| *mark).collect()
+        self.sent
+            .iter()
+            .filter(|(_, sent)| is_safe(sent))
+            .map(|(mark, _)| *mark)
+            .collect()
     }
 
     /// The store must keep what is appended to a stream from now on.
@@ -240,12 +297,18 @@ fn may_remove(plan: &Plan, call: &Call, sent: &Sent, age_ms: u64) -> bool {
         return false;
     }
     // A basin is deleted in the background, and a frozen process sends its request later.
-    let may_linger =
-        plan.actions.contains(&Action::DeleteContainer) || plan.incidents.contains(&Incident::Freeze);
-    let ended_ms = if may_linger { call.ended_ms } else { call.ended_ms.min(call.began_ms + 2 * MINUTE) };
+    let may_linger = plan.actions.contains(&Action::DeleteContainer)
+        || plan.incidents.contains(&Incident::Freeze);
+    let ended_ms = if may_linger {
+        call.ended_ms
+    } else {
+        call.ended_ms.min(call.began_ms + 2 * MINUTE)
+    };
     let below = match &call.request {
         Request::Configure(_, retention) => {
-            return retention.age_secs().is_some_and(|secs| secs * SECOND <= age_ms);
+            return retention
+                .age_secs()
+                .is_some_and(|secs| secs * SECOND <= age_ms);
         }
         Request::Delete => u64::MAX,
         Request::Snapshot(at) => *at,

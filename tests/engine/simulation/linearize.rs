@@ -15,17 +15,28 @@ use super::plan::{Kind, Plan};
 const STEPS_MAX: usize = 200_000;
 
 pub(super) fn check(plan: &Plan, history: &History) {
-    for (&(incarnation, seq_num), mark) in history.records.iter().filter(|(_, mark)| **mark != COMMAND) {
-        let has_mark = |call: &&Call| call.batch().is_some_and(|batch| batch.records.contains(mark));
-        let call = history.calls.iter().find(has_mark).expect("a client has sent the record");
+    for (&(incarnation, seq_num), mark) in
+        history.records.iter().filter(|(_, mark)| **mark != COMMAND)
+    {
+        let has_mark = |call: &&Call| {
+            call.batch()
+                .is_some_and(|batch| batch.records.contains(mark))
+        };
+        let call = history
+            .calls
+            .iter()
+            .find(has_mark)
+            .expect("a client has sent the record");
         let may_be_stored = matches!(call.response, Response::Done(_) | Response::Unknown(_));
-        assert!(may_be_stored, "a refused record is at {seq_num} of {incarnation}: {call}");
+        assert!(
+            may_be_stored,
+            "a refused record is at {seq_num} of {incarnation}: {call}"
+        );
     }
     for stream in (0..plan.streams.len()).chain([BUCKET]) {
         let kind = plan.streams.get(stream).copied();
         let is_durable = kind.is_some_and(Kind::is_durable);
-        let forks =
-            |call: &Call| matches!(call.request, Request::Create(_, Some(fork)) if fork.source == stream);
+        let forks = |call: &Call| matches!(call.request, Request::Create(_, Some(fork)) if fork.source == stream);
         let model = Model {
             history,
             is_durable,
@@ -39,22 +50,49 @@ pub(super) fn check(plan: &Plan, history: &History) {
 }
 
 fn linearize(model: &Model<'_>, stream: usize) -> Result<(), String> {
-    let calls = model.history.calls_of(stream).filter(|call| !matches!(call.response, Response::Failed(_)));
+    let calls = model
+        .history
+        .calls_of(stream)
+        .filter(|call| !matches!(call.response, Response::Failed(_)));
     let (mut unknown, mut answered): (Vec<_>, Vec<_>) = calls.partition(|call| call.is_unknown());
     unknown.retain(|call| {
-        !matches!(call.request, Request::CheckTail | Request::Read { .. } | Request::Configure(..))
+        !matches!(
+            call.request,
+            Request::CheckTail | Request::Read { .. } | Request::Configure(..)
+        )
     });
     answered.sort_by_key(|call| call.ended_ms);
-    let (left, start): (Vec<_>, _) = ((0..answered.len()).collect(), State::Absent { reserved_ms: 0 });
+    let (left, start): (Vec<_>, _) = (
+        (0..answered.len()).collect(),
+        State::Absent { reserved_ms: 0 },
+    );
     let furthest = (left.clone(), start.clone());
-    let mut search = Search { model, answered, unknown, tried: HashMap::new(), steps: 0, furthest };
+    let mut search = Search {
+        model,
+        answered,
+        unknown,
+        tried: HashMap::new(),
+        steps: 0,
+        furthest,
+    };
     if search.completes(&start, &left, 0) {
         return Ok(());
     }
     let (left, state) = &search.furthest;
-    let verdict = if search.steps > STEPS_MAX { "no order was found in time" } else { "not linearizable" };
-    let next: Vec<_> = left.iter().take(4).map(|call| search.answered[*call].to_string()).collect();
-    Err(format!("{verdict}: the longest order ends with {state:?} before\n  {}", next.join("\n  ")))
+    let verdict = if search.steps > STEPS_MAX {
+        "no order was found in time"
+    } else {
+        "not linearizable"
+    };
+    let next: Vec<_> = left
+        .iter()
+        .take(4)
+        .map(|call| search.answered[*call].to_string())
+        .collect();
+    Err(format!(
+        "{verdict}: the longest order ends with {state:?} before\n  {}",
+        next.join("\n  ")
+    ))
 }
 
 struct Search<'a> {
@@ -75,7 +113,10 @@ impl Search<'_> {
             return true;
         }
         self.steps += 1;
-        let tried = self.tried.entry((left.to_vec(), state.clone())).or_default();
+        let tried = self
+            .tried
+            .entry((left.to_vec(), state.clone()))
+            .or_default();
         if self.steps > STEPS_MAX || tried.iter().any(|earlier| earlier & !used == 0) {
             return false;
         }
@@ -89,8 +130,10 @@ impl Search<'_> {
             if call.began_ms > outlook.now_ms {
                 continue;
             }
-            let (next, rest) =
-                (self.model.step(state, call, &outlook), [&left[..at], &left[at + 1..]].concat());
+            let (next, rest) = (
+                self.model.step(state, call, &outlook),
+                [&left[..at], &left[at + 1..]].concat(),
+            );
             // Nothing is gained by postponing a call that never changes anything.
             let is_s2_read = matches!(call.request, Request::Read { .. }) && !self.model.is_durable;
             let is_passive = call.request == Request::CheckTail
@@ -103,38 +146,62 @@ impl Search<'_> {
         }
         // After a deletion that comes too early, the search tries all ways to rebuild the stream from unknown calls.
         moves.sort_by_key(|(next, _)| matches!(next, State::Absent { .. }));
-        if moves
-            .iter()
-            .any(|(next, rest)| !self.ends_early(state, next, rest) && self.completes(next, rest, used))
-        {
+        if moves.iter().any(|(next, rest)| {
+            !self.ends_early(state, next, rest) && self.completes(next, rest, used)
+        }) {
             return true;
         }
-        (0..self.unknown.len()).filter(|index| used & 1 << index == 0).any(|index| {
-            let call = self.unknown[index];
-            call.began_ms <= outlook.now_ms
-                && self.model.step(state, call, &outlook).iter().any(|next| {
-                    !self.ends_early(state, next, left)
-                        && has_room(call, next, &outlook)
-                        && self.completes(next, left, used | 1 << index)
-                })
-        })
+        (0..self.unknown.len())
+            .filter(|index| used & 1 << index == 0)
+            .any(|index| {
+                let call = self.unknown[index];
+                call.began_ms <= outlook.now_ms
+                    && self.model.step(state, call, &outlook).iter().any(|next| {
+                        !self.ends_early(state, next, left)
+                            && has_room(call, next, &outlook)
+                            && self.completes(next, left, used | 1 << index)
+                    })
+            })
     }
 
     fn outlook(&self, left: &[usize]) -> Outlook {
         let calls = left.iter().map(|call| self.answered[*call]);
-        let named = calls.clone().find(|call| call.response.status().incarnation.is_some());
+        let named = calls
+            .clone()
+            .find(|call| call.response.status().incarnation.is_some());
         let named_ms = named.map_or(u64::MAX, |call| call.ended_ms);
         let next: Vec<_> = calls.filter(|call| call.began_ms <= named_ms).collect();
-        let mut incarnations: Vec<_> =
-            next.iter().filter_map(|call| call.response.status().incarnation).collect();
+        let mut incarnations: Vec<_> = next
+            .iter()
+            .filter_map(|call| call.response.status().incarnation)
+            .collect();
         incarnations.dedup();
         let with_tail = |incarnation| {
-            let own =
-                |call: &&&Call| call.response.status().incarnation.is_none_or(|own| Some(own) == incarnation);
-            (incarnation, next.iter().filter(own).map(|call| tail_needed(call)).max().unwrap_or(0))
+            let own = |call: &&&Call| {
+                call.response
+                    .status()
+                    .incarnation
+                    .is_none_or(|own| Some(own) == incarnation)
+            };
+            (
+                incarnation,
+                next.iter()
+                    .filter(own)
+                    .map(|call| tail_needed(call))
+                    .max()
+                    .unwrap_or(0),
+            )
         };
-        let incarnations = incarnations.into_iter().map(Some).chain([None]).map(with_tail).collect();
-        Outlook { now_ms: self.answered[left[0]].ended_ms, incarnations }
+        let incarnations = incarnations
+            .into_iter()
+            .map(Some)
+            .chain([None])
+            .map(with_tail)
+            .collect();
+        Outlook {
+            now_ms: self.answered[left[0]].ended_ms,
+            incarnations,
+        }
     }
 
     /// Whether a step ends an incarnation that a later response names.
@@ -144,23 +211,33 @@ impl Search<'_> {
             State::Absent { .. } => None,
         };
         let ended = incarnation(state).filter(|own| Some(*own) != incarnation(next));
-        ended.is_some() && left.iter().any(|call| self.answered[*call].response.status().incarnation == ended)
+        ended.is_some()
+            && left
+                .iter()
+                .any(|call| self.answered[*call].response.status().incarnation == ended)
     }
 }
 
 /// The highest tail that may be needed to explain a response.
 fn tail_needed(call: &Call) -> u64 {
     let status = call.response.status();
-    status.tail.unwrap_or(match (&call.request, call.batch().and_then(|batch| batch.clauses.last())) {
-        (Request::CopyTo { end, .. }, _) => *end,
-        (_, Some(Clause::AtTail(tail))) => tail + 1,
-        _ => status.start.or(status.snapshot.flatten()).unwrap_or(0),
-    })
+    status.tail.unwrap_or(
+        match (
+            &call.request,
+            call.batch().and_then(|batch| batch.clauses.last()),
+        ) {
+            (Request::CopyTo { end, .. }, _) => *end,
+            (_, Some(Clause::AtTail(tail))) => tail + 1,
+            _ => status.start.or(status.snapshot.flatten()).unwrap_or(0),
+        },
+    )
 }
 
 /// Whether one of the next responses can show the effect of an unknown call. Otherwise it can as well take effect later.
 fn has_room(call: &Call, next: &State, outlook: &Outlook) -> bool {
-    let (Request::Append(batch), State::Live(stream)) = (&call.request, next) else { return true };
+    let (Request::Append(batch), State::Live(stream)) = (&call.request, next) else {
+        return true;
+    };
     let first = stream.tail() - batch.records.len() as u64;
     let is_needed = |&(own, tail): &(Option<Incarnation>, u64)| {
         (own.is_none() || own == stream.incarnation) && first < tail
@@ -172,26 +249,71 @@ fn has_room(call: &Call, next: &State, outlook: &Outlook) -> bool {
 #[test]
 fn stale_lost_and_repeated_appends_are_not_linearizable() {
     let tail = |tail| Response::Done(Status::of(Incarnation::from_bytes([1; 16]), tail));
-    let call =
-        |request, response, began_ms, ended_ms| Call { stream: 0, request, response, began_ms, ended_ms };
-    let append = |mark| Request::Append(Batch { records: vec![mark], clauses: Vec::new() });
+    let call = |request, response, began_ms, ended_ms| Call {
+        stream: 0,
+        request,
+        response,
+        began_ms,
+        ended_ms,
+    };
+    let append = |mark| {
+        Request::Append(Batch {
+            records: vec![mark],
+            clauses: Vec::new(),
+        })
+    };
     let check_tail = |seen, at_ms| call(Request::CheckTail, tail(seen), at_ms, at_ms + 1);
     let is_linearizable = |calls: &[Call]| {
         let first = [
             call(Request::Create(Batch::default(), None), tail(0), 0, 1),
             call(append(10_000), tail(1), 10, 20),
-            call(append(20_000), Response::Unknown(String::new()), 30, u64::MAX),
+            call(
+                append(20_000),
+                Response::Unknown(String::new()),
+                30,
+                u64::MAX,
+            ),
         ];
-        let history = &History { calls: [&first, calls].concat(), ..History::default() };
-        let (is_durable, idle_ms, is_created_on_use, may_have_forks, reads_renew) = Default::default();
-        linearize(&Model { history, is_durable, idle_ms, is_created_on_use, may_have_forks, reads_renew }, 0)
-            .is_ok()
+        let history = &History {
+            calls: [&first, calls].concat(),
+            ..History::default()
+        };
+        let (is_durable, idle_ms, is_created_on_use, may_have_forks, reads_renew) =
+            Default::default();
+        linearize(
+            &Model {
+                history,
+                is_durable,
+                idle_ms,
+                is_created_on_use,
+                may_have_forks,
+                reads_renew,
+            },
+            0,
+        )
+        .is_ok()
     };
-    assert!(is_linearizable(&[check_tail(0, 15), check_tail(1, 40), check_tail(2, 50)]));
+    assert!(is_linearizable(&[
+        check_tail(0, 15),
+        check_tail(1, 40),
+        check_tail(2, 50)
+    ]));
     assert!(!is_linearizable(&[check_tail(0, 25)]), "stale");
-    assert!(!is_linearizable(&[check_tail(2, 25)]), "seen before it was sent");
-    assert!(!is_linearizable(&[check_tail(2, 40), check_tail(1, 50)]), "lost");
+    assert!(
+        !is_linearizable(&[check_tail(2, 25)]),
+        "seen before it was sent"
+    );
+    assert!(
+        !is_linearizable(&[check_tail(2, 40), check_tail(1, 50)]),
+        "lost"
+    );
     assert!(!is_linearizable(&[check_tail(3, 40)]), "repeated");
-    assert!(!is_linearizable(&[call(append(30_000), tail(1), 10, 20)]), "one position twice");
-    assert!(!is_linearizable(&[call(Request::CheckTail, Response::Absent, 40, 41)]), "gone");
+    assert!(
+        !is_linearizable(&[call(append(30_000), tail(1), 10, 20)]),
+        "one position twice"
+    );
+    assert!(
+        !is_linearizable(&[call(Request::CheckTail, Response::Absent, 40, 41)]),
+        "gone"
+    );
 }

@@ -68,13 +68,17 @@ fn run(plan: fn() -> Plan, seed: u64, trace: Trace) {
 
 /// The seeds in `LEAT_SEEDS`, or else the fixed ones.
 fn seeds(fixed: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("LEAT_SEEDS") else { return fixed };
+    let Ok(text) = std::env::var("LEAT_SEEDS") else {
+        return fixed;
+    };
     let seeds = match text.split_once("..") {
         Some((from, to)) => from.parse().and_then(|from| Ok(from..to.parse()?)),
         None => text.parse().map(|seed: u64| seed..seed + 1),
     };
     let seeds = seeds.ok().filter(|seeds| !seeds.is_empty());
-    seeds.unwrap_or_else(|| panic!("expected a seed such as `7` or a range such as `0..1000`, got `{text}`"))
+    seeds.unwrap_or_else(|| {
+        panic!("expected a seed such as `7` or a range such as `0..1000`, got `{text}`")
+    })
 }
 
 #[allow(clippy::print_stderr, reason = "names the seeds that fail")]
@@ -83,13 +87,21 @@ fn check_seeds(subset: &str, plan: fn() -> Plan, fixed: Range<u64>) {
     let count = seeds.end - seeds.start;
     let mut failed = Vec::new();
     for seed in seeds {
-        let trace = if count == 1 { Trace::Printed } else { Trace::Off };
+        let trace = if count == 1 {
+            Trace::Printed
+        } else {
+            Trace::Off
+        };
         if std::panic::catch_unwind(|| run(plan, seed, trace)).is_err() {
             eprintln!("seed {seed} failed; replay it with `just simulate {seed} {subset}`");
             failed.push(seed);
         }
     }
-    assert!(failed.is_empty(), "{} of {count} seeds failed: {failed:?}", failed.len());
+    assert!(
+        failed.is_empty(),
+        "{} of {count} seeds failed: {failed:?}",
+        failed.len()
+    );
 }
 
 /// Makes a test for each function of `features`, with the seeds that `cargo test` runs.
@@ -114,7 +126,10 @@ subsets! {
 }
 
 #[test]
-#[cfg_attr(not(tokio_unstable), ignore = "tokio can only be seeded with `--cfg tokio_unstable`")]
+#[cfg_attr(
+    not(tokio_unstable),
+    ignore = "tokio can only be seeded with `--cfg tokio_unstable`"
+)]
 fn a_seed_gives_the_same_trace_twice() {
     let trace = |seed| {
         let (sender, lines) = std::sync::mpsc::channel();
@@ -125,7 +140,11 @@ fn a_seed_gives_the_same_trace_twice() {
     for seed in seeds(0..100).step_by(7) {
         let first = trace(seed);
         let second = trace(seed);
-        assert_eq!(first.iter().zip(&second).find(|(a, b)| a != b), None, "seed {seed}");
+        assert_eq!(
+            first.iter().zip(&second).find(|(a, b)| a != b),
+            None,
+            "seed {seed}"
+        );
         assert_eq!(first.len(), second.len(), "seed {seed}");
         assert!(first != previous, "seed {seed} has no trace of its own");
         previous = first;

@@ -3,7 +3,9 @@
 use leat::types::id::Incarnation;
 use leat::types::limits::PRODUCER_AGE_MS_MIN;
 
-use super::history::{Batch, Call, Clause, Fork, History, Mark, Refusal, Request, Response, Status};
+use super::history::{
+    Batch, Call, Clause, Fork, History, Mark, Refusal, Request, Response, Status,
+};
 use super::plan::AGE_ERROR_MS_MAX;
 use super::workload::PRODUCERS;
 
@@ -44,22 +46,36 @@ impl Stream {
     }
 
     fn has_status(&self, status: Status) -> bool {
-        status.incarnation.is_none_or(|incarnation| Some(incarnation) == self.incarnation)
+        status
+            .incarnation
+            .is_none_or(|incarnation| Some(incarnation) == self.incarnation)
             && status.tail.is_none_or(|tail| tail == self.tail())
-            && status.start.zip(self.start).is_none_or(|(start, own)| start == own)
-            && status.is_closed.is_none_or(|is_closed| is_closed == self.is_closed)
-            && status.snapshot.is_none_or(|snapshot| snapshot == self.snapshot)
+            && status
+                .start
+                .zip(self.start)
+                .is_none_or(|(start, own)| start == own)
+            && status
+                .is_closed
+                .is_none_or(|is_closed| is_closed == self.is_closed)
+            && status
+                .snapshot
+                .is_none_or(|snapshot| snapshot == self.snapshot)
     }
 
     /// The first reason to refuse a batch.
     fn refusal(&self, batch: &Batch) -> Option<Refusal> {
         let even_if_closed = |clause: &Clause| match *clause {
-            Clause::InIncarnation(wanted) if Some(wanted) != self.incarnation => Some(Refusal::Position),
-            Clause::Producer { id, epoch: sent_epoch, seq: sent } => match self.producers[id]? {
+            Clause::InIncarnation(wanted) if Some(wanted) != self.incarnation => {
+                Some(Refusal::Position)
+            }
+            Clause::Producer {
+                id,
+                epoch: sent_epoch,
+                seq: sent,
+            } => match self.producers[id]? {
                 (epoch, ..) if sent_epoch < epoch => Some(Refusal::StaleEpoch(epoch)),
-                (epoch, seq, _) => {
-                    (sent_epoch == epoch && sent <= seq).then_some(Refusal::Duplicate { epoch, seq })
-                }
+                (epoch, seq, _) => (sent_epoch == epoch && sent <= seq)
+                    .then_some(Refusal::Duplicate { epoch, seq }),
             },
             _ => None,
         };
@@ -69,13 +85,18 @@ impl Stream {
             Clause::Token(token) if token != self.token => Some(Refusal::Token(self.token)),
             Clause::WriterSeq(seq) if Some(seq) <= self.writer_seq => Some(Refusal::WriterSeq),
             Clause::Producer { id, epoch, seq } => {
-                let expected = self.producers[id].filter(|last| last.0 == epoch).map_or(0, |last| last.1 + 1);
+                let expected = self.producers[id]
+                    .filter(|last| last.0 == epoch)
+                    .map_or(0, |last| last.1 + 1);
                 (seq != expected).then_some(Refusal::ProducerGap { expected })
             }
             _ => None,
         };
-        let first =
-            batch.clauses.iter().find_map(even_if_closed).or(self.is_closed.then_some(Refusal::Closed));
+        let first = batch
+            .clauses
+            .iter()
+            .find_map(even_if_closed)
+            .or(self.is_closed.then_some(Refusal::Closed));
         first.or_else(|| batch.clauses.iter().find_map(if_open))
     }
 
@@ -85,7 +106,9 @@ impl Stream {
         for clause in &batch.clauses {
             match *clause {
                 Clause::Fence(token) => self.token = token,
-                Clause::Producer { id, epoch, seq } => self.producers[id] = Some((epoch, seq, at_ms)),
+                Clause::Producer { id, epoch, seq } => {
+                    self.producers[id] = Some((epoch, seq, at_ms))
+                }
                 Clause::WriterSeq(seq) => self.writer_seq = Some(seq),
                 Clause::Close => self.is_closed = true,
                 _ => {}
@@ -121,7 +144,8 @@ impl Model<'_> {
         match state {
             State::Live(stream) => {
                 next.extend(self.step_live(stream.clone(), call));
-                if let Some([Clause::Producer { id, .. }, ..]) = call.batch().map(|batch| &batch.clauses[..])
+                if let Some([Clause::Producer { id, .. }, ..]) =
+                    call.batch().map(|batch| &batch.clauses[..])
                     && stream.producers[*id]
                         .is_some_and(|(.., at_ms)| has_passed(at_ms + PRODUCER_AGE_MS_MIN))
                 {
@@ -130,7 +154,10 @@ impl Model<'_> {
                     next.extend(self.step_live(forgetful, call));
                 }
                 // Each process decides by its own clock whether a stream has expired.
-                if self.idle_ms.is_some_and(|idle_ms| has_passed(stream.used_ms + idle_ms)) {
+                if self
+                    .idle_ms
+                    .is_some_and(|idle_ms| has_passed(stream.used_ms + idle_ms))
+                {
                     next.extend(self.finds_nothing(call).then(|| state.clone()));
                     next.extend(self.create(call, outlook));
                 }
@@ -148,8 +175,15 @@ impl Model<'_> {
                     next.extend(self.create(call, outlook));
                 }
                 if self.is_created_on_use {
-                    let new =
-                        |&(incarnation, _)| self.step_live(Stream { incarnation, ..Stream::default() }, call);
+                    let new = |&(incarnation, _)| {
+                        self.step_live(
+                            Stream {
+                                incarnation,
+                                ..Stream::default()
+                            },
+                            call,
+                        )
+                    };
                     next.extend(outlook.incarnations.iter().filter_map(new));
                 }
             }
@@ -164,18 +198,33 @@ impl Model<'_> {
     }
 
     fn create(&self, call: &Call, outlook: &Outlook) -> Vec<State> {
-        let Request::Create(batch, fork) = &call.request else { return Vec::new() };
+        let Request::Create(batch, fork) = &call.request else {
+            return Vec::new();
+        };
         let mut next = Vec::new();
         for &(incarnation, tail_max) in &outlook.incarnations {
             let inherited = match *fork {
                 None => 0..=0,
-                Some(Fork { at: Some(at), beyond, .. }) => at + beyond..=at + beyond,
+                Some(Fork {
+                    at: Some(at),
+                    beyond,
+                    ..
+                }) => at + beyond..=at + beyond,
                 Some(Fork { at: None, .. }) => 0..=tail_max,
             };
             for count in inherited.rev() {
-                let start = if fork.is_some() { call.response.status().start } else { Some(0) };
+                let start = if fork.is_some() {
+                    call.response.status().start
+                } else {
+                    Some(0)
+                };
                 let records = vec![INHERITED; count as usize];
-                let mut stream = Stream { incarnation, records, start, ..Stream::default() };
+                let mut stream = Stream {
+                    incarnation,
+                    records,
+                    start,
+                    ..Stream::default()
+                };
                 stream.append(batch, call.began_ms);
                 next.extend(self.respond(stream, call, None));
             }
@@ -200,18 +249,29 @@ impl Model<'_> {
                 (stream.start, stream.snapshot) = (Some(at), Some(at));
                 stream.used_ms = stream.used_ms.max(call.began_ms);
             }
-            Request::Read { .. } if self.reads_renew => stream.used_ms = stream.used_ms.max(call.began_ms),
+            Request::Read { .. } if self.reads_renew => {
+                stream.used_ms = stream.used_ms.max(call.began_ms)
+            }
             Request::CopyTo { fork, end } => {
-                if end > stream.tail() || !(0..end).all(|seq_num| self.was_seen_in(fork, &stream, seq_num)) {
+                if end > stream.tail()
+                    || !(0..end).all(|seq_num| self.was_seen_in(fork, &stream, seq_num))
+                {
                     return None;
                 }
-                let uses =
-                    self.history.calls.iter().filter(|call| call.response.status().incarnation == Some(fork));
-                stream.forked_ms = uses.map(|call| call.began_ms).fold(stream.forked_ms, u64::max);
+                let uses = self
+                    .history
+                    .calls
+                    .iter()
+                    .filter(|call| call.response.status().incarnation == Some(fork));
+                stream.forked_ms = uses
+                    .map(|call| call.began_ms)
+                    .fold(stream.forked_ms, u64::max);
             }
             Request::Delete => {
                 let reserved_ms = stream.forked_ms;
-                return self.respond(stream, call, None).map(|_| State::Absent { reserved_ms });
+                return self
+                    .respond(stream, call, None)
+                    .map(|_| State::Absent { reserved_ms });
             }
             _ => {}
         }
@@ -225,11 +285,17 @@ impl Model<'_> {
             Response::Refused(why, _) => refusal == Some(why),
             _ => false,
         };
-        let added = call.batch().filter(|_| refusal.is_none()).map_or(0, |batch| batch.records.len() as u64);
-        let was_seen =
-            |own| (stream.tail() - added..stream.tail()).all(|at| self.was_seen_in(own, &stream, at));
-        (is_same && stream.has_status(call.response.status()) && stream.incarnation.is_none_or(was_seen))
-            .then_some(State::Live(stream))
+        let added = call
+            .batch()
+            .filter(|_| refusal.is_none())
+            .map_or(0, |batch| batch.records.len() as u64);
+        let was_seen = |own| {
+            (stream.tail() - added..stream.tail()).all(|at| self.was_seen_in(own, &stream, at))
+        };
+        (is_same
+            && stream.has_status(call.response.status())
+            && stream.incarnation.is_none_or(was_seen))
+        .then_some(State::Live(stream))
     }
 
     /// Whether clients have seen this record of a stream, or nothing, at the same position of an incarnation.
@@ -239,6 +305,7 @@ impl Model<'_> {
             INHERITED => stream.incarnation.and_then(seen),
             mark => Some(mark),
         };
-        own.zip(seen(incarnation)).is_none_or(|(own, seen)| own == seen)
+        own.zip(seen(incarnation))
+            .is_none_or(|(own, seen)| own == seen)
     }
 }

@@ -27,8 +27,11 @@ pub(super) const SHARED_SKEW_MS_MAX: u64 = 10 * SECOND;
 /// Largest error of an age, which is the difference between two clocks. Includes the delays of trims and of retention.
 pub(super) const AGE_ERROR_MS_MAX: u64 = 4 * SKEW_MS_MAX + MINUTE;
 /// Retentions with three different data classes.
-pub(super) const RETENTIONS: [RetentionPolicy; 3] =
-    [RetentionPolicy::Age(86_400), RetentionPolicy::Age(20 * 86_400), RetentionPolicy::Infinite];
+pub(super) const RETENTIONS: [RetentionPolicy; 3] = [
+    RetentionPolicy::Age(86_400),
+    RetentionPolicy::Age(20 * 86_400),
+    RetentionPolicy::Infinite,
+];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Role {
@@ -221,14 +224,30 @@ impl Plan {
     /// The same with feeds. They are enabled before the first call, between calls, or after the last one.
     pub(super) fn with_feeds(mut self) -> Self {
         use Action::*;
-        let retention_policy = Some(if one_in(4) { RETENTIONS[0] } else { RetentionPolicy::Infinite });
+        let retention_policy = Some(if one_in(4) {
+            RETENTIONS[0]
+        } else {
+            RetentionPolicy::Infinite
+        });
         let (bodies, history) = (!one_in(6), one_in(2));
-        self.feed = Some(FeedConfig { bodies, history, retention_policy, ..FeedConfig::default() });
-        self.actions.extend(pick(&[&[][..], &[], &[EnableFeed], &[EnableFeed, ReplaceFeed]]));
-        self.actions.extend([ReadFeed, ReadFeed, FollowFeed].repeat(pick(&[0, 1, 1, 2, 3])));
+        self.feed = Some(FeedConfig {
+            bodies,
+            history,
+            retention_policy,
+            ..FeedConfig::default()
+        });
+        self.actions.extend(pick(&[
+            &[][..],
+            &[],
+            &[EnableFeed],
+            &[EnableFeed, ReplaceFeed],
+        ]));
+        self.actions
+            .extend([ReadFeed, ReadFeed, FollowFeed].repeat(pick(&[0, 1, 1, 2, 3])));
         if one_in(2) {
             // With a wrong clock, little is promised about the order.
-            self.incidents.retain(|incident| *incident != Incident::ClockStep);
+            self.incidents
+                .retain(|incident| *incident != Incident::ClockStep);
         }
         if one_in(3) {
             let max_ms = pick(&[4 * SECOND, SHARED_SKEW_MS_MAX]) as i64;
@@ -243,7 +262,12 @@ impl Plan {
     /// Appends create so many streams that most stay short, and have no due marker.
     fn with_many_streams(self) -> Self {
         let streams = vec![Kind::S2(RetentionPolicy::Infinite); pick(&[6, 20])];
-        Self { streams, creates_on_use: true, has_express_store: self.has_express_store && one_in(3), ..self }
+        Self {
+            streams,
+            creates_on_use: true,
+            has_express_store: self.has_express_store && one_in(3),
+            ..self
+        }
     }
 
     /// A server gets appends for so many seconds in a row that it moves streams to a second journal.
@@ -251,7 +275,10 @@ impl Plan {
         self.roles[0] = Role::Server;
         self.actions.extend([Action::Append; 20]);
         Self {
-            journal: Some(JournalOptions { interval: JournalOptions::default().interval, ..eager() }),
+            journal: Some(JournalOptions {
+                interval: JournalOptions::default().interval,
+                ..eager()
+            }),
             creates_on_use: true,
             record_sizes: &[0, 20, 20, 100],
             appends_per_stray: pick(&[5, 30]),
@@ -267,7 +294,11 @@ impl Plan {
         use {Action::*, Incident::*};
         self.streams.truncate(1);
         Self {
-            roles: vec![Role::Server, Role::Function, pick(&[Role::Server, Role::Function])],
+            roles: vec![
+                Role::Server,
+                Role::Function,
+                pick(&[Role::Server, Role::Function]),
+            ],
             creates_on_use: true,
             conflicts_before_inbox: 2,
             journal: Some(eager()),
@@ -288,18 +319,63 @@ impl Plan {
         use {Action::*, Fault::*, Incident::*};
         let (durable_percent, is_json) = (pick(&[0, 0, 50, 100]), !one_in(3));
         let kind = |_| match fastrand::u32(..100) < durable_percent {
-            true => Kind::Durable { is_json, idle_ms: one_in(4).then(|| pick(&[2 * HOUR, 3 * DAY])) },
-            false => Kind::S2(if one_in(2) { RetentionPolicy::Infinite } else { pick(&RETENTIONS) }),
+            true => Kind::Durable {
+                is_json,
+                idle_ms: one_in(4).then(|| pick(&[2 * HOUR, 3 * DAY])),
+            },
+            false => Kind::S2(if one_in(2) {
+                RetentionPolicy::Infinite
+            } else {
+                pick(&RETENTIONS)
+            }),
         };
-        let frequent = subset(&[AppendAtTail, SessionOrProducer, FenceOrWriterSeq, ConfigureOrFork, Read]);
-        let rare = subset(&[TrimOrSnapshot, Close, Follow, Create, Delete, Delete, DeleteContainer]);
-        let role = |n| if one_in(if n == 0 { 8 } else { 3 }) { Role::Function } else { Role::Server };
+        let frequent = subset(&[
+            AppendAtTail,
+            SessionOrProducer,
+            FenceOrWriterSeq,
+            ConfigureOrFork,
+            Read,
+        ]);
+        let rare = subset(&[
+            TrimOrSnapshot,
+            Close,
+            Follow,
+            Create,
+            Delete,
+            Delete,
+            DeleteContainer,
+        ]);
+        let role = |n| {
+            if one_in(if n == 0 { 8 } else { 3 }) {
+                Role::Function
+            } else {
+                Role::Server
+            }
+        };
         let usual = JournalOptions::default();
         // Without an interval, entries seldom repeat earlier commits.
-        let merging = JournalOptions { interval: Duration::from_millis(1), ..eager() };
-        let always = JournalOptions { appends_min: 0, streams_min: 0, ..usual.clone() };
-        let (cut_off, delay) = (pick(&[CutOff, CutOff, PartlyCutOff]), pick(&[Congestion, HeldResponses]));
-        let faults = [RequestLost, ResponseLost, SlowRequest, SlowResponse, Late, Conflict, SentTwice];
+        let merging = JournalOptions {
+            interval: Duration::from_millis(1),
+            ..eager()
+        };
+        let always = JournalOptions {
+            appends_min: 0,
+            streams_min: 0,
+            ..usual.clone()
+        };
+        let (cut_off, delay) = (
+            pick(&[CutOff, CutOff, PartlyCutOff]),
+            pick(&[Congestion, HeldResponses]),
+        );
+        let faults = [
+            RequestLost,
+            ResponseLost,
+            SlowRequest,
+            SlowResponse,
+            Late,
+            Conflict,
+            SentTwice,
+        ];
         Self {
             roles: (0..pick(&[2, 2, 3, 4])).map(role).collect(),
             streams: (0..pick(&[1, 2, 2, 3, 4])).map(kind).collect(),
@@ -313,9 +389,25 @@ impl Plan {
             has_many_refs: false,
             has_caches: !one_in(8),
             conflicts_before_inbox: pick(&[0, 1, 2, 2, 2, 2]),
-            journal: pick(&[None, Some(usual), Some(always), Some(merging), Some(eager())]),
-            actions: [vec![Append; 10], vec![CheckTail, Read], frequent.repeat(2), rare].concat(),
-            record_sizes: pick(&[&[0, 20][..], &[0, 20, 20, 100, 100, 400, 5_000], &[300, 1_200]]),
+            journal: pick(&[
+                None,
+                Some(usual),
+                Some(always),
+                Some(merging),
+                Some(eager()),
+            ]),
+            actions: [
+                vec![Append; 10],
+                vec![CheckTail, Read],
+                frequent.repeat(2),
+                rare,
+            ]
+            .concat(),
+            record_sizes: pick(&[
+                &[0, 20][..],
+                &[0, 20, 20, 100, 100, 400, 5_000],
+                &[300, 1_200],
+            ]),
             appends_per_stray: pick(&[1, 5, 30]),
             tags: 5,
             bursts: 2..4,
@@ -325,14 +417,28 @@ impl Plan {
             gap_ms_max: pick(&[30, 150, 150, 600]),
             cancels: one_in(4),
             has_cold_readers: false,
-            incidents: subset(&[Crash, Restart, Freeze, cut_off, delay, ClockStep, Sweep, Backup]),
+            incidents: subset(&[
+                Crash, Restart, Freeze, cut_off, delay, ClockStep, Sweep, Backup,
+            ]),
             calls_per_incident: pick(&[3, 10, 20]),
             incident_ms: None,
             first_pause: FirstPause::Usual,
             opening: Vec::new(),
-            faults: if one_in(5) { Vec::new() } else { subset(&faults) },
+            faults: if one_in(5) {
+                Vec::new()
+            } else {
+                subset(&faults)
+            },
             requests_per_fault: pick(&[15, 50, 300]),
-            weak_keys: pick(&["manifest/", "journal/", "journal/", "data/", "inbox/", "due/", "catalog/"]),
+            weak_keys: pick(&[
+                "manifest/",
+                "journal/",
+                "journal/",
+                "data/",
+                "inbox/",
+                "due/",
+                "catalog/",
+            ]),
         }
     }
 
@@ -347,11 +453,15 @@ impl Plan {
     }
 
     pub(super) fn has_events(&self) -> bool {
-        self.actions.iter().any(|action| matches!(action, Action::Events(_)))
+        self.actions
+            .iter()
+            .any(|action| matches!(action, Action::Events(_)))
     }
 
     pub(super) fn has_subscriptions(&self) -> bool {
-        self.actions.iter().any(|action| matches!(action, Action::Subscriptions(_)))
+        self.actions
+            .iter()
+            .any(|action| matches!(action, Action::Subscriptions(_)))
     }
 
     pub(super) fn erases(&self) -> bool {
@@ -363,7 +473,10 @@ impl Plan {
     }
 
     pub(super) fn has_only_failing_receivers(&self) -> bool {
-        self.faults.is_empty() && self.incidents.is_empty() && !self.cancels && !self.has_cold_readers
+        self.faults.is_empty()
+            && self.incidents.is_empty()
+            && !self.cancels
+            && !self.has_cold_readers
     }
 
     /// Whether the records of S2 streams have a type, tags and an id.
@@ -374,8 +487,12 @@ impl Plan {
     /// Whether every request is answered in the usual time.
     pub(super) fn is_reliable(&self) -> bool {
         use Incident::*;
-        let delays =
-            |incident| matches!(incident, &(Freeze | CutOff | PartlyCutOff | Congestion | HeldResponses));
+        let delays = |incident| {
+            matches!(
+                incident,
+                &(Freeze | CutOff | PartlyCutOff | Congestion | HeldResponses)
+            )
+        };
         self.faults.is_empty()
             && !self.has_cold_readers
             && !self.incidents.iter().chain(&self.opening).any(delays)
@@ -385,22 +502,37 @@ impl Plan {
     pub(super) fn options(&self, role: Role) -> service::Options {
         let cache_bytes_max = if self.has_caches { 64 * 1024 * 1024 } else { 0 };
         let small = if self.has_many_refs {
-            ManifestLimits { refs_max: 64, page_refs_max: 64, ..SMALL }
+            ManifestLimits {
+                refs_max: 64,
+                page_refs_max: 64,
+                ..SMALL
+            }
         } else {
             SMALL
         };
         let engine = engine::Options {
             has_express_store: self.has_express_store,
-            manifest_limits: if self.has_small_manifests { small } else { Default::default() },
+            manifest_limits: if self.has_small_manifests {
+                small
+            } else {
+                Default::default()
+            },
             conflicts_before_inbox: self.conflicts_before_inbox,
             journal: self.journal.clone().filter(|_| role == Role::Server),
             streams_bytes_max: cache_bytes_max,
             cache_bytes_max,
             ..engine::Options::default()
         };
-        let default_storage_class =
-            if self.has_express_store { StorageClass::Express } else { StorageClass::Standard };
-        service::Options { default_storage_class, engine, ..service::Options::default() }
+        let default_storage_class = if self.has_express_store {
+            StorageClass::Express
+        } else {
+            StorageClass::Standard
+        };
+        service::Options {
+            default_storage_class,
+            engine,
+            ..service::Options::default()
+        }
     }
 }
 

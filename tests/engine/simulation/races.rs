@@ -13,7 +13,10 @@ use super::{HOUR, MINUTE, SECOND, one_in, pick};
 use crate::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
-const DURABLE: Kind = Kind::Durable { is_json: true, idle_ms: None };
+const DURABLE: Kind = Kind::Durable {
+    is_json: true,
+    idle_ms: None,
+};
 
 pub(super) fn random(plan: Plan) -> Plan {
     let mut races: Vec<fn(Plan) -> Plan> = vec![
@@ -187,13 +190,20 @@ fn longer_retention(plan: Plan) -> Plan {
 
 /// A sweep finds expired records that it cannot add to their feed.
 fn uncollected_records(plan: Plan) -> Plan {
-    Plan { actions: vec![Append], weak_keys: "feed-markers/", ..late_sweep(plan, PartlyCutOff) }
+    Plan {
+        actions: vec![Append],
+        weak_keys: "feed-markers/",
+        ..late_sweep(plan, PartlyCutOff)
+    }
 }
 
 /// A sweep finds expired events, and cannot write the checkpoint of their feed.
 fn missing_checkpoint(plan: Plan) -> Plan {
     Plan {
-        feed: plan.feed.clone().map(|feed| FeedConfig { retention_policy: Some(RETENTIONS[0]), ..feed }),
+        feed: plan.feed.clone().map(|feed| FeedConfig {
+            retention_policy: Some(RETENTIONS[0]),
+            ..feed
+        }),
         actions: vec![Append, Append, Append, ReadFeed],
         // Otherwise collectors write a checkpoint every few events.
         has_small_manifests: false,
@@ -220,7 +230,10 @@ fn large_backlog(plan: Plan) -> Plan {
 /// Some processes still use a stream when others find it expired.
 fn expiry(plan: Plan) -> Plan {
     Plan {
-        streams: vec![Kind::Durable { is_json: true, idle_ms: Some(2 * HOUR) }],
+        streams: vec![Kind::Durable {
+            is_json: true,
+            idle_ms: Some(2 * HOUR),
+        }],
         has_express_store: false,
         journal: None,
         actions: vec![Append, Create],

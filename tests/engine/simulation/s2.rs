@@ -7,7 +7,8 @@ use leat::types::config::{BasinConfig, Patch, StreamConfigLayer, StreamConfigPat
 use leat::types::encryption::EncryptionKey;
 use leat::types::name::ContainerName;
 use leat::types::record::{
-    self, AppendAck, AppendInput, BeyondTail, FencingToken, Header, ReadRequest, Record, SequencedRecord,
+    self, AppendAck, AppendInput, BeyondTail, FencingToken, Header, ReadRequest, Record,
+    SequencedRecord,
 };
 
 use super::client::Client;
@@ -18,10 +19,16 @@ use super::{SECOND, one_in, pick};
 use crate::cluster::{self, basin};
 
 pub(super) fn target(plan: &Plan, stream: usize) -> StreamRef {
-    let Kind::S2(retention) = plan.streams[stream] else { panic!("s{stream} is no S2 stream") };
-    let key = |_| EncryptionKey::new("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=").expect("valid");
+    let Kind::S2(retention) = plan.streams[stream] else {
+        panic!("s{stream} is no S2 stream")
+    };
+    let key =
+        |_| EncryptionKey::new("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=").expect("valid");
     StreamRef {
-        config: StreamConfigLayer { retention_policy: Some(retention), ..StreamConfigLayer::default() },
+        config: StreamConfigLayer {
+            retention_policy: Some(retention),
+            ..StreamConfigLayer::default()
+        },
         key: plan.cipher.map(key),
         ..cluster::target(&format!("s{stream}"))
     }
@@ -33,21 +40,35 @@ fn input(client: &Client, batch: &Batch) -> AppendInput {
         record.timestamp = one_in(4).then(|| fastrand::u64(..5_000));
         if client.plan.has_terms() {
             let Terms { event_type, tags } = client.ledger.lock().sent[mark].terms.clone();
-            record = record.with_header("type", event_type).with_header("id", mark.to_string());
-            record = tags.into_iter().fold(record, |record, tag| record.with_header("tag", tag));
+            record = record
+                .with_header("type", event_type)
+                .with_header("id", mark.to_string());
+            record = tags
+                .into_iter()
+                .fold(record, |record, tag| record.with_header("tag", tag));
         }
         record
     };
     let command = |name: &'static str, body: &[u8]| Record {
-        headers: vec![Header { name: "".into(), value: name.into() }],
+        headers: vec![Header {
+            name: "".into(),
+            value: name.into(),
+        }],
         ..cluster::record(body)
     };
-    let mut records: Vec<_> = batch.records.iter().filter(|mark| **mark != COMMAND).map(record).collect();
+    let mut records: Vec<_> = batch
+        .records
+        .iter()
+        .filter(|mark| **mark != COMMAND)
+        .map(record)
+        .collect();
     let (mut tail, mut token) = (None, None);
     for clause in &batch.clauses {
         match *clause {
             Clause::AtTail(expected) => tail = Some(expected),
-            Clause::Token(length) => token = Some(FencingToken::new("a".repeat(length)).expect("short")),
+            Clause::Token(length) => {
+                token = Some(FencingToken::new("a".repeat(length)).expect("short"))
+            }
             Clause::Fence(length) => records.push(command("fence", &b"a".repeat(length))),
             Clause::Trim(to) => records.push(command("trim", &to.to_be_bytes())),
             _ => {}
@@ -65,31 +86,53 @@ fn acknowledged(client: &Client, ack: AppendAck) -> Response {
 
 pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Response {
     let (service, target) = (&client.service, target(&client.plan, stream));
-    let StreamRef { basin, name, config, .. } = &target;
+    let StreamRef {
+        basin,
+        name,
+        config,
+        ..
+    } = &target;
     let call = client.begin(stream, request.clone());
     let outcome = match request {
         Request::Create(..) => match service.create_stream(basin, name, *config, None).await {
             Err(error @ Error::BasinNotFound(_)) => Ok(Response::Failed(error.to_string())),
             outcome => outcome.map(|_| Response::done()),
         },
-        Request::Append(batch) => service.append(&target, input(client, &batch)).await.map(|ack| {
-            assert_eq!(ack.end.seq_num - ack.start.seq_num, batch.records.len() as u64);
-            if ack.tail != ack.end {
-                let tail = Response::Done(Status::of(ack.incarnation, ack.tail.seq_num));
-                client.imply(call, stream, Request::CheckTail, tail);
-            }
-            acknowledged(client, ack)
-        }),
+        Request::Append(batch) => service
+            .append(&target, input(client, &batch))
+            .await
+            .map(|ack| {
+                assert_eq!(
+                    ack.end.seq_num - ack.start.seq_num,
+                    batch.records.len() as u64
+                );
+                if ack.tail != ack.end {
+                    let tail = Response::Done(Status::of(ack.incarnation, ack.tail.seq_num));
+                    client.imply(call, stream, Request::CheckTail, tail);
+                }
+                acknowledged(client, ack)
+            }),
         Request::Configure(class, retention) => {
             let (storage_class, retention_policy) = (Patch::Set(class), Patch::Set(retention));
-            let patch = StreamConfigPatch { storage_class, retention_policy, ..StreamConfigPatch::default() };
-            service.reconfigure_stream(basin, name, patch).await.map(|_| Response::done())
+            let patch = StreamConfigPatch {
+                storage_class,
+                retention_policy,
+                ..StreamConfigPatch::default()
+            };
+            service
+                .reconfigure_stream(basin, name, patch)
+                .await
+                .map(|_| Response::done())
         }
-        Request::CheckTail => {
-            service.check_tail(&target).await.map(|tail| Response::Done(Status::tail(tail.seq_num)))
-        }
+        Request::CheckTail => service
+            .check_tail(&target)
+            .await
+            .map(|tail| Response::Done(Status::tail(tail.seq_num))),
         Request::Read { from, follow_ms } => read(client, (call, stream), from, follow_ms).await,
-        Request::Delete => service.delete_stream(basin, name).await.map(|()| Response::done()),
+        Request::Delete => service
+            .delete_stream(basin, name)
+            .await
+            .map(|()| Response::done()),
         Request::Snapshot(_) | Request::CopyTo { .. } => panic!("S2 has no {request:?}"),
     };
     let response = client.judge(outcome.unwrap_or_else(Response::from));
@@ -104,22 +147,40 @@ async fn read(
     from: u64,
     follow_ms: u64,
 ) -> Result<Response> {
-    let (start, limits) = (record::ReadStart::SeqNum(from), record::ReadLimits::default());
-    let request = ReadRequest { start, beyond_tail: BeyondTail::Clamp, limits, wait_secs: None };
-    let session = client.service.read_session(&target(&client.plan, stream), request).await?;
+    let (start, limits) = (
+        record::ReadStart::SeqNum(from),
+        record::ReadLimits::default(),
+    );
+    let request = ReadRequest {
+        start,
+        beyond_tail: BeyondTail::Clamp,
+        limits,
+        wait_secs: None,
+    };
+    let session = client
+        .service
+        .read_session(&target(&client.plan, stream), request)
+        .await?;
     let mut session = session.in_batches_of(pick(&[2_000, u64::MAX]));
     let (incarnation, mut next) = (session.incarnation(), None);
     let mut note = |event| {
         let (first, records, tail) = match event {
             ReadEvent::Batch(batch) => (batch.records[0].seq_num, batch.records, batch.tail),
-            ReadEvent::Heartbeat(tail) => (tail.seq_num.max(next.unwrap_or(0)), Vec::new(), Some(tail)),
+            ReadEvent::Heartbeat(tail) => {
+                (tail.seq_num.max(next.unwrap_or(0)), Vec::new(), Some(tail))
+            }
         };
         assert!(
             next.is_none_or(|next| next <= first) || !client.is_intact(),
             "a reader of s{stream} goes back to {first}"
         );
-        let start =
-            ReadStart { call, incarnation, from: next.unwrap_or(from), first, at_ms: client.host.now_ms() };
+        let start = ReadStart {
+            call,
+            incarnation,
+            from: next.unwrap_or(from),
+            first,
+            at_ms: client.host.now_ms(),
+        };
         client.history.lock().read_starts.push(start);
         client.note_read(call, incarnation, first, &records);
         next = Some(first + records.len() as u64);
@@ -143,7 +204,11 @@ async fn read(
 /// Sends batches in one session, without waiting for their responses.
 pub(super) async fn session(client: &Client, stream: usize, batches: Vec<Batch>) {
     let opening = client.begin(stream, Request::CheckTail);
-    let session = match client.service.append_session(&target(&client.plan, stream)).await {
+    let session = match client
+        .service
+        .append_session(&target(&client.plan, stream))
+        .await
+    {
         Ok(session) => session,
         Err(error) => return client.end(opening, error.into()),
     };
@@ -166,7 +231,9 @@ pub(super) async fn session(client: &Client, stream: usize, batches: Vec<Batch>)
         }));
         tokio::time::sleep(millis(pick(&[0, 10, 60, SECOND]))).await;
     }
-    futures::future::try_join_all(responses).await.expect("no panic");
+    futures::future::try_join_all(responses)
+        .await
+        .expect("no panic");
 }
 
 pub(super) async fn ensure_basin(client: &Client) -> Response {
@@ -176,21 +243,38 @@ pub(super) async fn ensure_basin(client: &Client) -> Response {
         stream_cipher: client.plan.cipher,
         ..BasinConfig::default()
     };
-    client.service.ensure_basin(&basin(), config).await.map_or_else(Response::from, |_| Response::done())
+    client
+        .service
+        .ensure_basin(&basin(), config)
+        .await
+        .map_or_else(Response::from, |_| Response::done())
 }
 
 /// Deletes the basin, which deletes each of its streams at some later time.
 pub(super) async fn delete_basin(client: &Client) {
-    let streams = client.plan.streams.iter().enumerate().filter(|(_, kind)| !kind.is_durable());
-    let calls: Vec<_> = streams.map(|(stream, _)| client.begin(stream, Request::Delete)).collect();
+    let streams = client
+        .plan
+        .streams
+        .iter()
+        .enumerate()
+        .filter(|(_, kind)| !kind.is_durable());
+    let calls: Vec<_> = streams
+        .map(|(stream, _)| client.begin(stream, Request::Delete))
+        .collect();
     if let Err(error) = client.service.delete_basin(&basin()).await {
-        calls.into_iter().for_each(|call| client.end(call, error.clone().into()));
+        calls
+            .into_iter()
+            .for_each(|call| client.end(call, error.clone().into()));
     }
 }
 
 /// Protects a basin or bucket against removals, or ends that.
 pub(super) async fn protect(client: &Client, container: &ContainerName) {
-    let path = format!("/v1/{}s/{}/protection", container.kind(), container.as_str());
+    let path = format!(
+        "/v1/{}s/{}/protection",
+        container.kind(),
+        container.as_str()
+    );
     let router = api::router(client.service.clone(), ApiOptions::default());
     let body = format!(r#"{{"protected":{}}}"#, one_in(2));
     let (status, ..) = crate::library::send(&router, http::Request::put(&path), &body).await;
@@ -209,7 +293,9 @@ pub(super) async fn records(
             Err(Error::BeyondTail { .. } | Error::StreamNotFound(_)) => return Ok(all),
             batch => batch?.records,
         };
-        let Some(last) = records.last() else { return Ok(all) };
+        let Some(last) = records.last() else {
+            return Ok(all);
+        };
         from = last.seq_num + 1;
         all.extend(records);
     }

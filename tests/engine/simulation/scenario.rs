@@ -14,7 +14,10 @@ use super::workload::{Job, call};
 use super::world::Trace;
 use super::{DAY, HOUR, MINUTE, SECOND, backup, bucket, erasure, one_in, pick, subscriptions};
 
-const READ_ALL: Request = Request::Read { from: 0, follow_ms: 0 };
+const READ_ALL: Request = Request::Read {
+    from: 0,
+    follow_ms: 0,
+};
 
 pub(super) struct Scenario {
     plan: std::sync::Arc<Plan>,
@@ -25,7 +28,11 @@ pub(super) struct Scenario {
 impl Scenario {
     pub(super) fn new(plan: Plan, trace: Trace) -> Self {
         let site = Site::new(plan, trace);
-        Self { plan: site.plan.clone(), operations: Operations::new(&site), site }
+        Self {
+            plan: site.plan.clone(),
+            operations: Operations::new(&site),
+            site,
+        }
     }
 
     pub(super) fn run(mut self) {
@@ -114,14 +121,20 @@ impl Scenario {
         if self.soundness() == Soundness::Intact {
             bucket::check_sizes(&store, &self.plan);
         }
-        match if round == 0 { self.plan.first_pause } else { FirstPause::Usual } {
+        match if round == 0 {
+            self.plan.first_pause
+        } else {
+            FirstPause::Usual
+        } {
             FirstPause::Usual => self.site.pause(pause_ms),
             // Short enough for the copies that a longer retention needs.
             FirstPause::WithoutSweeps => self.site.advance(fastrand::u64(32 * HOUR..40 * HOUR)),
             FirstPause::UntilExpiry => {
                 self.site.advance(MINUTE);
                 let expiry_ms = bucket::next_expiry_ms(&store).unwrap_or(0);
-                self.site.pause(expiry_ms.saturating_sub(self.site.world.now_ms + fastrand::u64(30..120)));
+                self.site.pause(
+                    expiry_ms.saturating_sub(self.site.world.now_ms + fastrand::u64(30..120)),
+                );
             }
         }
     }
@@ -137,7 +150,11 @@ impl Scenario {
             if !self.plan.incidents.is_empty() && one_in(self.plan.calls_per_incident) {
                 // Often in the middle of that job.
                 self.site.advance(fastrand::u64(..pick(&[40, 200])));
-                self.inject(pick(&[busy, self.site.any_process()]), pick(&self.plan.incidents), pause_ms);
+                self.inject(
+                    pick(&[busy, self.site.any_process()]),
+                    pick(&self.plan.incidents),
+                    pause_ms,
+                );
             }
             self.site.advance(fastrand::u64(..self.plan.gap_ms_max));
             self.operations.check_finished(&mut self.site);
@@ -157,8 +174,11 @@ impl Scenario {
             _ => false,
         };
         let has_home = self.plan.has_cold_readers || is_append;
-        let mut process =
-            if has_home && !one_in(self.plan.appends_per_stray) { 0 } else { self.site.any_process() };
+        let mut process = if has_home && !one_in(self.plan.appends_per_stray) {
+            0
+        } else {
+            self.site.any_process()
+        };
         if self.plan.has_cold_readers && matches!(job, Job::Call(Request::Read { .. })) {
             process = 1;
             self.inject(process, Incident::Restart, 0);
@@ -174,7 +194,11 @@ impl Scenario {
             // Each process notices at another time that a basin is gone.
             self.site.stop_observing();
         }
-        let patience_ms_max = if matches!(job, Job::Erase(_)) { 900 } else { 200 };
+        let patience_ms_max = if matches!(job, Job::Erase(_)) {
+            900
+        } else {
+            200
+        };
         let is_cancelled = self.plan.cancels && one_in(8);
         let client = self.site.client(process);
         self.site.spawn(process, async move {
@@ -189,13 +213,20 @@ impl Scenario {
     }
 
     fn inject(&mut self, process: usize, incident: Incident, pause_ms: u64) {
-        let Self { site, operations, .. } = self;
-        site.trace(format_args!("{} ! {incident:?}", site.world.processes[process].host.name));
+        let Self {
+            site, operations, ..
+        } = self;
+        site.trace(format_args!(
+            "{} ! {incident:?}",
+            site.world.processes[process].host.name
+        ));
         match incident {
             Incident::Erase => drop(self.start_job(Action::EraseTag)),
             Incident::Backup => operations.command(site, process, Command::any_backup()),
             Incident::Prune => operations.command(site, process, Command::any_pruning()),
-            Incident::Verify => operations.command(site, process, pick(&[Command::Verify, Command::Sweep])),
+            Incident::Verify => {
+                operations.command(site, process, pick(&[Command::Verify, Command::Sweep]))
+            }
             Incident::Repair => operations.command(site, process, Command::Repair),
             Incident::Restore => operations.restore(site, process),
             Incident::HarmStore => operations.harm_store(site),
@@ -210,14 +241,20 @@ impl Scenario {
 
     /// Makes a call while there are no faults, so that it must not fail.
     fn call(&mut self, process: usize, stream: usize, request: Request) -> Response {
-        let response = self.site.complete(process, async move |client| call(&client, stream, request).await);
+        let response = self.site.complete(process, async move |client| {
+            call(&client, stream, request).await
+        });
         let has_failed = matches!(response, Response::Failed(_) | Response::Unknown(_));
-        assert!(!has_failed, "s{stream} does not work without faults: {response:?}");
+        assert!(
+            !has_failed,
+            "s{stream} does not work without faults: {response:?}"
+        );
         response
     }
 
     fn run_job(&mut self, process: usize, stream: usize, job: Job) {
-        self.site.complete(process, async move |client| job.run(&client, stream).await);
+        self.site
+            .complete(process, async move |client| job.run(&client, stream).await);
     }
 
     fn ensure_stream(&mut self, stream: usize) -> Response {
@@ -227,13 +264,20 @@ impl Scenario {
     }
 
     fn append(&mut self, process: usize, stream: usize) -> Response {
-        let batch = self.site.workload(stream, |workload| workload.batch(Vec::new()));
+        let batch = self
+            .site
+            .workload(stream, |workload| workload.batch(Vec::new()));
         self.call(process, stream, Request::Append(batch))
     }
 
     /// One stream of each container that gets a feed.
     fn streams_with_feeds(&self) -> Vec<usize> {
-        let first = |is_durable| self.plan.streams.iter().position(|kind| kind.is_durable() == is_durable);
+        let first = |is_durable| {
+            self.plan
+                .streams
+                .iter()
+                .position(|kind| kind.is_durable() == is_durable)
+        };
         if self.plan.feed.is_some() {
             [false, true].into_iter().filter_map(first).collect()
         } else {
@@ -244,8 +288,14 @@ impl Scenario {
     /// Makes a call for each feed while there are no faults, so that it must succeed.
     fn call_feeds(&mut self, process: usize, job: FeedJob) {
         for stream in self.streams_with_feeds() {
-            let response = self.site.complete(process, async move |client| job.run(&client, stream).await);
-            assert_eq!(response, Response::done(), "{job:?} does not work without faults");
+            let response = self
+                .site
+                .complete(process, async move |client| job.run(&client, stream).await);
+            assert_eq!(
+                response,
+                Response::done(),
+                "{job:?} does not work without faults"
+            );
         }
     }
 
@@ -262,13 +312,19 @@ impl Scenario {
         for stream in self.streams_with_feeds() {
             let process = self.site.any_process();
             let client = self.site.client(process);
-            let job = FeedJob::Read { follow_ms: LAG_MS_MAX + 2 * SECOND };
+            let job = FeedJob::Read {
+                follow_ms: LAG_MS_MAX + 2 * SECOND,
+            };
             let runtime = &self.site.world.processes[process].runtime;
             let follower = runtime.spawn(async move { job.run(&client, stream).await });
             self.site.advance(SECOND);
             self.append(self.site.any_process(), stream);
             let response = self.site.complete(process, |_| follower).expect("no panic");
-            assert_eq!(response, Response::done(), "a follower fails without faults");
+            assert_eq!(
+                response,
+                Response::done(),
+                "a follower fails without faults"
+            );
             self.append(self.site.any_process(), stream);
         }
     }
@@ -279,7 +335,10 @@ impl Scenario {
         self.operations.mount_all();
         self.site.advance(5 * MINUTE);
         self.operations.check_finished(&mut self.site);
-        assert!(self.site.jobs.iter().all(JoinHandle::is_finished), "a call or a sweep hangs");
+        assert!(
+            self.site.jobs.iter().all(JoinHandle::is_finished),
+            "a call or a sweep hangs"
+        );
         assert!(!self.operations.is_busy(), "a command hangs");
         if self.site.world.network.next_arrival_ms().is_some() {
             self.site.pause(LATE_MS_MAX);
@@ -300,7 +359,10 @@ impl Scenario {
             }
             for process in 0..self.plan.roles.len() {
                 let response = self.append(process, stream);
-                let works = matches!(response, Response::Done(_) | Response::Refused(Refusal::Closed, _));
+                let works = matches!(
+                    response,
+                    Response::Done(_) | Response::Refused(Refusal::Closed, _)
+                );
                 assert!(works, "s{stream} takes no appends: {response:?}");
             }
         }
@@ -310,8 +372,15 @@ impl Scenario {
     fn use_events(&mut self) {
         self.site.history.lock().answers.must_succeed = self.soundness() != Soundness::Damaged;
         for process in 0..self.plan.roles.len() {
-            for job in [EventJob::Decide, EventJob::Read, EventJob::Read, EventJob::CompareWithRecords] {
-                let tail = self.site.workload(events::STREAM, |workload| workload.scanned.unwrap_or(0));
+            for job in [
+                EventJob::Decide,
+                EventJob::Read,
+                EventJob::Read,
+                EventJob::CompareWithRecords,
+            ] {
+                let tail = self
+                    .site
+                    .workload(events::STREAM, |workload| workload.scanned.unwrap_or(0));
                 self.run_job(process, events::STREAM, Job::Events(job, tail));
             }
         }
@@ -346,7 +415,9 @@ impl Scenario {
         }
         let process = self.site.start(Role::Sweeper);
         let store = self.site.world.processes[process].store.clone();
-        self.site.complete(process, |client| erasure::check_bytes(client, store, erased));
+        self.site.complete(process, |client| {
+            erasure::check_bytes(client, store, erased)
+        });
         self.site.world.processes.pop();
     }
 
@@ -369,30 +440,47 @@ impl Scenario {
     fn restore_drill(&mut self) {
         self.site.start_all();
         let before = self.contents();
-        self.operations.complete(&mut self.site, Command::any_backup());
+        self.operations
+            .complete(&mut self.site, Command::any_backup());
         for stream in 0..self.plan.streams.len() {
             self.run_job(
                 0,
                 stream,
-                if one_in(4) { Job::ReplaceContainer } else { Job::Call(Request::Delete) },
+                if one_in(4) {
+                    Job::ReplaceContainer
+                } else {
+                    Job::Call(Request::Delete)
+                },
             );
         }
         self.site.set_faults(true);
         let pause_ms = pick(&[MINUTE, 3 * DAY, 40 * DAY]);
         for _ in 0..3 {
             let process = self.site.any_process();
-            let restore =
-                backup::restore(self.site.client(process), self.site.world.processes[process].store.clone());
+            let restore = backup::restore(
+                self.site.client(process),
+                self.site.world.processes[process].store.clone(),
+            );
             self.site.spawn(process, async { drop(restore.await) });
             self.site.advance(fastrand::u64(..800));
-            let incident = pick(&[Incident::Crash, Incident::Freeze, Incident::CutOff, Incident::Sweep]);
+            let incident = pick(&[
+                Incident::Crash,
+                Incident::Freeze,
+                Incident::CutOff,
+                Incident::Sweep,
+            ]);
             self.inject(process, incident, pause_ms);
         }
         self.site.pause(pause_ms);
         self.end_faults();
         let store = self.site.world.processes[0].store.clone();
-        self.site.complete(0, |client| backup::restore(client, store)).expect("restored without faults");
-        *self.site.history.lock() = History { feeds: Feeds::restored(), ..History::default() };
+        self.site
+            .complete(0, |client| backup::restore(client, store))
+            .expect("restored without faults");
+        *self.site.history.lock() = History {
+            feeds: Feeds::restored(),
+            ..History::default()
+        };
         self.clean_up();
         assert_eq!(self.contents(), before, "the restored streams differ");
         feed::check_restored(&self.plan, &self.site.history.lock());

@@ -56,7 +56,10 @@ impl Site {
     }
 
     pub(super) fn set_faults(&self, has_faults: bool) {
-        self.world.network.has_faults.store(has_faults, Ordering::Relaxed);
+        self.world
+            .network
+            .has_faults
+            .store(has_faults, Ordering::Relaxed);
     }
 
     /// Starts a process, and returns its index.
@@ -95,7 +98,11 @@ impl Site {
         }
     }
 
-    pub(super) fn workload<T>(&self, stream: usize, choose: impl FnOnce(&mut Workload<'_>) -> T) -> T {
+    pub(super) fn workload<T>(
+        &self,
+        stream: usize,
+        choose: impl FnOnce(&mut Workload<'_>) -> T,
+    ) -> T {
         let observer = self.observer.as_ref().filter(|_| stream == events::STREAM);
         choose(&mut Workload {
             plan: &self.plan,
@@ -109,7 +116,9 @@ impl Site {
 
     /// Those records that no user and no retention may have removed by now.
     pub(super) fn left(&self, marks: &Marks) -> Marks {
-        self.ledger.lock().left(&self.plan, &self.history.lock(), marks, self.world.now_ms)
+        self.ledger
+            .lock()
+            .left(&self.plan, &self.history.lock(), marks, self.world.now_ms)
     }
 
     /// Starts a job, which must have ended soon after the faults. A function then delivers what the job has appended.
@@ -184,12 +193,20 @@ impl Site {
 
     /// Lets an incident happen to a process. A freeze may last through the following pause.
     pub(super) fn disturb(&mut self, index: usize, incident: Incident, pause_ms: u64) {
-        let Client { service, host, network, .. } = self.client(index);
+        let Client {
+            service,
+            host,
+            network,
+            ..
+        } = self.client(index);
         let usual_ms = 0..pick(&[SECOND, 4 * SECOND, 15 * SECOND]);
-        let until_ms = self.world.now_ms + fastrand::u64(self.plan.incident_ms.clone().unwrap_or(usual_ms));
+        let until_ms =
+            self.world.now_ms + fastrand::u64(self.plan.incident_ms.clone().unwrap_or(usual_ms));
         match incident {
             Incident::Crash | Incident::Restart => {
-                self.world.processes[index].runtime.spawn(async move { service.close_journal().await });
+                self.world.processes[index]
+                    .runtime
+                    .spawn(async move { service.close_journal().await });
                 let new = self.start(host.role);
                 self.world.processes.swap(index, new);
                 if incident == Incident::Crash {
@@ -201,7 +218,9 @@ impl Site {
                 self.has_late_work |= longer_ms > HOUR;
                 self.freeze(index, until_ms + longer_ms);
             }
-            Incident::CutOff => host.state.lock().cut_off = (pick(&["", "", key::EXPRESS]), until_ms),
+            Incident::CutOff => {
+                host.state.lock().cut_off = (pick(&["", "", key::EXPRESS]), until_ms)
+            }
             Incident::PartlyCutOff => host.state.lock().cut_off = (self.plan.weak_keys, until_ms),
             Incident::HeldResponses => host.state.lock().held_ms = until_ms,
             Incident::Congestion => host.state.lock().congested_ms = until_ms,
@@ -217,7 +236,10 @@ impl Site {
     fn freeze(&mut self, process: usize, until_ms: u64) {
         let monotonic = pick(&[Monotonic::Runs, Monotonic::Stops]);
         let name = &self.world.processes[process].host.name;
-        self.trace(format_args!("{name} ! frozen until {}, monotonic clock {monotonic:?}", time(until_ms)));
+        self.trace(format_args!(
+            "{name} ! frozen until {}, monotonic clock {monotonic:?}",
+            time(until_ms)
+        ));
         self.world.processes[process].freeze(until_ms, monotonic);
     }
 
@@ -234,18 +256,30 @@ impl Site {
         }
         // The markers of damaged streams stay due, so that each sweep has work.
         let is_damaged = self.ledger.lock().soundness == Soundness::Damaged;
-        let delay_ms_max = if is_damaged { 30 * HOUR } else { pick(&[3 * HOUR, 16 * HOUR]) };
+        let delay_ms_max = if is_damaged {
+            30 * HOUR
+        } else {
+            pick(&[3 * HOUR, 16 * HOUR])
+        };
         self.sweep_until(until_ms, delay_ms_max);
     }
 
     /// Lets time pass. What is due waits at most `delay_ms_max` for a sweep.
     fn sweep_until(&mut self, until_ms: u64, delay_ms_max: u64) {
         loop {
-            let World { network, now_ms, .. } = &self.world;
+            let World {
+                network, now_ms, ..
+            } = &self.world;
             // A late request, or a process that continues, can make something due.
-            let frozen = (0..self.world.processes.len()).map(|process| self.world.frozen_ms(process));
-            let events = frozen.filter(|ms| *ms > 0).map(|ms| now_ms + ms).chain(network.next_arrival_ms());
-            let due_ms = events.chain(bucket::next_due_ms(&network.store)).fold(until_ms, u64::min);
+            let frozen =
+                (0..self.world.processes.len()).map(|process| self.world.frozen_ms(process));
+            let events = frozen
+                .filter(|ms| *ms > 0)
+                .map(|ms| now_ms + ms)
+                .chain(network.next_arrival_ms());
+            let due_ms = events
+                .chain(bucket::next_due_ms(&network.store))
+                .fold(until_ms, u64::min);
             let at_ms = due_ms.max(*now_ms) + fastrand::u64(delay_ms_max / 4..delay_ms_max);
             let at_ms = at_ms.min(due_ms + delay_ms_max).max(now_ms + 10 * MINUTE);
             self.advance(at_ms.min(until_ms).saturating_sub(*now_ms));
@@ -260,7 +294,9 @@ impl Site {
     pub(super) fn sweep(&mut self) {
         bucket::expire_submissions(&self.world.network.store, self.world.now_ms);
         let sweeper = self.start(Role::Sweeper);
-        let report = self.complete(sweeper, |client| sweep(client.service)).expect("swept");
+        let report = self
+            .complete(sweeper, |client| sweep(client.service))
+            .expect("swept");
         let is_complete = report.failures == 0 && !report.more_is_due;
         assert!(
             is_complete || self.ledger.lock().soundness == Soundness::Damaged,
@@ -271,6 +307,9 @@ impl Site {
 }
 
 pub(super) async fn sweep(service: leat::service::Service) -> sweeper::Result<Report> {
-    let options = sweeper::Options { collect_every_ms: 0, ..sweeper::Options::default() };
+    let options = sweeper::Options {
+        collect_every_ms: 0,
+        ..sweeper::Options::default()
+    };
     Box::pin(Sweeper::new(service, options).sweep(None)).await
 }

@@ -60,9 +60,16 @@ impl Job {
                     job.run(client, stream).await;
                 }
             }
-            Self::Protect => s2::protect(client, &client.plan.streams[stream].container()).boxed().await,
+            Self::Protect => {
+                s2::protect(client, &client.plan.streams[stream].container())
+                    .boxed()
+                    .await
+            }
             Self::Resend(first, other) => {
-                let again = Batch { clauses: vec![Clause::NEVER], ..first.clone() };
+                let again = Batch {
+                    clauses: vec![Clause::NEVER],
+                    ..first.clone()
+                };
                 if let Response::Done(_) = call(client, stream, Request::Append(first)).await {
                     let refused = call(client, stream, Request::Append(again));
                     tokio::join!(refused, call(client, stream, Request::Append(other)));
@@ -104,15 +111,24 @@ pub(super) fn any_type() -> String {
 }
 
 pub(super) fn any_terms(plan: &Plan) -> Terms {
-    Terms { event_type: any_type(), tags: (0..pick(&[0, 1, 1, 1, 2])).map(|_| any_tag(plan)).collect() }
+    Terms {
+        event_type: any_type(),
+        tags: (0..pick(&[0, 1, 1, 1, 2])).map(|_| any_tag(plan)).collect(),
+    }
 }
 
 impl Workload<'_> {
     /// The job for an action, or one that the stream needs first.
     pub(super) fn job(&mut self, action: Action) -> Job {
-        let last = self.history.calls_of(self.stream).rfind(|call| !call.is_unknown());
+        let last = self
+            .history
+            .calls_of(self.stream)
+            .rfind(|call| !call.is_unknown());
         // A stream that takes no appends is soon replaced.
-        let action = match last.filter(|_| !one_in(3)).map(|call| (&call.request, &call.response)) {
+        let action = match last
+            .filter(|_| !one_in(3))
+            .map(|call| (&call.request, &call.response))
+        {
             Some((Request::Create(..), Response::Failed(_))) => return Job::EnsureContainer,
             Some((_, Response::Absent) | (Request::Delete, Response::Done(_))) => Action::Create,
             Some((_, Response::Refused(Refusal::Closed, _))) => Action::Delete,
@@ -127,12 +143,18 @@ impl Workload<'_> {
             Action::SessionOrProducer if !is_durable => return Job::Session(self.session()),
             Action::EnableFeed => return Job::Feed(vec![FeedJob::Enable]),
             Action::ReplaceFeed => {
-                let jobs = [FeedJob::Read { follow_ms: 0 }, FeedJob::Remove, FeedJob::Enable];
+                let jobs = [
+                    FeedJob::Read { follow_ms: 0 },
+                    FeedJob::Remove,
+                    FeedJob::Enable,
+                ];
                 return Job::Feed(jobs.into_iter().filter(|_| !one_in(3)).collect());
             }
             Action::ReadFeed => return Job::Feed(vec![FeedJob::Read { follow_ms: 0 }]),
             Action::FollowFeed => {
-                return Job::Feed(vec![FeedJob::Read { follow_ms: fastrand::u64(1..3 * SECOND) }]);
+                return Job::Feed(vec![FeedJob::Read {
+                    follow_ms: fastrand::u64(1..3 * SECOND),
+                }]);
             }
             Action::Protect => return Job::Protect,
             Action::Resend if !is_durable => {
@@ -147,10 +169,14 @@ impl Workload<'_> {
             }
             Action::Subscriptions(job) => return Job::Subscriptions(job, self.batch(Vec::new())),
             Action::CheckTail => Request::CheckTail,
-            Action::Read => Request::Read { from: pick(&[0, self.near_tail(self.stream)]), follow_ms: 0 },
-            Action::Follow => {
-                Request::Read { from: self.near_tail(self.stream), follow_ms: fastrand::u64(1..SECOND) }
-            }
+            Action::Read => Request::Read {
+                from: pick(&[0, self.near_tail(self.stream)]),
+                follow_ms: 0,
+            },
+            Action::Follow => Request::Read {
+                from: self.near_tail(self.stream),
+                follow_ms: fastrand::u64(1..SECOND),
+            },
             Action::Delete => Request::Delete,
             _ if is_durable => self.durable_request(action),
             _ => self.s2_request(action),
@@ -161,7 +187,11 @@ impl Workload<'_> {
         let clauses = match action {
             Action::Create => return Request::Create(Batch::default(), None),
             Action::ConfigureOrFork => {
-                let class = pick(&[StorageClass::Standard, StorageClass::Standard, StorageClass::Express]);
+                let class = pick(&[
+                    StorageClass::Standard,
+                    StorageClass::Standard,
+                    StorageClass::Express,
+                ]);
                 return Request::Configure(class, pick(&RETENTIONS));
             }
             Action::AppendAtTail => vec![self.at_tail()],
@@ -170,7 +200,9 @@ impl Workload<'_> {
             Action::TrimOrSnapshot => match self.scanned {
                 // The observer must see each record before it is gone.
                 Some(tail) => vec![Clause::Trim(fastrand::u64(..=tail))],
-                None => vec![Clause::Trim(self.near_tail(self.stream) + pick(&[0, 0, 10]))],
+                None => vec![Clause::Trim(
+                    self.near_tail(self.stream) + pick(&[0, 0, 10]),
+                )],
             },
             _ => Vec::new(),
         };
@@ -181,56 +213,106 @@ impl Workload<'_> {
         let clauses = match (action, self.last_status(self.stream).incarnation) {
             (Action::Create | Action::ConfigureOrFork, _) => return self.durable_creation(),
             (Action::TrimOrSnapshot, _) => return Request::Snapshot(self.near_tail(self.stream)),
-            (Action::AppendAtTail, Some(known)) => vec![Clause::InIncarnation(known), self.at_tail()],
+            (Action::AppendAtTail, Some(known)) => {
+                vec![Clause::InIncarnation(known), self.at_tail()]
+            }
             (Action::SessionOrProducer, _) => vec![self.producer()],
-            (Action::FenceOrWriterSeq, _) => vec![Clause::WriterSeq(self.ledger.sent.len() as u32 / 8)],
+            (Action::FenceOrWriterSeq, _) => {
+                vec![Clause::WriterSeq(self.ledger.sent.len() as u32 / 8)]
+            }
             (Action::Close, _) if one_in(2) => vec![self.producer(), Clause::Close],
             (Action::Close, _) => vec![Clause::Close],
             _ => Vec::new(),
         };
         let is_empty = action == Action::Close && one_in(2);
-        Request::Append(if is_empty { Batch { records: Vec::new(), clauses } } else { self.batch(clauses) })
+        Request::Append(if is_empty {
+            Batch {
+                records: Vec::new(),
+                clauses,
+            }
+        } else {
+            self.batch(clauses)
+        })
     }
 
     fn durable_creation(&mut self) -> Request {
         let source = fastrand::usize(..self.plan.streams.len());
-        let may_fork = source != self.stream && self.plan.actions.contains(&Action::ConfigureOrFork);
+        let may_fork =
+            source != self.stream && self.plan.actions.contains(&Action::ConfigureOrFork);
         let fork = match self.plan.streams[source] {
             Kind::Durable { is_json, .. } if may_fork => {
                 let at = one_in(2).then(|| self.near_tail(source));
-                Some(Fork { source, at, beyond: u64::from(is_json && at.is_some() && one_in(3)) })
+                Some(Fork {
+                    source,
+                    at,
+                    beyond: u64::from(is_json && at.is_some() && one_in(3)),
+                })
             }
             _ => None,
         };
-        let producer = Clause::Producer { id: 0, epoch: 0, seq: 0 };
-        let clauses = [producer, Clause::WriterSeq(self.ledger.sent.len() as u32 / 8), Clause::Close];
+        let producer = Clause::Producer {
+            id: 0,
+            epoch: 0,
+            seq: 0,
+        };
+        let clauses = [
+            producer,
+            Clause::WriterSeq(self.ledger.sent.len() as u32 / 8),
+            Clause::Close,
+        ];
         let clauses = clauses.into_iter().filter(|_| one_in(8)).collect();
-        Request::Create(if one_in(3) { Batch::default() } else { self.batch(clauses) }, fork)
+        Request::Create(
+            if one_in(3) {
+                Batch::default()
+            } else {
+                self.batch(clauses)
+            },
+            fork,
+        )
     }
 
     pub(super) fn batch(&mut self, clauses: Vec<Clause>) -> Batch {
-        let is_text = matches!(self.plan.streams[self.stream], Kind::Durable { is_json: false, .. });
+        let is_text = matches!(
+            self.plan.streams[self.stream],
+            Kind::Durable { is_json: false, .. }
+        );
         let mut records = Vec::new();
         for _ in 0..if is_text { 1 } else { pick(&[1, 1, 2, 3]) } {
             let size = pick(self.plan.record_sizes);
-            records.push(self.ledger.add(self.stream, any_terms(self.plan), size, self.now_ms));
+            records.push(
+                self.ledger
+                    .add(self.stream, any_terms(self.plan), size, self.now_ms),
+            );
         }
-        records.extend(matches!(clauses[..], [Clause::Fence(_) | Clause::Trim(_)]).then_some(COMMAND));
+        records
+            .extend(matches!(clauses[..], [Clause::Fence(_) | Clause::Trim(_)]).then_some(COMMAND));
         Batch { records, clauses }
     }
 
     /// The newest position that was acknowledged, and perhaps others.
     fn some_positions(&self) -> Wanted {
-        let mut positions = self.ledger.acknowledged(self.stream).rev().map(|(_, ack)| ack.position);
+        let mut positions = self
+            .ledger
+            .acknowledged(self.stream)
+            .rev()
+            .map(|(_, ack)| ack.position);
         let newest = positions.next().unwrap_or(0);
-        Wanted::Positions([newest].into_iter().chain(positions.filter(|_| one_in(12))).collect())
+        Wanted::Positions(
+            [newest]
+                .into_iter()
+                .chain(positions.filter(|_| one_in(12)))
+                .collect(),
+        )
     }
 
     fn session(&mut self) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         for _ in 0..fastrand::u32(2..5) {
             let after = batches.last().map(|last| Clause::After(last.records[0]));
-            let clauses = after.into_iter().chain(one_in(8).then(|| self.at_tail())).collect();
+            let clauses = after
+                .into_iter()
+                .chain(one_in(8).then(|| self.at_tail()))
+                .collect();
             batches.push(self.batch(clauses));
         }
         batches
@@ -239,26 +321,40 @@ impl Workload<'_> {
     /// The next append of a producer, a repetition, a new epoch, or an append of an old instance.
     fn producer(&self) -> Clause {
         let id = fastrand::usize(..PRODUCERS);
-        let last =
-            self.history.calls_of(self.stream).rev().find_map(|call| match call.batch()?.clauses[..] {
-                [Clause::Producer { id: own, epoch, seq }, ..] if own == id => {
-                    Some((epoch, seq, &call.response))
-                }
+        let last = self.history.calls_of(self.stream).rev().find_map(|call| {
+            match call.batch()?.clauses[..] {
+                [
+                    Clause::Producer {
+                        id: own,
+                        epoch,
+                        seq,
+                    },
+                    ..,
+                ] if own == id => Some((epoch, seq, &call.response)),
                 _ => None,
-            });
+            }
+        });
         let (epoch, seq) = match last {
             None => (0, 0),
-            Some((epoch, _, Response::Refused(Refusal::ProducerGap { expected }, _))) => (epoch, *expected),
+            Some((epoch, _, Response::Refused(Refusal::ProducerGap { expected }, _))) => {
+                (epoch, *expected)
+            }
             Some((_, _, Response::Refused(Refusal::StaleEpoch(epoch), _))) => (epoch + 1, 0),
-            Some((epoch, seq, _)) if one_in(4) => pick(&[(epoch + 1, 0), (epoch.saturating_sub(1), seq)]),
+            Some((epoch, seq, _)) if one_in(4) => {
+                pick(&[(epoch + 1, 0), (epoch.saturating_sub(1), seq)])
+            }
             Some((epoch, seq, _)) => (epoch, seq + fastrand::u64(..2)),
         };
         Clause::Producer { id, epoch, seq }
     }
 
     fn last_status(&self, stream: usize) -> Status {
-        let mut seen = self.history.calls_of(stream).map(|call| call.response.status());
-        seen.rfind(|status| status.incarnation.is_some()).unwrap_or_default()
+        let mut seen = self
+            .history
+            .calls_of(stream)
+            .map(|call| call.response.status());
+        seen.rfind(|status| status.incarnation.is_some())
+            .unwrap_or_default()
     }
 
     fn at_tail(&self) -> Clause {
@@ -266,6 +362,9 @@ impl Workload<'_> {
     }
 
     fn near_tail(&self, stream: usize) -> u64 {
-        self.last_status(stream).tail.unwrap_or(0).saturating_sub(fastrand::u64(..5))
+        self.last_status(stream)
+            .tail
+            .unwrap_or(0)
+            .saturating_sub(fastrand::u64(..5))
     }
 }

@@ -39,14 +39,20 @@ impl Trace {
             Self::Off => {}
             #[allow(clippy::print_stdout, reason = "the output of a replay")]
             Self::Printed => println!("{} {text}", time(at_ms)),
-            Self::Sent(lines) => lines.send(format!("{at_ms} {text}")).expect("the test waits"),
+            Self::Sent(lines) => lines
+                .send(format!("{at_ms} {text}"))
+                .expect("the test waits"),
         }
     }
 }
 
 pub(super) fn time(ms: u64) -> String {
     let (hours, minutes, seconds) = (ms % DAY / HOUR, ms % HOUR / MINUTE, ms % MINUTE / SECOND);
-    format!("{}d{hours:02}:{minutes:02}:{seconds:02}.{:03}", ms / DAY, ms % SECOND)
+    format!(
+        "{}d{hours:02}:{minutes:02}:{seconds:02}.{:03}",
+        ms / DAY,
+        ms % SECOND
+    )
 }
 
 /// The machine of a process.
@@ -131,7 +137,9 @@ impl Process {
             if jump_ms > 0 {
                 tokio::time::advance(millis(jump_ms)).await;
             }
-            let _ = tokio::time::timeout(millis(until_ms - host.now_ms()), host.is_ahead.notified()).await;
+            let _ =
+                tokio::time::timeout(millis(until_ms - host.now_ms()), host.is_ahead.notified())
+                    .await;
             host.now_ms()
         };
         self.now_ms = simulate(host.clone(), || self.runtime.block_on(run));
@@ -160,8 +168,14 @@ fn watch_panics() {
 pub(super) fn seeded_runtime() -> Runtime {
     let mut builder = Builder::new_current_thread();
     #[cfg(tokio_unstable)]
-    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&fastrand::u64(..).to_le_bytes()));
-    builder.enable_time().start_paused(true).build().expect("a runtime")
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(
+        &fastrand::u64(..).to_le_bytes(),
+    ));
+    builder
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime")
 }
 
 pub(super) struct World {
@@ -174,7 +188,12 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(network: Network) -> Self {
         watch_panics();
-        Self { network: Arc::new(network), processes: Vec::new(), now_ms: 0, started: 0 }
+        Self {
+            network: Arc::new(network),
+            processes: Vec::new(),
+            now_ms: 0,
+            started: 0,
+        }
     }
 
     /// Starts a process, and returns its index.
@@ -188,17 +207,28 @@ impl World {
             name: format!("{role:?}{}", self.started),
             role,
             started: monotonic(),
-            state: Mutex::new(HostState { uncounted_ms: self.now_ms, skew_ms, ..HostState::default() }),
+            state: Mutex::new(HostState {
+                uncounted_ms: self.now_ms,
+                skew_ms,
+                ..HostState::default()
+            }),
             is_ahead: Notify::new(),
         });
         let (service, store, clock) = simulate(host.clone(), || {
             let clock = Clock::system();
             // A process reads the record of the store when it starts.
             clock.expect_date()(date_ms(self.now_ms));
-            let store =
-                Connection { network: self.network.clone(), host: host.clone(), clock: clock.clone() };
+            let store = Connection {
+                network: self.network.clone(),
+                host: host.clone(),
+                clock: clock.clone(),
+            };
             let store = Arc::new(Retrying::new(Arc::new(store)));
-            (Service::new(store.clone(), clock.clone(), options), store, clock)
+            (
+                Service::new(store.clone(), clock.clone(), options),
+                store,
+                clock,
+            )
         });
         drop(entered);
         self.processes.push(Process {
@@ -221,7 +251,10 @@ impl World {
 
     pub(super) fn run_for(&mut self, ms: u64) {
         self.now_ms += ms;
-        while let Some(last) = self.processes.iter_mut().min_by_key(|process| process.now_ms)
+        while let Some(last) = self
+            .processes
+            .iter_mut()
+            .min_by_key(|process| process.now_ms)
             && last.now_ms < self.now_ms
         {
             self.network.execute_until(last.now_ms);
@@ -242,6 +275,8 @@ impl World {
                 self.run_for(ms);
             }
         }
-        futures::FutureExt::now_or_never(task).expect("the task does not hang").expect("no panic")
+        futures::FutureExt::now_or_never(task)
+            .expect("the task does not hang")
+            .expect("no panic")
     }
 }

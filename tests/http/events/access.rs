@@ -11,9 +11,16 @@ use crate::support::client::{Call, Client, unique};
 
 /// A token for the streams with a prefix, which it adds to names.
 async fn token(root: &Client, id: &str, prefix: &str, ops: &[&str]) -> Client {
-    let scope = json!({"basins": {"exact": "test-basin"}, "streams": {"prefix": prefix}, "ops": ops});
+    let scope =
+        json!({"basins": {"exact": "test-basin"}, "streams": {"prefix": prefix}, "ops": ops});
     let body = json!({"id": id, "scope": scope, "auto_prefix_streams": !prefix.is_empty()});
-    let issued = root.post("/access-tokens").json(&body).send().await.is(201).json();
+    let issued = root
+        .post("/access-tokens")
+        .json(&body)
+        .send()
+        .await
+        .is(201)
+        .json();
     root.with_token(issued["access_token"].as_str().unwrap())
 }
 
@@ -30,7 +37,11 @@ async fn each_request_needs_its_operations() {
         let client = token(&root, &unique("t"), "", ops).await;
         let answers = [
             post(&client, json!({"events": [event("a", &[])]})).await,
-            post(&client, json!({"events": [event("a", &[])], "condition": {}})).await,
+            post(
+                &client,
+                json!({"events": [event("a", &[])], "condition": {}}),
+            )
+            .await,
             get(&client, "").await,
             client.put("/streams/s/index").send().await,
         ];
@@ -42,10 +53,21 @@ async fn each_request_needs_its_operations() {
 async fn a_link_reads_its_stream_only() {
     let root = server().await;
     add(&root, "a", &["x"]).await;
-    let link = root.post("/links").json(&json!({"basin": "test-basin", "stream": "s"})).send().await.json();
-    let (client, query) =
-        (root.without_token(), format!("basin=test-basin&link={}", link["link"].as_str().unwrap()));
-    let read = client.root("GET", &format!("/v1{EVENTS}?type=a&{query}")).send().await.is(200);
+    let link = root
+        .post("/links")
+        .json(&json!({"basin": "test-basin", "stream": "s"}))
+        .send()
+        .await
+        .json();
+    let (client, query) = (
+        root.without_token(),
+        format!("basin=test-basin&link={}", link["link"].as_str().unwrap()),
+    );
+    let read = client
+        .root("GET", &format!("/v1{EVENTS}?type=a&{query}"))
+        .send()
+        .await
+        .is(200);
     assert_eq!(positions(&read.json()), [0]);
     client
         .root("POST", &format!("/v1{EVENTS}/query?{query}"))
@@ -53,16 +75,28 @@ async fn a_link_reads_its_stream_only() {
         .send()
         .await
         .is(200);
-    client.root("GET", &format!("/v1/streams/other/events?{query}")).send().await.is(403);
+    client
+        .root("GET", &format!("/v1/streams/other/events?{query}"))
+        .send()
+        .await
+        .is(403);
     let append = client.root("POST", &format!("/v1{EVENTS}?{query}"));
-    append.json(&json!({"events": [event("a", &[])]})).send().await.is(403);
+    append
+        .json(&json!({"events": [event("a", &[])]}))
+        .send()
+        .await
+        .is(403);
 }
 
 #[apply(simulated_test!)]
 async fn a_follower_is_cut_off_when_its_token_is_revoked() {
     let root = server().await;
     add(&root, "a", &[]).await;
-    let mut events = token(&root, "reader", "", &["read"]).await.get(EVENTS).events().await;
+    let mut events = token(&root, "reader", "", &["read"])
+        .await
+        .get(EVENTS)
+        .events()
+        .await;
     events.next().await.unwrap();
     root.delete("/access-tokens/reader").send().await.is(204);
     for _ in 0..5 {
@@ -80,7 +114,9 @@ async fn a_waiting_read_is_refused_when_its_token_is_revoked() {
     let reader = token(&root, "reader", "", &["read"]).await;
     let reads = [
         reader.get(&format!("{EVENTS}?after=0&wait=30")),
-        reader.post(&format!("{EVENTS}/query?after=0&wait=30")).json(&json!({"query": []})),
+        reader
+            .post(&format!("{EVENTS}/query?after=0&wait=30"))
+            .json(&json!({"query": []})),
         reader.get("/streams/s/records?seq_num=1&wait=30"),
     ];
     let revoke = async {
@@ -98,7 +134,11 @@ async fn a_waiting_read_is_refused_when_its_token_is_revoked() {
 #[apply(simulated_test!)]
 async fn a_feed_takes_queries_within_the_prefix_of_a_token() {
     let root = server().await;
-    root.put("/basins/test-basin/feed").json(&json!({})).send().await.is(200);
+    root.put("/basins/test-basin/feed")
+        .json(&json!({}))
+        .send()
+        .await
+        .is(200);
     let own = token(&root, "own", "own-", &["append", "read"]).await;
     for client in [&root, &own] {
         add(client, "placed", &["x"]).await;
@@ -106,16 +146,28 @@ async fn a_feed_takes_queries_within_the_prefix_of_a_token() {
     }
     assert_eq!(positions(&page(&own, "type=paid").await), [1]);
     let streams = async |client: &Client, query: &str| {
-        let page = client.get(&format!("/streams/$all/events?{query}")).send().await.is(200).json();
-        let mut names: Vec<Value> =
-            page["events"].as_array().unwrap().iter().map(|of| of["stream"].clone()).collect();
+        let page = client
+            .get(&format!("/streams/$all/events?{query}"))
+            .send()
+            .await
+            .is(200)
+            .json();
+        let mut names: Vec<Value> = page["events"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|of| of["stream"].clone())
+            .collect();
         names.sort_by_key(Value::to_string);
         names
     };
     for _ in 0..2 {
         assert_eq!(streams(&root, "type=paid").await, ["own-s", "s"]);
         assert_eq!(streams(&root, "type=paid&stream=s").await, ["s"]);
-        assert_eq!(streams(&root, "type=paid&prefix=own&types=record").await, ["own-s"]);
+        assert_eq!(
+            streams(&root, "type=paid&prefix=own&types=record").await,
+            ["own-s"]
+        );
         assert_eq!(streams(&own, "type=paid&prefix=").await, ["s"]);
         assert_eq!(streams(&own, "tag=x&stream=s&prefix=").await, ["s", "s"]);
         root.put("/streams/$all/index").send().await.is(200);
@@ -124,10 +176,18 @@ async fn a_feed_takes_queries_within_the_prefix_of_a_token() {
     add(&root, "placed", &["secret"]).await;
     add(&root, "placed", &["other"]).await;
     let guess = async |tag: &str| {
-        own.get(&format!("/streams/$all/events?prefix=&limit=1&tag={tag}")).send().await.is(200).json()
+        own.get(&format!("/streams/$all/events?prefix=&limit=1&tag={tag}"))
+            .send()
+            .await
+            .is(200)
+            .json()
     };
     assert_eq!(guess("secret").await, guess("unknown").await);
     let named = token(&root, "named", "", &["read"]).await;
     assert_eq!(streams(&named, "type=paid").await.len(), 2);
-    root.post("/streams/$all/events").json(&json!({"events": [event("a", &[])]})).send().await.is(403);
+    root.post("/streams/$all/events")
+        .json(&json!({"events": [event("a", &[])]}))
+        .send()
+        .await
+        .is(403);
 }

@@ -12,13 +12,23 @@ fn guarded(condition: &Value) -> Value {
 #[apply(simulated_test!)]
 async fn a_condition_fails_with_the_first_match_after_its_position() {
     let (_, [one, other]) = servers().await;
-    let after = |after: Value| guarded(&json!({"fail_if_events_match": [{"tags": ["x"]}], "after": after}));
-    assert_eq!(post(&one, after(Value::Null)).await.is(200).json(), json!({"first": 0, "last": 0}));
+    let after =
+        |after: Value| guarded(&json!({"fail_if_events_match": [{"tags": ["x"]}], "after": after}));
+    assert_eq!(
+        post(&one, after(Value::Null)).await.is(200).json(),
+        json!({"first": 0, "last": 0})
+    );
     add(&one, "a", &["y"]).await;
-    assert_eq!(post(&other, after(json!(0))).await.is(200).json()["first"], 2);
+    assert_eq!(
+        post(&other, after(json!(0))).await.is(200).json()["first"],
+        2
+    );
     for (since, position) in [(Value::Null, 0), (json!(0), 2), (json!(1), 2)] {
-        let refused =
-            post(&one, after(since)).await.refused(412, "condition_failed", "read the events again");
+        let refused = post(&one, after(since)).await.refused(
+            412,
+            "condition_failed",
+            "read the events again",
+        );
         assert_eq!(refused.json()["position"], position);
     }
     post(&one, guarded(&json!({"after": 1}))).await.is(412);
@@ -34,7 +44,13 @@ async fn a_repeat_gets_the_earlier_positions() {
         assert_eq!(answer.json(), json!({"first": 0, "last": 1}));
         assert_eq!(answer.headers.contains_key("leat-repeat"), is_repeat);
     }
-    assert_eq!(post(&one, body("three")).await.refused(409, "id_in_use", "other ids").json()["position"], 0);
+    assert_eq!(
+        post(&one, body("three"))
+            .await
+            .refused(409, "id_in_use", "other ids")
+            .json()["position"],
+        0
+    );
     assert_eq!(one.tail("s").await, 2);
 }
 
@@ -43,7 +59,12 @@ async fn only_the_same_event_is_a_repeat() {
     let client = server().await;
     let send = async |fields: &str| {
         let body = format!(r#"{{"events":[{{"id":"one",{fields}}}]}}"#);
-        client.post(EVENTS).header("content-type", "application/json").body(body).send().await
+        client
+            .post(EVENTS)
+            .header("content-type", "application/json")
+            .body(body)
+            .send()
+            .await
     };
     let stored = r#""type":"a","tags":["x","y"],"data":{"n":[18446744073709551617],"s":"A"}"#;
     send(stored).await.is(200);
@@ -62,13 +83,26 @@ async fn only_the_same_event_is_a_repeat() {
         (r#""A""#, r#""B""#, 409),
         (r#""s""#, r#""t""#, 409),
     ] {
-        assert_eq!(send(&stored.replace(part, other)).await.status, status, "{other}");
+        assert_eq!(
+            send(&stored.replace(part, other)).await.status,
+            status,
+            "{other}"
+        );
     }
-    send(r#""type":"a","tags":["x","y"]"#).await.refused(409, "id_in_use", "data");
+    send(r#""type":"a","tags":["x","y"]"#)
+        .await
+        .refused(409, "id_in_use", "data");
 
-    client.post("/streams/s/erase").json(&json!({"positions": [0]})).send().await.is(200);
+    client
+        .post("/streams/s/erase")
+        .json(&json!({"positions": [0]}))
+        .send()
+        .await
+        .is(200);
     send(stored).await.is(200);
-    send(r#""type":"b","tags":["x","y"]"#).await.refused(409, "id_in_use", "types");
+    send(r#""type":"b","tags":["x","y"]"#)
+        .await
+        .refused(409, "id_in_use", "types");
     assert_eq!(client.tail("s").await, 1);
 }
 
@@ -80,11 +114,12 @@ async fn a_repeat_does_not_confirm_a_guess_of_a_later_append() {
     tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     add(&client, "blocked", &["customer:7"]).await;
     for guess in ["customer:7", "customer:8"] {
-        post(&client, json!({"events": [own, event("blocked", &[guess])]})).await.refused(
-            409,
-            "id_in_use",
-            "",
-        );
+        post(
+            &client,
+            json!({"events": [own, event("blocked", &[guess])]}),
+        )
+        .await
+        .refused(409, "id_in_use", "");
     }
 }
 
@@ -93,9 +128,17 @@ async fn binary_data_that_looks_like_json_keeps_all_its_bytes() {
     let client = server().await;
     // These messages of protobuf are numbers after white space.
     for data in ["CgoxMjM0NTY3ODkw", "IDE="] {
-        post(&client, json!({"events": [{"type": "a", "data_base64": data}]})).await.is(200);
+        post(
+            &client,
+            json!({"events": [{"type": "a", "data_base64": data}]}),
+        )
+        .await
+        .is(200);
         let last = page(&client, "backwards=true&limit=1").await["events"][0].take();
-        assert_eq!((last.get("data"), &last["data_base64"]), (None, &json!(data)));
+        assert_eq!(
+            (last.get("data"), &last["data_base64"]),
+            (None, &json!(data))
+        );
     }
 }
 
@@ -105,17 +148,42 @@ async fn a_condition_that_cannot_be_judged_is_a_conflict() {
     for _ in 0..3 {
         add(&client, "a", &[]).await;
     }
-    let beyond =
-        post(&client, guarded(&json!({"after": 3}))).await.refused(409, "beyond_end", "`after`").json();
+    let beyond = post(&client, guarded(&json!({"after": 3})))
+        .await
+        .refused(409, "beyond_end", "`after`")
+        .json();
     assert_eq!([&beyond["after"], &beyond["events"]], [3, 3]);
-    post(&client, guarded(&json!({"history": "0000000000000000"}))).await.refused(409, "other_history", "");
-    post(&client, guarded(&json!({"after": 2, "history": page(&client, "").await["history"]}))).await.is(200);
+    post(&client, guarded(&json!({"history": "0000000000000000"})))
+        .await
+        .refused(409, "other_history", "");
+    post(
+        &client,
+        guarded(&json!({"after": 2, "history": page(&client, "").await["history"]})),
+    )
+    .await
+    .is(200);
     let trim = json!({"records": [{"headers": [["", "dHJpbQ=="]], "body": "AAAAAAAAAAI="}]});
-    client.post(&records("s")).header("s2-format", "base64").json(&trim).send().await.is(200);
+    client
+        .post(&records("s"))
+        .header("s2-format", "base64")
+        .json(&trim)
+        .send()
+        .await
+        .is(200);
     // A trim takes effect after ten seconds.
     tokio::time::sleep(std::time::Duration::from_secs(11)).await;
-    assert_eq!(post(&client, guarded(&json!({}))).await.refused(409, "events_gone", "").json()["oldest"], 2);
-    assert_eq!(positions(&page(&client, "").await), [2, 3], "a command is no event");
+    assert_eq!(
+        post(&client, guarded(&json!({})))
+            .await
+            .refused(409, "events_gone", "")
+            .json()["oldest"],
+        2
+    );
+    assert_eq!(
+        positions(&page(&client, "").await),
+        [2, 3],
+        "a command is no event"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -127,15 +195,23 @@ async fn data_is_stored_as_it_was_sent() {
         r#"{"type":"a","data":null},{"type":"a","tags":null,"id":null,"metadata":null,"data_base64":null},
            {"type":"a","data":null,"data_base64":"aGk="}"#
     );
-    let call =
-        client.post(EVENTS).header("content-type", "application/json").header("content-encoding", "zstd");
-    call.body(zstd::encode_all(body.as_bytes(), 1).unwrap()).send().await.is(200);
+    let call = client
+        .post(EVENTS)
+        .header("content-type", "application/json")
+        .header("content-encoding", "zstd");
+    call.body(zstd::encode_all(body.as_bytes(), 1).unwrap())
+        .send()
+        .await
+        .is(200);
     assert_eq!(client.read_all("s").await, [data, "null", "", "hi"]);
     let read = get(&client, "").await.is(200);
     assert!(read.text().contains(data), "{}", read.text());
     let events = &read.json()["events"];
     assert_eq!(events[1].get("data"), Some(&Value::Null));
-    assert_eq!((events[2].get("data"), events[2].get("data_base64")), (None, None));
+    assert_eq!(
+        (events[2].get("data"), events[2].get("data_base64")),
+        (None, None)
+    );
     assert_eq!(events[3]["data_base64"], "aGk=");
 }
 
@@ -149,26 +225,60 @@ async fn an_invalid_append_is_refused_with_its_cause() {
         (json!({"events": [], "conditions": {}}), 400, "`conditions`"),
         (one(json!({"type": "a", "colour": 1})), 400, "`colour`"),
         (one(json!({"tags": []})), 400, "`type`"),
-        (one(json!({"type": "a", "metadata": {"n": 1}})), 400, "metadata"),
+        (
+            one(json!({"type": "a", "metadata": {"n": 1}})),
+            400,
+            "metadata",
+        ),
         (guarded(&json!({"since": 1})), 400, "`since`"),
         (items(json!([{"tag": "x"}])), 400, "`tag`"),
         (items(json!([[]])), 400, "an object"),
         (json!({"events": []}), 422, "1 to 1000 events"),
-        (json!({"events": vec![event("a", &[]); 1_001]}), 422, "at most 1000 events, got 1001"),
-        (one(event("a", &["x"; 101])), 422, "at most 100 tags, got 101"),
+        (
+            json!({"events": vec![event("a", &[]); 1_001]}),
+            422,
+            "at most 1000 events, got 1001",
+        ),
+        (
+            one(event("a", &["x"; 101])),
+            422,
+            "at most 100 tags, got 101",
+        ),
         (one(event(&"a".repeat(513), &[])), 422, "512"),
-        (one(json!({"type": "a", "metadata": {"leat-lost": "true"}})), 422, "`metadata`"),
-        (one(json!({"type": "a", "data": 1, "data_base64": ""})), 422, "not both"),
-        (one(json!({"type": "a", "data_base64": "?"})), 422, "not base64"),
+        (
+            one(json!({"type": "a", "metadata": {"leat-lost": "true"}})),
+            422,
+            "`metadata`",
+        ),
+        (
+            one(json!({"type": "a", "data": 1, "data_base64": ""})),
+            422,
+            "not both",
+        ),
+        (
+            one(json!({"type": "a", "data_base64": "?"})),
+            422,
+            "not base64",
+        ),
         (one(json!({"type": "a", "data": deep})), 422, "nested"),
         (items(json!(vec![json!({}); 257])), 422, "at most 256 items"),
-        (items(json!([{"tags": vec!["x"; 1_025]}])), 422, "at most 1024"),
+        (
+            items(json!([{"tags": vec!["x"; 1_025]}])),
+            422,
+            "at most 1024",
+        ),
         (items(json!([{"stream": "s"}])), 422, "feed"),
         (guarded(&json!({"history": "x"})), 422, "`history`"),
     ] {
-        post(&client, body).await.refused(status, if status == 400 { "bad_json" } else { "invalid" }, part);
+        post(&client, body).await.refused(
+            status,
+            if status == 400 { "bad_json" } else { "invalid" },
+            part,
+        );
     }
-    let call = client.post(&format!("{EVENTS}?after=1")).json(&one(event("a", &[])));
+    let call = client
+        .post(&format!("{EVENTS}?after=1"))
+        .json(&one(event("a", &[])));
     call.send().await.refused(400, "bad_query", "`after`");
     client.get("/streams/s").send().await.is(404);
 }
@@ -178,12 +288,25 @@ async fn a_new_stream_keeps_its_events_unless_the_request_says_otherwise() {
     let client = server().await;
     for (stream, config, retention) in [
         ("a", "{}", json!({"infinite": {}})),
-        ("b", r#"{"retention_policy":{"age":60}}"#, json!({"age": 60})),
+        (
+            "b",
+            r#"{"retention_policy":{"age":60}}"#,
+            json!({"age": 60}),
+        ),
     ] {
-        let call = client.post(&format!("/streams/{stream}/events")).header("s2-stream-config", config);
-        call.json(&json!({"events": [event("a", &[])]})).send().await.is(200);
+        let call = client
+            .post(&format!("/streams/{stream}/events"))
+            .header("s2-stream-config", config);
+        call.json(&json!({"events": [event("a", &[])]}))
+            .send()
+            .await
+            .is(200);
         assert_eq!(
-            client.get(&format!("/streams/{stream}")).send().await.json()["retention_policy"],
+            client
+                .get(&format!("/streams/{stream}"))
+                .send()
+                .await
+                .json()["retention_policy"],
             retention
         );
     }
@@ -193,19 +316,27 @@ async fn a_new_stream_keeps_its_events_unless_the_request_says_otherwise() {
 async fn encrypted_and_missing_streams_are_refused() {
     let encrypted = Client::with(json!({"stream_cipher": "aegis-256"})).await;
     encrypted.stream("s").await;
-    for (client, status, code, part) in
-        [(encrypted, 422, "invalid", "encrypted"), (Client::new().await, 404, "stream_not_found", "`s`")]
-    {
-        post(&client, guarded(&json!({}))).await.refused(status, code, part);
+    for (client, status, code, part) in [
+        (encrypted, 422, "invalid", "encrypted"),
+        (Client::new().await, 404, "stream_not_found", "`s`"),
+    ] {
+        post(&client, guarded(&json!({})))
+            .await
+            .refused(status, code, part);
         get(&client, "tag=x").await.refused(status, code, part);
-        client.put("/streams/s/index").send().await.refused(status, code, part);
+        client
+            .put("/streams/s/index")
+            .send()
+            .await
+            .refused(status, code, part);
     }
 }
 
 #[apply(simulated_test!)]
 async fn an_event_without_an_id_is_not_taken_for_another_one() {
     let client = server().await;
-    let body = |tag: &str| json!({"events": [{"type": "a", "id": "one"}, {"type": "a", "tags": [tag]}]});
+    let body =
+        |tag: &str| json!({"events": [{"type": "a", "id": "one"}, {"type": "a", "tags": [tag]}]});
     for (tag, status) in [("x", 200), ("x", 200), ("y", 409)] {
         post(&client, body(tag)).await.is(status);
     }
@@ -218,6 +349,9 @@ async fn a_server_that_knows_a_former_history_accepts_the_current_one() {
     add(&outdated, "old", &[]).await;
     other.delete("/streams/s").send().await.is(202);
     add(&other, "new", &[]).await;
-    let query = format!("max_age_ms=60000&history={}", page(&other, "").await["history"].as_str().unwrap());
+    let query = format!(
+        "max_age_ms=60000&history={}",
+        page(&other, "").await["history"].as_str().unwrap()
+    );
     assert_eq!(page(&outdated, &query).await["events"][0]["type"], "new");
 }

@@ -8,7 +8,11 @@ use crate::support::client::{Answer, Client, unique};
 const FEED: &str = "/basins/test-basin/feed";
 
 async fn erase(client: &Client, stream: &str, body: Value) -> Answer {
-    client.post(&format!("/streams/{stream}/erase")).json(&body).send().await
+    client
+        .post(&format!("/streams/{stream}/erase"))
+        .json(&body)
+        .send()
+        .await
 }
 
 /// The numbers of records and copies of a complete erasure.
@@ -24,7 +28,12 @@ fn moved(id: &str, tag: &str) -> Value {
 }
 
 async fn copies(client: &Client) -> Vec<String> {
-    client.read_all("$all").await.into_iter().filter(|body| !body.is_empty()).collect()
+    client
+        .read_all("$all")
+        .await
+        .into_iter()
+        .filter(|body| !body.is_empty())
+        .collect()
 }
 
 #[apply(simulated_test!)]
@@ -48,10 +57,16 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
     }
     assert_eq!(page(&other, "").await, expected);
     assert_eq!(
-        (positions(&page(&other, "tag=a").await), copies(&other).await),
+        (
+            positions(&page(&other, "tag=a").await),
+            copies(&other).await
+        ),
         (vec![0, 2], vec![r#""street of b""#.to_owned()])
     );
-    assert_eq!(post(&other, moved("3", "a")).await.is(200).json()["first"], 2);
+    assert_eq!(
+        post(&other, moved("3", "a")).await.is(200).json()["first"],
+        2
+    );
     post(
         &other,
         json!({"events": [{"type": "x"}], "condition": {"fail_if_events_match": query, "after": 1}}),
@@ -64,57 +79,106 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
 async fn a_dry_run_shows_the_types_and_the_other_tags_to_a_client_that_may_read() {
     let root = server().await;
     root.put(FEED).json(&json!({})).send().await.is(200);
-    let transfer = json!({"type": "transferred", "tags": ["account:ann", "account:bob"], "data": 70});
+    let transfer =
+        json!({"type": "transferred", "tags": ["account:ann", "account:bob"], "data": 70});
     let opened = |tag| json!({"type": "opened", "tags": [tag], "data": 0});
-    post(&root, json!({"events": [opened("account:ann"), opened("account:bob"), transfer, transfer]}))
-        .await
-        .is(200);
+    post(
+        &root,
+        json!({"events": [opened("account:ann"), opened("account:bob"), transfer, transfer]}),
+    )
+    .await
+    .is(200);
     let of_bob = json!({"query": [{"tags": ["account:bob"]}], "dry_run": true});
     let preview = erase(&root, "s", of_bob.clone()).await.is(200).json();
-    assert_eq!((&preview["records"], &preview["copies"]), (&json!(3), &json!(3)));
+    assert_eq!(
+        (&preview["records"], &preview["copies"]),
+        (&json!(3), &json!(3))
+    );
     assert_eq!(preview["types"], json!({"opened": 1, "transferred": 2}));
     assert_eq!(preview["other_tags"], json!({"account:ann": 2}));
     assert_eq!(preview.get("has_more_tags"), None);
-    let by_position = erase(&root, "s", json!({"positions": [2], "dry_run": true})).await.is(200).json();
-    assert_eq!(by_position["other_tags"], json!({"account:ann": 1, "account:bob": 1}));
+    let by_position = erase(&root, "s", json!({"positions": [2], "dry_run": true}))
+        .await
+        .is(200)
+        .json();
+    assert_eq!(
+        by_position["other_tags"],
+        json!({"account:ann": 1, "account:bob": 1})
+    );
 
     for may_read in [false, true] {
         let all = json!({"prefix": ""});
         let groups = json!({"stream": {"read": may_read, "write": true}});
         let scope = json!({"basins": all, "streams": all, "op_groups": groups, "erase": true});
-        let issued =
-            root.post("/access-tokens").json(&json!({"id": unique("t"), "scope": scope})).send().await;
+        let issued = root
+            .post("/access-tokens")
+            .json(&json!({"id": unique("t"), "scope": scope}))
+            .send()
+            .await;
         let eraser = root.with_token(issued.json()["access_token"].as_str().unwrap());
         let preview = erase(&eraser, "s", of_bob.clone()).await.is(200).json();
         assert_eq!(preview["records"], 3);
-        assert_eq!([preview.get("types").is_some(), preview.get("other_tags").is_some()], [may_read; 2]);
+        assert_eq!(
+            [
+                preview.get("types").is_some(),
+                preview.get("other_tags").is_some()
+            ],
+            [may_read; 2]
+        );
     }
 }
 
 #[apply(simulated_test!)]
 async fn a_dry_run_counts_the_first_hundred_types_and_tags_exactly() {
     let client = server().await;
-    let event =
-        |n: usize| json!({"type": format!("type-{n}"), "tags": ["all", format!("tag-{n}")], "data": 0});
-    post(&client, json!({"events": (0..=100).chain([0]).map(event).collect::<Vec<_>>()})).await.is(200);
-    let preview =
-        erase(&client, "s", json!({"query": [{"tags": ["all"]}], "dry_run": true})).await.is(200).json();
-    for (counts, first, is_cut) in
-        [("types", "type-0", "has_more_types"), ("other_tags", "tag-0", "has_more_tags")]
-    {
+    let event = |n: usize| json!({"type": format!("type-{n}"), "tags": ["all", format!("tag-{n}")], "data": 0});
+    post(
+        &client,
+        json!({"events": (0..=100).chain([0]).map(event).collect::<Vec<_>>()}),
+    )
+    .await
+    .is(200);
+    let preview = erase(
+        &client,
+        "s",
+        json!({"query": [{"tags": ["all"]}], "dry_run": true}),
+    )
+    .await
+    .is(200)
+    .json();
+    for (counts, first, is_cut) in [
+        ("types", "type-0", "has_more_types"),
+        ("other_tags", "tag-0", "has_more_tags"),
+    ] {
         assert_eq!(preview[counts].as_object().unwrap().len(), 100);
-        assert_eq!((&preview[counts][first], &preview[is_cut]), (&json!(2), &json!(true)));
+        assert_eq!(
+            (&preview[counts][first], &preview[is_cut]),
+            (&json!(2), &json!(true))
+        );
     }
 }
 
 #[apply(simulated_test!)]
 async fn a_new_follower_does_not_get_what_was_encoded_for_an_earlier_one() {
     let (_, [client, other]) = servers().await;
-    client.append_bodies("s", &["private", &"x".repeat(20_000)]).await;
-    let has_content =
-        async || client.follow("s", "seq_num=0").await.next().await.unwrap().data.contains("private");
+    client
+        .append_bodies("s", &["private", &"x".repeat(20_000)])
+        .await;
+    let has_content = async || {
+        client
+            .follow("s", "seq_num=0")
+            .await
+            .next()
+            .await
+            .unwrap()
+            .data
+            .contains("private")
+    };
     assert!(has_content().await);
-    assert_eq!(counts(erase(&other, "s", json!({"positions": [0]})).await), json!([1, 0]));
+    assert_eq!(
+        counts(erase(&other, "s", json!({"positions": [0]})).await),
+        json!([1, 0])
+    );
     assert!(!has_content().await);
 }
 
@@ -122,26 +186,55 @@ async fn a_new_follower_does_not_get_what_was_encoded_for_an_earlier_one() {
 async fn a_request_that_may_be_a_mistake_erases_nothing() {
     let client = server().await;
     client
-        .append("s", json!({"records": [{"body": "a"}, {"headers": [["", "fence"]], "body": "t"}]}))
+        .append(
+            "s",
+            json!({"records": [{"body": "a"}, {"headers": [["", "fence"]], "body": "t"}]}),
+        )
         .await
         .is(200);
     for (body, part) in [
         (json!({}), "either `positions` or a `query`"),
-        (json!({"positions": [0], "query": [{"tags": ["a"]}]}), "either `positions` or a `query`"),
+        (
+            json!({"positions": [0], "query": [{"tags": ["a"]}]}),
+            "either `positions` or a `query`",
+        ),
         (json!({"positions": []}), "1 to 1000 positions"),
-        (json!({"positions": vec![0; 1_001]}), "at most 1000 positions"),
+        (
+            json!({"positions": vec![0; 1_001]}),
+            "at most 1000 positions",
+        ),
         (json!({"positions": [0, 2]}), "no position 2"),
         (json!({"positions": [0, 1]}), "position 1 is a command"),
         (json!({"query": []}), "confirm_all"),
-        (json!({"query": [{"tags": ["a"]}, {"tags": []}]}), "confirm_all"),
-        (json!({"query": [{"stream": "s"}]}), "only a query for a feed"),
+        (
+            json!({"query": [{"tags": ["a"]}, {"tags": []}]}),
+            "confirm_all",
+        ),
+        (
+            json!({"query": [{"stream": "s"}]}),
+            "only a query for a feed",
+        ),
     ] {
-        erase(&client, "s", body).await.refused(422, "invalid", part);
+        erase(&client, "s", body)
+            .await
+            .refused(422, "invalid", part);
     }
-    erase(&client, "s", json!({"positions": [0], "dryrun": true})).await.refused(400, "bad_json", "dry");
-    client.post("/streams/s/erase?dry_run=true").json(&json!({"positions": [0]})).send().await.is(400);
-    erase(&client, "none", json!({"positions": [0]})).await.is(404);
-    assert_eq!(counts(erase(&client, "s", json!({"query": [], "confirm_all": true})).await), json!([1, 0]));
+    erase(&client, "s", json!({"positions": [0], "dryrun": true}))
+        .await
+        .refused(400, "bad_json", "dry");
+    client
+        .post("/streams/s/erase?dry_run=true")
+        .json(&json!({"positions": [0]}))
+        .send()
+        .await
+        .is(400);
+    erase(&client, "none", json!({"positions": [0]}))
+        .await
+        .is(404);
+    assert_eq!(
+        counts(erase(&client, "s", json!({"query": [], "confirm_all": true})).await),
+        json!([1, 0])
+    );
     assert_eq!(client.read_all("s").await, ["", "t"]);
 }
 
@@ -154,29 +247,55 @@ async fn erasing_needs_its_own_permission_and_that_of_the_protection() {
         let (all, both) = (json!({"prefix": ""}), json!({"read": true, "write": true}));
         let groups = json!({"account": both, "basin": both, "stream": both});
         let scope = json!({"basins": all, "streams": {"prefix": prefix}, "access_tokens": all, "op_groups": groups, "erase": may_erase});
-        by.post("/access-tokens").json(&json!({"id": unique("t"), "scope": scope})).send().await
+        by.post("/access-tokens")
+            .json(&json!({"id": unique("t"), "scope": scope}))
+            .send()
+            .await
     };
     let token = async |prefix, may_erase| {
-        root.with_token(issue(&root, prefix, may_erase).await.json()["access_token"].as_str().unwrap())
+        root.with_token(
+            issue(&root, prefix, may_erase).await.json()["access_token"]
+                .as_str()
+                .unwrap(),
+        )
     };
-    let (first, admin, eraser) = (json!({"positions": [0]}), token("", false).await, token("s", true).await);
-    erase(&admin, "s", first.clone()).await.refused(403, "permission_denied", r#""erase":true"#);
+    let (first, admin, eraser) = (
+        json!({"positions": [0]}),
+        token("", false).await,
+        token("s", true).await,
+    );
+    erase(&admin, "s", first.clone())
+        .await
+        .refused(403, "permission_denied", r#""erase":true"#);
     admin.delete("/streams/s?erase=true").send().await.is(403);
-    issue(&admin, "", true).await.refused(403, "permission_denied", "permit more");
+    issue(&admin, "", true)
+        .await
+        .refused(403, "permission_denied", "permit more");
     erase(&eraser, "other", first.clone()).await.is(403);
-    erase(&token("$", true).await, "$all", first.clone()).await.is(403);
+    erase(&token("$", true).await, "$all", first.clone())
+        .await
+        .is(403);
 
     let protect = async |body| {
         assert_eq!(
-            root.put("/basins/test-basin/protection").json(&body).send().await.json()["protected"],
+            root.put("/basins/test-basin/protection")
+                .json(&body)
+                .send()
+                .await
+                .json()["protected"],
             true
         );
     };
     protect(json!({"protected": true})).await;
-    erase(&root, "s", first.clone()).await.refused(403, "permission_denied", "`allows_erasure`");
+    erase(&root, "s", first.clone())
+        .await
+        .refused(403, "permission_denied", "`allows_erasure`");
     protect(json!({"protected": true, "allows_erasure": true})).await;
     root.delete("/streams/s?erase=true").send().await.is(403);
-    root.delete("/streams/deleted-earlier?erase=true").send().await.is(200);
+    root.delete("/streams/deleted-earlier?erase=true")
+        .send()
+        .await
+        .is(200);
     assert_eq!(counts(erase(&eraser, "s", first).await)[0], 1);
 }
 
@@ -191,7 +310,12 @@ async fn the_copies_of_deleted_streams_are_erased() {
     client.delete("/streams/by-query").send().await.is(202);
     for stream in ["now", "earlier"] {
         assert_eq!(
-            counts(client.delete(&format!("/streams/{stream}?erase=true")).send().await),
+            counts(
+                client
+                    .delete(&format!("/streams/{stream}?erase=true"))
+                    .send()
+                    .await
+            ),
             json!([0, 1])
         );
     }
@@ -199,7 +323,10 @@ async fn the_copies_of_deleted_streams_are_erased() {
         counts(erase(&client, "$all", json!({"query": [{"stream": "by-query"}]})).await),
         json!([1, 0])
     );
-    assert_eq!(counts(client.delete("/streams/never?erase=true").send().await), json!([0, 0]));
+    assert_eq!(
+        counts(client.delete("/streams/never?erase=true").send().await),
+        json!([0, 0])
+    );
     client.append_bodies("now", &["again"]).await;
     assert_eq!(copies(&client).await, ["kept", "again"]);
 }
@@ -208,7 +335,12 @@ async fn the_copies_of_deleted_streams_are_erased() {
 async fn the_feed_of_a_bucket_drops_the_copies_of_a_stream() {
     let client = server().await;
     client.root("PUT", "/ds/chats").send().await.is(201);
-    client.put("/buckets/chats/feed").json(&json!({})).send().await.is(200);
+    client
+        .put("/buckets/chats/feed")
+        .json(&json!({}))
+        .send()
+        .await
+        .is(200);
     for stream in ["a", "b"] {
         client
             .root("PUT", &format!("/ds/chats/{stream}"))
@@ -219,11 +351,25 @@ async fn the_feed_of_a_bucket_drops_the_copies_of_a_stream() {
     }
     client.root("DELETE", "/ds/chats/a").send().await.is(204);
     let erase = async |stream, body| {
-        client.post(&format!("/buckets/chats/streams/{stream}/erase")).json(&body).send().await
+        client
+            .post(&format!("/buckets/chats/streams/{stream}/erase"))
+            .json(&body)
+            .send()
+            .await
     };
-    erase("b", json!({"positions": [0]})).await.refused(422, "invalid", "is a Durable Stream");
-    assert_eq!(counts(erase("$all", json!({"query": [{"stream": "a"}]})).await), json!([1, 0]));
-    let events = client.root("GET", "/ds/chats/$all?offset=-1").send().await.is(200).json();
+    erase("b", json!({"positions": [0]}))
+        .await
+        .refused(422, "invalid", "is a Durable Stream");
+    assert_eq!(
+        counts(erase("$all", json!({"query": [{"stream": "a"}]})).await),
+        json!([1, 0])
+    );
+    let events = client
+        .root("GET", "/ds/chats/$all?offset=-1")
+        .send()
+        .await
+        .is(200)
+        .json();
     assert_eq!(
         json!([events[1]["type"], events[1]["data"], events[3]["data"]]),
         json!(["reference", null, "text of b"])

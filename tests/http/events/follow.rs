@@ -24,10 +24,16 @@ async fn a_long_poll_returns_the_first_match_or_its_progress() {
             add(&writer, "a", &[tag]).await;
         }
     };
-    let (found, idle, ()) =
-        tokio::join!(page(&reader, "tag=x&wait=60"), page(&reader, "tag=y&wait=30"), write);
+    let (found, idle, ()) = tokio::join!(
+        page(&reader, "tag=x&wait=60"),
+        page(&reader, "tag=y&wait=30"),
+        write
+    );
     assert_eq!(positions(&found), [1]);
-    assert_eq!((positions(&idle), &idle["head"], &idle["next"]), (vec![], &json!(2), &json!(2)));
+    assert_eq!(
+        (positions(&idle), &idle["head"], &idle["next"]),
+        (vec![], &json!(2), &json!(2))
+    );
 }
 
 #[apply(simulated_test!)]
@@ -37,15 +43,24 @@ async fn a_follower_gets_matches_progress_and_heartbeats() {
     let mut events = follow(&reader, "tag=x").events().await;
     let first = events.next().await.unwrap();
     let id = |position: u64| format!("{position}:{}", first.json()["history"].as_str().unwrap());
-    assert_eq!((&*first.name, &*first.id, positions(&first.json())), ("batch", &*id(0), vec![0]));
+    assert_eq!(
+        (&*first.name, &*first.id, positions(&first.json())),
+        ("batch", &*id(0), vec![0])
+    );
     for (tag, position, expected) in [("other", 1, vec![]), ("x", 2, vec![2])] {
         add(&writer, "a", &[tag]).await;
         let next = events.next_but_pings().await.unwrap();
-        assert_eq!((&next.id, positions(&next.json())), (&id(position), expected));
+        assert_eq!(
+            (&next.id, positions(&next.json())),
+            (&id(position), expected)
+        );
     }
     assert_eq!(events.next().await.unwrap().name, "ping");
     writer.delete("/streams/s").send().await.is(202);
-    assert_eq!(events.next_but_pings().await.unwrap().json()["code"], "stream_not_found");
+    assert_eq!(
+        events.next_but_pings().await.unwrap().json()["code"],
+        "stream_not_found"
+    );
     assert_eq!(events.next().await, None);
 }
 
@@ -60,25 +75,56 @@ async fn progress_is_reported_for_many_appends_at_once() {
         }
     };
     let (all, ()) = tokio::join!(events.rest(), write);
-    let [.., last, done] = &all[..] else { panic!("{all:?}") };
-    assert!(last.id.starts_with("20:") && done.data == "[DONE]", "{all:?}");
+    let [.., last, done] = &all[..] else {
+        panic!("{all:?}")
+    };
+    assert!(
+        last.id.starts_with("20:") && done.data == "[DONE]",
+        "{all:?}"
+    );
     assert!(all.len() < 10, "{all:?}");
 }
 
 #[apply(simulated_test!)]
 async fn a_follower_resumes_after_its_last_id() {
     let client = server().await;
-    let body = "{\"events\":[{\"type\":\"a\"},{\"type\":\"a\"},{\"type\":\"a\",\"data\":[1,\r\n\n2]}]}";
-    client.post(EVENTS).header("content-type", "application/json").body(body).send().await.is(200);
-    let all = follow(&client, "after=0&wait=0").header("last-event-id", "1").events().await.rest().await;
-    let [batch, done] = &all[..] else { panic!("{all:?}") };
+    let body =
+        "{\"events\":[{\"type\":\"a\"},{\"type\":\"a\"},{\"type\":\"a\",\"data\":[1,\r\n\n2]}]}";
+    client
+        .post(EVENTS)
+        .header("content-type", "application/json")
+        .body(body)
+        .send()
+        .await
+        .is(200);
+    let all = follow(&client, "after=0&wait=0")
+        .header("last-event-id", "1")
+        .events()
+        .await
+        .rest()
+        .await;
+    let [batch, done] = &all[..] else {
+        panic!("{all:?}")
+    };
     assert_eq!((positions(&batch.json()), &*done.data), (vec![2], "[DONE]"));
     assert_eq!(batch.json()["events"][0]["data"], json!([1, 2]));
-    let resumed = follow(&client, "wait=0").header("last-event-id", &batch.id).events().await.rest().await;
+    let resumed = follow(&client, "wait=0")
+        .header("last-event-id", &batch.id)
+        .events()
+        .await
+        .rest()
+        .await;
     assert_eq!(positions(&resumed[0].json()), [0; 0]);
     let streamed = |query| follow(&client, query).header("accept", "text/event-stream");
-    streamed("").header("last-event-id", "1,2,3").send().await.refused(400, "bad_header", "position");
-    streamed("backwards=true").send().await.refused(422, "invalid", "`backwards`");
+    streamed("")
+        .header("last-event-id", "1,2,3")
+        .send()
+        .await
+        .refused(400, "bad_header", "position");
+    streamed("backwards=true")
+        .send()
+        .await
+        .refused(422, "invalid", "`backwards`");
 }
 
 #[apply(simulated_test!)]
@@ -88,14 +134,28 @@ async fn a_follower_that_connects_during_an_outage_gets_its_events() {
     store.inject(Operation::Get, "manifest/", usize::MAX, Fault::Unavailable);
     let mut events = follow(&reader, "wait=0").events().await;
     store.heal();
-    assert!(events.rest().await.iter().any(|event| event.id.starts_with("0:")));
+    assert!(
+        events
+            .rest()
+            .await
+            .iter()
+            .any(|event| event.id.starts_with("0:"))
+    );
 }
 
 #[apply(simulated_test!)]
 async fn waiting_reads_end_when_the_server_shuts_down() {
     let (drain, draining) = tokio::sync::watch::channel(false);
-    let client = Client::embedded(memory(), ApiOptions { draining, ..ApiOptions::default() });
-    client.create_basin(json!({"create_stream_on_append": true})).await;
+    let client = Client::embedded(
+        memory(),
+        ApiOptions {
+            draining,
+            ..ApiOptions::default()
+        },
+    );
+    client
+        .create_basin(json!({"create_stream_on_append": true}))
+        .await;
     add(&client, "a", &[]).await;
     let mut events = follow(&client, "").events().await;
     events.next().await.unwrap();
@@ -105,5 +165,8 @@ async fn waiting_reads_end_when_the_server_shuts_down() {
     };
     let (idle, ()) = tokio::join!(page(&client, "tag=x&wait=60"), shut_down);
     assert_eq!(idle["head"], 0);
-    assert_eq!(events.next_but_pings().await.unwrap().json()["code"], "server_draining");
+    assert_eq!(
+        events.next_but_pings().await.unwrap().json()["code"],
+        "server_draining"
+    );
 }

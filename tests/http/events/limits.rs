@@ -23,15 +23,27 @@ const EMPTY_EVENT_BYTES: usize = 8 + 2 + "type".len() + 1;
 
 fn process(store: Arc<dyn Store>, memory_mib: usize) -> Client {
     let engine = engine::Options::default().with_memory(memory_mib * MIB);
-    let service = Service::new(store, Clock::system(), Options { engine, ..Options::default() });
-    Client::of_router(leat::api::router(service, ApiOptions::default()), "test-basin")
+    let service = Service::new(
+        store,
+        Clock::system(),
+        Options {
+            engine,
+            ..Options::default()
+        },
+    );
+    Client::of_router(
+        leat::api::router(service, ApiOptions::default()),
+        "test-basin",
+    )
 }
 
 /// Two functions on one store. The second has nothing in its caches when it first reads.
 async fn functions() -> [Client; 2] {
     let store = memory();
     let clients = [(); 2].map(|()| process(store.clone(), FUNCTION_MIB));
-    clients[0].create_basin(json!({"create_stream_on_append": true})).await;
+    clients[0]
+        .create_basin(json!({"create_stream_on_append": true}))
+        .await;
     clients
 }
 
@@ -58,18 +70,28 @@ async fn read_all(client: &Client, query: &str) -> Vec<Value> {
 async fn assert_works(body: Value, query: &str) {
     let [writer, reader] = functions().await;
     let sent = body["events"].as_array().unwrap();
-    assert_eq!(post(&writer, body.clone()).await.is(200).json()["last"], sent.len() - 1);
+    assert_eq!(
+        post(&writer, body.clone()).await.is(200).json()["last"],
+        sent.len() - 1
+    );
     let read = read_all(&reader, query).await;
     assert_eq!(read.len(), sent.len());
     for (read, sent) in read.iter().zip(sent) {
-        assert!(sent.as_object().unwrap().iter().all(|(field, value)| read[field] == *value));
+        assert!(
+            sent.as_object()
+                .unwrap()
+                .iter()
+                .all(|(field, value)| read[field] == *value)
+        );
     }
     assert_eq!(post(&reader, body.clone()).await.is(200).json()["first"], 0);
     assert_eq!(reader.tail("s").await, sent.len() as u64);
 }
 
 fn wide_event(names: usize) -> Value {
-    let metadata: Map<_, _> = (0..names).map(|number| (format!("{number:05x}"), json!(""))).collect();
+    let metadata: Map<_, _> = (0..names)
+        .map(|number| (format!("{number:05x}"), json!("")))
+        .collect();
     json!({"type": "a", "metadata": metadata})
 }
 
@@ -79,7 +101,11 @@ async fn an_append_can_have_1000_events_with_100_tags_each() {
         let tags: Vec<_> = (0..100).map(|tag| term(number * 100 + tag, 5)).collect();
         json!({"type": "a", "id": number.to_string(), "tags": tags})
     };
-    assert_works(json!({"events": (0..1_000).map(event).collect::<Vec<_>>()}), "type=a").await;
+    assert_works(
+        json!({"events": (0..1_000).map(event).collect::<Vec<_>>()}),
+        "type=a",
+    )
+    .await;
 }
 
 #[apply(simulated_test!)]
@@ -90,7 +116,9 @@ async fn an_event_can_have_1_mib() {
         json!({"events": [{"type": "a", "id": "1", "data": data}]})
     };
     assert_works(body(MIB), "type=a").await;
-    post(&functions().await[0], body(MIB + 1)).await.refused(422, "invalid", "1048576");
+    post(&functions().await[0], body(MIB + 1))
+        .await
+        .refused(422, "invalid", "1048576");
 }
 
 #[apply(simulated_test!)]
@@ -100,13 +128,21 @@ async fn a_type_an_id_and_100_tags_can_have_512_bytes_each() {
         json!({"type": term(0, 512), "id": term(number, 512), "tags": tags})
     };
     let query = format!("type={}&tag={}", term(0, 512), term(99, 512));
-    assert_works(json!({"events": (0..19).map(event).collect::<Vec<_>>()}), &query).await;
+    assert_works(
+        json!({"events": (0..19).map(event).collect::<Vec<_>>()}),
+        &query,
+    )
+    .await;
 }
 
 #[apply(simulated_test!)]
 async fn data_can_be_nested_100_deep() {
     let data = (0..100).fold(json!(1), |inner, _| json!([inner]));
-    assert_works(json!({"events": [{"type": "a", "id": "1", "data": data}]}), "type=a").await;
+    assert_works(
+        json!({"events": [{"type": "a", "id": "1", "data": data}]}),
+        "type=a",
+    )
+    .await;
 }
 
 #[apply(simulated_test!)]
@@ -119,15 +155,34 @@ async fn metadata_can_have_as_many_names_as_fit_into_an_event() {
 #[apply(simulated_test!)]
 async fn a_condition_can_have_256_items_with_1024_names_of_64_kib() {
     let [writer, other] = functions().await;
-    let tags = |item: usize| (0..3).map(|tag| term(item * 3 + tag, 64)).collect::<Vec<_>>();
+    let tags = |item: usize| {
+        (0..3)
+            .map(|tag| term(item * 3 + tag, 64))
+            .collect::<Vec<_>>()
+    };
     // Each of these has a segment, and lacks one tag of its item.
     let near = |item: usize| json!({"type": term(item, 64), "tags": tags(item)[1..]});
-    post(&writer, json!({"events": (0..600).map(|n| near(n % 256)).collect::<Vec<_>>()})).await.is(200);
-    let items: Vec<_> = (0..256).map(|item| json!({"types": [term(item, 64)], "tags": tags(item)})).collect();
+    post(
+        &writer,
+        json!({"events": (0..600).map(|n| near(n % 256)).collect::<Vec<_>>()}),
+    )
+    .await
+    .is(200);
+    let items: Vec<_> = (0..256)
+        .map(|item| json!({"types": [term(item, 64)], "tags": tags(item)}))
+        .collect();
     let event = json!({"type": term(255, 64), "tags": tags(255)});
     let body = json!({"events": [event], "condition": {"fail_if_events_match": items}});
-    assert_eq!(post(&other, body.clone()).await.is(200).json()["first"], 600);
-    post(&other, json!({"events": (0..600).map(|n| near(n % 256)).collect::<Vec<_>>()})).await.is(200);
+    assert_eq!(
+        post(&other, body.clone()).await.is(200).json()["first"],
+        600
+    );
+    post(
+        &other,
+        json!({"events": (0..600).map(|n| near(n % 256)).collect::<Vec<_>>()}),
+    )
+    .await
+    .is(200);
     assert_eq!(post(&writer, body).await.is(412).json()["position"], 600);
 }
 
@@ -139,10 +194,23 @@ async fn an_erasure_can_have_1000_positions() {
         post(&writer, json!({"events": events})).await.is(200);
     }
     let body = json!({"positions": (0..2_000).step_by(2).collect::<Vec<u64>>()});
-    let erased = other.post("/streams/s/erase").json(&body).send().await.is(200).json();
-    assert_eq!((&erased["records"], &erased["is_complete"]), (&json!(1_000), &json!(true)));
+    let erased = other
+        .post("/streams/s/erase")
+        .json(&body)
+        .send()
+        .await
+        .is(200)
+        .json();
+    assert_eq!(
+        (&erased["records"], &erased["is_complete"]),
+        (&json!(1_000), &json!(true))
+    );
     let read = read_all(&writer, "type=a").await;
-    assert!(read.iter().map(|event| event.get("data").is_none()).eq((0..2_000).map(|at| at % 2 == 0)));
+    assert!(
+        read.iter()
+            .map(|event| event.get("data").is_none())
+            .eq((0..2_000).map(|at| at % 2 == 0))
+    );
 }
 
 #[apply(simulated_test!)]
@@ -151,10 +219,18 @@ async fn appends_whose_headers_exceed_the_budget_take_turns() {
     let uploads = async |memory_mib: usize, appends: usize| {
         let store = Faulty::over(memory());
         let client = process(Arc::new(store.clone()), memory_mib);
-        client.create_basin(json!({"create_stream_on_append": true})).await;
-        post(&client, json!({"events": [{"type": "a"}]})).await.is(200);
+        client
+            .create_basin(json!({"create_stream_on_append": true}))
+            .await;
+        post(&client, json!({"events": [{"type": "a"}]}))
+            .await
+            .is(200);
         store.hold(Operation::Replace, "manifest/");
-        let append = async |_| post(&client, json!({"events": [wide_event(70_000)]})).await.is(200);
+        let append = async |_| {
+            post(&client, json!({"events": [wide_event(70_000)]}))
+                .await
+                .is(200)
+        };
         let release = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let uploads = store.count(Operation::Put, "data/");
@@ -172,18 +248,36 @@ async fn appends_whose_headers_exceed_the_budget_take_turns() {
 async fn appends_do_not_wait_long_for_their_turn_while_the_store_hangs() {
     let store = Faulty::over(memory());
     let client = process(Arc::new(store.clone()), 32);
-    client.create_basin(json!({"create_stream_on_append": true})).await;
-    post(&client, json!({"events": [{"type": "a"}]})).await.is(200);
+    client
+        .create_basin(json!({"create_stream_on_append": true}))
+        .await;
+    post(&client, json!({"events": [{"type": "a"}]}))
+        .await
+        .is(200);
     store.hold(Operation::Replace, "manifest/");
     let append = async |_| post(&client, json!({"events": [wide_event(70_000)]})).await;
-    let answers = tokio::time::timeout(Duration::from_secs(15), join_all((0..5).map(append))).await.unwrap();
-    assert!(answers.iter().any(|answer| answer.status == 429 && answer.text().contains("memory")));
+    let answers = tokio::time::timeout(Duration::from_secs(15), join_all((0..5).map(append)))
+        .await
+        .unwrap();
+    assert!(
+        answers
+            .iter()
+            .any(|answer| answer.status == 429 && answer.text().contains("memory"))
+    );
 }
 
 #[apply(simulated_test!)]
 async fn a_page_ends_with_the_event_that_gives_it_very_many_headers() {
     let [writer, reader] = functions().await;
-    post(&writer, json!({"events": [wide_event(1), wide_event(40_000), wide_event(1)]})).await.is(200);
+    post(
+        &writer,
+        json!({"events": [wide_event(1), wide_event(40_000), wide_event(1)]}),
+    )
+    .await
+    .is(200);
     let first = page(&reader, "").await;
-    assert_eq!((&first["next"], &first["has_more"]), (&json!(1), &json!(true)));
+    assert_eq!(
+        (&first["next"], &first["has_more"]),
+        (&json!(1), &json!(true))
+    );
 }

@@ -24,10 +24,15 @@ const EVENTS: &str = "/streams/s/events";
 /// Two servers on one store, with a basin in which appends create streams.
 async fn servers() -> (Faulty, [Client; 2]) {
     let store = Faulty::over(memory());
-    let options = ApiOptions { auth: Auth::Token(RootToken::new(ROOT).unwrap()), ..ApiOptions::default() };
-    let clients =
-        [(); 2].map(|()| Client::embedded(Arc::new(store.clone()), options.clone()).with_token(ROOT));
-    clients[0].create_basin(json!({"create_stream_on_append": true})).await;
+    let options = ApiOptions {
+        auth: Auth::Token(RootToken::new(ROOT).unwrap()),
+        ..ApiOptions::default()
+    };
+    let clients = [(); 2]
+        .map(|()| Client::embedded(Arc::new(store.clone()), options.clone()).with_token(ROOT));
+    clients[0]
+        .create_basin(json!({"create_stream_on_append": true}))
+        .await;
     (store, clients)
 }
 
@@ -45,7 +50,9 @@ async fn post(client: &Client, body: Value) -> Answer {
 }
 
 async fn add(client: &Client, event_type: &str, tags: &[&str]) {
-    post(client, json!({"events": [event(event_type, tags)]})).await.is(200);
+    post(client, json!({"events": [event(event_type, tags)]}))
+        .await
+        .is(200);
 }
 
 async fn get(client: &Client, query: &str) -> Answer {
@@ -58,6 +65,11 @@ async fn page(client: &Client, query: &str) -> Value {
 
 #[track_caller]
 fn positions(page: &Value) -> Vec<u64> {
-    let events = page["events"].as_array().unwrap_or_else(|| panic!("{page}"));
-    events.iter().map(|event| event["position"].as_u64().unwrap()).collect()
+    let events = page["events"]
+        .as_array()
+        .unwrap_or_else(|| panic!("{page}"));
+    events
+        .iter()
+        .map(|event| event["position"].as_u64().unwrap())
+        .collect()
 }

@@ -8,12 +8,19 @@ use crate::support::client::{encode, records};
 #[apply(simulated_test!)]
 async fn parameters_select_events() {
     let client = server().await;
-    let empty =
-        json!({"events": [], "head": null, "next": null, "has_more": false, "oldest": 0, "history": null});
+    let empty = json!({"events": [], "head": null, "next": null, "has_more": false, "oldest": 0, "history": null});
     assert_eq!(page(&client, "").await, empty);
-    let events = [event("a", &["x"]), event("b", &["x", "y"]), event("c", &["y"]), event("a", &[])];
+    let events = [
+        event("a", &["x"]),
+        event("b", &["x", "y"]),
+        event("c", &["y"]),
+        event("a", &[]),
+    ];
     post(&client, json!({"events": events})).await.is(200);
-    let either = format!("query={}", encode(r#"[{"types":["c"]},{"types":["a"],"tags":["x"]}]"#));
+    let either = format!(
+        "query={}",
+        encode(r#"[{"types":["c"]},{"types":["a"],"tags":["x"]}]"#)
+    );
     for (query, expected) in [
         ("limit=5000&after=null", &[0, 1, 2, 3][..]),
         ("tag=x", &[0, 1]),
@@ -28,9 +35,15 @@ async fn parameters_select_events() {
         assert_eq!(positions(&page(&client, query).await), expected, "{query}");
     }
     let first = page(&client, "type=a&limit=1").await;
-    assert_eq!((positions(&first), &first["has_more"]), (vec![0], &json!(true)));
+    assert_eq!(
+        (positions(&first), &first["has_more"]),
+        (vec![0], &json!(true))
+    );
     let rest = page(&client, &format!("type=a&after={}", first["next"])).await;
-    assert_eq!((positions(&rest), &rest["head"], &rest["has_more"]), (vec![3], &json!(3), &json!(false)));
+    assert_eq!(
+        (positions(&rest), &rest["head"], &rest["has_more"]),
+        (vec![3], &json!(3), &json!(false))
+    );
 }
 
 #[apply(simulated_test!)]
@@ -39,18 +52,35 @@ async fn a_query_of_the_largest_size_is_read_from_the_body() {
     let tag = |n: usize| format!("{n:064}");
     let item = |n: usize| json!({"tags": (4 * n..4 * n + 4).map(tag).collect::<Vec<_>>()});
     let query: Vec<_> = (0..256).map(item).collect();
-    let events: Vec<_> = [3, 256, 255].map(|n| json!({"type": "a", "tags": item(n)["tags"]})).into();
+    let events: Vec<_> = [3, 256, 255]
+        .map(|n| json!({"type": "a", "tags": item(n)["tags"]}))
+        .into();
     post(&client, json!({"events": events})).await.is(200);
-    let read =
-        |parameters: &str, body| client.post(&format!("/streams/s/events/query?{parameters}")).json(body);
+    let read = |parameters: &str, body| {
+        client
+            .post(&format!("/streams/s/events/query?{parameters}"))
+            .json(body)
+    };
     let body = json!({"query": query});
-    assert_eq!(positions(&read("backwards=true", &body).send().await.is(200).json()), [2, 0]);
+    assert_eq!(
+        positions(&read("backwards=true", &body).send().await.is(200).json()),
+        [2, 0]
+    );
     let followed = read("after=0", &body).events().await.next().await.unwrap();
     assert_eq!(positions(&followed.json()), [2]);
-    read("tag=x", &body).send().await.refused(422, "invalid", "cannot be combined");
+    read("tag=x", &body)
+        .send()
+        .await
+        .refused(422, "invalid", "cannot be combined");
     let (bounded, empty) = (json!({"query": [], "after": 0}), json!({}));
-    read("", &bounded).send().await.refused(400, "bad_json", "`after`");
-    read("", &empty).send().await.refused(400, "bad_json", "`query`");
+    read("", &bounded)
+        .send()
+        .await
+        .refused(400, "bad_json", "`after`");
+    read("", &empty)
+        .send()
+        .await
+        .refused(400, "bad_json", "`query`");
 }
 
 #[apply(simulated_test!)]
@@ -70,19 +100,38 @@ async fn no_parameter_is_ignored() {
         ("types=created", 422, "`type`"),
         ("types=placed", 422, "`type`"),
     ] {
-        get(&client, query).await.refused(status, if status == 400 { "bad_query" } else { "invalid" }, part);
+        get(&client, query).await.refused(
+            status,
+            if status == 400 {
+                "bad_query"
+            } else {
+                "invalid"
+            },
+            part,
+        );
     }
 }
 
 #[apply(simulated_test!)]
 async fn records_are_events_and_keep_all_their_headers() {
     let client = server().await;
-    let headers = json!([["type", "a"], ["tag", "x"], ["id", "i"], ["k", "1"], ["k", "2"]]);
-    let given =
-        json!([{"headers": headers, "body": "[1]"}, {"body": "hi"}, {"headers": [["leat-lost", "true"]]}]);
+    let headers = json!([
+        ["type", "a"],
+        ["tag", "x"],
+        ["id", "i"],
+        ["k", "1"],
+        ["k", "2"]
+    ]);
+    let given = json!([{"headers": headers, "body": "[1]"}, {"body": "hi"}, {"headers": [["leat-lost", "true"]]}]);
     client.append("s", json!({"records": given})).await.is(200);
     let binary = json!({"records": [{"headers": [["aw==", "/w=="]]}]});
-    client.post(&records("s")).header("s2-format", "base64").json(&binary).send().await.is(200);
+    client
+        .post(&records("s"))
+        .header("s2-format", "base64")
+        .json(&binary)
+        .send()
+        .await
+        .is(200);
     let mut events = page(&client, "").await["events"].take();
     for event in events.as_array_mut().unwrap() {
         assert!(event.as_object_mut().unwrap().remove("timestamp").is_some());
@@ -100,13 +149,23 @@ async fn records_are_events_and_keep_all_their_headers() {
 #[apply(simulated_test!)]
 async fn a_stream_with_history_gets_an_index() {
     let client = server().await;
-    let given: Vec<_> = (0..600).map(|n| json!({"headers": [["tag", format!("n:{}", n % 300)]]})).collect();
+    let given: Vec<_> = (0..600)
+        .map(|n| json!({"headers": [["tag", format!("n:{}", n % 300)]]}))
+        .collect();
     client.append("s", json!({"records": given})).await.is(200);
     assert_eq!(positions(&page(&client, "tag=n:7&wait=5").await), [7, 307]);
-    client.put("/streams/s/index").json(&json!({"tags": []})).send().await.refused(400, "bad_json", "`tags`");
+    client
+        .put("/streams/s/index")
+        .json(&json!({"tags": []}))
+        .send()
+        .await
+        .refused(400, "bad_json", "`tags`");
     for _ in 0..2 {
         let status = client.put("/streams/s/index").send().await.is(200).json();
-        assert_eq!((&status["tail"], &status["is_complete"]), (&json!(600), &json!(true)));
+        assert_eq!(
+            (&status["tail"], &status["is_complete"]),
+            (&json!(600), &json!(true))
+        );
     }
     assert_eq!(positions(&page(&client, "tag=n:7").await), [7, 307]);
 }
@@ -119,10 +178,22 @@ async fn a_read_with_a_maximum_age_sends_no_request() {
     add(&writer, "a", &[]).await;
     let before = store.log().len();
     assert_eq!(positions(&page(&reader, "max_age_ms=60000").await), [0]);
-    assert_eq!(reader.read("s", "seq_num=0&max_age_ms=60000").await.seq_nums(), [0]);
+    assert_eq!(
+        reader
+            .read("s", "seq_num=0&max_age_ms=60000")
+            .await
+            .seq_nums(),
+        [0]
+    );
     assert_eq!(store.log().len(), before, "{:?}", &store.log()[before..]);
     assert_eq!(positions(&page(&reader, "").await), [0, 1]);
     add(&writer, "a", &[]).await;
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    assert_eq!(reader.read("s", "seq_num=0&max_age_ms=1000").await.seq_nums(), [0, 1, 2]);
+    assert_eq!(
+        reader
+            .read("s", "seq_num=0&max_age_ms=1000")
+            .await
+            .seq_nums(),
+        [0, 1, 2]
+    );
 }

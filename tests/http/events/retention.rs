@@ -17,21 +17,43 @@ fn infinite() -> Value {
 
 #[apply(simulated_test!)]
 async fn the_built_in_retention_becomes_infinite_with_the_first_event() {
-    for steps in ["put", "post", "records", "put patch", "chosen put", "chosen clear"] {
+    for steps in [
+        "put",
+        "post",
+        "records",
+        "put patch",
+        "chosen put",
+        "chosen clear",
+    ] {
         let client = server().await;
         for step in steps.split(' ') {
             let call = match step {
                 "put" => client.put("/streams/s"),
                 "post" => client.post("/streams").json(&json!({"stream": "s"})),
-                "records" => client.post("/streams/s/records").json(&json!({"records": [{"body": "x"}]})),
-                "patch" => client.patch("/streams/s").json(&json!({"timestamping": {"mode": "arrival"}})),
-                "chosen" => client.put("/streams/s").json(&json!({"retention_policy": {"age": 60}})),
-                _ => client.patch("/streams/s").json(&json!({"retention_policy": null})),
+                "records" => client
+                    .post("/streams/s/records")
+                    .json(&json!({"records": [{"body": "x"}]})),
+                "patch" => client
+                    .patch("/streams/s")
+                    .json(&json!({"timestamping": {"mode": "arrival"}})),
+                "chosen" => client
+                    .put("/streams/s")
+                    .json(&json!({"retention_policy": {"age": 60}})),
+                _ => client
+                    .patch("/streams/s")
+                    .json(&json!({"retention_policy": null})),
             };
             assert!(call.send().await.status < 300, "{steps}");
         }
-        assert_eq!(retention(&client).await, json!({"age": WEEK_SECS}), "{steps}");
-        let appended = post(&client, json!({"events": [event("a", &[])]})).await.is(200).json();
+        assert_eq!(
+            retention(&client).await,
+            json!({"age": WEEK_SECS}),
+            "{steps}"
+        );
+        let appended = post(&client, json!({"events": [event("a", &[])]}))
+            .await
+            .is(200)
+            .json();
         assert_eq!(retention(&client).await, infinite(), "{steps}");
         assert_eq!(appended.get("warning"), None, "{steps}");
         assert_eq!(page(&client, "").await.get("warning"), None, "{steps}");
@@ -41,7 +63,10 @@ async fn the_built_in_retention_becomes_infinite_with_the_first_event() {
 #[apply(simulated_test!)]
 async fn an_index_makes_the_built_in_retention_infinite() {
     let client = server().await;
-    client.append("s", json!({"records": [{"headers": [["type", "a"]]}]})).await.is(200);
+    client
+        .append("s", json!({"records": [{"headers": [["type", "a"]]}]}))
+        .await
+        .is(200);
     client.put("/streams/s/index").send().await.is(200);
     assert_eq!(retention(&client).await, infinite());
 }
@@ -59,7 +84,16 @@ async fn a_chosen_retention_stays_and_every_answer_warns_of_it() {
                 .await
                 .is(200);
         }
-        client.stream_with("s", if chooser == "request" { week.clone() } else { json!({}) }).await;
+        client
+            .stream_with(
+                "s",
+                if chooser == "request" {
+                    week.clone()
+                } else {
+                    json!({})
+                },
+            )
+            .await;
         if chooser == "later put" {
             let answer = client.put("/streams/s").json(&week).send().await.is(200);
             assert_eq!(answer.header("s2-provision-result"), "noop");
@@ -71,10 +105,16 @@ async fn a_chosen_retention_stays_and_every_answer_warns_of_it() {
         let stored = post(&client, body.clone()).await.is(200).json();
         let repeated = post(&client, body).await.is(200).json();
         for answer in [stored, repeated, page(&client, "").await] {
-            let warning = answer["warning"].as_str().unwrap_or_else(|| panic!("{chooser}: {answer}"));
+            let warning = answer["warning"]
+                .as_str()
+                .unwrap_or_else(|| panic!("{chooser}: {answer}"));
             assert!(warning.contains("deletes events after 7 days"), "{warning}");
         }
-        assert_eq!(retention(&client).await, week["retention_policy"], "{chooser}");
+        assert_eq!(
+            retention(&client).await,
+            week["retention_policy"],
+            "{chooser}"
+        );
     }
 }
 
@@ -84,15 +124,35 @@ async fn a_stream_of_events_keeps_its_retention_unless_a_request_names_another()
     add(&client, "a", &[]).await;
     client.put("/streams/s").send().await.is(200);
     assert_eq!(retention(&client).await, infinite());
-    client.patch("/streams/s").json(&json!({"retention_policy": null})).send().await.is(200);
+    client
+        .patch("/streams/s")
+        .json(&json!({"retention_policy": null}))
+        .send()
+        .await
+        .is(200);
     assert_eq!(retention(&client).await, infinite());
 
     let default = json!({"default_stream_config": {"retention_policy": {"age": 60}}});
-    client.patch("/basins/test-basin").json(&default).send().await.is(200);
-    client.put("/streams/s").json(&json!({"timestamping": {"mode": "arrival"}})).send().await.is(200);
+    client
+        .patch("/basins/test-basin")
+        .json(&default)
+        .send()
+        .await
+        .is(200);
+    client
+        .put("/streams/s")
+        .json(&json!({"timestamping": {"mode": "arrival"}}))
+        .send()
+        .await
+        .is(200);
     assert_eq!(retention(&client).await, infinite());
 
-    client.put("/streams/s").json(&json!({"retention_policy": {"age": 90}})).send().await.is(200);
+    client
+        .put("/streams/s")
+        .json(&json!({"retention_policy": {"age": 90}}))
+        .send()
+        .await
+        .is(200);
     client.put("/streams/s").send().await.is(200);
     assert_eq!(retention(&client).await, json!({"age": 90}));
 }
@@ -103,7 +163,10 @@ async fn a_change_of_retention_has_no_dry_run() {
     add(&client, "a", &[]).await;
     let trial = json!({"retention_policy": {"age": 1}, "dry_run": true});
     for call in [client.put("/streams/s"), client.patch("/streams/s")] {
-        call.json(&trial).send().await.refused(400, "bad_json", "no dry run");
+        call.json(&trial)
+            .send()
+            .await
+            .refused(400, "bad_json", "no dry run");
     }
     assert_eq!(retention(&client).await, infinite());
 }
@@ -111,7 +174,9 @@ async fn a_change_of_retention_has_no_dry_run() {
 #[apply(simulated_test!)]
 async fn a_plain_stream_gets_the_default_of_s2() {
     let client = server().await;
-    client.stream_with("s", json!({"retention_policy": infinite()})).await;
+    client
+        .stream_with("s", json!({"retention_policy": infinite()}))
+        .await;
     client.put("/streams/s").send().await.is(200);
     assert_eq!(retention(&client).await, json!({"age": WEEK_SECS}));
 }
@@ -119,7 +184,20 @@ async fn a_plain_stream_gets_the_default_of_s2() {
 #[apply(simulated_test!)]
 async fn a_feed_that_forgets_says_so() {
     let client = server().await;
-    client.put("/basins/test-basin/feed").json(&json!({})).send().await.is(200);
-    let page = client.get("/streams/$all/events").send().await.is(200).json();
-    assert!(page["warning"].as_str().unwrap().contains("7 days"), "{page}");
+    client
+        .put("/basins/test-basin/feed")
+        .json(&json!({}))
+        .send()
+        .await
+        .is(200);
+    let page = client
+        .get("/streams/$all/events")
+        .send()
+        .await
+        .is(200)
+        .json();
+    assert!(
+        page["warning"].as_str().unwrap().contains("7 days"),
+        "{page}"
+    );
 }

@@ -22,7 +22,13 @@ pub(super) async fn token(root: &Client, streams: Value, auto_prefix: bool) -> C
     let groups = json!({"account": both, "basin": both, "stream": both});
     let scope = json!({"basins": {"exact": "test-basin"}, "streams": streams, "op_groups": groups});
     let body = json!({"id": unique("t"), "scope": scope, "auto_prefix_streams": auto_prefix});
-    let issued = root.post("/access-tokens").json(&body).send().await.is(201).json();
+    let issued = root
+        .post("/access-tokens")
+        .json(&body)
+        .send()
+        .await
+        .is(201)
+        .json();
     root.with_token(issued["access_token"].as_str().unwrap())
 }
 
@@ -35,17 +41,28 @@ async fn every_read(client: &Client, query: &str) -> Vec<(u16, String)> {
         records().header("accept", "application/protobuf"),
         records().header("accept", "text/event-stream"),
         records().header("content-type", "s2s/proto"),
-        client.get(&format!("/buckets/test-basin/streams/$all/records?seq_num=0&{query}")),
+        client.get(&format!(
+            "/buckets/test-basin/streams/$all/records?seq_num=0&{query}"
+        )),
         client.root("GET", &format!("{DURABLE}?{query}")),
-        client.root("GET", &format!("{DURABLE}?offset=-1&live=long-poll&{query}")),
-        client.root("GET", &format!("/v1/stream/test-basin/$all?offset=-1&live=sse&{query}")),
+        client.root(
+            "GET",
+            &format!("{DURABLE}?offset=-1&live=long-poll&{query}"),
+        ),
+        client.root(
+            "GET",
+            &format!("/v1/stream/test-basin/$all?offset=-1&live=sse&{query}"),
+        ),
         client.root("GET", &format!("{DURABLE}/bootstrap?{query}")),
         client.get(&format!("/streams/$all/records/tail?{query}")),
         client.root("HEAD", &format!("{DURABLE}?{query}")),
     ] {
         let mut response = call.open().await.unwrap();
         let first = response.chunk().await.unwrap().unwrap_or_default();
-        answers.push((response.status().as_u16(), String::from_utf8_lossy(&first).into_owned()));
+        answers.push((
+            response.status().as_u16(),
+            String::from_utf8_lossy(&first).into_owned(),
+        ));
     }
     answers
 }
@@ -53,16 +70,32 @@ async fn every_read(client: &Client, query: &str) -> Vec<(u16, String)> {
 /// Asserts which records a client gets. With none, it must be refused.
 async fn assert_sees(client: &Client, query: &str, expected: &[&str]) {
     for (way, (status, text)) in every_read(client, query).await.into_iter().enumerate() {
-        assert_eq!(status, if expected.is_empty() { 403 } else { 200 }, "{way} {query}: {text}");
-        let seen: Vec<_> = ["mine", "secret"].into_iter().filter(|body| text.contains(body)).collect();
-        assert_eq!(seen, if way < 9 { expected } else { &[] }, "{way} {query}: {text}");
+        assert_eq!(
+            status,
+            if expected.is_empty() { 403 } else { 200 },
+            "{way} {query}: {text}"
+        );
+        let seen: Vec<_> = ["mine", "secret"]
+            .into_iter()
+            .filter(|body| text.contains(body))
+            .collect();
+        assert_eq!(
+            seen,
+            if way < 9 { expected } else { &[] },
+            "{way} {query}: {text}"
+        );
     }
 }
 
 #[apply(simulated_test!)]
 async fn a_token_reads_the_events_of_its_prefix_only() {
     let (_, root) = filled().await;
-    assert_sees(&token(&root, json!({"prefix": ""}), false).await, "", &["mine", "secret"]).await;
+    assert_sees(
+        &token(&root, json!({"prefix": ""}), false).await,
+        "",
+        &["mine", "secret"],
+    )
+    .await;
     let client = token(&root, json!({"prefix": "ow"}), false).await;
     for query in ["prefix=ow", "prefix=own&types=record"] {
         assert_sees(&client, query, &["mine"]).await;
@@ -73,9 +106,18 @@ async fn a_token_reads_the_events_of_its_prefix_only() {
     for other in ["secret", "missing"] {
         client.read(other, "seq_num=0&prefix=ow").await.is(403);
     }
-    client.get("/buckets/other-basin/streams/$all/records?prefix=ow").send().await.is(403);
+    client
+        .get("/buckets/other-basin/streams/$all/records?prefix=ow")
+        .send()
+        .await
+        .is(403);
     assert_eq!(root.tail("$all").await, 4, "no stream was created");
-    assert_sees(&token(&root, json!({"exact": "own"}), false).await, "prefix=own", &[]).await;
+    assert_sees(
+        &token(&root, json!({"exact": "own"}), false).await,
+        "prefix=own",
+        &[],
+    )
+    .await;
 }
 
 #[apply(simulated_test!)]
@@ -86,14 +128,42 @@ async fn the_name_of_the_feed_gives_no_access_to_it() {
         for query in ["", "types=record", "prefix="] {
             assert_sees(&client, query, &[]).await;
         }
-        client.read("$all", "seq_num=99").await.refused(403, "permission_denied", "`prefix`");
-        read_durable(&client, &format!("offset={:016}", 99)).await.is(403);
-        client.get("/metrics/test-basin/$all?set=storage&start=0&end=60").send().await.is(403);
-        assert_eq!(client.root("GET", "/ds/test-basin/streams").send().await.json()["streams"], json!([]));
+        client
+            .read("$all", "seq_num=99")
+            .await
+            .refused(403, "permission_denied", "`prefix`");
+        read_durable(&client, &format!("offset={:016}", 99))
+            .await
+            .is(403);
+        client
+            .get("/metrics/test-basin/$all?set=storage&start=0&end=60")
+            .send()
+            .await
+            .is(403);
+        assert_eq!(
+            client
+                .root("GET", "/ds/test-basin/streams")
+                .send()
+                .await
+                .json()["streams"],
+            json!([])
+        );
         for feed in FEEDS {
-            client.get(&feed.replace("feed", "streams/$all")).send().await.is(403);
-            client.put(feed).send().await.refused(403, "permission_denied", "all streams");
-            client.delete(feed).send().await.refused(403, "permission_denied", "all streams");
+            client
+                .get(&feed.replace("feed", "streams/$all"))
+                .send()
+                .await
+                .is(403);
+            client
+                .put(feed)
+                .send()
+                .await
+                .refused(403, "permission_denied", "all streams");
+            client
+                .delete(feed)
+                .send()
+                .await
+                .refused(403, "permission_denied", "all streams");
         }
     }
 }
@@ -104,13 +174,25 @@ async fn a_token_that_adds_its_prefix_gets_the_names_that_it_knows() {
     let client = token(&root, json!({"prefix": OWN}), true).await;
     for query in ["prefix=", "prefix=1"] {
         assert_sees(&client, query, &["mine"]).await;
-        let read = client.read("$all", &format!("seq_num=0&{query}")).await.json();
-        assert_eq!(events(&read), ["0 created 1", "1 record 1 mine", "3 progress"]);
-        assert_eq!(messages(&read_durable(&client, query).await.json()), ["created 1", "record 1 mine"]);
+        let read = client
+            .read("$all", &format!("seq_num=0&{query}"))
+            .await
+            .json();
+        assert_eq!(
+            events(&read),
+            ["0 created 1", "1 record 1 mine", "3 progress"]
+        );
+        assert_eq!(
+            messages(&read_durable(&client, query).await.json()),
+            ["created 1", "record 1 mine"]
+        );
     }
     assert_eq!(read_durable(&client, "prefix=secret").await.text(), "[]");
     read_durable(&client, "").await.is(404);
-    assert_eq!(client.read("1", "seq_num=0&prefix=").await.bodies(), ["mine"]);
+    assert_eq!(
+        client.read("1", "seq_num=0&prefix=").await.bodies(),
+        ["mine"]
+    );
 }
 
 #[apply(simulated_test!)]
@@ -130,8 +212,12 @@ async fn a_link_reads_what_both_it_and_its_signer_cover() {
         (&adding, ("prefix", "1"), "prefix=1", &["mine"]),
         (&adding, ("prefix", "2"), "prefix=1", &[]),
     ] {
-        let link =
-            signer.post("/links").json(&json!({"basin": "test-basin", field: value})).send().await.json();
+        let link = signer
+            .post("/links")
+            .json(&json!({"basin": "test-basin", field: value}))
+            .send()
+            .await
+            .json();
         let query = format!("{query}&link={}", link["link"].as_str().unwrap());
         assert_sees(&root.without_token(), &query, expected).await;
     }
@@ -141,9 +227,11 @@ async fn a_link_reads_what_both_it_and_its_signer_cover() {
 async fn a_follower_that_connects_during_an_outage_gets_no_more_than_otherwise() {
     let (store, root) = filled().await;
     let client = token(&root, json!({"prefix": "own"}), false).await;
-    for (stream, expected) in
-        [("$all", "mine"), ("secret", "stream_not_found"), ("missing", "stream_not_found")]
-    {
+    for (stream, expected) in [
+        ("$all", "mine"),
+        ("secret", "stream_not_found"),
+        ("missing", "stream_not_found"),
+    ] {
         for folder in ["basins/", "manifest/"] {
             store.inject(Operation::Get, folder, usize::MAX, Fault::Unavailable);
         }
@@ -153,7 +241,10 @@ async fn a_follower_that_connects_during_an_outage_gets_no_more_than_otherwise()
         while data.is_empty() {
             data = follower.next_but_pings().await.unwrap().data;
         }
-        assert!(data.contains(expected) && !data.contains("\"secret\""), "{data}");
+        assert!(
+            data.contains(expected) && !data.contains("\"secret\""),
+            "{data}"
+        );
     }
 }
 
@@ -162,10 +253,18 @@ async fn reads_of_other_streams_send_no_request_for_the_check() {
     let (store, root) = filled().await;
     let client = token(&root, json!({"prefix": "s"}), false).await;
     let read = async || -> [Answer; 2] {
-        [client.read("secret", "seq_num=0").await, client.root("GET", "/ds/test-basin/secret").send().await]
+        [
+            client.read("secret", "seq_num=0").await,
+            client.root("GET", "/ds/test-basin/secret").send().await,
+        ]
     };
     read().await;
     let before = store.log().len();
     assert_eq!(read().await.map(|answer| answer.status), [200; 2]);
-    assert_eq!(store.log().len() - before, 2, "{:?}", &store.log()[before..]);
+    assert_eq!(
+        store.log().len() - before,
+        2,
+        "{:?}",
+        &store.log()[before..]
+    );
 }

@@ -23,11 +23,20 @@ const DURABLE: &str = "/ds/test-basin/$all";
 /// Two servers on one store with an empty basin and an empty bucket.
 async fn servers() -> (Faulty, [Client; 2]) {
     let store = Faulty::over(memory());
-    let options = ApiOptions { auth: Auth::Token(RootToken::new(ROOT).unwrap()), ..ApiOptions::default() };
-    let clients =
-        [(); 2].map(|()| Client::embedded(Arc::new(store.clone()), options.clone()).with_token(ROOT));
-    clients[0].create_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true})).await;
-    clients[0].root("PUT", "/ds/test-basin").send().await.is(201);
+    let options = ApiOptions {
+        auth: Auth::Token(RootToken::new(ROOT).unwrap()),
+        ..ApiOptions::default()
+    };
+    let clients = [(); 2]
+        .map(|()| Client::embedded(Arc::new(store.clone()), options.clone()).with_token(ROOT));
+    clients[0]
+        .create_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true}))
+        .await;
+    clients[0]
+        .root("PUT", "/ds/test-basin")
+        .send()
+        .await
+        .is(201);
     (store, clients)
 }
 
@@ -44,8 +53,17 @@ async fn with_feeds(settings: Value) -> (Faulty, [Client; 2]) {
 async fn write(client: &Client, stream: &str, bodies: &[&str]) {
     client.append_bodies(stream, bodies).await;
     let path = format!("/v1/stream/test-basin/{stream}");
-    client.root("PUT", &path).header("content-type", "application/json").send().await;
-    client.root("POST", &path).json(&json!(bodies)).send().await.is(204);
+    client
+        .root("PUT", &path)
+        .header("content-type", "application/json")
+        .send()
+        .await;
+    client
+        .root("POST", &path)
+        .json(&json!(bodies))
+        .send()
+        .await
+        .is(204);
 }
 
 async fn write_after(secs: u64, client: &Client, stream: &str, body: &str) {
@@ -54,7 +72,10 @@ async fn write_after(secs: u64, client: &Client, stream: &str, body: &str) {
 }
 
 async fn read_durable(client: &Client, query: &str) -> Answer {
-    client.root("GET", &format!("{DURABLE}?{query}")).send().await
+    client
+        .root("GET", &format!("{DURABLE}?{query}"))
+        .send()
+        .await
 }
 
 fn words(values: [&Value; 3]) -> String {
@@ -70,16 +91,30 @@ fn words(values: [&Value; 3]) -> String {
 #[track_caller]
 fn events(batch: &Value) -> Vec<String> {
     let show = |r: &Value| {
-        format!("{} {}", r["seq_num"], words([&r["headers"][0][1], &r["headers"][1][1], &r["body"]]))
+        format!(
+            "{} {}",
+            r["seq_num"],
+            words([&r["headers"][0][1], &r["headers"][1][1], &r["body"]])
+        )
     };
-    batch["records"].as_array().unwrap_or_else(|| panic!("{batch}")).iter().map(show).collect()
+    batch["records"]
+        .as_array()
+        .unwrap_or_else(|| panic!("{batch}"))
+        .iter()
+        .map(show)
+        .collect()
 }
 
 /// Type, stream and data of messages.
 #[track_caller]
 fn messages(array: &Value) -> Vec<String> {
     let show = |message: &Value| words([&message["type"], &message["stream"], &message["data"]]);
-    array.as_array().unwrap_or_else(|| panic!("{array}")).iter().map(show).collect()
+    array
+        .as_array()
+        .unwrap_or_else(|| panic!("{array}"))
+        .iter()
+        .map(show)
+        .collect()
 }
 
 fn next_offset(answer: &Answer) -> u64 {

@@ -33,7 +33,14 @@ async fn a_session_responds_before_the_first_input_and_acknowledges_in_order() {
     for input in [&input("a"), &input("b"), &three] {
         session.append(input);
     }
-    assert_eq!([session.ack().await, session.ack().await, session.ack().await], [0..1, 1..2, 2..5]);
+    assert_eq!(
+        [
+            session.ack().await,
+            session.ack().await,
+            session.ack().await
+        ],
+        [0..1, 1..2, 2..5]
+    );
     session.append(&input("d"));
     assert_eq!(session.ack().await, 5..6);
     session.half_close();
@@ -52,23 +59,38 @@ async fn a_session_acknowledges_all_inputs_before_it_ends() {
         session.append(&input(n.to_string()));
     }
     session.half_close();
-    let acked: Vec<_> = session.rest().await.iter().map(|frame| frame.acked().start).collect();
+    let acked: Vec<_> = session
+        .rest()
+        .await
+        .iter()
+        .map(|frame| frame.acked().start)
+        .collect();
     assert_eq!(acked, (0..100).collect::<Vec<_>>());
 }
 
 #[tokio::test]
 async fn an_append_session_that_cannot_start_gets_an_http_error() {
     let client = Client::new().await.over_2();
-    frames::refused(client.append_call("none")).await.refused(404, "stream_not_found", "none");
+    frames::refused(client.append_call("none"))
+        .await
+        .refused(404, "stream_not_found", "none");
     let nobody = Client::bare().over_2();
-    frames::refused(nobody.append_call("s")).await.refused(404, "basin_not_found", &nobody.basin);
-    let call = client.append_call("s").header("s2-encryption-key", &"k".repeat(45));
-    frames::refused(call).await.refused(400, "bad_header", "s2-encryption-key");
+    frames::refused(nobody.append_call("s"))
+        .await
+        .refused(404, "basin_not_found", &nobody.basin);
+    let call = client
+        .append_call("s")
+        .header("s2-encryption-key", &"k".repeat(45));
+    frames::refused(call)
+        .await
+        .refused(400, "bad_header", "s2-encryption-key");
 }
 
 #[tokio::test]
 async fn a_session_creates_its_stream_with_create_stream_on_append() {
-    let client = Client::with(json!({"create_stream_on_append": true})).await.over_2();
+    let client = Client::with(json!({"create_stream_on_append": true}))
+        .await
+        .over_2();
     let config = r#"{"retention_policy":{"age":77}}"#;
     let mut session =
         frames::append_session(client.append_call("new").header("s2-stream-config", config)).await;
@@ -122,8 +144,17 @@ async fn a_condition_counts_the_inputs_sent_before_it() {
     for n in 50..100 {
         session.append(&input_at(if n == 75 { 74 } else { n }, n.to_string()));
     }
-    Session::ends_with(&session.rest().await, 50, 25, 412, &json!({"seq_num_mismatch": 75}));
-    assert_eq!(bodies(&client).await, (0..75).map(|n| n.to_string()).collect::<Vec<_>>());
+    Session::ends_with(
+        &session.rest().await,
+        50,
+        25,
+        412,
+        &json!({"seq_num_mismatch": 75}),
+    );
+    assert_eq!(
+        bodies(&client).await,
+        (0..75).map(|n| n.to_string()).collect::<Vec<_>>()
+    );
 }
 
 #[tokio::test]
@@ -137,7 +168,13 @@ async fn large_inputs_after_a_failed_one_are_not_stored() {
             n => input(large(n)),
         });
     }
-    Session::ends_with(&session.rest().await, 0, 4, 412, &json!({"seq_num_mismatch": 4}));
+    Session::ends_with(
+        &session.rest().await,
+        0,
+        4,
+        412,
+        &json!({"seq_num_mismatch": 4}),
+    );
     // Nothing is stored later either.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(client.tail("s").await, 4);
@@ -238,15 +275,27 @@ async fn compressed_inputs_are_accepted_up_to_their_decompressed_limit() {
     for n in 0..4 {
         assert_eq!(session.ack().await, n..n + 1);
     }
-    assert_eq!(bodies(&client).await, (0..4).map(|n: u64| n.to_string().repeat(2_000)).collect::<Vec<_>>());
-    for bomb in [zstd(&vec![0; 2 * 1024 * 1024]), gzip(&vec![0; 2 * 1024 * 1024]), zstd(&vec![0; 1 << 28])] {
+    assert_eq!(
+        bodies(&client).await,
+        (0..4)
+            .map(|n: u64| n.to_string().repeat(2_000))
+            .collect::<Vec<_>>()
+    );
+    for bomb in [
+        zstd(&vec![0; 2 * 1024 * 1024]),
+        gzip(&vec![0; 2 * 1024 * 1024]),
+        zstd(&vec![0; 1 << 28]),
+    ] {
         assert!(bomb.len() < 50_000);
         let mut session = client.append_session("s").await;
         session.push(bomb);
         let frames = session.rest().await;
         Session::ends_with(&frames, 0, 0, 400, &json!("bad_frame"));
         let (_, body) = frames[0].terminal();
-        assert!(body["message"].as_str().unwrap().contains("2097151 bytes"), "{body}");
+        assert!(
+            body["message"].as_str().unwrap().contains("2097151 bytes"),
+            "{body}"
+        );
     }
     assert_eq!(client.tail("s").await, 4);
 }
@@ -262,14 +311,21 @@ async fn a_session_accepts_the_largest_batch() {
 #[tokio::test]
 async fn large_pipelined_inputs_are_stored_unchanged() {
     let client = empty().await;
-    let body = |n: usize| -> Vec<u8> { (0..900 * 1024).map(|i| ((i * 31 + n * 7) % 251) as u8).collect() };
+    let body = |n: usize| -> Vec<u8> {
+        (0..900 * 1024)
+            .map(|i| ((i * 31 + n * 7) % 251) as u8)
+            .collect()
+    };
     let mut session = client.append_session("s").await;
     for n in 0..20 {
         session.append(&input_at(n as u64, body(n)));
     }
     session.half_close();
     let acks = session.rest().await;
-    assert_eq!(acks.iter().map(|a| a.acked().start).collect::<Vec<_>>(), (0..20).collect::<Vec<_>>());
+    assert_eq!(
+        acks.iter().map(|a| a.acked().start).collect::<Vec<_>>(),
+        (0..20).collect::<Vec<_>>()
+    );
     let mut read = client.read_session("s", "seq_num=0&count=20").await;
     for n in 0..20 {
         let batch = read.records().await;
@@ -283,7 +339,9 @@ async fn large_pipelined_inputs_are_stored_unchanged() {
 /// Committed manifests so far.
 async fn commits(client: &Client) -> u64 {
     let text = client.root("GET", "/metrics").send().await.is(200).text();
-    let line = text.lines().find_map(|line| line.strip_prefix(r#"leat_commits_total{outcome="committed"} "#));
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(r#"leat_commits_total{outcome="committed"} "#));
     line.map_or(0, |count| count.parse().unwrap())
 }
 
@@ -291,7 +349,9 @@ async fn commits(client: &Client) -> u64 {
 async fn pipelined_inputs_are_committed_in_batches() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let server = ServerOptions::on_folder(folder.path()).start();
-    let client = Client::with_basin_on(&server, &unique("shared")).await.over_2();
+    let client = Client::with_basin_on(&server, &unique("shared"))
+        .await
+        .over_2();
     client.stream("s").await;
     let before = commits(&client).await;
     let mut session = client.append_session("s").await;
@@ -302,7 +362,10 @@ async fn pipelined_inputs_are_committed_in_batches() {
         assert_eq!(session.ack().await, n..n + 1);
     }
     let commits = commits(&client).await - before;
-    assert!((1..=50).contains(&commits), "{commits} commits for 500 inputs");
+    assert!(
+        (1..=50).contains(&commits),
+        "{commits} commits for 500 inputs"
+    );
 }
 
 #[tokio::test]
@@ -337,7 +400,10 @@ async fn concurrent_sessions_and_single_appends_keep_their_order() {
         landed.extend(acked.into_iter().zip((0..).map(|n| format!("{name}{n}"))));
     }
     landed.sort();
-    assert_eq!(landed.iter().map(|(n, _)| *n).collect::<Vec<_>>(), (0..2 * INPUTS + 30).collect::<Vec<_>>());
+    assert_eq!(
+        landed.iter().map(|(n, _)| *n).collect::<Vec<_>>(),
+        (0..2 * INPUTS + 30).collect::<Vec<_>>()
+    );
     let expected: Vec<_> = landed.into_iter().map(|(_, body)| body).collect();
     assert_eq!(bodies(&client).await, expected);
 }
@@ -380,8 +446,16 @@ async fn a_disconnected_session_leaves_a_prefix_of_its_inputs() {
             }
         }
         let landed = bodies(&client).await;
-        assert!(landed.len() as u64 >= acked, "{case}: {acked} acknowledged, {} stored", landed.len());
-        assert_eq!(landed, (0..landed.len()).map(|n| n.to_string()).collect::<Vec<_>>(), "{case}");
+        assert!(
+            landed.len() as u64 >= acked,
+            "{case}: {acked} acknowledged, {} stored",
+            landed.len()
+        );
+        assert_eq!(
+            landed,
+            (0..landed.len()).map(|n| n.to_string()).collect::<Vec<_>>(),
+            "{case}"
+        );
         let mut again = client.append_session("s").await;
         again.append(&input_at(landed.len() as u64, "again"));
         assert_eq!(again.ack().await.start, landed.len() as u64, "{case}");
@@ -391,11 +465,17 @@ async fn a_disconnected_session_leaves_a_prefix_of_its_inputs() {
 #[tokio::test]
 async fn clients_that_do_not_read_acks_do_not_block_other_sessions() {
     let server = ServerOptions::on("memory:").start();
-    let client = Client::with_basin_on(&server, &unique("deaf")).await.over_2();
+    let client = Client::with_basin_on(&server, &unique("deaf"))
+        .await
+        .over_2();
     // A flow-control window that the acknowledgements of a few inputs fill.
     let narrow = || {
-        let http = reqwest::Client::builder().no_proxy().http2_prior_knowledge();
-        http.http2_initial_stream_window_size(1_024).build().unwrap()
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .http2_prior_knowledge();
+        http.http2_initial_stream_window_size(1_024)
+            .build()
+            .unwrap()
     };
     let body = Bytes::from(vec![b'x'; 100_000]);
     let mut deaf = Vec::new();
@@ -425,7 +505,9 @@ async fn clients_that_do_not_read_acks_do_not_block_other_sessions() {
 #[tokio::test]
 async fn an_idle_session_is_not_closed_by_the_request_timeout() {
     let server = ServerOptions::on("memory:").start();
-    let client = Client::with_basin_on(&server, &unique("idle")).await.over_2();
+    let client = Client::with_basin_on(&server, &unique("idle"))
+        .await
+        .over_2();
     client.stream("s").await;
     let mut session = client.append_session("s").await;
     session.append(&input("before"));
@@ -442,7 +524,9 @@ async fn an_idle_session_is_not_closed_by_the_request_timeout() {
 async fn a_server_that_shuts_down_acknowledges_all_accepted_inputs() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut server = ServerOptions::on_folder(folder.path()).start();
-    let client = Client::with_basin_on(&server, &unique("drain")).await.over_2();
+    let client = Client::with_basin_on(&server, &unique("drain"))
+        .await
+        .over_2();
     for stream in ["s", "idle"] {
         client.stream(stream).await;
     }
@@ -458,8 +542,9 @@ async fn a_server_that_shuts_down_acknowledges_all_accepted_inputs() {
     let acks = frames.len() as u64 - 1;
     Session::ends_with(&frames, 1, acks, 503, &json!("server_draining"));
     // On another thread, because this client must respond while the server closes its connections.
-    let ended =
-        tokio::task::spawn_blocking(move || (server.wait(WITHIN).code(), server.log())).await.unwrap();
+    let ended = tokio::task::spawn_blocking(move || (server.wait(WITHIN).code(), server.log()))
+        .await
+        .unwrap();
     assert_eq!(ended.0, Some(0), "{}", ended.1);
     let server = ServerOptions::on_folder(folder.path()).start();
     let tail = Client::on(&server, &client.basin).tail("s").await;

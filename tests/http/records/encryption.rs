@@ -25,13 +25,18 @@ fn with_key(call: Call) -> Call {
 
 /// A client with an empty stream `s` that has this cipher.
 async fn encrypted(cipher: &str) -> Client {
-    let client = Client::with(json!({"stream_cipher": cipher})).await.over_2();
+    let client = Client::with(json!({"stream_cipher": cipher}))
+        .await
+        .over_2();
     client.stream("s").await;
     client
 }
 
 async fn append(client: &Client, input: Value) -> Answer {
-    with_key(client.post(&records("s"))).json(&input).send().await
+    with_key(client.post(&records("s")))
+        .json(&input)
+        .send()
+        .await
 }
 
 fn read_call(client: &Client, query: &str) -> Call {
@@ -43,7 +48,10 @@ async fn read(client: &Client, query: &str) -> Answer {
 }
 
 async fn events(client: &Client, key: &str) -> Events {
-    read_call(client, "seq_num=0").header(KEY, key).events().await
+    read_call(client, "seq_num=0")
+        .header(KEY, key)
+        .events()
+        .await
 }
 
 #[tokio::test]
@@ -53,24 +61,50 @@ async fn records_are_appended_and_read_in_every_format() {
         let json = json!({"records": [{"body": "json", "headers": [["a", "b"]], "timestamp": 5}]});
         append(&client, json).await.is(200);
         let proto = with_key(client.post(&records("s"))).header(CONTENT_TYPE.as_str(), PROTO);
-        let ack =
-            proto.header(ACCEPT.as_str(), PROTO).body(input("proto").encode_to_vec()).send().await.is(200);
-        assert_eq!(AppendAck::decode(&ack.body[..]).unwrap().start.unwrap().seq_num, 1);
+        let ack = proto
+            .header(ACCEPT.as_str(), PROTO)
+            .body(input("proto").encode_to_vec())
+            .send()
+            .await
+            .is(200);
+        assert_eq!(
+            AppendAck::decode(&ack.body[..])
+                .unwrap()
+                .start
+                .unwrap()
+                .seq_num,
+            1
+        );
         let mut session = frames::append_session(with_key(client.append_call("s"))).await;
         let large = "x".repeat(100_000);
         for body in ["session", &large, "after"] {
             session.append(&input(body.to_owned()));
         }
-        assert_eq!([session.ack().await, session.ack().await, session.ack().await], [2..3, 3..4, 4..5]);
+        assert_eq!(
+            [
+                session.ack().await,
+                session.ack().await,
+                session.ack().await
+            ],
+            [2..3, 3..4, 4..5]
+        );
 
         let all = ["json", "proto", "session", &large, "after"];
         let answer = read(&client, "seq_num=0").await.is(200);
         assert_eq!(answer.bodies(), all);
         assert_eq!(answer.json()["records"][0]["headers"], json!([["a", "b"]]));
-        let proto =
-            with_key(read_call(&client, "seq_num=0")).header(ACCEPT.as_str(), PROTO).send().await.is(200);
-        let in_proto =
-            |batch: ReadBatch| batch.records.into_iter().map(|record| record.body).collect::<Vec<_>>();
+        let proto = with_key(read_call(&client, "seq_num=0"))
+            .header(ACCEPT.as_str(), PROTO)
+            .send()
+            .await
+            .is(200);
+        let in_proto = |batch: ReadBatch| {
+            batch
+                .records
+                .into_iter()
+                .map(|record| record.body)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(in_proto(ReadBatch::decode(&proto.body[..]).unwrap()), all);
         let mut session = frames::read_session(with_key(client.read_call("s", "seq_num=0"))).await;
         assert_eq!(in_proto(session.records().await), all);
@@ -81,9 +115,14 @@ async fn records_are_appended_and_read_in_every_format() {
         let metered = all.iter().map(|body| 8 + body.len()).sum::<usize>() + 4;
         assert_eq!(event.id, format!("4,5,{metered}"));
 
-        append(&client, json!({"records": [{"body": "live"}]})).await.is(200);
+        append(&client, json!({"records": [{"body": "live"}]}))
+            .await
+            .is(200);
         assert_eq!(in_proto(session.records().await), ["live"]);
-        assert_eq!(bodies(&events.next_but_pings().await.unwrap().json()), ["live"]);
+        assert_eq!(
+            bodies(&events.next_but_pings().await.unwrap().json()),
+            ["live"]
+        );
         assert_eq!(client.tail("s").await, 6, "the tail needs no key");
     }
 }
@@ -101,7 +140,10 @@ async fn every_call_without_a_valid_key_is_refused_before_it_begins() {
         ] {
             let with_key = |call: Call| key.iter().fold(call, |call, key| call.header(KEY, key));
             let read = || with_key(read_call(&client, "seq_num=0"));
-            let proto = |call: Call| call.header(CONTENT_TYPE.as_str(), PROTO).header(ACCEPT.as_str(), PROTO);
+            let proto = |call: Call| {
+                call.header(CONTENT_TYPE.as_str(), PROTO)
+                    .header(ACCEPT.as_str(), PROTO)
+            };
             for call in [
                 with_key(client.post(&records("s"))).json(&json!({"records": [{}]})),
                 proto(with_key(client.post(&records("s")))).body(input("x").encode_to_vec()),
@@ -113,7 +155,11 @@ async fn every_call_without_a_valid_key_is_refused_before_it_begins() {
                 with_key(read_call(&client, "seq_num=99")),
             ] {
                 let answer = call.send().await.refused(400, "bad_header", why);
-                assert!(answer.text().contains(KEY) && answer.text().contains(cipher), "{}", answer.text());
+                assert!(
+                    answer.text().contains(KEY) && answer.text().contains(cipher),
+                    "{}",
+                    answer.text()
+                );
             }
             let session = frames::refused(with_key(client.append_call("s"))).await;
             session.refused(400, "bad_header", why);
@@ -126,26 +172,55 @@ async fn every_call_without_a_valid_key_is_refused_before_it_begins() {
 async fn a_read_with_another_key_fails_in_every_format() {
     for cipher in CIPHERS {
         let client = encrypted(cipher).await;
-        append(&client, json!({"records": [{"body": "x".repeat(20_000)}]})).await.is(200);
+        append(&client, json!({"records": [{"body": "x".repeat(20_000)}]}))
+            .await
+            .is(200);
         let wrong = |call: Call| call.header(KEY, &key(8));
         for accept in ["application/json", PROTO] {
             let call = wrong(read_call(&client, "seq_num=0")).header(ACCEPT.as_str(), accept);
-            call.send().await.refused(400, "decryption_failed", "`seq_num` 0");
+            call.send()
+                .await
+                .refused(400, "decryption_failed", "`seq_num` 0");
         }
         // Both read the same large event.
-        let (mut right, mut other) = (events(&client, &key(7)).await, events(&client, &key(8)).await);
+        let (mut right, mut other) = (
+            events(&client, &key(7)).await,
+            events(&client, &key(8)).await,
+        );
         assert_eq!(right.next().await.unwrap().name, "batch");
         let event = other.next().await.unwrap();
-        assert_eq!((event.name.as_str(), &event.json()["code"]), ("error", &json!("decryption_failed")));
+        assert_eq!(
+            (event.name.as_str(), &event.json()["code"]),
+            ("error", &json!("decryption_failed"))
+        );
         assert_eq!(other.next().await, None);
         let mut session = frames::read_session(wrong(client.read_call("s", "seq_num=0"))).await;
-        Session::ends_with(&session.rest().await, 0, 0, 400, &json!("decryption_failed"));
+        Session::ends_with(
+            &session.rest().await,
+            0,
+            0,
+            400,
+            &json!("decryption_failed"),
+        );
 
         // An append may have any key. A read returns what it can decrypt, and the next one fails.
-        wrong(client.post(&records("s"))).json(&json!({"records": [{"body": "y"}]})).send().await.is(200);
+        wrong(client.post(&records("s")))
+            .json(&json!({"records": [{"body": "y"}]}))
+            .send()
+            .await
+            .is(200);
         assert_eq!(read(&client, "seq_num=0").await.is(200).seq_nums(), [0]);
-        read(&client, "seq_num=1").await.refused(400, "decryption_failed", "`seq_num` 1");
-        assert_eq!(wrong(read_call(&client, "seq_num=1")).send().await.is(200).bodies(), ["y"]);
+        read(&client, "seq_num=1")
+            .await
+            .refused(400, "decryption_failed", "`seq_num` 1");
+        assert_eq!(
+            wrong(read_call(&client, "seq_num=1"))
+                .send()
+                .await
+                .is(200)
+                .bodies(),
+            ["y"]
+        );
     }
 }
 
@@ -155,8 +230,14 @@ async fn limits_count_the_plain_records() {
     let body = |bytes: usize| json!({"records": [{"body": "x".repeat(bytes)}]});
     for cipher in CIPHERS {
         let client = encrypted(cipher).await;
-        append(&client, body(1024 * 1024 - 7)).await.refused(422, "invalid", "1048576 metered bytes");
-        let small: Vec<_> = (0..1_000).map(|n| json!({"body": format!("{n:03}")})).collect();
+        append(&client, body(1024 * 1024 - 7)).await.refused(
+            422,
+            "invalid",
+            "1048576 metered bytes",
+        );
+        let small: Vec<_> = (0..1_000)
+            .map(|n| json!({"body": format!("{n:03}")}))
+            .collect();
         for input in [
             json!({"records": small}),
             body(1024 * 1024 - 8),
@@ -180,7 +261,11 @@ async fn limits_count_the_plain_records() {
             "tail_offset=1003&count=1000&bytes=10999",
         ] {
             let (read, wanted) = (read(&client, query).await, plain.read("s", query).await);
-            assert_eq!((read.status, read.seq_nums()), (wanted.status, wanted.seq_nums()), "{query}");
+            assert_eq!(
+                (read.status, read.seq_nums()),
+                (wanted.status, wanted.seq_nums()),
+                "{query}"
+            );
             assert_eq!(read.bodies(), wanted.bodies(), "{query}");
         }
         plain.delete("/streams/s").send().await.is(202);
@@ -190,24 +275,63 @@ async fn limits_count_the_plain_records() {
 
 #[tokio::test]
 async fn a_stream_keeps_the_cipher_that_its_basin_had_at_its_creation() {
-    let client = Client::with(json!({"stream_cipher": "aegis-256", "create_stream_on_append": true})).await;
+    let client =
+        Client::with(json!({"stream_cipher": "aegis-256", "create_stream_on_append": true})).await;
     let cipher = |answer: Answer| answer.json()["cipher"].clone();
     let path = format!("/basins/{}", client.basin);
-    assert_eq!(client.get(&path).send().await.is(200).json()["stream_cipher"], "aegis-256");
     assert_eq!(
-        cipher(client.post("/streams").json(&json!({"stream": "a"})).send().await.is(201)),
+        client.get(&path).send().await.is(200).json()["stream_cipher"],
         "aegis-256"
     );
-    client.patch(&path).json(&json!({"stream_cipher": "aes-256-gcm"})).send().await.is(200);
-    assert_eq!(cipher(client.put("/streams/b").send().await.is(201)), "aes-256-gcm");
-    with_key(client.post(&records("on-append"))).json(&json!({"records": [{}]})).send().await.is(200);
-    let config = client.patch(&path).json(&json!({"stream_cipher": null})).send().await.is(200).json();
+    assert_eq!(
+        cipher(
+            client
+                .post("/streams")
+                .json(&json!({"stream": "a"}))
+                .send()
+                .await
+                .is(201)
+        ),
+        "aegis-256"
+    );
+    client
+        .patch(&path)
+        .json(&json!({"stream_cipher": "aes-256-gcm"}))
+        .send()
+        .await
+        .is(200);
+    assert_eq!(
+        cipher(client.put("/streams/b").send().await.is(201)),
+        "aes-256-gcm"
+    );
+    with_key(client.post(&records("on-append")))
+        .json(&json!({"records": [{}]}))
+        .send()
+        .await
+        .is(200);
+    let config = client
+        .patch(&path)
+        .json(&json!({"stream_cipher": null}))
+        .send()
+        .await
+        .is(200)
+        .json();
     assert_eq!(config["stream_cipher"], Value::Null);
     client.stream("c").await;
-    client.patch("/streams/a").json(&json!({"storage_class": "express"})).send().await.is(200);
+    client
+        .patch("/streams/a")
+        .json(&json!({"storage_class": "express"}))
+        .send()
+        .await
+        .is(200);
     let listed = || async {
         let all = client.get("/streams").send().await.is(200).json()["streams"].clone();
-        let one = |info: &Value| (info["name"].as_str().unwrap().to_owned(), info["cipher"].clone());
+        let one = |info: &Value| {
+            (
+                info["name"].as_str().unwrap().to_owned(),
+                info["cipher"].clone(),
+            )
+        };
         all.as_array().unwrap().iter().map(one).collect::<Vec<_>>()
     };
     let wanted = [
@@ -217,13 +341,22 @@ async fn a_stream_keeps_the_cipher_that_its_basin_had_at_its_creation() {
         ("on-append".to_owned(), json!("aes-256-gcm")),
     ];
     assert_eq!(listed().await, wanted);
-    client.append("a", json!({"records": [{}]})).await.refused(400, "bad_header", "aegis-256");
+    client
+        .append("a", json!({"records": [{}]}))
+        .await
+        .refused(400, "bad_header", "aegis-256");
     // Deleted streams are not listed, and their names can be used again.
     client.delete("/streams/a").send().await.is(202);
     assert_eq!(listed().await, wanted[1..]);
     client.stream("a").await;
-    client.append("a", json!({"records": [{"body": "plain"}]})).await.is(200);
-    assert_eq!(client.read("a", "seq_num=0").await.is(200).bodies(), ["plain"]);
+    client
+        .append("a", json!({"records": [{"body": "plain"}]}))
+        .await
+        .is(200);
+    assert_eq!(
+        client.read("a", "seq_num=0").await.is(200).bodies(),
+        ["plain"]
+    );
 }
 
 #[tokio::test]
@@ -232,7 +365,10 @@ async fn commands_are_not_encrypted_and_take_effect() {
     let fence = json!({"records": [{"body": "x"}, {"headers": [["", "fence"]], "body": "mine"}]});
     append(&client, fence).await.is(200);
     let late = append(&client, json!({"records": [{}], "fencing_token": "theirs"})).await;
-    assert_eq!(late.is(412).json(), json!({"fencing_token_mismatch": "mine"}));
+    assert_eq!(
+        late.is(412).json(),
+        json!({"fencing_token_mismatch": "mine"})
+    );
     let read = read(&client, "seq_num=0").await.is(200).json();
     assert_eq!(read["records"][1]["headers"], json!([["", "fence"]]));
     assert_eq!(bodies(&read), ["x", "mine"]);
@@ -245,7 +381,11 @@ fn traces(folder: &std::path::Path, server: &Server) -> Vec<Vec<u8>> {
         for entry in std::fs::read_dir(folder).expect("a folder") {
             let path = entry.expect("an entry").path();
             files.push(path.display().to_string().into_bytes());
-            if path.is_dir() { folders.push(path) } else { files.push(std::fs::read(path).expect("a file")) }
+            if path.is_dir() {
+                folders.push(path)
+            } else {
+                files.push(std::fs::read(path).expect("a file"))
+            }
         }
     }
     files
@@ -254,20 +394,37 @@ fn traces(folder: &std::path::Path, server: &Server) -> Vec<Vec<u8>> {
 #[tokio::test]
 async fn neither_the_log_nor_the_store_has_the_key_or_the_plain_records() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = ServerOptions::on_folder(folder.path()).flag("--log", "trace").start();
+    let server = ServerOptions::on_folder(folder.path())
+        .flag("--log", "trace")
+        .start();
     let one = Client::on(&server, &unique("secrets"));
-    one.create_basin(json!({"stream_cipher": "aes-256-gcm"})).await;
+    one.create_basin(json!({"stream_cipher": "aes-256-gcm"}))
+        .await;
     one.stream("s").await;
     // Bytes that cannot be in the store by chance.
     let raw: [u8; 32] = std::array::from_fn(|index| (index * 37 + 11) as u8);
     let key = STANDARD.encode(raw);
-    let (small, large) = ("plain-text-of-a-record", "plain-text-of-a-record ".repeat(5_000));
+    let (small, large) = (
+        "plain-text-of-a-record",
+        "plain-text-of-a-record ".repeat(5_000),
+    );
     for client in [one.clone(), one.over_2()] {
         for body in [small, &large] {
-            let input = json!({"records": [{"body": body, "headers": [["name-of-a-header", "x"]]}]});
-            client.post(&records("s")).header(KEY, &key).json(&input).send().await.is(200);
+            let input =
+                json!({"records": [{"body": body, "headers": [["name-of-a-header", "x"]]}]});
+            client
+                .post(&records("s"))
+                .header(KEY, &key)
+                .json(&input)
+                .send()
+                .await
+                .is(200);
         }
-        read_call(&client, "seq_num=0").header(KEY, &key).send().await.is(200);
+        read_call(&client, "seq_num=0")
+            .header(KEY, &key)
+            .send()
+            .await
+            .is(200);
         client
             .post(&records("s"))
             .header(KEY, &key[1..])
@@ -276,13 +433,29 @@ async fn neither_the_log_nor_the_store_has_the_key_or_the_plain_records() {
             .await
             .is(400);
         let wrong = STANDARD.encode([1; 32]);
-        read_call(&client, "seq_num=0").header(KEY, &wrong).send().await.is(400);
+        read_call(&client, "seq_num=0")
+            .header(KEY, &wrong)
+            .send()
+            .await
+            .is(400);
     }
     let traces = traces(folder.path(), &server);
-    let contains =
-        |text: &[u8]| traces.iter().any(|trace| trace.windows(text.len()).any(|part| part == text));
-    assert!(contains(b"TRACE") && contains(b"manifest") && contains(b"data/"), "the search works");
-    for secret in [key.as_bytes(), &key.as_bytes()[1..], &raw, b"plain-text-of", b"name-of-a-header"] {
+    let contains = |text: &[u8]| {
+        traces
+            .iter()
+            .any(|trace| trace.windows(text.len()).any(|part| part == text))
+    };
+    assert!(
+        contains(b"TRACE") && contains(b"manifest") && contains(b"data/"),
+        "the search works"
+    );
+    for secret in [
+        key.as_bytes(),
+        &key.as_bytes()[1..],
+        &raw,
+        b"plain-text-of",
+        b"name-of-a-header",
+    ] {
         assert!(!contains(secret), "{}", String::from_utf8_lossy(secret));
     }
 }

@@ -10,8 +10,14 @@ use crate::support::client::{Answer, Client, bodies, records, seq_nums};
 /// A stream with these timestamps.
 async fn stamped(stamps: &[u64]) -> Client {
     let client = Client::with_stream("s").await;
-    let records: Vec<_> = stamps.iter().map(|t| json!({"timestamp": t, "body": format!("at {t}")})).collect();
-    client.append("s", json!({"records": records})).await.is(200);
+    let records: Vec<_> = stamps
+        .iter()
+        .map(|t| json!({"timestamp": t, "body": format!("at {t}")}))
+        .collect();
+    client
+        .append("s", json!({"records": records}))
+        .await
+        .is(200);
     client
 }
 
@@ -59,7 +65,11 @@ async fn a_read_starts_at_the_given_position() {
         ("timestamp=30", vec![3]),
         ("unknown=1&seq_num=2", vec![2, 3]),
     ] {
-        assert_eq!(client.read("s", query).await.seq_nums(), expected, "{query}");
+        assert_eq!(
+            client.read("s", query).await.seq_nums(),
+            expected,
+            "{query}"
+        );
     }
 }
 
@@ -134,9 +144,15 @@ async fn contradictory_parameters_are_refused_before_the_stream_lookup() {
         ("timestamp=5&until=5", "`until`"),
         ("timestamp=6&until=5&count=0", "`until`"),
     ] {
-        client.read("missing", query).await.refused(422, "invalid", part);
+        client
+            .read("missing", query)
+            .await
+            .refused(422, "invalid", part);
     }
-    client.read("missing", "count=0").await.refused(404, "stream_not_found", "`missing`");
+    client
+        .read("missing", "count=0")
+        .await
+        .refused(404, "stream_not_found", "`missing`");
 }
 
 #[tokio::test]
@@ -157,7 +173,10 @@ async fn invalid_parameters_are_refused_with_their_name() {
         // The type of every parameter is checked before their combination.
         ("until=x&seq_num=1&timestamp=1", "until"),
     ] {
-        client.read("s", query).await.refused(400, "bad_query", &format!("`{name}`"));
+        client
+            .read("s", query)
+            .await
+            .refused(400, "bad_query", &format!("`{name}`"));
     }
 }
 
@@ -165,32 +184,69 @@ async fn invalid_parameters_are_refused_with_their_name() {
 async fn a_page_has_at_most_1000_records_and_1_mib() {
     let client = Client::with_stream("s").await;
     for _ in 0..3 {
-        client.append("s", json!({"records": vec![json!({"body": "x"}); 700]})).await.is(200);
+        client
+            .append("s", json!({"records": vec![json!({"body": "x"}); 700]}))
+            .await
+            .is(200);
     }
     for _ in 0..3 {
-        client.append("s", json!({"records": [{"body": "y".repeat(600_000)}]})).await.is(200);
+        client
+            .append("s", json!({"records": [{"body": "y".repeat(600_000)}]}))
+            .await
+            .is(200);
     }
     let mut seen = Vec::new();
     let mut pages = Vec::new();
     while seen.len() < 2103 {
-        let page = client.read("s", &format!("seq_num={}", seen.len())).await.seq_nums();
+        let page = client
+            .read("s", &format!("seq_num={}", seen.len()))
+            .await
+            .seq_nums();
         assert!(!page.is_empty() && page.len() <= 1000);
         pages.push(page.len());
         seen.extend(page);
     }
     assert_eq!(seen, (0..2103).collect::<Vec<_>>());
     assert_eq!(client.read("s", "seq_num=2100").await.seq_nums(), [2100]);
-    assert_eq!(client.read("s", "seq_num=100&count=5000").await.seq_nums().len(), 1000);
+    assert_eq!(
+        client
+            .read("s", "seq_num=100&count=5000")
+            .await
+            .seq_nums()
+            .len(),
+        1000
+    );
 }
 
 #[apply(simulated_test!)]
 async fn existing_records_are_returned_without_waiting() {
     let client = Client::embedded_with(&["r0", "r1"]).await;
     let started = Instant::now();
-    assert_eq!(client.read("s", "seq_num=0&wait=30").await.seq_nums(), [0, 1]);
-    assert_eq!(client.read("s", "seq_num=0&wait=30&count=1").await.seq_nums(), [0]);
-    assert_eq!(client.read("s", "seq_num=0&wait=30&bytes=1").await.seq_nums(), [0; 0]);
-    assert_eq!(client.read("s", "seq_num=0&wait=30&until=5").await.seq_nums(), [0; 0]);
+    assert_eq!(
+        client.read("s", "seq_num=0&wait=30").await.seq_nums(),
+        [0, 1]
+    );
+    assert_eq!(
+        client
+            .read("s", "seq_num=0&wait=30&count=1")
+            .await
+            .seq_nums(),
+        [0]
+    );
+    assert_eq!(
+        client
+            .read("s", "seq_num=0&wait=30&bytes=1")
+            .await
+            .seq_nums(),
+        [0; 0]
+    );
+    assert_eq!(
+        client
+            .read("s", "seq_num=0&wait=30&until=5")
+            .await
+            .seq_nums(),
+        [0; 0]
+    );
     assert_eq!(started.elapsed(), Duration::ZERO);
 }
 
@@ -198,18 +254,22 @@ async fn existing_records_are_returned_without_waiting() {
 async fn a_waiting_read_ends_on_time_without_records() {
     let client = Client::embedded_with(&["r0"]).await;
     client.stream("empty").await;
-    let waits =
-        ["s?wait=2", "s?seq_num=1&wait=2", "s?seq_num=9&clamp=true&wait=2&count=5", "empty?seq_num=0&wait=2"]
-            .map(|path| {
-                let client = client.clone();
-                async move {
-                    let (stream, query) = path.split_once('?').unwrap();
-                    let started = Instant::now();
-                    let answer = client.read(stream, query).await.is(200);
-                    assert_eq!(answer.json(), json!({"records": []}), "{path}");
-                    assert_eq!(started.elapsed(), Duration::from_secs(2), "{path}");
-                }
-            });
+    let waits = [
+        "s?wait=2",
+        "s?seq_num=1&wait=2",
+        "s?seq_num=9&clamp=true&wait=2&count=5",
+        "empty?seq_num=0&wait=2",
+    ]
+    .map(|path| {
+        let client = client.clone();
+        async move {
+            let (stream, query) = path.split_once('?').unwrap();
+            let started = Instant::now();
+            let answer = client.read(stream, query).await.is(200);
+            assert_eq!(answer.json(), json!({"records": []}), "{path}");
+            assert_eq!(started.elapsed(), Duration::from_secs(2), "{path}");
+        }
+    });
     futures::future::join_all(waits).await;
 }
 
@@ -225,7 +285,10 @@ async fn a_waiting_read_returns_the_next_append_at_once() {
     let started = Instant::now();
     client.append_bodies("s", &["a", "b"]).await;
     let batch = waiting.await.unwrap().is(200).json();
-    assert_eq!((seq_nums(&batch), bodies(&batch)), (vec![1, 2], vec!["a".to_owned(), "b".to_owned()]));
+    assert_eq!(
+        (seq_nums(&batch), bodies(&batch)),
+        (vec![1, 2], vec!["a".to_owned(), "b".to_owned()])
+    );
     assert_eq!(batch["tail"]["seq_num"], 3);
     assert_eq!(started.elapsed(), Duration::ZERO);
 }
@@ -251,14 +314,20 @@ async fn deleting_the_stream_ends_a_waiting_read() {
     };
     tokio::time::sleep(Duration::from_millis(200)).await;
     client.delete("/streams/s").send().await.is(202);
-    waiting.await.unwrap().refused(404, "stream_not_found", "`s`");
+    waiting
+        .await
+        .unwrap()
+        .refused(404, "stream_not_found", "`s`");
 }
 
 #[tokio::test]
 async fn empty_headers_and_bodies_are_left_out_of_the_json() {
     let client = Client::with_stream("s").await;
     client
-        .append("s", json!({"records": [{}, {"headers": [["a", ""], ["a", "b"]]}, {"body": ""}]}))
+        .append(
+            "s",
+            json!({"records": [{}, {"headers": [["a", ""], ["a", "b"]]}, {"body": ""}]}),
+        )
         .await
         .is(200);
     let batch = client.read("s", "seq_num=0").await.is(200).json();
@@ -270,7 +339,10 @@ async fn empty_headers_and_bodies_are_left_out_of_the_json() {
         let record = batch["records"][index].as_object().unwrap();
         assert_eq!(record.keys().collect::<Vec<_>>(), keys);
     }
-    assert_eq!(batch["records"][1]["headers"], json!([["a", ""], ["a", "b"]]));
+    assert_eq!(
+        batch["records"][1]["headers"],
+        json!([["a", ""], ["a", "b"]])
+    );
 }
 
 #[tokio::test]
@@ -288,7 +360,11 @@ async fn head_answers_like_get_without_a_body() {
         assert_eq!((answer.status, answer.body.len()), (status, 0), "{path}");
         let get = client.get(&path).send().await;
         assert_eq!(get.status, status, "{path}");
-        assert_eq!(answer.header("content-length"), get.body.len().to_string(), "{path}");
+        assert_eq!(
+            answer.header("content-length"),
+            get.body.len().to_string(),
+            "{path}"
+        );
     }
 }
 
@@ -297,6 +373,16 @@ async fn a_batch_that_reaches_the_tail_includes_the_tail() {
     let client = stamped(&[10, 20, 30]).await;
     let tail = json!({"seq_num": 3, "timestamp": 30});
     assert_eq!(client.read("s", "seq_num=1").await.json()["tail"], tail);
-    assert_eq!(client.read("s", "seq_num=1&count=1").await.json().get("tail"), None);
-    assert_eq!(client.read("s", "seq_num=1&bytes=1").await.json(), json!({"records": []}));
+    assert_eq!(
+        client
+            .read("s", "seq_num=1&count=1")
+            .await
+            .json()
+            .get("tail"),
+        None
+    );
+    assert_eq!(
+        client.read("s", "seq_num=1&bytes=1").await.json(),
+        json!({"records": []})
+    );
 }

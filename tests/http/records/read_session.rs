@@ -13,7 +13,9 @@ use crate::support::server::ServerOptions;
 /// A stream of records `r0`, `r1`, …, over HTTP/2.
 async fn filled(count: usize) -> Client {
     let client = Client::with_stream("s").await.over_2();
-    let all: Vec<_> = (0..count).map(|n| json!({"body": format!("r{n}")})).collect();
+    let all: Vec<_> = (0..count)
+        .map(|n| json!({"body": format!("r{n}")}))
+        .collect();
     if count > 0 {
         client.append("s", json!({"records": all})).await.is(200);
     }
@@ -43,14 +45,20 @@ async fn a_session_returns_existing_records_a_heartbeat_and_new_records() {
     for n in 3..6 {
         client.append_bodies("s", &["live"]).await;
         let live = session.records().await;
-        assert_eq!((seq_nums(&live), live.tail.unwrap().seq_num), (vec![n], n + 1));
+        assert_eq!(
+            (seq_nums(&live), live.tail.unwrap().seq_num),
+            (vec![n], n + 1)
+        );
     }
 }
 
 #[tokio::test]
 async fn a_read_session_works_over_http_1() {
     let client = filled(3).await;
-    let mut session = client.over(crate::support::client::http_1()).read_session("s", "seq_num=0").await;
+    let mut session = client
+        .over(crate::support::client::http_1())
+        .read_session("s", "seq_num=0")
+        .await;
     assert_eq!(seq_nums(&session.records().await), [0, 1, 2]);
     is_heartbeat(&session.next().await.unwrap().batch(), 3);
 }
@@ -72,8 +80,15 @@ async fn a_session_that_reached_its_limit_ends_without_an_error() {
     ] {
         let frames = client.read_session("s", query).await.rest().await;
         let batches: Vec<_> = frames.iter().map(|frame| frame.batch()).collect();
-        assert!(batches.iter().all(|batch| !batch.records.is_empty()), "{query}: no heartbeat");
-        assert_eq!(batches.iter().flat_map(seq_nums).collect::<Vec<_>>(), expected, "{query}");
+        assert!(
+            batches.iter().all(|batch| !batch.records.is_empty()),
+            "{query}: no heartbeat"
+        );
+        assert_eq!(
+            batches.iter().flat_map(seq_nums).collect::<Vec<_>>(),
+            expected,
+            "{query}"
+        );
     }
 }
 
@@ -82,10 +97,19 @@ async fn a_read_session_that_cannot_start_gets_an_http_error() {
     let client = filled(2).await;
     let open = async |query: &str| client.read_call("s", query).send().await;
     assert_eq!(open("seq_num=3").await.is(416).json()["tail"]["seq_num"], 2);
-    assert_eq!(open("seq_num=2&count=1").await.is(416).json()["tail"]["seq_num"], 2);
-    open("seq_num=0&tail_offset=1").await.refused(422, "invalid", "");
+    assert_eq!(
+        open("seq_num=2&count=1").await.is(416).json()["tail"]["seq_num"],
+        2
+    );
+    open("seq_num=0&tail_offset=1")
+        .await
+        .refused(422, "invalid", "");
     open("seq_num=x").await.refused(400, "bad_query", "seq_num");
-    client.read_call("none", "").send().await.refused(404, "stream_not_found", "none");
+    client
+        .read_call("none", "")
+        .send()
+        .await
+        .refused(404, "stream_not_found", "none");
 }
 
 #[tokio::test]
@@ -93,7 +117,9 @@ async fn a_reader_that_reconnects_after_each_batch_misses_nothing() {
     let client = filled(0).await;
     let (mut next, mut left) = (0, 20_u64);
     while left > 0 {
-        let mut session = client.read_session("s", &format!("seq_num={next}&count={left}&wait=60")).await;
+        let mut session = client
+            .read_session("s", &format!("seq_num={next}&count={left}&wait=60"))
+            .await;
         is_heartbeat(&session.next().await.unwrap().batch(), next);
         client.append_bodies("s", &["x", "y"]).await;
         let batch = session.records().await;
@@ -127,7 +153,10 @@ async fn an_idle_read_session_sends_a_heartbeat_every_5_to_15_seconds() {
     let since = Instant::now();
     is_heartbeat(&session.next().await.unwrap().batch(), 2);
     let silence = since.elapsed();
-    assert!((5_000..=15_000).contains(&silence.as_millis()), "{silence:?}");
+    assert!(
+        (5_000..=15_000).contains(&silence.as_millis()),
+        "{silence:?}"
+    );
 }
 
 #[apply(simulated_test!)]
@@ -141,7 +170,9 @@ async fn configuration_changes_do_not_delay_the_heartbeat() {
         tokio::spawn(async move {
             for age in 1_000.. {
                 tokio::time::sleep(Duration::from_secs(1)).await;
-                let call = client.patch("/streams/s").json(&json!({"retention_policy": {"age": age}}));
+                let call = client
+                    .patch("/streams/s")
+                    .json(&json!({"retention_policy": {"age": age}}));
                 call.send().await.is(200);
             }
         })
@@ -149,13 +180,18 @@ async fn configuration_changes_do_not_delay_the_heartbeat() {
     is_heartbeat(&session.next().await.unwrap().batch(), 2);
     changes.abort();
     let silence = since.elapsed();
-    assert!((5_000..=15_000).contains(&silence.as_millis()), "{silence:?}");
+    assert!(
+        (5_000..=15_000).contains(&silence.as_millis()),
+        "{silence:?}"
+    );
 }
 
 #[tokio::test]
 async fn large_batches_are_compressed_as_accept_encoding_allows() {
     let client = Client::with_stream("s").await.over_2();
-    client.append_bodies("s", &[&"compress me ".repeat(500)]).await;
+    client
+        .append_bodies("s", &[&"compress me ".repeat(500)])
+        .await;
     client.append_bodies("s", &["short"]).await;
     for (accepted, flag) in [
         ("zstd", ZSTD),
@@ -167,11 +203,17 @@ async fn large_batches_are_compressed_as_accept_encoding_allows() {
     ] {
         for (seq_num, flag) in [(0, flag), (1, 0)] {
             let query = format!("seq_num={seq_num}&count=1");
-            let call = client.read_call("s", &query).header("accept-encoding", accepted);
+            let call = client
+                .read_call("s", &query)
+                .header("accept-encoding", accepted);
             let mut session = frames::read_session(call).await;
             assert!(!session.response.headers().contains_key("content-encoding"));
             let frame = session.next().await.unwrap();
-            assert_eq!((frame.flag, seq_nums(&frame.batch())), (flag, vec![seq_num]), "{accepted}");
+            assert_eq!(
+                (frame.flag, seq_nums(&frame.batch())),
+                (flag, vec![seq_num]),
+                "{accepted}"
+            );
             assert_eq!(session.next().await, None);
         }
     }
@@ -181,16 +223,32 @@ async fn large_batches_are_compressed_as_accept_encoding_allows() {
 async fn a_session_batch_has_at_most_1000_records_and_1_mib() {
     let client = Client::with_stream("s").await.over_2();
     for _ in 0..3 {
-        client.append("s", json!({"records": vec![json!({}); 900]})).await.is(200);
+        client
+            .append("s", json!({"records": vec![json!({}); 900]}))
+            .await
+            .is(200);
     }
     for _ in 0..5 {
-        client.append_bodies("s", &["x".repeat(400_000).as_str()]).await;
+        client
+            .append_bodies("s", &["x".repeat(400_000).as_str()])
+            .await;
     }
-    let frames = client.read_session("s", "seq_num=0&count=2705").await.rest().await;
+    let frames = client
+        .read_session("s", "seq_num=0&count=2705")
+        .await
+        .rest()
+        .await;
     let batches: Vec<_> = frames.iter().map(|frame| frame.batch()).collect();
-    assert_eq!(batches.iter().flat_map(seq_nums).collect::<Vec<_>>(), (0..2705).collect::<Vec<_>>());
+    assert_eq!(
+        batches.iter().flat_map(seq_nums).collect::<Vec<_>>(),
+        (0..2705).collect::<Vec<_>>()
+    );
     for batch in &batches {
-        let bytes: usize = batch.records.iter().map(|record| 8 + record.body.len()).sum();
+        let bytes: usize = batch
+            .records
+            .iter()
+            .map(|record| 8 + record.body.len())
+            .sum();
         assert!((1..=1000).contains(&batch.records.len()) && bytes <= 1024 * 1024);
     }
 }
@@ -210,15 +268,18 @@ async fn deleting_the_stream_ends_its_read_session_with_a_terminal_frame() {
 #[tokio::test]
 async fn a_server_that_shuts_down_ends_its_read_sessions() {
     let mut server = ServerOptions::on("memory:").start();
-    let client = Client::with_basin_on(&server, &unique("drain")).await.over_2();
+    let client = Client::with_basin_on(&server, &unique("drain"))
+        .await
+        .over_2();
     client.stream("s").await;
     let mut session = client.read_session("s", "").await;
     is_heartbeat(&session.next().await.unwrap().batch(), 0);
     server.sigterm();
     Session::ends_with(&session.rest().await, 0, 0, 503, &json!("server_draining"));
     // On another thread, because this client must respond while the server closes its connections.
-    let ended =
-        tokio::task::spawn_blocking(move || (server.wait(WITHIN).code(), server.log())).await.unwrap();
+    let ended = tokio::task::spawn_blocking(move || (server.wait(WITHIN).code(), server.log()))
+        .await
+        .unwrap();
     assert_eq!(ended.0, Some(0), "{}", ended.1);
 }
 
@@ -226,8 +287,10 @@ async fn a_server_that_shuts_down_ends_its_read_sessions() {
 async fn sessions_on_another_server_deliver_every_record_once() {
     const INPUTS: u64 = 400;
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let (a, b) =
-        (ServerOptions::on_folder(folder.path()).start(), ServerOptions::on_folder(folder.path()).start());
+    let (a, b) = (
+        ServerOptions::on_folder(folder.path()).start(),
+        ServerOptions::on_folder(folder.path()).start(),
+    );
     let writer = Client::with_basin_on(&a, &unique("follow")).await.over_2();
     writer.stream("s").await;
     let reader = Client::on(&b, &writer.basin).over_2();

@@ -11,7 +11,9 @@ use crate::support::server::ServerOptions;
 /// A stream of one-record batches `r0`, `r1`, …
 async fn filled(count: usize) -> Client {
     let client = Client::with_stream("s").await;
-    let all: Vec<_> = (0..count).map(|n| json!({"body": format!("r{n}")})).collect();
+    let all: Vec<_> = (0..count)
+        .map(|n| json!({"body": format!("r{n}")}))
+        .collect();
     if count > 0 {
         client.append("s", json!({"records": all})).await.is(200);
     }
@@ -19,17 +21,31 @@ async fn filled(count: usize) -> Client {
 }
 
 async fn resume(client: &Client, query: &str, id: &str) -> Events {
-    client.get(&format!("{}?{query}", records("s"))).header("last-event-id", id).events().await
+    client
+        .get(&format!("{}?{query}", records("s")))
+        .header("last-event-id", id)
+        .events()
+        .await
 }
 
 /// Sequence numbers of all batches among these events.
 fn all_seq_nums(events: &[Event]) -> Vec<u64> {
-    events.iter().filter(|e| e.name == "batch").flat_map(|e| seq_nums(&e.json())).collect()
+    events
+        .iter()
+        .filter(|e| e.name == "batch")
+        .flat_map(|e| seq_nums(&e.json()))
+        .collect()
 }
 
 #[track_caller]
 fn is_done(event: &Event) {
-    assert_eq!(*event, Event { data: "[DONE]".into(), ..Event::default() });
+    assert_eq!(
+        *event,
+        Event {
+            data: "[DONE]".into(),
+            ..Event::default()
+        }
+    );
 }
 
 /// Asserts that the events end with this error and without `[DONE]`.
@@ -56,7 +72,10 @@ async fn sse_returns_existing_records_a_ping_and_new_records() {
     let client = filled(3).await;
     let mut events = client.follow("s", "seq_num=1").await;
     let first = events.next().await.unwrap();
-    assert_eq!((first.name.as_str(), first.id.as_str()), ("batch", "2,2,20"));
+    assert_eq!(
+        (first.name.as_str(), first.id.as_str()),
+        ("batch", "2,2,20")
+    );
     assert_eq!(
         (seq_nums(&first.json()), bodies(&first.json())),
         (vec![1, 2], vec!["r1".into(), "r2".into()])
@@ -104,7 +123,10 @@ async fn sse_ends_with_done_at_its_limits() {
         let events = client.follow("s", query).await.rest().await;
         assert_eq!(all_seq_nums(&events), expected, "{query}");
         is_done(events.last().unwrap());
-        assert!(events.iter().all(|e| e.name != "ping"), "{query}: {events:?}");
+        assert!(
+            events.iter().all(|e| e.name != "ping"),
+            "{query}: {events:?}"
+        );
     }
 }
 
@@ -145,12 +167,21 @@ async fn sse_that_cannot_start_gets_an_http_error() {
         "seq_num=99&clamp=true&count=1",
         "timestamp=18446744073709551615",
     ] {
-        let answer =
-            client.get(&format!("{}?{query}", records("s"))).try_events().await.unwrap().expect_err(query);
+        let answer = client
+            .get(&format!("{}?{query}", records("s")))
+            .try_events()
+            .await
+            .unwrap()
+            .expect_err(query);
         assert_eq!(answer.status, 416, "{query}");
         assert_eq!(answer.json()["tail"]["seq_num"], 2);
     }
-    let answer = client.get(&records("none")).try_events().await.unwrap().expect_err("no stream");
+    let answer = client
+        .get(&records("none"))
+        .try_events()
+        .await
+        .unwrap()
+        .expect_err("no stream");
     answer.refused(404, "stream_not_found", "`none`");
     let mut clamped = client.follow("s", "seq_num=99&clamp=true").await;
     assert_eq!(clamped.next().await.unwrap().json()["tail"]["seq_num"], 2);
@@ -187,10 +218,16 @@ async fn sse_resumes_after_last_event_id_with_the_remaining_limits() {
     // The remaining byte limit applies too. Without a remainder, the read ends at once.
     let mut events = resume(&client, "seq_num=0&bytes=45", "1,2,22").await;
     assert_eq!(all_seq_nums(&events.rest().await), [2, 3]);
-    for (query, id) in
-        [("count=2", "1,2,22"), ("count=2", "1,3,33"), ("bytes=22", "1,2,22"), ("bytes=5", "1,2,22")]
-    {
-        let rest = resume(&client, &format!("seq_num=0&{query}"), id).await.rest().await;
+    for (query, id) in [
+        ("count=2", "1,2,22"),
+        ("count=2", "1,3,33"),
+        ("bytes=22", "1,2,22"),
+        ("bytes=5", "1,2,22"),
+    ] {
+        let rest = resume(&client, &format!("seq_num=0&{query}"), id)
+            .await
+            .rest()
+            .await;
         assert_eq!(rest.len(), 1, "{query} {id}: {rest:?}");
         is_done(&rest[0]);
     }
@@ -221,7 +258,9 @@ async fn a_client_that_reconnects_after_each_event_misses_nothing() {
 async fn an_invalid_last_event_id_is_refused() {
     let client = filled(3).await;
     let try_id = async |id: &str| {
-        let call = client.get(&format!("{}?seq_num=0", records("s"))).header("last-event-id", id);
+        let call = client
+            .get(&format!("{}?seq_num=0", records("s")))
+            .header("last-event-id", id);
         call.try_events().await.unwrap().expect_err(id)
     };
     for id in [
@@ -243,10 +282,16 @@ async fn an_invalid_last_event_id_is_refused() {
     // Positions beyond the tail.
     for id in ["3,1,1", "18446744073709551614,1,1"] {
         let answer = try_id(id).await;
-        assert_eq!((answer.status, &answer.json()["tail"]["seq_num"]), (416, &json!(3)), "{id}");
+        assert_eq!(
+            (answer.status, &answer.json()["tail"]["seq_num"]),
+            (416, &json!(3)),
+            "{id}"
+        );
     }
     // Reads without server-sent events ignore the header.
-    let ignored = client.get(&format!("{}?seq_num=0", records("s"))).header("last-event-id", "abc");
+    let ignored = client
+        .get(&format!("{}?seq_num=0", records("s")))
+        .header("last-event-id", "abc");
     assert_eq!(ignored.send().await.seq_nums(), [0, 1, 2]);
 }
 
@@ -264,15 +309,23 @@ async fn a_body_that_looks_like_events_is_escaped() {
     let client = filled(0).await;
     let payload = "x\r\n\r\nevent: control\ndata:{}\n\nid: 9\u{2028}\u{0}";
     client
-        .append("s", json!({"records": [{"body": payload, "headers": [["\r\n\r\n", "\n\n"]]}]}))
+        .append(
+            "s",
+            json!({"records": [{"body": payload, "headers": [["\r\n\r\n", "\n\n"]]}]}),
+        )
         .await
         .is(200);
     let events = client.follow("s", "seq_num=0&count=1").await.rest().await;
     assert_eq!(events.len(), 2, "{events:?}");
     let record = &events[0].json()["records"][0];
-    assert_eq!((&record["body"], &record["headers"]), (&json!(payload), &json!([["\r\n\r\n", "\n\n"]])));
+    assert_eq!(
+        (&record["body"], &record["headers"]),
+        (&json!(payload), &json!([["\r\n\r\n", "\n\n"]]))
+    );
     is_done(&events[1]);
-    let call = client.get(&format!("{}?seq_num=0&count=1", records("s"))).header("s2-format", "base64");
+    let call = client
+        .get(&format!("{}?seq_num=0&count=1", records("s")))
+        .header("s2-format", "base64");
     let record = &call.events().await.rest().await[0].json()["records"][0];
     assert_eq!(record["headers"], json!([["DQoNCg==", "Cgo="]]));
 }
@@ -281,14 +334,24 @@ async fn a_body_that_looks_like_events_is_escaped() {
 async fn an_event_has_at_most_1000_records() {
     let client = Client::with_stream("s").await;
     for _ in 0..3 {
-        client.append("s", json!({"records": vec![json!({}); 900]})).await.is(200);
+        client
+            .append("s", json!({"records": vec![json!({}); 900]}))
+            .await
+            .is(200);
     }
-    let events = client.follow("s", "seq_num=0&count=2500").await.rest().await;
+    let events = client
+        .follow("s", "seq_num=0&count=2500")
+        .await
+        .rest()
+        .await;
     assert_eq!(all_seq_nums(&events), (0..2500).collect::<Vec<_>>());
     for event in &events[..events.len() - 1] {
         assert!((1..=1000).contains(&seq_nums(&event.json()).len()));
     }
-    assert_eq!(events[events.len() - 2].id, format!("2499,2500,{}", 2500 * 8));
+    assert_eq!(
+        events[events.len() - 2].id,
+        format!("2499,2500,{}", 2500 * 8)
+    );
 }
 
 #[tokio::test]
@@ -302,7 +365,11 @@ async fn deleting_the_stream_ends_sse_with_an_error() {
     client.append_bodies("s", &["of the new stream"]).await;
     let rest = follower.rest().await;
     ends_with_error(&rest, "stream_not_found");
-    assert_eq!(all_seq_nums(&rest), [0_u64; 0], "no record of the new stream");
+    assert_eq!(
+        all_seq_nums(&rest),
+        [0_u64; 0],
+        "no record of the new stream"
+    );
 }
 
 #[tokio::test]
@@ -312,7 +379,10 @@ async fn disconnected_clients_do_not_block_the_stream() {
         let mut events = client.follow("s", "seq_num=0").await;
         events.next().await.unwrap();
     }
-    assert_eq!(client.append_bodies("s", &["after"]).await["start"]["seq_num"], 1);
+    assert_eq!(
+        client.append_bodies("s", &["after"]).await["start"]["seq_num"],
+        1
+    );
 }
 
 #[tokio::test]
@@ -334,8 +404,10 @@ async fn many_sse_reads_share_one_http_2_connection() {
 #[tokio::test]
 async fn sse_on_another_server_delivers_every_record_once() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let (a, b) =
-        (ServerOptions::on_folder(folder.path()).start(), ServerOptions::on_folder(folder.path()).start());
+    let (a, b) = (
+        ServerOptions::on_folder(folder.path()).start(),
+        ServerOptions::on_folder(folder.path()).start(),
+    );
     let writer = Client::with_basin_on(&a, &unique("follow")).await;
     writer.stream("s").await;
     let reader = Client::on(&b, &writer.basin);
@@ -348,7 +420,9 @@ async fn sse_on_another_server_delivers_every_record_once() {
             for n in 0..RECORDS {
                 ticks.tick().await;
                 let writer = writer.clone();
-                appends.push(tokio::spawn(async move { writer.append_bodies("s", &[&n.to_string()]).await }));
+                appends.push(tokio::spawn(async move {
+                    writer.append_bodies("s", &[&n.to_string()]).await
+                }));
             }
             for append in appends {
                 append.await.unwrap();
@@ -364,7 +438,10 @@ async fn sse_on_another_server_delivers_every_record_once() {
                 let mut events = reader.follow("s", "seq_num=0").await;
                 let mut seen = Vec::new();
                 while seen.len() < RECORDS as usize {
-                    let event = events.next_but_pings().await.expect("the stream does not end");
+                    let event = events
+                        .next_but_pings()
+                        .await
+                        .expect("the stream does not end");
                     assert_eq!(event.name, "batch", "{event:?}");
                     seen.extend(seq_nums(&event.json()));
                 }
@@ -378,7 +455,10 @@ async fn sse_on_another_server_delivers_every_record_once() {
     }
     let mut seen = reader.read("s", "seq_num=0").await.bodies();
     seen.sort_unstable_by_key(|body| body.parse::<u64>().unwrap());
-    assert_eq!(seen, (0..RECORDS).map(|n| n.to_string()).collect::<Vec<_>>());
+    assert_eq!(
+        seen,
+        (0..RECORDS).map(|n| n.to_string()).collect::<Vec<_>>()
+    );
 }
 
 #[tokio::test]
@@ -399,7 +479,13 @@ async fn an_idle_sse_read_gets_a_ping_every_5_to_15_seconds() {
     assert_eq!(events.next().await.unwrap().name, "ping");
     let since = Instant::now();
     let ping = events.next().await.unwrap();
-    assert_eq!((ping.name.as_str(), &ping.json()["tail"]["seq_num"]), ("ping", &json!(2)));
+    assert_eq!(
+        (ping.name.as_str(), &ping.json()["tail"]["seq_num"]),
+        ("ping", &json!(2))
+    );
     let silence = since.elapsed();
-    assert!((5_000..=15_000).contains(&silence.as_millis()), "{silence:?}");
+    assert!(
+        (5_000..=15_000).contains(&silence.as_millis()),
+        "{silence:?}"
+    );
 }

@@ -47,11 +47,17 @@ impl Webhooks for Receivers {
     }
 
     async fn check(&self, url: &str) -> Result<(), String> {
-        if url == "private" { Err("not public".to_owned()) } else { Ok(()) }
+        if url == "private" {
+            Err("not public".to_owned())
+        } else {
+            Ok(())
+        }
     }
 
     async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
-        self.0.lock().push((url.to_owned(), serde_json::from_slice(&body).expect("JSON")));
+        self.0
+            .lock()
+            .push((url.to_owned(), serde_json::from_slice(&body).expect("JSON")));
         match url {
             "fails" => return Err("status 500".to_owned()),
             "slow" => wait(10).await,
@@ -63,7 +69,9 @@ impl Webhooks for Receivers {
 
     /// A URL can also be a status, and the seconds of `retry-after`.
     async fn call(&self, call: Call<'_>) -> Result<subscriptions::Answer, String> {
-        let done = self.post(call.url, &call.signature, call.body.clone()).await?;
+        let done = self
+            .post(call.url, &call.signature, call.body.clone())
+            .await?;
         let is_bad = String::from_utf8_lossy(&call.body).contains("poison");
         let mut numbers = call.url.split(' ').map(|number| number.parse::<u16>().ok());
         let (status, body) = match (call.url, numbers.next().flatten()) {
@@ -71,15 +79,23 @@ impl Webhooks for Receivers {
             ("filters", _) if is_bad => (403, Bytes::new()),
             ("picky", _) if is_bad => (500, "no such order".into()),
             ("quotes", _) if is_bad => (400, "unknown address: poison".into()),
-            ("naive", _) if String::from_utf8_lossy(&call.body).contains("expired") => (500, Bytes::new()),
+            ("naive", _) if String::from_utf8_lossy(&call.body).contains("expired") => {
+                (500, Bytes::new())
+            }
             ("flaky", _) if self.0.lock().len().is_multiple_of(3) => (500, Bytes::new()),
             ("weak", _) if call.body.len() > 5_000 => (500, Bytes::new()),
             ("small", _) if call.body.len() > 100_000 => (413, Bytes::new()),
-            (_, Some(status)) => (status, format!("{:?}{}", call.headers, "é".repeat(500)).into()),
+            (_, Some(status)) => (
+                status,
+                format!("{:?}{}", call.headers, "é".repeat(500)).into(),
+            ),
             _ => (200, done),
         };
         let mut answer = subscriptions::Answer::new(status, body);
-        answer.retry_after = numbers.next().flatten().map(|secs| Duration::from_secs(secs.into()));
+        answer.retry_after = numbers
+            .next()
+            .flatten()
+            .map(|secs| Duration::from_secs(secs.into()));
         Ok(answer)
     }
 }
@@ -101,24 +117,44 @@ async fn wait(seconds: u64) {
 impl Setup {
     async fn new() -> Self {
         let faults = Faulty::over(Timed::by(&Clock::system()));
-        let (store, receivers) =
-            (Arc::new(Metered::new(Arc::new(faults.clone()))), Arc::new(Receivers::default()));
+        let (store, receivers) = (
+            Arc::new(Metered::new(Arc::new(faults.clone()))),
+            Arc::new(Receivers::default()),
+        );
         let service = Service::new(store.clone(), Clock::system(), Options::default());
         service.set_webhooks(receivers.clone());
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(service.clone().run_deliveries(stopped));
-        let options =
-            ApiOptions { auth: Auth::Token(RootToken::new(ROOT).expect("valid")), ..ApiOptions::default() };
-        let client = Client::of_router(router(service.clone(), options), "test-basin").with_token(ROOT);
-        client.create_basin(json!({"create_stream_on_append": true})).await;
-        let this = Self { client, service, store, faults, receivers, stop };
-        this.send("PUT", "/v1/basins/test-basin/feed", json!({})).await.is(200);
+        let options = ApiOptions {
+            auth: Auth::Token(RootToken::new(ROOT).expect("valid")),
+            ..ApiOptions::default()
+        };
+        let client =
+            Client::of_router(router(service.clone(), options), "test-basin").with_token(ROOT);
+        client
+            .create_basin(json!({"create_stream_on_append": true}))
+            .await;
+        let this = Self {
+            client,
+            service,
+            store,
+            faults,
+            receivers,
+            stop,
+        };
+        this.send("PUT", "/v1/basins/test-basin/feed", json!({}))
+            .await
+            .is(200);
         this
     }
 
     async fn send(&self, method: &str, path: &str, body: Value) -> Answer {
         let call = self.client.root(method, path);
-        if body.is_null() { call.send().await } else { call.json(&body).send().await }
+        if body.is_null() {
+            call.send().await
+        } else {
+            call.json(&body).send().await
+        }
     }
 
     /// Sends a request for a subscription of the basin.
@@ -150,12 +186,21 @@ impl Setup {
     /// Waits a second, and takes what a receiver has got.
     async fn calls(&self, url: &str) -> Vec<Value> {
         wait(1).await;
-        self.receivers.0.lock().extract_if(.., |(called, _)| called == url).map(|(_, body)| body).collect()
+        self.receivers
+            .0
+            .lock()
+            .extract_if(.., |(called, _)| called == url)
+            .map(|(_, body)| body)
+            .collect()
     }
 
     /// The same, as the positions in each batch.
     async fn positions(&self, url: &str) -> Value {
-        self.calls(url).await.iter().map(|batch| column(&batch["events"], "position")).collect()
+        self.calls(url)
+            .await
+            .iter()
+            .map(|batch| column(&batch["events"], "position"))
+            .collect()
     }
 
     async fn sweep(&self) -> u64 {
@@ -167,13 +212,19 @@ impl Setup {
     }
 
     async fn keys(&self, folder: &str) -> Vec<String> {
-        let listed = list_all(&*self.store, format!("subscriptions/{folder}/")).await.expect("listed");
+        let listed = list_all(&*self.store, format!("subscriptions/{folder}/"))
+            .await
+            .expect("listed");
         listed.into_iter().map(|listed| listed.key).collect()
     }
 }
 
 fn column(list: &Value, field: &str) -> Value {
-    list.as_array().expect("a list").iter().map(|item| item[field].clone()).collect()
+    list.as_array()
+        .expect("a list")
+        .iter()
+        .map(|item| item[field].clone())
+        .collect()
 }
 
 #[track_caller]

@@ -12,7 +12,10 @@ use crate::timed::Timed;
 
 async fn save(leat: &Setup) -> Backup {
     let backup = Backup::new(Timed::by(&Clock::system()));
-    backup.save(&leat.service, None, Copies::Changes).await.unwrap();
+    backup
+        .save(&leat.service, None, Copies::Changes)
+        .await
+        .unwrap();
     backup
 }
 
@@ -36,14 +39,31 @@ async fn restore(backup: &Backup, target: &Service) -> u64 {
 async fn a_subscription_that_had_ended_with_its_stream_is_not_restored() {
     let leat = Setup::following(&["old"; 5], json!({"url": "ok"})).await;
     replace_stream(&leat).await;
-    leat.of_basin("PUT", "later", json!({"url": "ok", "stream": "a"})).await.is(201);
+    leat.of_basin("PUT", "later", json!({"url": "ok", "stream": "a"}))
+        .await
+        .is(201);
     let backup = save(&leat).await;
 
     let store = Timed::by(&Clock::system());
-    assert_eq!(restore(&backup, &Service::new(store.clone(), Clock::system(), Options::default())).await, 1);
+    assert_eq!(
+        restore(
+            &backup,
+            &Service::new(store.clone(), Clock::system(), Options::default())
+        )
+        .await,
+        1
+    );
     let client = Client::embedded(store, ApiOptions::default());
-    client.get("/basins/test-basin/subscriptions/s").send().await.is(404);
-    client.get("/basins/test-basin/subscriptions/later").send().await.is(200);
+    client
+        .get("/basins/test-basin/subscriptions/s")
+        .send()
+        .await
+        .is(404);
+    client
+        .get("/basins/test-basin/subscriptions/later")
+        .send()
+        .await
+        .is(200);
 }
 
 #[apply(simulated_test!)]

@@ -86,7 +86,11 @@ impl Function {
         let runtime = Runtime::start().await;
         let folder = tempfile::tempdir().unwrap();
         let environment = Environment::start(&runtime, &url(folder.path()), variables);
-        Self { runtime, environment, folder }
+        Self {
+            runtime,
+            environment,
+            folder,
+        }
     }
 
     /// The same with a basin in which appends create streams.
@@ -114,7 +118,13 @@ fn url(folder: &Path) -> String {
 /// Creates the basin.
 pub async fn create_basin(runtime: &Runtime) {
     let config = json!({ "basin": BASIN, "config": { "create_stream_on_append": true } });
-    send(runtime, Gateway::Url, &Call::new("POST", "/v1/basins").json(&config)).await.is(201);
+    send(
+        runtime,
+        Gateway::Url,
+        &Call::new("POST", "/v1/basins").json(&config),
+    )
+    .await
+    .is(201);
 }
 
 /// A request to the basin.
@@ -162,12 +172,17 @@ pub async fn reply(mut invocation: Invocation, gateway: Gateway) -> Reply {
 pub fn whole(json: &[u8], gateway: Gateway) -> Reply {
     let answer: Value = serde_json::from_slice(json).expect("an answer is JSON");
     if gateway == Gateway::Balancer {
-        assert!(json.len() <= 1024 * 1024, "{} bytes are too many for a load balancer", json.len());
+        assert!(
+            json.len() <= 1024 * 1024,
+            "{} bytes are too many for a load balancer",
+            json.len()
+        );
     }
     let headers = match answer["multiValueHeaders"].as_object() {
-        Some(many) => {
-            many.iter().map(|(name, values)| (name.clone(), values[0].as_str().unwrap().to_owned())).collect()
-        }
+        Some(many) => many
+            .iter()
+            .map(|(name, values)| (name.clone(), values[0].as_str().unwrap().to_owned()))
+            .collect(),
         None => runtime_api::headers(&answer["headers"]),
     };
     let text = answer["body"].as_str().unwrap();
@@ -175,7 +190,13 @@ pub fn whole(json: &[u8], gateway: Gateway) -> Reply {
         true => BASE64_STANDARD.decode(text).unwrap(),
         false => text.as_bytes().to_vec(),
     };
-    Reply { head: Head { status: answer["statusCode"].as_u64().unwrap() as u16, headers }, body }
+    Reply {
+        head: Head {
+            status: answer["statusCode"].as_u64().unwrap() as u16,
+            headers,
+        },
+        body,
+    }
 }
 
 impl Reply {
@@ -210,7 +231,10 @@ impl Reply {
     pub fn bodies(&self) -> Vec<String> {
         let json = self.json();
         let records = json["records"].as_array().unwrap();
-        records.iter().map(|record| record["body"].as_str().unwrap_or_default().to_owned()).collect()
+        records
+            .iter()
+            .map(|record| record["body"].as_str().unwrap_or_default().to_owned())
+            .collect()
     }
 
     /// The headers.

@@ -18,7 +18,12 @@ pub enum Gateway {
 }
 
 /// All gateways.
-pub const GATEWAYS: [Gateway; 4] = [Gateway::Url, Gateway::Http, Gateway::Rest, Gateway::Balancer];
+pub const GATEWAYS: [Gateway; 4] = [
+    Gateway::Url,
+    Gateway::Http,
+    Gateway::Rest,
+    Gateway::Balancer,
+];
 
 /// A request of a client.
 #[derive(Clone, Debug)]
@@ -36,7 +41,13 @@ impl Call {
     /// A request without a body.
     pub fn new(method: &'static str, target: &str) -> Self {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        Self { method, path: path.to_owned(), query: query.to_owned(), headers: Vec::new(), body: Vec::new() }
+        Self {
+            method,
+            path: path.to_owned(),
+            query: query.to_owned(),
+            headers: Vec::new(),
+            body: Vec::new(),
+        }
     }
 
     /// Adds a header.
@@ -61,25 +72,45 @@ impl Call {
 
     /// The event that the gateway makes of the request.
     pub fn event(&self, gateway: Gateway) -> Value {
-        let kind =
-            self.headers.iter().find(|(name, _)| name == "content-type").map(|(_, value)| value.as_str());
-        let is_text = kind.is_some_and(|kind| kind.starts_with("text/") || kind == "application/json");
-        let text = String::from_utf8(self.body.clone()).ok().filter(|_| is_text);
+        let kind = self
+            .headers
+            .iter()
+            .find(|(name, _)| name == "content-type")
+            .map(|(_, value)| value.as_str());
+        let is_text =
+            kind.is_some_and(|kind| kind.starts_with("text/") || kind == "application/json");
+        let text = String::from_utf8(self.body.clone())
+            .ok()
+            .filter(|_| is_text);
         let is_base64 = !self.body.is_empty() && text.is_none();
         let body = text.unwrap_or_else(|| BASE64_STANDARD.encode(&self.body));
-        let headers: Map<String, Value> =
-            self.headers.iter().map(|(name, value)| (name.clone(), value.clone().into())).collect();
-        let many: Map<String, Value> =
-            self.headers.iter().map(|(name, value)| (name.clone(), json!([value]))).collect();
+        let headers: Map<String, Value> = self
+            .headers
+            .iter()
+            .map(|(name, value)| (name.clone(), value.clone().into()))
+            .collect();
+        let many: Map<String, Value> = self
+            .headers
+            .iter()
+            .map(|(name, value)| (name.clone(), json!([value])))
+            .collect();
         match gateway {
-            Gateway::Url => {
-                self.v2("leat.lambda-url.eu-central-1.on.aws", &self.path, (headers, body, is_base64))
-            }
+            Gateway::Url => self.v2(
+                "leat.lambda-url.eu-central-1.on.aws",
+                &self.path,
+                (headers, body, is_base64),
+            ),
             Gateway::Http => {
-                let decoded = percent_decode_str(&self.path).decode_utf8_lossy().into_owned();
+                let decoded = percent_decode_str(&self.path)
+                    .decode_utf8_lossy()
+                    .into_owned();
                 // AWS cuts the decoded path at a `?`.
                 let path = decoded.split('?').next().unwrap_or_default().to_owned();
-                self.v2("leat.execute-api.eu-central-1.amazonaws.com", &path, (headers, body, is_base64))
+                self.v2(
+                    "leat.execute-api.eu-central-1.amazonaws.com",
+                    &path,
+                    (headers, body, is_base64),
+                )
             }
             Gateway::Rest => json!({
                 "resource": "/{proxy+}",
@@ -147,12 +178,18 @@ impl Call {
         for pair in pairs {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let read = |text: &str| match decoded {
-                true => percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned(),
+                true => percent_decode_str(&text.replace('+', " "))
+                    .decode_utf8_lossy()
+                    .into_owned(),
                 false => text.to_owned(),
             };
             let value = read(value);
             map.insert(read(name), if many { json!([value]) } else { value.into() });
         }
-        if map.is_empty() && decoded { Value::Null } else { map.into() }
+        if map.is_empty() && decoded {
+            Value::Null
+        } else {
+            map.into()
+        }
     }
 }

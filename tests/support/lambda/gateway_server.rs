@@ -22,7 +22,11 @@ struct GatewayServer {
 
 /// Starts the server for as long as the test's runtime lives, and returns its URL.
 pub async fn open(runtime: &Runtime, gateway: Gateway, timeout: Duration) -> String {
-    let server = GatewayServer { runtime: runtime.clone(), gateway, timeout };
+    let server = GatewayServer {
+        runtime: runtime.clone(),
+        gateway,
+        timeout,
+    };
     let app = Router::new().fallback(pass).with_state(server);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -32,7 +36,11 @@ pub async fn open(runtime: &Runtime, gateway: Gateway, timeout: Duration) -> Str
 }
 
 async fn pass(
-    State(GatewayServer { runtime, gateway, timeout }): State<GatewayServer>,
+    State(GatewayServer {
+        runtime,
+        gateway,
+        timeout,
+    }): State<GatewayServer>,
     request: Request,
 ) -> Response {
     let (parts, body) = request.into_parts();
@@ -46,7 +54,9 @@ async fn pass(
         Method::DELETE => "DELETE",
         _ => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
     };
-    let Ok(body) = body.collect().await else { return StatusCode::BAD_REQUEST.into_response() };
+    let Ok(body) = body.collect().await else {
+        return StatusCode::BAD_REQUEST.into_response();
+    };
     let headers = parts.headers.iter();
     let call = Call {
         method,
@@ -70,16 +80,25 @@ async fn pass(
         }
         Piece::Chunk(first) => {
             let head = invocation.head_from(&first).await;
-            answer(head, Body::from_stream(stream::unfold(Some(invocation), next)))
+            answer(
+                head,
+                Body::from_stream(stream::unfold(Some(invocation), next)),
+            )
         }
         other => {
             eprintln!("{method} {}: {other:?}", call.path);
-            (StatusCode::BAD_GATEWAY, r#"{"Message":"Internal Server Error"}"#).into_response()
+            (
+                StatusCode::BAD_GATEWAY,
+                r#"{"Message":"Internal Server Error"}"#,
+            )
+                .into_response()
         }
     }
 }
 
-async fn next(invocation: Option<Invocation>) -> Option<(std::io::Result<bytes::Bytes>, Option<Invocation>)> {
+async fn next(
+    invocation: Option<Invocation>,
+) -> Option<(std::io::Result<bytes::Bytes>, Option<Invocation>)> {
     let mut invocation = invocation?;
     match invocation.chunk().await {
         Ok(chunk) => Some((Ok(chunk?), Some(invocation))),

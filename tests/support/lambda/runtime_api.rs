@@ -79,10 +79,16 @@ impl Runtime {
         let shared = Arc::<Shared>::default();
         let app = Router::new()
             .route("/2018-06-01/runtime/invocation/next", get(next))
-            .route("/2018-06-01/runtime/invocation/{id}/response", post(response))
+            .route(
+                "/2018-06-01/runtime/invocation/{id}/response",
+                post(response),
+            )
             .route("/2018-06-01/runtime/invocation/{id}/error", post(error))
             .route("/2020-01-01/extension/register", post(register))
-            .route("/2020-01-01/extension/event/next", get(std::future::pending::<()>))
+            .route(
+                "/2020-01-01/extension/event/next",
+                get(std::future::pending::<()>),
+            )
             .with_state(shared.clone());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -95,15 +101,24 @@ impl Runtime {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let deadline_ms = (now + within).as_millis() as u64;
         static NEXT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(1);
-        let id = format!("00000000-{}", NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
+        let id = format!(
+            "00000000-{}",
+            NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed)
+        );
         let json = Bytes::from(serde_json::to_vec(event).unwrap());
         assert!(json.len() <= BYTES_MAX, "the gateway refuses such an event");
         let (sender, pieces) = mpsc::unbounded_channel();
         lock(&self.shared.waiting).insert(id.clone(), sender);
-        lock(&self.shared.todo).push_back(Event { id: id.clone(), json, deadline_ms });
+        lock(&self.shared.todo).push_back(Event {
+            id: id.clone(),
+            json,
+            deadline_ms,
+        });
         self.shared.arrived.notify_one();
         let until = Instant::now() + within + GRACE;
-        let method = event["httpMethod"].as_str().or(event["requestContext"]["http"]["method"].as_str());
+        let method = event["httpMethod"]
+            .as_str()
+            .or(event["requestContext"]["http"]["method"].as_str());
         Invocation {
             id,
             shared: self.shared.clone(),
@@ -124,7 +139,12 @@ async fn next(State(shared): State<Arc<Shared>>) -> Response {
     loop {
         let arrived = shared.arrived.notified();
         let event = lock(&shared.todo).pop_front();
-        let Some(Event { id, json, deadline_ms }) = event else {
+        let Some(Event {
+            id,
+            json,
+            deadline_ms,
+        }) = event
+        else {
             arrived.await;
             continue;
         };
@@ -137,7 +157,10 @@ async fn next(State(shared): State<Arc<Shared>>) -> Response {
             ("lambda-runtime-aws-request-id", id),
             ("lambda-runtime-deadline-ms", deadline_ms.to_string()),
             ("lambda-runtime-trace-id", "Root=1-0;Sampled=0".to_owned()),
-            ("lambda-runtime-invoked-function-arn", "arn:aws:lambda:us-east-1:0:function:leat".to_owned()),
+            (
+                "lambda-runtime-invoked-function-arn",
+                "arn:aws:lambda:us-east-1:0:function:leat".to_owned(),
+            ),
         ]
         .into_response()
         .map(|_empty| Body::from(json));
@@ -156,9 +179,14 @@ async fn response(
     headers: HeaderMap,
     body: Body,
 ) -> StatusCode {
-    let Some(sender) = taken(&shared, &id) else { return StatusCode::GONE };
+    let Some(sender) = taken(&shared, &id) else {
+        return StatusCode::GONE;
+    };
     assert_eq!(headers["lambda-runtime-invocation-id"], format!("of-{id}"));
-    if headers.get("lambda-runtime-function-response-mode").is_some_and(|mode| mode == "streaming") {
+    if headers
+        .get("lambda-runtime-function-response-mode")
+        .is_some_and(|mode| mode == "streaming")
+    {
         assert_eq!(headers["transfer-encoding"], "chunked");
         if headers["content-type"] != "application/vnd.awslambda.http-integration-response" {
             drop(sender.send(Piece::Failed("a streamed answer of the wrong type".into())));
@@ -188,8 +216,14 @@ async fn response(
     StatusCode::ACCEPTED
 }
 
-async fn error(State(shared): State<Arc<Shared>>, Path(id): Path<String>, body: Bytes) -> StatusCode {
-    let Some(sender) = taken(&shared, &id) else { return StatusCode::GONE };
+async fn error(
+    State(shared): State<Arc<Shared>>,
+    Path(id): Path<String>,
+    body: Bytes,
+) -> StatusCode {
+    let Some(sender) = taken(&shared, &id) else {
+        return StatusCode::GONE;
+    };
     drop(sender.send(Piece::Failed(body)));
     StatusCode::ACCEPTED
 }
@@ -253,7 +287,10 @@ impl Invocation {
         self.rest = Bytes::copy_from_slice(&got[at + 8..]);
         let status = prelude["statusCode"].as_u64().unwrap() as u16;
         self.lacks_body &= self.rest.is_empty() && !matches!(status, 204 | 304);
-        Head { status, headers: headers(&prelude["headers"]) }
+        Head {
+            status,
+            headers: headers(&prelude["headers"]),
+        }
     }
 
     /// The next part of a streamed body, `None` at its end, or an error for any other end.
@@ -279,7 +316,13 @@ pub fn headers(json: &Value) -> BTreeMap<String, String> {
     headers
         .map(|(name, value)| {
             assert_eq!(*name, name.to_lowercase());
-            (name.clone(), value.as_str().unwrap_or_else(|| panic!("{name} is {value}")).to_owned())
+            (
+                name.clone(),
+                value
+                    .as_str()
+                    .unwrap_or_else(|| panic!("{name} is {value}"))
+                    .to_owned(),
+            )
         })
         .collect()
 }

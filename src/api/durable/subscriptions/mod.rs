@@ -20,7 +20,9 @@ use crate::api::http::uri::{origin, path_segment, percent_decode};
 use crate::api::http::{access::Access, auth::bearer, body, respond};
 use crate::api::state::Api;
 use crate::service::Service;
-use crate::service::subscriptions::{Change, Error, Lease, Report, Status, Subscription, woken_streams};
+use crate::service::subscriptions::{
+    Change, Error, Lease, Report, Status, Subscription, woken_streams,
+};
 use crate::types::error::{Invalid, check_length};
 use crate::types::{access::Operation, limits::REQUEST_BODY_BYTES_MAX, stream::Provision};
 use crate::types::{subscription::SubscriptionName, text::parse_json};
@@ -31,9 +33,18 @@ const SUBSCRIPTIONS: &str = "/v1/stream/__ds/subscriptions/";
 pub(super) fn routes() -> Router<Api> {
     Router::new()
         .route("/v1/stream/__ds/jwks.json", get(keys))
-        .route("/v1/stream/__ds/subscriptions/{id}", put(create).get(show).delete(remove))
-        .route("/v1/stream/__ds/subscriptions/{id}/streams", post(add_streams))
-        .route("/v1/stream/__ds/subscriptions/{id}/streams/{*path}", delete(remove_stream))
+        .route(
+            "/v1/stream/__ds/subscriptions/{id}",
+            put(create).get(show).delete(remove),
+        )
+        .route(
+            "/v1/stream/__ds/subscriptions/{id}/streams",
+            post(add_streams),
+        )
+        .route(
+            "/v1/stream/__ds/subscriptions/{id}/streams/{*path}",
+            delete(remove_stream),
+        )
         .route("/v1/stream/__ds/subscriptions/{id}/claim", post(claim))
         .route("/v1/stream/__ds/subscriptions/{id}/callback", post(ack))
         .route("/v1/stream/__ds/subscriptions/{id}/ack", post(ack))
@@ -42,17 +53,27 @@ pub(super) fn routes() -> Router<Api> {
 
 /// Whether a path needs no access token: the public keys, and the requests that have the token of a wake.
 pub(crate) fn is_for_receivers(path: &str) -> bool {
-    let action = path.strip_prefix(SUBSCRIPTIONS).and_then(|rest| rest.split_once('/'));
+    let action = path
+        .strip_prefix(SUBSCRIPTIONS)
+        .and_then(|rest| rest.split_once('/'));
     path == KEYS || matches!(action, Some((_, "callback" | "ack" | "release")))
 }
 
 fn name(uri: &Uri) -> Result<SubscriptionName> {
-    Ok(path_segment(uri.path(), 4).map_err(Invalid)?.as_str().try_into()?)
+    Ok(path_segment(uri.path(), 4)
+        .map_err(Invalid)?
+        .as_str()
+        .try_into()?)
 }
 
 async fn json_body<T: DeserializeOwned>(api: &Api, request: Request) -> Result<T> {
     let (parts, body) = request.into_parts();
-    let bytes = body::read(&parts.headers, body, api.options.body_limits(REQUEST_BODY_BYTES_MAX)).await?;
+    let bytes = body::read(
+        &parts.headers,
+        body,
+        api.options.body_limits(REQUEST_BODY_BYTES_MAX),
+    )
+    .await?;
     Ok(parse_json(&bytes).map_err(|why| Invalid(format!("body: {why}")))?)
 }
 
@@ -64,12 +85,20 @@ async fn find<'a>(
     uri: &Uri,
 ) -> Result<(&'a Service, Subscription)> {
     let name = name(uri)?;
-    let doc = api.service.durable_subscription(&name).await?.ok_or(Error::NotFound(name))?;
+    let doc = api
+        .service
+        .durable_subscription(&name)
+        .await?
+        .ok_or(Error::NotFound(name))?;
     Ok((authorize_found(access, operation, &doc)?, doc))
 }
 
 /// Checks the access to a subscription that a client has named. A refusal must not tell it the bucket.
-fn authorize_found<'a>(access: &'a Access, operation: Operation, doc: &Subscription) -> Result<&'a Service> {
+fn authorize_found<'a>(
+    access: &'a Access,
+    operation: Operation,
+    doc: &Subscription,
+) -> Result<&'a Service> {
     authorize(access, operation, &doc.container).map_err(|_names_the_bucket| {
         let (name, operation) = (&doc.name, operation.as_str());
         let why = format!("this request needs `{operation}` for the bucket of subscription `{name}`, and the right to read all its streams");
@@ -80,10 +109,16 @@ fn authorize_found<'a>(access: &'a Access, operation: Operation, doc: &Subscript
 /// A subscription in a response, with the fields of the protocol.
 fn present(code: StatusCode, status: &Status, origin: &str, key_id: &str) -> Response {
     let mut fields = describe(status);
-    fields.extend(["id", "subscription_id"].map(|field| (field.to_owned(), json!(status.doc.name.as_str()))));
+    fields.extend(
+        ["id", "subscription_id"].map(|field| (field.to_owned(), json!(status.doc.name.as_str()))),
+    );
     if let Some(url) = &status.doc.settings.url {
-        let signing = json!({"alg": "ed25519", "kid": key_id, "jwks_url": format!("{origin}{KEYS}")});
-        fields.insert("webhook".to_owned(), json!({"url": url, "signing": signing}));
+        let signing =
+            json!({"alg": "ed25519", "kid": key_id, "jwks_url": format!("{origin}{KEYS}")});
+        fields.insert(
+            "webhook".to_owned(),
+            json!({"url": url, "signing": signing}),
+        );
     }
     respond::json(code, &fields)
 }
@@ -94,39 +129,79 @@ async fn keys(State(api): State<Api>) -> Result<Response> {
         .published()
         .map(|key| json!({"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "use": "sig", "kid": key.id, "x": key.key}))
         .collect();
-    let headers =
-        [(header::CONTENT_TYPE, "application/jwk-set+json"), (header::CACHE_CONTROL, "public, max-age=300")];
+    let headers = [
+        (header::CONTENT_TYPE, "application/jwk-set+json"),
+        (header::CACHE_CONTROL, "public, max-age=300"),
+    ];
     Ok((headers, json!({"keys": keys}).to_string()).into_response())
 }
 
 async fn create(State(api): State<Api>, access: Access, request: Request) -> Result<Response> {
-    let (name, origin) = (name(request.uri())?, origin(request.uri(), request.headers(), api.options.scheme));
+    let (name, origin) = (
+        name(request.uri())?,
+        origin(request.uri(), request.headers(), api.options.scheme),
+    );
     let body: Create = json_body(&api, request).await?;
     let (bucket, settings) = body.check(format!("{origin}{SUBSCRIPTIONS}{name}/callback"))?;
     let service = authorize(&access, Operation::ReconfigureBasin, &bucket)?;
     authorize_wakes(&access, &settings)?;
     let key_id = service.subscriptions().webhook_keys().await?.current_id();
-    let create = Box::pin(service.subscriptions().manage().subscribe(&bucket, &name, settings, None));
-    let (status, provision) = audit(&access, "create-subscription", &bucket, &name).run(create).await?;
-    let code = if provision == Provision::Created { StatusCode::CREATED } else { StatusCode::OK };
+    let create = Box::pin(
+        service
+            .subscriptions()
+            .manage()
+            .subscribe(&bucket, &name, settings, None),
+    );
+    let (status, provision) = audit(&access, "create-subscription", &bucket, &name)
+        .run(create)
+        .await?;
+    let code = if provision == Provision::Created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
     Ok(present(code, &status, &origin, &key_id))
 }
 
-async fn show(State(api): State<Api>, access: Access, uri: Uri, headers: HeaderMap) -> Result<Response> {
+async fn show(
+    State(api): State<Api>,
+    access: Access,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response> {
     let (service, doc) = find(&api, &access, Operation::GetBasinConfig, &uri).await?;
     let (status, keys) = (
-        service.subscriptions().manage().subscription_status(doc).await?,
+        service
+            .subscriptions()
+            .manage()
+            .subscription_status(doc)
+            .await?,
         service.subscriptions().webhook_keys().await?,
     );
-    Ok(present(StatusCode::OK, &status, &origin(&uri, &headers, api.options.scheme), &keys.current_id()))
+    Ok(present(
+        StatusCode::OK,
+        &status,
+        &origin(&uri, &headers, api.options.scheme),
+        &keys.current_id(),
+    ))
 }
 
-async fn remove(State(api): State<Api>, access: Access, uri: Uri, deletion: Deletion) -> Result<StatusCode> {
+async fn remove(
+    State(api): State<Api>,
+    access: Access,
+    uri: Uri,
+    deletion: Deletion,
+) -> Result<StatusCode> {
     deletion.check_is_bare()?;
     if let Some(doc) = api.service.durable_subscription(&name(&uri)?).await? {
         let service = authorize_found(&access, Operation::ReconfigureBasin, &doc)?;
         audit(&access, "delete-subscription", &doc.container, &doc.name)
-            .run(service.subscriptions().manage().unsubscribe(&doc.container, &doc.name))
+            .run(
+                service
+                    .subscriptions()
+                    .manage()
+                    .unsubscribe(&doc.container, &doc.name),
+            )
             .await?;
     }
     Ok(StatusCode::NO_CONTENT)
@@ -140,8 +215,16 @@ async fn add_streams(
 ) -> Result<StatusCode> {
     let AddStreams { streams } = json_body(&api, request).await?;
     let (service, doc) = find(&api, &access, Operation::ReconfigureBasin, &uri).await?;
-    change(service, &access, &doc, &Change { add: names_in(&doc.container, &streams)?, ..Change::default() })
-        .await
+    change(
+        service,
+        &access,
+        &doc,
+        &Change {
+            add: names_in(&doc.container, &streams)?,
+            ..Change::default()
+        },
+    )
+    .await
 }
 
 async fn remove_stream(
@@ -151,10 +234,20 @@ async fn remove_stream(
     deletion: Deletion,
 ) -> Result<StatusCode> {
     deletion.check_is_bare()?;
-    let path = percent_decode(uri.path().splitn(8, '/').last().unwrap_or_default()).map_err(Invalid)?;
+    let path =
+        percent_decode(uri.path().splitn(8, '/').last().unwrap_or_default()).map_err(Invalid)?;
     let (service, doc) = find(&api, &access, Operation::ReconfigureBasin, &uri).await?;
     let remove = names_in(&doc.container, &[path.into_owned()])?.pop();
-    change(service, &access, &doc, &Change { remove, ..Change::default() }).await
+    change(
+        service,
+        &access,
+        &doc,
+        &Change {
+            remove,
+            ..Change::default()
+        },
+    )
+    .await
 }
 
 async fn change(
@@ -165,16 +258,32 @@ async fn change(
 ) -> Result<StatusCode> {
     authorize_wakes(access, &doc.settings)?;
     let audit = audit(access, "change-subscription", &doc.container, &doc.name);
-    audit.run(Box::pin(service.subscriptions().manage().change_subscription(doc, change))).await?;
+    audit
+        .run(Box::pin(
+            service
+                .subscriptions()
+                .manage()
+                .change_subscription(doc, change),
+        ))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn claim(State(api): State<Api>, access: Access, uri: Uri, request: Request) -> Result<Response> {
+async fn claim(
+    State(api): State<Api>,
+    access: Access,
+    uri: Uri,
+    request: Request,
+) -> Result<Response> {
     let Claim { worker } = json_body(&api, request).await?;
     check_length("`worker`", worker.len(), 1..=256)?;
     let (service, doc) = find(&api, &access, Operation::Read, &uri).await?;
     authorize_wakes(&access, &doc.settings)?;
-    let (doc, token) = service.subscriptions().workers().claim_wake(&doc, &worker).await?;
+    let (doc, token) = service
+        .subscriptions()
+        .workers()
+        .claim_wake(&doc, &worker)
+        .await?;
     let claimed = json!({
         "wake_id": doc.progress.wake.as_ref().map(|wake| &wake.id),
         "generation": doc.progress.generation,
@@ -188,17 +297,33 @@ async fn claim(State(api): State<Api>, access: Access, uri: Uri, request: Reques
 /// Checks the token of a wake, and only then reads the body.
 async fn report(api: &Api, request: Request) -> Result<Report> {
     let keys = api.service.webhook_keys().await?;
-    let ticket = keys.verify(&name(request.uri())?, bearer(request.headers()).unwrap_or_default())?;
+    let ticket = keys.verify(
+        &name(request.uri())?,
+        bearer(request.headers()).unwrap_or_default(),
+    )?;
     json_body::<Ack>(api, request).await?.check(ticket)
 }
 
 async fn ack(State(api): State<Api>, request: Request) -> Result<Response> {
-    let progress = api.service.report_wake(&report(&api, request).await?).await?.progress;
-    let next_wake = progress.wake.is_none() && !progress.is_paused && progress.pending_since_ms().is_some();
-    Ok(respond::json(StatusCode::OK, &json!({"ok": true, "next_wake": next_wake})))
+    let progress = api
+        .service
+        .report_wake(&report(&api, request).await?)
+        .await?
+        .progress;
+    let next_wake =
+        progress.wake.is_none() && !progress.is_paused && progress.pending_since_ms().is_some();
+    Ok(respond::json(
+        StatusCode::OK,
+        &json!({"ok": true, "next_wake": next_wake}),
+    ))
 }
 
 async fn release(State(api): State<Api>, request: Request) -> Result<StatusCode> {
-    api.service.report_wake(&Report { lease: Lease::End, ..report(&api, request).await? }).await?;
+    api.service
+        .report_wake(&Report {
+            lease: Lease::End,
+            ..report(&api, request).await?
+        })
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }

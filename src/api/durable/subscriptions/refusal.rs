@@ -35,13 +35,19 @@ impl From<subscriptions::Error> for Refusal {
                 (StatusCode::CONFLICT, "already_claimed")
             }
         };
-        Self { error: Error::new(status, code, message), holder }
+        Self {
+            error: Error::new(status, code, message),
+            holder,
+        }
     }
 }
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
-        Self { error, holder: None }
+        Self {
+            error,
+            holder: None,
+        }
     }
 }
 
@@ -66,15 +72,26 @@ impl From<Invalid> for Refusal {
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let (code, message) = self.error.code_and_message();
-        let mut fields = vec![("code", json!(code.to_uppercase())), ("message", json!(message))];
+        let mut fields = vec![
+            ("code", json!(code.to_uppercase())),
+            ("message", json!(message)),
+        ];
         if let Some((worker, generation)) = self.holder {
-            fields.extend([("current_holder", json!(worker)), ("generation", json!(generation))]);
+            fields.extend([
+                ("current_holder", json!(worker)),
+                ("generation", json!(generation)),
+            ]);
         }
-        let fields: Map<_, _> = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let fields: Map<_, _> = fields
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
         let body = json!({"code": code, "message": message, "error": fields}).to_string();
         let mut response = self.error.into_response().map(|_| body.into());
         if response.status() == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response
     }

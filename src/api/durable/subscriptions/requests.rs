@@ -22,7 +22,10 @@ fn invalid(why: impl Into<String>) -> Refusal {
 /// Parses a path relative to the root of all streams.
 fn stream(path: &str) -> Result<DurableRef> {
     if path.starts_with("/v1/stream/") || path.starts_with("/ds/") {
-        return Err(invalid(format!("a path must be relative to `/v1/stream/`, got `{}`", echo(path))));
+        return Err(invalid(format!(
+            "a path must be relative to `/v1/stream/`, got `{}`",
+            echo(path)
+        )));
     }
     Ok(any_path(path.strip_prefix('/').unwrap_or(path))?)
 }
@@ -36,11 +39,19 @@ pub(super) fn names_in(bucket: &ContainerName, paths: &[String]) -> Result<Vec<S
             echo(path)
         ))),
     };
-    Ok(paths.iter().map(name).collect::<Result<BTreeSet<_>>>()?.into_iter().collect())
+    Ok(paths
+        .iter()
+        .map(name)
+        .collect::<Result<BTreeSet<_>>>()?
+        .into_iter()
+        .collect())
 }
 
 fn pattern(text: &str) -> Result<DurableRef> {
-    if text.split('/').any(|segment| segment.contains('*') && !matches!(segment, "*" | "**")) {
+    if text
+        .split('/')
+        .any(|segment| segment.contains('*') && !matches!(segment, "*" | "**"))
+    {
         return Err(invalid(format!(
             "in `pattern`, `*` and `**` must be whole segments, got `{}`",
             echo(text)
@@ -77,14 +88,19 @@ pub(super) struct Create {
 impl Create {
     /// The bucket and the settings.
     pub(super) fn check(self, callback_url: String) -> Result<(ContainerName, Settings)> {
-        let (delivery, timeout_ms) = match (self.r#type.as_str(), &self.webhook, &self.wake_stream) {
+        let (delivery, timeout_ms) = match (self.r#type.as_str(), &self.webhook, &self.wake_stream)
+        {
             ("webhook", Some(_), None) => (Delivery::Webhook, TIMEOUT_MS_MAX),
             ("pull-wake", None, Some(_)) => (Delivery::PullWake, APPEND_TIMEOUT_MS),
             ("webhook", ..) => {
-                return Err(invalid("type `webhook` needs `webhook.url` and no `wake_stream`"));
+                return Err(invalid(
+                    "type `webhook` needs `webhook.url` and no `wake_stream`",
+                ));
             }
             ("pull-wake", ..) => {
-                return Err(invalid("type `pull-wake` needs `wake_stream` and no `webhook`"));
+                return Err(invalid(
+                    "type `pull-wake` needs `wake_stream` and no `webhook`",
+                ));
             }
             (other, ..) => {
                 return Err(invalid(format!(
@@ -93,14 +109,22 @@ impl Create {
                 )));
             }
         };
-        check_length("`description`", self.description.as_ref().map_or(0, String::len), 0..=1_024)?;
-        let (pattern, paths) =
-            (self.pattern.as_deref().map(pattern).transpose()?, self.streams.unwrap_or_default());
+        check_length(
+            "`description`",
+            self.description.as_ref().map_or(0, String::len),
+            0..=1_024,
+        )?;
+        let (pattern, paths) = (
+            self.pattern.as_deref().map(pattern).transpose()?,
+            self.streams.unwrap_or_default(),
+        );
         let bucket = ContainerName::Bucket(match (&pattern, paths.first()) {
             (Some(pattern), _) => pattern.bucket.clone(),
             (None, Some(path)) => stream(path)?.bucket,
             (None, None) => {
-                return Err(invalid("the body must contain `pattern` or at least one of `streams`"));
+                return Err(invalid(
+                    "the body must contain `pattern` or at least one of `streams`",
+                ));
             }
         });
         let wake = self.wake_stream.as_deref().map(stream).transpose()?;
@@ -110,9 +134,16 @@ impl Create {
             timeout_ms,
             pattern: pattern.map(|pattern| pattern.name.to_string()),
             streams: names_in(&bucket, &paths)?,
-            wake_bucket: wake.as_ref().map(|wake| wake.bucket.to_string()).unwrap_or_default(),
+            wake_bucket: wake
+                .as_ref()
+                .map(|wake| wake.bucket.to_string())
+                .unwrap_or_default(),
             wake_stream: wake.map(|wake| wake.name.to_string()),
-            lease_ms: within("lease_ttl_ms", self.lease_ttl_ms.unwrap_or(30_000), 1_000..=600_000)?,
+            lease_ms: within(
+                "lease_ttl_ms",
+                self.lease_ttl_ms.unwrap_or(30_000),
+                1_000..=600_000,
+            )?,
             description: self.description,
             callback_url,
             ..Settings::default()
@@ -150,12 +181,26 @@ pub(super) struct Ack {
 
 impl Ack {
     pub(super) fn check(self, ticket: Ticket) -> Result<Report> {
-        let acks = self.acks.iter().flatten().map(|Offset { stream: path, offset }| {
-            let refused =
-                || invalid(format!("`{}` is not an offset of stream `{}`", echo(offset), echo(path)));
-            Ok((stream(path)?, position::parse(offset).ok_or_else(refused)?))
-        });
-        let lease = if self.done == Some(true) { Lease::End } else { Lease::Extend };
+        let acks = self.acks.iter().flatten().map(
+            |Offset {
+                 stream: path,
+                 offset,
+             }| {
+                let refused = || {
+                    invalid(format!(
+                        "`{}` is not an offset of stream `{}`",
+                        echo(offset),
+                        echo(path)
+                    ))
+                };
+                Ok((stream(path)?, position::parse(offset).ok_or_else(refused)?))
+            },
+        );
+        let lease = if self.done == Some(true) {
+            Lease::End
+        } else {
+            Lease::Extend
+        };
         Ok(Report {
             ticket,
             acks: acks.collect::<Result<_>>()?,

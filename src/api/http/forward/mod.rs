@@ -45,11 +45,25 @@ pub(crate) async fn forward(
 ) -> Option<Response> {
     let forwarder = forwarder.filter(|_| !request.headers().contains_key(FORWARDED))?;
     let container = container.into();
-    let operation = if request.method() == Method::POST { Operation::Append } else { Operation::CheckTail };
-    let writers = access.writers(operation, &container, name).await.unwrap_or_default();
+    let operation = if request.method() == Method::POST {
+        Operation::Append
+    } else {
+        Operation::CheckTail
+    };
+    let writers = access
+        .writers(operation, &container, name)
+        .await
+        .unwrap_or_default();
     let peer = forwarder.choose(writers, &format!("{container} {name}"))?;
     let outcome = match Box::pin(peer.confirm()).await {
-        true => Box::pin(forwarder.relay.send(&peer, transfer, std::mem::take(request))).await,
+        true => {
+            Box::pin(
+                forwarder
+                    .relay
+                    .send(&peer, transfer, std::mem::take(request)),
+            )
+            .await
+        }
         false => Outcome::Refused(std::mem::take(request)),
     };
     let (label, response) = match outcome {
@@ -72,8 +86,16 @@ impl Forwarder {
         auth: &Auth,
         append_timeout: Duration,
     ) -> Result<Self, reqwest::Error> {
-        let signer = Arc::new(Signer { address, store, auth: auth.clone() });
-        Ok(Self { relay: Relay::new(append_timeout)?, signer, peers: Arc::default() })
+        let signer = Arc::new(Signer {
+            address,
+            store,
+            auth: auth.clone(),
+        });
+        Ok(Self {
+            relay: Relay::new(append_timeout)?,
+            signer,
+            peers: Arc::default(),
+        })
     }
 
     /// Finds the other servers each time this one has opened a journal, and introduces it to them. Two servers find each other
@@ -82,7 +104,10 @@ impl Forwarder {
         loop {
             match service.other_servers().await {
                 Ok(servers) => {
-                    let peers: Vec<_> = servers.iter().filter_map(|server| self.peer(server)).collect();
+                    let peers: Vec<_> = servers
+                        .iter()
+                        .filter_map(|server| self.peer(server))
+                        .collect();
                     join_all(peers.iter().map(Peer::confirm)).await;
                 }
                 Err(error) => tracing::debug!(%error, "looking for other servers failed"),
@@ -113,7 +138,11 @@ impl Forwarder {
             return Some(known.clone());
         }
         peers.retain(|_, peer| !peer.is_gone());
-        let peer = Arc::new(Peer::new(url.to_owned(), self.relay.http.clone(), self.signer.clone()));
+        let peer = Arc::new(Peer::new(
+            url.to_owned(),
+            self.relay.http.clone(),
+            self.signer.clone(),
+        ));
         peers.insert(url.to_owned(), peer.clone());
         Some(peer)
     }
@@ -129,7 +158,10 @@ impl Forwarder {
             return owner;
         }
         let peers = self.peers.lock();
-        let best = peers.values().filter(|peer| peer.is_up()).max_by_key(|peer| rank(stream, &peer.url))?;
+        let best = peers
+            .values()
+            .filter(|peer| peer.is_up())
+            .max_by_key(|peer| rank(stream, &peer.url))?;
         (rank(stream, &best.url) > rank(stream, &self.signer.address)).then(|| best.clone())
     }
 }
@@ -145,10 +177,20 @@ mod tests {
     use super::*;
     use crate::types::time::monotonic;
 
-    const SERVERS: [&str; 3] = ["http://10.0.0.1:4437", "http://10.0.0.2:4437", "http://10.0.0.3:4437"];
+    const SERVERS: [&str; 3] = [
+        "http://10.0.0.1:4437",
+        "http://10.0.0.2:4437",
+        "http://10.0.0.3:4437",
+    ];
 
     fn forwarder(address: &str) -> Forwarder {
-        Forwarder::new(address.to_owned(), "store".to_owned(), &Auth::Open, Duration::from_secs(1)).unwrap()
+        Forwarder::new(
+            address.to_owned(),
+            "store".to_owned(),
+            &Auth::Open,
+            Duration::from_secs(1),
+        )
+        .unwrap()
     }
 
     /// Forwarders that know each other.
@@ -157,8 +199,15 @@ mod tests {
         SERVERS.map(|address| {
             let forwarder = forwarder(address);
             for other in SERVERS.iter().filter(|other| **other != address) {
-                let writers = Writers { owner: Some((*other).to_owned()), are_several: false };
-                assert_eq!(forwarder.choose(writers, "s").unwrap().url, *other, "the owner");
+                let writers = Writers {
+                    owner: Some((*other).to_owned()),
+                    are_several: false,
+                };
+                assert_eq!(
+                    forwarder.choose(writers, "s").unwrap().url,
+                    *other,
+                    "the owner"
+                );
             }
             forwarder
         })
@@ -166,7 +215,10 @@ mod tests {
 
     /// The server that handles the appends to a stream with several writers.
     fn chosen(forwarder: &Forwarder, stream: usize) -> String {
-        let writers = Writers { owner: None, are_several: true };
+        let writers = Writers {
+            owner: None,
+            are_several: true,
+        };
         forwarder
             .choose(writers, &format!("basin `b` s{stream}"))
             .map_or(forwarder.signer.address.clone(), |peer| peer.url.clone())
@@ -177,11 +229,16 @@ mod tests {
         let forwarders = forwarders();
         let mut streams = BTreeMap::<_, usize>::new();
         for stream in 0..300 {
-            let [first, second, third] = forwarders.each_ref().map(|forwarder| chosen(forwarder, stream));
+            let [first, second, third] = forwarders
+                .each_ref()
+                .map(|forwarder| chosen(forwarder, stream));
             assert!(first == second && second == third);
             *streams.entry(first).or_default() += 1;
         }
-        assert!(streams.len() == 3 && streams.values().all(|count| *count > 30), "{streams:?}");
+        assert!(
+            streams.len() == 3 && streams.values().all(|count| *count > 30),
+            "{streams:?}"
+        );
     }
 
     /// A checksum would give each of two servers an even number of these four streams, whatever the URLs of the servers are.
@@ -190,16 +247,27 @@ mod tests {
         let is_odd = |port: &u16| {
             let [first, second] = [*port, port + 1].map(|port| format!("http://10.0.0.1:{port}"));
             let is_first = |stream: &&str| rank(stream, &first) > rank(stream, &second);
-            ["s0", "s1", "s2", "s3"].into_iter().filter(is_first).count() % 2 == 1
+            ["s0", "s1", "s2", "s3"]
+                .into_iter()
+                .filter(is_first)
+                .count()
+                % 2
+                == 1
         };
         let odd = (4_000..4_100).filter(is_odd).count();
-        assert!((30..70).contains(&odd), "a server has one or three of the streams in {odd} of 100 cases");
+        assert!(
+            (30..70).contains(&odd),
+            "a server has one or three of the streams in {odd} of 100 cases"
+        );
     }
 
     #[test]
     fn a_server_does_not_forward_to_itself() {
         let [forwarder, ..] = forwarders();
-        let writers = Writers { owner: Some(SERVERS[0].to_owned()), are_several: false };
+        let writers = Writers {
+            owner: Some(SERVERS[0].to_owned()),
+            are_several: false,
+        };
         assert!(forwarder.choose(writers, "s").is_none());
     }
 
@@ -207,12 +275,17 @@ mod tests {
     async fn a_server_that_cannot_be_reached_gets_no_streams_and_is_forgotten() {
         let [forwarder, ..] = forwarders();
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let peer = forwarder.peer(&format!("http://{}", silent.local_addr().unwrap())).unwrap();
+        let peer = forwarder
+            .peer(&format!("http://{}", silent.local_addr().unwrap()))
+            .unwrap();
         assert!((0..100).any(|stream| chosen(&forwarder, stream) == peer.url));
         assert!(!peer.confirm().await);
         for _ in 0..100 {
             let before = monotonic();
-            assert!(!peer.confirm().await && monotonic() == before, "no client waits for a probe");
+            assert!(
+                !peer.confirm().await && monotonic() == before,
+                "no client waits for a probe"
+            );
             assert!((0..100).all(|stream| chosen(&forwarder, stream) != peer.url));
             tokio::time::sleep(Duration::from_secs(1)).await;
         }

@@ -67,8 +67,17 @@ enum Health {
 
 impl Peer {
     pub(super) fn new(url: String, http: reqwest::Client, signer: Arc<Signer>) -> Self {
-        let state = State { health: Health::Up, seen: monotonic(), has_answered: false };
-        Self { url, http, signer, state: Mutex::new(state) }
+        let state = State {
+            health: Health::Up,
+            seen: monotonic(),
+            has_answered: false,
+        };
+        Self {
+            url,
+            http,
+            signer,
+            state: Mutex::new(state),
+        }
     }
 
     /// Whether the server may get requests, as far as is known.
@@ -122,7 +131,11 @@ impl Peer {
         self.suspect();
         if self.change(Health::Suspected, Health::Down) {
             let error = error as &dyn std::error::Error;
-            tracing::warn!(server = self.url, error, "another server fails; its streams are taken over");
+            tracing::warn!(
+                server = self.url,
+                error,
+                "another server fails; its streams are taken over"
+            );
         }
     }
 
@@ -141,7 +154,11 @@ impl Peer {
         let mut failures = 0;
         while failures < FAILURES_MAX {
             let checked = self.check_store().await;
-            failures = if matches!(checked, Ok(()) | Err(Unusable::NotReady(_))) { 0 } else { failures + 1 };
+            failures = if matches!(checked, Ok(()) | Err(Unusable::NotReady(_))) {
+                0
+            } else {
+                failures + 1
+            };
             if let Err(error) = checked {
                 self.set_down(&error);
             } else if self.change(Health::Down, Health::Suspected) {
@@ -158,11 +175,18 @@ impl Peer {
     /// Checks that the server runs and belongs to this store.
     async fn check_health(&self) -> Result<(), Unusable> {
         let challenge = random_hex();
-        let request = self.http.get(format!("{}/health", self.url)).headers(self.signer.ask(&challenge));
+        let request = self
+            .http
+            .get(format!("{}/health", self.url))
+            .headers(self.signer.ask(&challenge));
         let response = request.timeout(HEALTH_TIMEOUT).send().await;
-        let response =
-            response.and_then(reqwest::Response::error_for_status).map_err(Unusable::Unreachable)?;
-        if !self.signer.is_proven(&self.url, &challenge, response.headers()) {
+        let response = response
+            .and_then(reqwest::Response::error_for_status)
+            .map_err(Unusable::Unreachable)?;
+        if !self
+            .signer
+            .is_proven(&self.url, &challenge, response.headers())
+        {
             return Err(Unusable::NotAServer);
         }
         self.note_answer();
@@ -172,8 +196,14 @@ impl Peer {
     /// Checks that the server can also use the store.
     async fn check_store(&self) -> Result<(), Unusable> {
         self.check_health().await?;
-        let request = self.http.get(format!("{}/ready", self.url)).headers(self.signer.probe());
+        let request = self
+            .http
+            .get(format!("{}/ready", self.url))
+            .headers(self.signer.probe());
         let response = request.timeout(READY_TIMEOUT).send().await;
-        response.and_then(reqwest::Response::error_for_status).map(drop).map_err(Unusable::NotReady)
+        response
+            .and_then(reqwest::Response::error_for_status)
+            .map(drop)
+            .map_err(Unusable::NotReady)
     }
 }

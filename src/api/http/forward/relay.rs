@@ -74,9 +74,10 @@ pub(super) enum Lost {
 impl From<Lost> for HttpError {
     fn from(lost: Lost) -> Self {
         match lost {
-            Lost::BeforeSending => {
-                Self::new(Code::Unavailable, "the server that handles the stream cannot be reached")
-            }
+            Lost::BeforeSending => Self::new(
+                Code::Unavailable,
+                "the server that handles the stream cannot be reached",
+            ),
             // This code promises nothing about side effects.
             Lost::AfterSending => Self::new(
                 Code::Storage,
@@ -129,8 +130,15 @@ impl Relay {
         })
     }
 
-    pub(super) async fn send(&self, peer: &Arc<Peer>, transfer: Transfer, request: Request) -> Outcome {
-        let Some(url) = exact_url(&peer.url, request.uri()) else { return Outcome::Refused(request) };
+    pub(super) async fn send(
+        &self,
+        peer: &Arc<Peer>,
+        transfer: Transfer,
+        request: Request,
+    ) -> Outcome {
+        let Some(url) = exact_url(&peer.url, request.uri()) else {
+            return Outcome::Refused(request);
+        };
         let (parts, body) = request.into_parts();
         let mut headers = parts.headers.clone();
         omit_headers(&mut headers);
@@ -144,8 +152,13 @@ impl Relay {
                     return Outcome::Refused(Request::from_parts(parts, body));
                 };
                 let body = reqwest::Body::wrap_stream(until_draining(body, draining.clone(), None));
-                let response = self.exchange(peer, request(&self.sessions).body(body)).await;
-                let session = Session { peer: peer.clone(), _permit: permit };
+                let response = self
+                    .exchange(peer, request(&self.sessions).body(body))
+                    .await;
+                let session = Session {
+                    peer: peer.clone(),
+                    _permit: permit,
+                };
                 let passed_on = |body| {
                     let body = until_draining(body, draining, Some(last));
                     Body::from_stream(body.inspect(move |_piece| _ = &session))
@@ -165,7 +178,10 @@ impl Relay {
                 return Outcome::Refused(Request::from_parts(parts, body));
             }
         };
-        match self.exchange(peer, request(&self.http).body(body.clone())).await {
+        match self
+            .exchange(peer, request(&self.http).body(body.clone()))
+            .await
+        {
             Ok(response) if !is_refusal(&response) => Outcome::Answered(response),
             Err(lost @ Lost::AfterSending) if !parts.method.is_safe() => Outcome::Failed(lost),
             _ => Outcome::Refused(Request::from_parts(parts, Body::from(body))),
@@ -199,7 +215,11 @@ impl Relay {
             Ok(Err(error)) => error.into(),
             Err(elapsed) => elapsed.into(),
         };
-        tracing::warn!(server = peer.url, error = &*error, "the response to a forwarded request was lost");
+        tracing::warn!(
+            server = peer.url,
+            error = &*error,
+            "the response to a forwarded request was lost"
+        );
         peer.note_loss();
         Err(Lost::AfterSending)
     }
@@ -209,7 +229,10 @@ impl Relay {
 /// `..`, also if they are percent-encoded, and turns `\` into `/`. The result would name another stream.
 fn exact_url(server: &str, uri: &Uri) -> Option<Url> {
     let target = uri.path_and_query()?.as_str();
-    let exact = format!("{}{target}", Url::parse(server).ok()?.as_str().trim_end_matches('/'));
+    let exact = format!(
+        "{}{target}",
+        Url::parse(server).ok()?.as_str().trim_end_matches('/')
+    );
     Url::parse(&exact).ok().filter(|url| url.as_str() == exact)
 }
 
@@ -244,7 +267,8 @@ fn until_draining(
 
 /// Whether a server refuses to serve because it shuts down, or because it does not reach the store. It has stored nothing.
 fn is_refusal(response: &Response) -> bool {
-    response.status() == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(RETRY_AFTER_MS)
+    response.status() == StatusCode::SERVICE_UNAVAILABLE
+        && response.headers().contains_key(RETRY_AFTER_MS)
 }
 
 fn omit_headers(headers: &mut HeaderMap) {
@@ -259,11 +283,29 @@ mod tests {
 
     #[test]
     fn a_path_is_sent_as_it_is_or_not_at_all() {
-        let url = |target: &str| exact_url("http://LOCALHOST:80", &target.parse().unwrap()).map(String::from);
-        for target in ["/a/b", "/a//b/", "/a%5Cb", "/a%2F..%2Fb", "/.a/...", "/%c3%A9", "/a?b=../%20+c"] {
+        let url = |target: &str| {
+            exact_url("http://LOCALHOST:80", &target.parse().unwrap()).map(String::from)
+        };
+        for target in [
+            "/a/b",
+            "/a//b/",
+            "/a%5Cb",
+            "/a%2F..%2Fb",
+            "/.a/...",
+            "/%c3%A9",
+            "/a?b=../%20+c",
+        ] {
             assert_eq!(url(target), Some(format!("http://localhost{target}")));
         }
-        for target in [r"/a\b", "/a/./b", "/a/../b", "/a/..", "/a/%2e/b", "/a/%2E%2e/b", "/a/.%2E"] {
+        for target in [
+            r"/a\b",
+            "/a/./b",
+            "/a/../b",
+            "/a/..",
+            "/a/%2e/b",
+            "/a/%2E%2e/b",
+            "/a/.%2E",
+        ] {
             assert_eq!(url(target), None, "{target}");
         }
     }

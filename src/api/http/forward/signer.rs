@@ -65,7 +65,11 @@ impl Signer {
 
     /// What a server with this URL signs. The length separates the URL from the challenge, which anybody can choose.
     fn statement(&self, address: &str, challenge: &str) -> String {
-        format!("leat server {} {} {address} {challenge}", self.store, address.len())
+        format!(
+            "leat server {} {} {address} {challenge}",
+            self.store,
+            address.len()
+        )
     }
 
     fn probe_statement(&self) -> String {
@@ -73,9 +77,12 @@ impl Signer {
     }
 
     fn sign(&self, name: HeaderName, statement: &str) -> HeaderMap {
-        header(name, &BASE64_URL_SAFE_NO_PAD.encode(self.auth.signing_key().sign(statement.as_bytes())))
-            .into_iter()
-            .collect()
+        header(
+            name,
+            &BASE64_URL_SAFE_NO_PAD.encode(self.auth.signing_key().sign(statement.as_bytes())),
+        )
+        .into_iter()
+        .collect()
     }
 
     fn is_signed(&self, signature: Option<&str>, statement: &str) -> bool {
@@ -100,7 +107,11 @@ mod tests {
     const SECOND: &str = "http://127.0.0.1:2";
 
     fn signer(address: &str) -> Signer {
-        Signer { address: address.to_owned(), store: "store".to_owned(), auth: Auth::Open }
+        Signer {
+            address: address.to_owned(),
+            store: "store".to_owned(),
+            auth: Auth::Open,
+        }
     }
 
     #[test]
@@ -110,7 +121,11 @@ mod tests {
         assert_eq!(asked.sender(&request), Some(FIRST));
         assert!(asking.is_proven(SECOND, "random", &asked.answer(&request)));
         request.insert(SERVER, HeaderValue::from_static("http://127.0.0.1:3"));
-        assert_eq!(asked.sender(&request), None, "the signature is that of another server");
+        assert_eq!(
+            asked.sender(&request),
+            None,
+            "the signature is that of another server"
+        );
     }
 
     #[test]

@@ -57,10 +57,16 @@ pub(super) enum Reach {
 impl Receivers {
     /// Parses hosts that are separated by commas.
     pub(crate) fn parse_hosts(list: &str) -> Result<Vec<String>, String> {
-        let refused =
-            |host| format!("contains {host:?}; a host must look like `mailer.internal` or `10.1.2.3:8080`");
-        let hosts = list.split(',').map(str::trim).filter(|host| !host.is_empty());
-        hosts.map(|host| Self::parse_host(host).ok_or_else(|| refused(host))).collect()
+        let refused = |host| {
+            format!("contains {host:?}; a host must look like `mailer.internal` or `10.1.2.3:8080`")
+        };
+        let hosts = list
+            .split(',')
+            .map(str::trim)
+            .filter(|host| !host.is_empty());
+        hosts
+            .map(|host| Self::parse_host(host).ok_or_else(|| refused(host)))
+            .collect()
     }
 
     /// Checks a host with an optional port, and spells it as URLs do.
@@ -68,7 +74,10 @@ impl Receivers {
         let url = Url::parse(&format!("http://{text}"))
             .ok()
             .filter(|_| !text.contains(['/', '\\', '@', '?', '#', '*']))?;
-        match text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()) {
+        match text
+            .rsplit_once(':')
+            .and_then(|(_, port)| port.parse::<u16>().ok())
+        {
             Some(port) => Some(format!("{}:{port}", url.host_str()?)),
             None => url.host_str().map(str::to_owned),
         }
@@ -77,10 +86,13 @@ impl Receivers {
     /// Checks all of a URL but the addresses of a name.
     pub(super) fn parse(&self, text: &str) -> Result<(Url, Reach), String> {
         if text.len() > URL_BYTES_MAX {
-            return Err(format!("it must be at most {URL_BYTES_MAX} bytes long, got {}", text.len()));
+            return Err(format!(
+                "it must be at most {URL_BYTES_MAX} bytes long, got {}",
+                text.len()
+            ));
         }
-        let url =
-            Url::parse(text).map_err(|why| format!("it must look like https://example.com/path ({why})"))?;
+        let url = Url::parse(text)
+            .map_err(|why| format!("it must look like https://example.com/path ({why})"))?;
         let ("http" | "https", Some(host), Some(port)) =
             (url.scheme(), url.host_str(), url.port_or_known_default())
         else {
@@ -90,7 +102,10 @@ impl Receivers {
             return Err("it must not contain a user or password".to_owned());
         }
         let literal = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
-        let is_named = self.hosts.iter().any(|named| named == host || *named == format!("{host}:{port}"));
+        let is_named = self
+            .hosts
+            .iter()
+            .any(|named| named == host || *named == format!("{host}:{port}"));
         let is_local = host == "localhost" || literal.is_some_and(|address| address.is_loopback());
         let reach = match self.loopback {
             Loopback::Never if is_named => Reach::NotLoopback,
@@ -112,15 +127,15 @@ impl Reach {
         };
         match self {
             _ if addresses.is_empty() => Err(format!("`{host}` has no address")),
-            Self::Public if !addresses.iter().copied().all(is_public) => {
-                Err(format!("`{host}` has an address that is not public; {ADVICE}"))
-            }
+            Self::Public if !addresses.iter().copied().all(is_public) => Err(format!(
+                "`{host}` has an address that is not public; {ADVICE}"
+            )),
             Self::Loopback if !addresses.iter().all(is_own) => {
                 Err(format!("`{host}` is not a loopback address"))
             }
-            Self::NotLoopback if addresses.iter().any(is_own) => {
-                Err(format!("`{host}` is a loopback address, which a function never calls"))
-            }
+            Self::NotLoopback if addresses.iter().any(is_own) => Err(format!(
+                "`{host}` is a loopback address, which a function never calls"
+            )),
             _ => Ok(()),
         }
     }
@@ -134,9 +149,9 @@ fn is_public(address: IpAddr) -> bool {
 }
 
 fn is_public_v4(address: Ipv4Addr) -> bool {
-    SPECIAL_V4
-        .iter()
-        .all(|(network, bits)| (address.to_bits() ^ u32::from_be_bytes(*network)).leading_zeros() < *bits)
+    SPECIAL_V4.iter().all(|(network, bits)| {
+        (address.to_bits() ^ u32::from_be_bytes(*network)).leading_zeros() < *bits
+    })
 }
 
 fn is_public_v6(address: Ipv6Addr) -> bool {
@@ -146,7 +161,9 @@ fn is_public_v6(address: Ipv6Addr) -> bool {
             is_public_v4(Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)))
         }
         // Teredo and other protocols, documentation, and ISATAP.
-        [0x2001, 0..0x200 | 0xdb8, ..] | [0x3fff, 0..0x1000, ..] | [.., 0 | 0x200, 0x5efe, _, _] => false,
+        [0x2001, 0..0x200 | 0xdb8, ..]
+        | [0x3fff, 0..0x1000, ..]
+        | [.., 0 | 0x200, 0x5efe, _, _] => false,
         [first, ..] => (0x2000..0x4000).contains(&first),
     }
 }
@@ -158,15 +175,21 @@ mod tests {
     /// Checks a URL whose name has these addresses. Nothing is resolved or called.
     fn check(receivers: &Receivers, url: &str, resolved: &[&str]) -> Result<(), String> {
         let (url, reach) = receivers.parse(url)?;
-        let addresses: Vec<_> = resolved.iter().map(|address| address.parse().unwrap()).collect();
-        url.domain().map_or(Ok(()), |host| reach.check(host, &addresses))
+        let addresses: Vec<_> = resolved
+            .iter()
+            .map(|address| address.parse().unwrap())
+            .collect();
+        url.domain()
+            .map_or(Ok(()), |host| reach.check(host, &addresses))
     }
 
     #[test]
     fn every_address_of_a_name_must_be_public() {
-        let check = |resolved: &[&str]| check(&Receivers::default(), "https://hooks.example/a", resolved);
-        for public in "11.0.0.0 100.128.0.0 172.32.0.0 223.255.255.255 2a00::1 ::ffff:11.0.0.1 64:ff9b::b00:1"
-            .split(' ')
+        let check =
+            |resolved: &[&str]| check(&Receivers::default(), "https://hooks.example/a", resolved);
+        for public in
+            "11.0.0.0 100.128.0.0 172.32.0.0 223.255.255.255 2a00::1 ::ffff:11.0.0.1 64:ff9b::b00:1"
+                .split(' ')
         {
             assert_eq!(check(&[public]), Ok(()), "{public}");
         }
@@ -174,7 +197,12 @@ mod tests {
             255.255.255.255 :: ::1 fd00::1 fe80::1 ff02::1 ::ffff:10.0.0.1 ::10.0.0.1 64:ff9b::a00:1 64:ff9b:1::1 2002:7f00:1:: \
             2001::1 2001:db8::1 2a00::5efe:a00:1";
         for other in others.split(' ') {
-            assert!(check(&["11.0.0.1", other]).unwrap_err().contains("not public"), "{other}");
+            assert!(
+                check(&["11.0.0.1", other])
+                    .unwrap_err()
+                    .contains("not public"),
+                "{other}"
+            );
         }
         assert!(check(&[]).is_err());
     }
@@ -192,14 +220,19 @@ mod tests {
             ("https://[::ffff:127.0.0.1]", "not public"),
         ];
         for (url, why) in table {
-            assert!(check(&Receivers::default(), url, &["11.0.0.1"]).unwrap_err().contains(why), "{url}");
+            assert!(
+                check(&Receivers::default(), url, &["11.0.0.1"])
+                    .unwrap_err()
+                    .contains(why),
+                "{url}"
+            );
         }
     }
 
     #[test]
     fn named_hosts_may_be_private_and_a_function_never_calls_loopback() {
-        let hosts =
-            ["Mail.Internal", "10.1.2.3:80", "[::1]"].map(|host| Receivers::parse_host(host).unwrap());
+        let hosts = ["Mail.Internal", "10.1.2.3:80", "[::1]"]
+            .map(|host| Receivers::parse_host(host).unwrap());
         let table = [
             ("http://mail.internal:81", "10.0.0.1", [true, true, true]),
             ("http://mail.internal", "127.0.0.1", [true, true, false]),
@@ -211,8 +244,17 @@ mod tests {
             ("http://localhost:81", "10.0.0.1", [false, false, false]),
         ];
         for (url, address, expected) in table {
-            let allows =
-                |loopback| check(&Receivers { hosts: hosts.to_vec(), loopback }, url, &[address]).is_ok();
+            let allows = |loopback| {
+                check(
+                    &Receivers {
+                        hosts: hosts.to_vec(),
+                        loopback,
+                    },
+                    url,
+                    &[address],
+                )
+                .is_ok()
+            };
             assert_eq!(
                 [Loopback::Allowed, Loopback::IfNamed, Loopback::Never].map(allows),
                 expected,

@@ -40,15 +40,21 @@ pub(crate) struct HttpWebhooks {
 
 impl HttpWebhooks {
     pub(crate) fn new(auth: Auth, receivers: Receivers) -> Self {
-        Self { auth, receivers, clients: Mutex::default() }
+        Self {
+            auth,
+            receivers,
+            clients: Mutex::default(),
+        }
     }
 
     fn client(&self, reach: Reach) -> reqwest::Result<Arc<Client>> {
         let build = move || {
             // A program that embeds Leat may not have installed a provider.
             drop(rustls::crypto::ring::default_provider().install_default());
-            let builder =
-                Client::builder().dns_resolver(Arc::new(reach)).redirect(redirect::Policy::none()).no_proxy();
+            let builder = Client::builder()
+                .dns_resolver(Arc::new(reach))
+                .redirect(redirect::Policy::none())
+                .no_proxy();
             builder
                 .pool_idle_timeout(IDLE_TIMEOUT)
                 .user_agent(concat!("leat/", env!("CARGO_PKG_VERSION")))
@@ -56,7 +62,9 @@ impl HttpWebhooks {
         };
         match self.clients.lock().entry(reach) {
             Entry::Occupied(client) => client.get().current(),
-            Entry::Vacant(place) => place.insert(Renewed::new(Clock::system(), build)?).current(),
+            Entry::Vacant(place) => place
+                .insert(Renewed::new(Clock::system(), build)?)
+                .current(),
         }
     }
 }
@@ -65,7 +73,9 @@ impl HttpWebhooks {
 async fn resolve(host: &str, reach: Reach) -> Result<Vec<SocketAddr>, String> {
     let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
     let found = found.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    let found: Vec<_> = found.map_err(|why| format!("`{host}` cannot be resolved: {why}"))?.collect();
+    let found: Vec<_> = found
+        .map_err(|why| format!("`{host}` cannot be resolved: {why}"))?
+        .collect();
     reach.check(host, &found.iter().map(SocketAddr::ip).collect::<Vec<_>>())?;
     Ok(found)
 }
@@ -73,7 +83,9 @@ async fn resolve(host: &str, reach: Reach) -> Result<Vec<SocketAddr>, String> {
 impl Resolve for Reach {
     fn resolve(&self, name: Name) -> Resolving {
         let reach = *self;
-        Box::pin(async move { Ok(Box::new(resolve(name.as_str(), reach).await?.into_iter()) as Addrs) })
+        Box::pin(
+            async move { Ok(Box::new(resolve(name.as_str(), reach).await?.into_iter()) as Addrs) },
+        )
     }
 }
 
@@ -82,7 +94,12 @@ impl Webhooks for HttpWebhooks {
     async fn root_keys(&self) -> Vec<SigningKey> {
         match &self.auth {
             Auth::Open => Vec::new(),
-            Auth::Token(root) => root.current().await.iter().map(TokenText::signing_key).collect(),
+            Auth::Token(root) => root
+                .current()
+                .await
+                .iter()
+                .map(TokenText::signing_key)
+                .collect(),
         }
     }
 
@@ -95,25 +112,53 @@ impl Webhooks for HttpWebhooks {
     }
 
     async fn post(&self, url: &str, signature: &str, body: Bytes) -> Result<Bytes, String> {
-        let call =
-            Call { url, signature: signature.to_owned(), headers: Vec::new(), body, needs_answer: true };
+        let call = Call {
+            url,
+            signature: signature.to_owned(),
+            headers: Vec::new(),
+            body,
+            needs_answer: true,
+        };
         match self.call(call).await? {
-            Answer { status: 200..300, body, .. } => Ok(body),
+            Answer {
+                status: 200..300,
+                body,
+                ..
+            } => Ok(body),
             Answer { status, .. } => Err(format!("the receiver answered with status {status}")),
         }
     }
 
     async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
-        let Call { url, signature, headers, body, needs_answer } = call;
-        let (url, reach) =
-            self.receivers.parse(url).map_err(|why| format!("the URL is not allowed: {why}"))?;
+        let Call {
+            url,
+            signature,
+            headers,
+            body,
+            needs_answer,
+        } = call;
+        let (url, reach) = self
+            .receivers
+            .parse(url)
+            .map_err(|why| format!("the URL is not allowed: {why}"))?;
         // The URL may contain a secret.
-        let failed = |error: reqwest::Error| format!("the call failed: {}", root_cause(&error.without_url()));
-        let request =
-            self.client(reach).map_err(failed)?.post(url).header(header::CONTENT_TYPE, "application/json");
-        let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-        let mut response =
-            request.header("webhook-signature", signature).body(body).send().await.map_err(failed)?;
+        let failed = |error: reqwest::Error| {
+            format!("the call failed: {}", root_cause(&error.without_url()))
+        };
+        let request = self
+            .client(reach)
+            .map_err(failed)?
+            .post(url)
+            .header(header::CONTENT_TYPE, "application/json");
+        let request = headers.into_iter().fold(request, |request, (name, value)| {
+            request.header(name, value)
+        });
+        let mut response = request
+            .header("webhook-signature", signature)
+            .body(body)
+            .send()
+            .await
+            .map_err(failed)?;
         let (status, mut body) = (response.status(), Vec::new());
         let read = read_start(&mut response, &mut body);
         if needs_answer && status.is_success() {
@@ -121,7 +166,11 @@ impl Webhooks for HttpWebhooks {
         } else {
             drop(tokio::time::timeout(BODY_TIMEOUT, read).await);
         }
-        Ok(Answer { status: status.as_u16(), body: body.into(), retry_after: retry_after(&response) })
+        Ok(Answer {
+            status: status.as_u16(),
+            body: body.into(),
+            retry_after: retry_after(&response),
+        })
     }
 }
 
@@ -139,6 +188,8 @@ fn retry_after(response: &Response) -> Option<Duration> {
     let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?;
     match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
-        Err(_) => Some(Duration::from_millis(http_date_ms(text)?.saturating_sub(Clock::system().local_ms()))),
+        Err(_) => Some(Duration::from_millis(
+            http_date_ms(text)?.saturating_sub(Clock::system().local_ms()),
+        )),
     }
 }

@@ -41,7 +41,11 @@ pub(super) struct Room {
 impl AppendBody {
     pub(super) async fn parse(json: Bytes, api: &Api) -> Result<Self> {
         let parsed = Self::parse_uncounted(json.clone()).await?;
-        let headers = parsed.events.iter().map(|event| event.tags.len() + event.metadata.len()).sum();
+        let headers = parsed
+            .events
+            .iter()
+            .map(|event| event.tags.len() + event.metadata.len())
+            .sum();
         if let Some(room) = Room::try_take(headers, api) {
             return Ok(Self { room, ..parsed });
         }
@@ -52,13 +56,23 @@ impl AppendBody {
         else {
             return Err(Error::new(Code::RateLimited, OutOfMemory.to_string()));
         };
-        let room = Room { _held: None, _turn: Some(turn) };
-        Ok(Self { room, ..Self::parse_uncounted(json).await? })
+        let room = Room {
+            _held: None,
+            _turn: Some(turn),
+        };
+        Ok(Self {
+            room,
+            ..Self::parse_uncounted(json).await?
+        })
     }
 
     async fn parse_uncounted(json: Bytes) -> Result<Self> {
         let (events, condition) = cpu::run(json.len(), move || parse_append(&json)).await?;
-        Ok(Self { events, condition, room: Room::default() })
+        Ok(Self {
+            events,
+            condition,
+            room: Room::default(),
+        })
     }
 }
 
@@ -73,9 +87,15 @@ impl Room {
         if let Some(held) = budget.share().try_take(headers * HEADER_BYTES)
             && !budget.is_short()
         {
-            return Some(Self { _held: Some(held), _turn: None });
+            return Some(Self {
+                _held: Some(held),
+                _turn: None,
+            });
         }
         let turn = api.beyond_budget.clone().try_acquire_owned().ok()?;
-        Some(Self { _held: None, _turn: Some(turn) })
+        Some(Self {
+            _held: None,
+            _turn: Some(turn),
+        })
     }
 }

@@ -34,7 +34,13 @@ pub(crate) async fn in_bucket(
     Json(body): Json<GivenErase>,
 ) -> Result<Response> {
     check_query(&uri, &[])?;
-    erase(&access, (&bucket).into(), &stream_name(&uri)?, body.try_into()?).await
+    erase(
+        &access,
+        (&bucket).into(),
+        &stream_name(&uri)?,
+        body.try_into()?,
+    )
+    .await
 }
 
 async fn erase(
@@ -45,7 +51,11 @@ async fn erase(
 ) -> Result<Response> {
     let (service, stored) = access.eraser(&container, name)?;
     // Types and tags are content of the stream, which the permission to erase does not show.
-    if request.is_dry_run && access.stream(&[Operation::Read], container.clone(), name).is_ok() {
+    if request.is_dry_run
+        && access
+            .stream(&[Operation::Read], container.clone(), name)
+            .is_ok()
+    {
         let preview = Box::pin(service.erasures().preview(&container, &stored, &request)).await?;
         return Ok(json(StatusCode::OK, &preview));
     }
@@ -53,25 +63,52 @@ async fn erase(
     if request.is_dry_run {
         return Ok(json(StatusCode::OK, &call.await?));
     }
-    audited(Audit::container(access, "erase", container.clone()).of_stream(&stored), call).await
+    audited(
+        Audit::container(access, "erase", container.clone()).of_stream(&stored),
+        call,
+    )
+    .await
 }
 
 /// `DELETE /v1/streams/{stream}?erase=true`
-pub(crate) async fn with_deletion(access: &Access, basin: &BasinName, name: &StreamName) -> Result<Response> {
+pub(crate) async fn with_deletion(
+    access: &Access,
+    basin: &BasinName,
+    name: &StreamName,
+) -> Result<Response> {
     access.stream(&[Operation::DeleteStream], basin, name)?;
     let (service, name) = access.eraser(&basin.into(), name)?;
     let call = Box::pin(service.erasures().delete_and_erase(basin, &name));
-    audited(Audit::stream(access, Operation::DeleteStream, basin, &name), call).await
+    audited(
+        Audit::stream(access, Operation::DeleteStream, basin, &name),
+        call,
+    )
+    .await
 }
 
 /// Runs an erasure and logs its numbers. The log does not get the query, whose tags may name a person.
-async fn audited(audit: Audit, call: impl Future<Output = service::Result<Erased>>) -> Result<Response> {
-    let numbers = |Erased { records, copies, is_complete, .. }: &Erased| {
+async fn audited(
+    audit: Audit,
+    call: impl Future<Output = service::Result<Erased>>,
+) -> Result<Response> {
+    let numbers = |Erased {
+                       records,
+                       copies,
+                       is_complete,
+                       ..
+                   }: &Erased| {
         Some(format!(
             "erased records: {records}, copies: {copies}{}",
             if *is_complete { "" } else { "; not complete" }
         ))
     };
     let erased = audit.run_change(call, numbers).await?;
-    Ok(json(if erased.is_complete { StatusCode::OK } else { StatusCode::ACCEPTED }, &erased))
+    Ok(json(
+        if erased.is_complete {
+            StatusCode::OK
+        } else {
+            StatusCode::ACCEPTED
+        },
+        &erased,
+    ))
 }

@@ -67,16 +67,21 @@ impl Follow {
             Err(error) => return Err(error.into()),
         };
         let (own, gateway) = (api.clone(), request.gateway);
-        Ok(outage::respond(&api, gateway, EventWriter::error(&error.into()), move || {
-            let (api, request) = (own.clone(), request.clone());
-            async move {
-                match request.open().await {
-                    Ok(pages) => Opened::Body(Self::new(&api, &request, pages)),
-                    Err(error) if error.is_outage() => Opened::Outage,
-                    Err(error) => Opened::End(EventWriter::error(&error.into())),
+        Ok(outage::respond(
+            &api,
+            gateway,
+            EventWriter::error(&error.into()),
+            move || {
+                let (api, request) = (own.clone(), request.clone());
+                async move {
+                    match request.open().await {
+                        Ok(pages) => Opened::Body(Self::new(&api, &request, pages)),
+                        Err(error) if error.is_outage() => Opened::Outage,
+                        Err(error) => Opened::End(EventWriter::error(&error.into())),
+                    }
                 }
-            }
-        }))
+            },
+        ))
     }
 
     fn new(api: &Api, request: &PagesRequest, pages: Pages) -> Self {
@@ -85,7 +90,10 @@ impl Follow {
             reached: None,
             progress: None,
             progress_at: Deadline::after(Duration::ZERO),
-            idle: request.params.wait.map(|wait| (wait, Deadline::after(wait))),
+            idle: request
+                .params
+                .wait
+                .map(|wait| (wait, Deadline::after(wait))),
         };
         Self {
             follower,
@@ -99,17 +107,28 @@ impl Follow {
         let (event, has_records) = match self.end.wait_for(self.follower.next()).await?? {
             Step::Page(page) => {
                 let has_records = !page.events.is_empty();
-                (self.follower.pages.encode(page, page_event).await?, has_records)
+                (
+                    self.follower.pages.encode(page, page_event).await?,
+                    has_records,
+                )
             }
-            Step::Heartbeat => {
-                (format!("event: ping\ndata: {{\"timestamp\":{}}}\n\n", self.clock.now_ms()).into(), false)
-            }
+            Step::Heartbeat => (
+                format!(
+                    "event: ping\ndata: {{\"timestamp\":{}}}\n\n",
+                    self.clock.now_ms()
+                )
+                .into(),
+                false,
+            ),
             Step::Done => {
                 self.is_over = true;
                 return Ok(EventWriter::done());
             }
         };
-        let content = Content { has_records, is_at_tail: self.follower.pages.is_at_end() };
+        let content = Content {
+            has_records,
+            is_at_tail: self.follower.pages.is_at_end(),
+        };
         self.end.add(content, || json_string_bytes(&event))?;
         Ok(event)
     }
@@ -134,7 +153,10 @@ impl Follower {
             let idle_end = self.idle.map(|(_, end)| end);
             let is_idle = self.pages.is_at_end() && idle_end.is_some_and(|end| end.has_passed());
             let is_done = is_idle || self.pages.is_complete();
-            if let Some(page) = self.progress.take_if(|_| is_done || self.progress_at.has_passed()) {
+            if let Some(page) = self
+                .progress
+                .take_if(|_| is_done || self.progress_at.has_passed())
+            {
                 return Ok(self.send(page));
             }
             if is_done {
@@ -143,9 +165,18 @@ impl Follower {
             if heartbeat_at.has_passed() {
                 return Ok(Step::Heartbeat);
             }
-            let ends = [idle_end, self.progress.is_some().then_some(self.progress_at)].into_iter().flatten();
-            let longest = ends.map(|end| end.remaining()).fold(heartbeat_at.remaining(), Duration::min);
-            let Some(page) = self.pages.next_until(Deadline::after(longest)).await? else { continue };
+            let ends = [
+                idle_end,
+                self.progress.is_some().then_some(self.progress_at),
+            ]
+            .into_iter()
+            .flatten();
+            let longest = ends
+                .map(|end| end.remaining())
+                .fold(heartbeat_at.remaining(), Duration::min);
+            let Some(page) = self.pages.next_until(Deadline::after(longest)).await? else {
+                continue;
+            };
             let has_moved = self.reached.replace(page.next) != Some(page.next);
             if !page.events.is_empty() {
                 self.idle = self.idle.map(|(wait, _)| (wait, Deadline::after(wait)));

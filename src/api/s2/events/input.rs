@@ -69,11 +69,15 @@ struct GivenItem {
 }
 
 /// The elements of a list, unless it has too many.
-fn elements<T, const MAX: usize>(list: Option<Capped<T, MAX>>, owner: &str, what: &str) -> Result<Vec<T>> {
+fn elements<T, const MAX: usize>(
+    list: Option<Capped<T, MAX>>,
+    owner: &str,
+    what: &str,
+) -> Result<Vec<T>> {
     match list {
-        Some(Capped { count, .. }) if count > MAX => {
-            Err(Error::invalid(format!("{owner} may have at most {MAX} {what}, got {count}")))
-        }
+        Some(Capped { count, .. }) if count > MAX => Err(Error::invalid(format!(
+            "{owner} may have at most {MAX} {what}, got {count}"
+        ))),
         list => Ok(list.map(|list| list.kept).unwrap_or_default()),
     }
 }
@@ -81,9 +85,16 @@ fn elements<T, const MAX: usize>(list: Option<Capped<T, MAX>>, owner: &str, what
 /// Parses the body of an append. The data of its events shares the memory of the body.
 pub(super) fn parse_append(json: &Bytes) -> Result<(Vec<NewEvent>, Option<Condition>)> {
     let GivenAppend { events, condition } = parse(json)?;
-    let events = elements(Some(events), "an append", "events")?.into_iter().enumerate();
+    let events = elements(Some(events), "an append", "events")?
+        .into_iter()
+        .enumerate();
     let events = events.map(|(index, Object(event))| event.decode(json, &format!("event {index}")));
-    Ok((events.collect::<Result<_>>()?, condition.map(|Object(given)| given.try_into()).transpose()?))
+    Ok((
+        events.collect::<Result<_>>()?,
+        condition
+            .map(|Object(given)| given.try_into())
+            .transpose()?,
+    ))
 }
 
 /// Parses the parameter `query`.
@@ -115,51 +126,113 @@ pub(super) fn check_no_settings(json: &[u8]) -> Result<()> {
     #[serde(deny_unknown_fields)]
     struct NoSettings {}
 
-    if json.is_empty() { Ok(()) } else { parse(json).map(|NoSettings {}| ()) }
+    if json.is_empty() {
+        Ok(())
+    } else {
+        parse(json).map(|NoSettings {}| ())
+    }
 }
 
 fn to_query(given: Option<GivenQuery>) -> Result<Query> {
     let terms = |list| elements(list, "a query", "types and tags");
-    let item = |Object(GivenItem { types, tags, stream })| {
-        Ok(QueryItem { types: terms(types)?, tags: terms(tags)?, stream })
+    let item = |Object(GivenItem {
+                    types,
+                    tags,
+                    stream,
+                })| {
+        Ok(QueryItem {
+            types: terms(types)?,
+            tags: terms(tags)?,
+            stream,
+        })
     };
-    elements(given, "a query", "items")?.into_iter().map(item).collect()
+    elements(given, "a query", "items")?
+        .into_iter()
+        .map(item)
+        .collect()
 }
 
 impl TryFrom<GivenErase> for Erase {
     type Error = Error;
 
-    fn try_from(GivenErase { positions, query, dry_run, confirm_all }: GivenErase) -> Result<Self> {
+    fn try_from(
+        GivenErase {
+            positions,
+            query,
+            dry_run,
+            confirm_all,
+        }: GivenErase,
+    ) -> Result<Self> {
         let erase = match (&positions, &query) {
             (Some(_), None) => Self::positions(elements(positions, "an erasure", "positions")?),
             (None, Some(_)) => Self::matching(to_query(query)?),
-            _ => return Err(Error::invalid("an erasure needs either `positions` or a `query`")),
+            _ => {
+                return Err(Error::invalid(
+                    "an erasure needs either `positions` or a `query`",
+                ));
+            }
         };
-        Ok(Self { is_dry_run: dry_run == Some(true), confirms_all: confirm_all == Some(true), ..erase })
+        Ok(Self {
+            is_dry_run: dry_run == Some(true),
+            confirms_all: confirm_all == Some(true),
+            ..erase
+        })
     }
 }
 
 impl TryFrom<GivenCondition> for Condition {
     type Error = Error;
 
-    fn try_from(GivenCondition { fail_if_events_match, after, history }: GivenCondition) -> Result<Self> {
-        let history =
-            history.map(|text| text.parse()).transpose().map_err(|Invalid(why)| Error::invalid(why))?;
-        Ok(Self { fail_if_events_match: to_query(fail_if_events_match)?, after, history })
+    fn try_from(
+        GivenCondition {
+            fail_if_events_match,
+            after,
+            history,
+        }: GivenCondition,
+    ) -> Result<Self> {
+        let history = history
+            .map(|text| text.parse())
+            .transpose()
+            .map_err(|Invalid(why)| Error::invalid(why))?;
+        Ok(Self {
+            fail_if_events_match: to_query(fail_if_events_match)?,
+            after,
+            history,
+        })
     }
 }
 
 impl GivenEvent<'_> {
     /// `place` names the event in errors.
     fn decode(self, json: &Bytes, place: &str) -> Result<NewEvent> {
-        let Self { event_type, tags, id, metadata, data, data_base64 } = self;
+        let Self {
+            event_type,
+            tags,
+            id,
+            metadata,
+            data,
+            data_base64,
+        } = self;
         let data = match event_data(data, data_base64.as_deref()) {
             Ok(Cow::Borrowed(data)) => json.slice_ref(data),
             Ok(Cow::Owned(data)) => data.into(),
             Err(why) => return Err(Error::invalid(format!("{place}: {why}"))),
         };
-        let header = |(name, value): (String, String)| Header { name: name.into(), value: value.into() };
-        let metadata = metadata.unwrap_or_default().into_iter().map(header).collect();
-        Ok(NewEvent { event_type, tags: elements(tags, place, "tags")?, id, metadata, data })
+        let header = |(name, value): (String, String)| Header {
+            name: name.into(),
+            value: value.into(),
+        };
+        let metadata = metadata
+            .unwrap_or_default()
+            .into_iter()
+            .map(header)
+            .collect();
+        Ok(NewEvent {
+            event_type,
+            tags: elements(tags, place, "tags")?,
+            id,
+            metadata,
+            data,
+        })
     }
 }

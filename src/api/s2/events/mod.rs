@@ -46,7 +46,9 @@ pub(crate) async fn append(
 ) -> Result<Response> {
     let transfer = Transfer::Complete(api.options.body_limits(REQUEST_BODY_BYTES_MAX));
     let forwarder = api.options.forwarder.as_ref();
-    if let Some(response) = forward(forwarder, &access, (&basin, &name), transfer, &mut request).await {
+    if let Some(response) =
+        forward(forwarder, &access, (&basin, &name), transfer, &mut request).await
+    {
         return Ok(response);
     }
     let (Parts { uri, headers, .. }, body) = request.into_parts();
@@ -56,7 +58,11 @@ pub(crate) async fn append(
     params::check_none(&uri)?;
     headers::check_json_content_type(&headers)?;
     let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
-    let AppendBody { events, condition, room: _room } = AppendBody::parse(body, &api).await?;
+    let AppendBody {
+        events,
+        condition,
+        room: _room,
+    } = AppendBody::parse(body, &api).await?;
     if condition.is_some() {
         // Its outcome shows which events exist.
         access.stream(&[Operation::Read], &stream.basin, &name)?;
@@ -89,7 +95,9 @@ pub(crate) async fn query(
     let mut request = pages_request(&access, basin, &name, &parts).await?;
     headers::check_json_content_type(&parts.headers)?;
     let body = body_bytes(&api, &parts.headers, body, Code::BadJson).await?;
-    request.params.select(cpu::run(body.len(), move || input::parse_read(&body)).await?)?;
+    request
+        .params
+        .select(cpu::run(body.len(), move || input::parse_read(&body)).await?)?;
     respond(api, request, &parts.headers).await
 }
 
@@ -98,18 +106,28 @@ async fn pages_request(
     access: &Access,
     basin: BasinName,
     name: &StreamName,
-    Parts { uri, headers, extensions, .. }: &Parts,
+    Parts {
+        uri,
+        headers,
+        extensions,
+        ..
+    }: &Parts,
 ) -> Result<PagesRequest> {
     let query = Query::new(uri.query().unwrap_or_default());
     // The filter would take `type` for a misspelling of its `types`.
     let filter = query.only(&FEED_FILTER);
-    let (service, name) = access.filtered_reader(Operation::Read, (&basin).into(), name, &filter).await?;
+    let (service, name) = access
+        .filtered_reader(Operation::Read, (&basin).into(), name, &filter)
+        .await?;
     Ok(PagesRequest {
         events: service.events().clone(),
         stream: stream_ref(basin, name, headers)?,
         params: Params::parse(&query)?,
         gateway: GatewayLimits::of(extensions),
-        memory: extensions.get().cloned().unwrap_or_else(|| service.memory().share()),
+        memory: extensions
+            .get()
+            .cloned()
+            .unwrap_or_else(|| service.memory().share()),
     })
 }
 
@@ -132,7 +150,10 @@ async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Re
         let Some(later) = later else { break };
         page = later;
     }
-    Ok(json_bytes(StatusCode::OK, pages.encode(page, output::page_json).await?))
+    Ok(json_bytes(
+        StatusCode::OK,
+        pages.encode(page, output::page_json).await?,
+    ))
 }
 
 /// `PUT /v1/streams/{stream}/index`
@@ -147,8 +168,10 @@ pub(crate) async fn index(
     let (service, name) = access.stream(&[Operation::ReconfigureStream], &basin, &name)?;
     params::check_none(&uri)?;
     input::check_no_settings(&body_bytes(&api, &headers, body, Code::BadJson).await?)?;
-    let audit =
-        Audit::stream(&access, Operation::ReconfigureStream, &basin, &name).detail("index".to_owned());
+    let audit = Audit::stream(&access, Operation::ReconfigureStream, &basin, &name)
+        .detail("index".to_owned());
     let stream = StreamRef::new(basin, name);
-    Ok(output::index_status(audit.run(Box::pin(service.events().index(&stream))).await?))
+    Ok(output::index_status(
+        audit.run(Box::pin(service.events().index(&stream))).await?,
+    ))
 }

@@ -57,7 +57,15 @@ struct Event<'a> {
 
 impl<'a> From<&'a EventPage> for Page<'a> {
     fn from(
-        EventPage { events, head, next, has_more, oldest, history, retention_secs }: &'a EventPage,
+        EventPage {
+            events,
+            head,
+            next,
+            has_more,
+            oldest,
+            history,
+            retention_secs,
+        }: &'a EventPage,
     ) -> Self {
         Self {
             events: events.iter().map(Event::from).collect(),
@@ -90,7 +98,8 @@ impl<'a> From<&'a StoredEvent> for Event<'a> {
             event_type: event.event_type.as_deref(),
             tags: &event.tags,
             data,
-            data_base64: (data.is_none() && !event.data.is_empty()).then(|| STANDARD.encode(&event.data)),
+            data_base64: (data.is_none() && !event.data.is_empty())
+                .then(|| STANDARD.encode(&event.data)),
             id: event.id.as_deref(),
             metadata,
             metadata_base64,
@@ -115,13 +124,24 @@ pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
     let start = event.len();
     write_json(&Page::from(page), &mut event);
     // `data` can have line breaks between its values, which would end the field.
-    event.iter_mut().skip(start).filter(|byte| matches!(**byte, b'\n' | b'\r')).for_each(|byte| *byte = b' ');
+    event
+        .iter_mut()
+        .skip(start)
+        .filter(|byte| matches!(**byte, b'\n' | b'\r'))
+        .for_each(|byte| *byte = b' ');
     event.extend(b"\n\n");
     event
 }
 
 /// The response to an append that was stored, now or earlier. A repeat gets the same body.
-pub(super) fn appended(Appended { first, last, is_repeat, retention_secs }: Appended) -> Response {
+pub(super) fn appended(
+    Appended {
+        first,
+        last,
+        is_repeat,
+        retention_secs,
+    }: Appended,
+) -> Response {
     #[derive(Serialize)]
     struct Body {
         first: u64,
@@ -129,10 +149,18 @@ pub(super) fn appended(Appended { first, last, is_repeat, retention_secs }: Appe
         #[serde(skip_serializing_if = "Option::is_none")]
         warning: Option<String>,
     }
-    let mut response =
-        json(StatusCode::OK, &Body { first, last, warning: retention_secs.map(expiry_warning) });
+    let mut response = json(
+        StatusCode::OK,
+        &Body {
+            first,
+            last,
+            warning: retention_secs.map(expiry_warning),
+        },
+    );
     if is_repeat {
-        response.headers_mut().insert(REPEAT, HeaderValue::from_static("true"));
+        response
+            .headers_mut()
+            .insert(REPEAT, HeaderValue::from_static("true"));
     }
     response
 }
@@ -146,7 +174,12 @@ fn expiry_warning(retention_secs: u64) -> String {
 
 /// The response to a request for an index.
 pub(super) fn index_status(
-    IndexStatus { indexed_to, tail, is_complete, last_bare_reference }: IndexStatus,
+    IndexStatus {
+        indexed_to,
+        tail,
+        is_complete,
+        last_bare_reference,
+    }: IndexStatus,
 ) -> Response {
     #[derive(Serialize)]
     struct Body {
@@ -155,6 +188,18 @@ pub(super) fn index_status(
         is_complete: bool,
         last_bare_reference: Option<u64>,
     }
-    let status = if is_complete { StatusCode::OK } else { StatusCode::ACCEPTED };
-    json(status, &Body { indexed_to, tail, is_complete, last_bare_reference })
+    let status = if is_complete {
+        StatusCode::OK
+    } else {
+        StatusCode::ACCEPTED
+    };
+    json(
+        status,
+        &Body {
+            indexed_to,
+            tail,
+            is_complete,
+            last_bare_reference,
+        },
+    )
 }

@@ -52,10 +52,18 @@ impl PagesRequest {
         if self.params.is_slice {
             reader.allow_start_beyond_end();
         }
-        if let Some(bytes_max) = self.gateway.and_then(|gateway| gateway.json_batch_bytes_max()) {
+        if let Some(bytes_max) = self
+            .gateway
+            .and_then(|gateway| gateway.json_batch_bytes_max())
+        {
             reader.limit_page_bytes(bytes_max);
         }
-        Ok(Pages { reader, limit: self.params.limit, memory: self.memory.clone(), has_more: true })
+        Ok(Pages {
+            reader,
+            limit: self.params.limit,
+            memory: self.memory.clone(),
+            has_more: true,
+        })
     }
 }
 
@@ -79,7 +87,9 @@ impl Pages {
 
     /// The next page. At the end of the stream, it waits for a change; `None` if there is none until the deadline.
     pub(super) async fn next_until(&mut self, deadline: Deadline) -> Result<Option<EventPage>> {
-        if self.is_complete() || !(self.has_more || Box::pin(self.reader.wait(deadline.remaining())).await?) {
+        if self.is_complete()
+            || !(self.has_more || Box::pin(self.reader.wait(deadline.remaining())).await?)
+        {
             return Ok(None);
         }
         self.next().await.map(Some)
@@ -96,14 +106,21 @@ impl Pages {
     }
 
     /// Encodes a page. The result counts against the budget until it is sent.
-    pub(super) async fn encode(&self, page: EventPage, encode: fn(&EventPage) -> Vec<u8>) -> Result<Bytes> {
+    pub(super) async fn encode(
+        &self,
+        page: EventPage,
+        encode: fn(&EventPage) -> Vec<u8>,
+    ) -> Result<Bytes> {
         let encoded = if page.events.iter().map(headers_max).sum::<usize>() >= PAGE_HEADERS_MAX {
             // The budget does not count the memory of headers, so pages with many must not wait for a processor.
             let encoded = encode(&page);
             drop(page);
             encoded
         } else {
-            cpu::run(page.events.iter().map(approximate_bytes).sum(), move || encode(&page)).await
+            cpu::run(page.events.iter().map(approximate_bytes).sum(), move || {
+                encode(&page)
+            })
+            .await
         };
         Ok(self.take(encoded.len()).await?.keep(encoded.into()))
     }
@@ -122,6 +139,15 @@ fn headers_max(event: &StoredEvent) -> usize {
 }
 
 fn approximate_bytes(event: &StoredEvent) -> usize {
-    let metadata = event.metadata.iter().map(|header| header.name.len() + header.value.len());
-    event.data.len() + event.tags.iter().map(String::len).chain(metadata).sum::<usize>()
+    let metadata = event
+        .metadata
+        .iter()
+        .map(|header| header.name.len() + header.value.len());
+    event.data.len()
+        + event
+            .tags
+            .iter()
+            .map(String::len)
+            .chain(metadata)
+            .sum::<usize>()
 }

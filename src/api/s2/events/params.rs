@@ -61,12 +61,18 @@ impl Params {
                 "{why}; `prefix` and `types` filter a feed, and `type` selects the type of an event"
             ))
         })?;
-        let limit = query.u64("limit")?.and_then(|limit| usize::try_from(limit).ok());
+        let limit = query
+            .u64("limit")?
+            .and_then(|limit| usize::try_from(limit).ok());
         if limit == Some(0) {
-            return Err(Error::invalid("query parameter `limit` must be at least 1, got 0"));
+            return Err(Error::invalid(
+                "query parameter `limit` must be at least 1, got 0",
+            ));
         }
         let history = history(query)?;
-        let wait = query.u32("wait")?.map(|secs| Duration::from_secs(secs.into()));
+        let wait = query
+            .u32("wait")?
+            .map(|secs| Duration::from_secs(secs.into()));
         Ok(Self {
             read: EventRead {
                 query: selection(query)?,
@@ -79,14 +85,17 @@ impl Params {
             limit: limit.unwrap_or(BATCH_RECORDS_MAX),
             wait,
             is_slice: limit.is_some() && history.is_none() && wait.is_none(),
-            needs_feed: filter.is_some_and(|filter| !filter.prefix.is_empty() || !filter.kinds.is_empty()),
+            needs_feed: filter
+                .is_some_and(|filter| !filter.prefix.is_empty() || !filter.kinds.is_empty()),
         })
     }
 
     /// Adapts them to server-sent events, which continue after the id of the last one.
     pub(super) fn follow(&mut self, last_id: Option<(u64, Option<History>)>) -> Result<()> {
         if self.read.direction == Direction::Backwards {
-            return Err(Error::invalid("server-sent events cannot go `backwards`: read pages instead"));
+            return Err(Error::invalid(
+                "server-sent events cannot go `backwards`: read pages instead",
+            ));
         }
         self.is_slice = false;
         if let Some((position, history)) = last_id {
@@ -109,8 +118,11 @@ impl Params {
 }
 
 fn selection(query: &Query) -> Result<query::Query> {
-    let item =
-        QueryItem { types: query.texts("type")?, tags: query.texts("tag")?, stream: query.text("stream")? };
+    let item = QueryItem {
+        types: query.texts("type")?,
+        tags: query.texts("tag")?,
+        stream: query.text("stream")?,
+    };
     match (query.text("query")?, item == QueryItem::default()) {
         (None, true) => Ok(query::Query::all()),
         (None, false) => Ok(item.into()),
@@ -130,8 +142,11 @@ fn position(query: &Query, name: &'static str) -> Result<Option<u64>> {
 }
 
 fn history(query: &Query) -> Result<Option<History>> {
-    let text = query.text("history")?.filter(|text| !matches!(text.as_str(), "" | "null"));
-    text.map(|text| text.parse().map_err(|Invalid(why)| Error::invalid(why))).transpose()
+    let text = query
+        .text("history")?
+        .filter(|text| !matches!(text.as_str(), "" | "null"));
+    text.map(|text| text.parse().map_err(|Invalid(why)| Error::invalid(why)))
+        .transpose()
 }
 
 fn direction(query: &Query) -> Result<Direction> {
@@ -140,7 +155,10 @@ fn direction(query: &Query) -> Result<Direction> {
         Some("true" | "True" | "1" | "") => Ok(Direction::Backwards),
         Some(other) => Err(Error::new(
             Code::BadQuery,
-            format!("query parameter `backwards` must be `true` or `false`, got `{}`", echo(other)),
+            format!(
+                "query parameter `backwards` must be `true` or `false`, got `{}`",
+                echo(other)
+            ),
         )),
     }
 }

@@ -27,14 +27,17 @@ pub(super) fn routes() -> Router<Api> {
         .route("/v1/subscriptions/failing", get(list_failing))
         .route("/v1/basins/{basin}/subscriptions", get(list))
         .route("/v1/basins/{basin}/subscriptions/{name}", one().put(create))
-        .route("/v1/basins/{basin}/subscriptions/{name}/parked", get(list_parked))
+        .route(
+            "/v1/basins/{basin}/subscriptions/{name}/parked",
+            get(list_parked),
+        )
         .route("/v1/buckets/{bucket}/subscriptions", get(list))
         .route("/v1/buckets/{bucket}/subscriptions/{name}", one())
 }
 
 fn segment<T: for<'a> TryFrom<&'a str, Error = Invalid>>(uri: &Uri, index: usize) -> Result<T> {
-    let parsed =
-        path_segment(uri.path(), index).and_then(|text| T::try_from(&text).map_err(|Invalid(why)| why));
+    let parsed = path_segment(uri.path(), index)
+        .and_then(|text| T::try_from(&text).map_err(|Invalid(why)| why));
     parsed.map_err(|why| Error::new(Code::BadPath, why))
 }
 
@@ -57,26 +60,42 @@ fn page_size(limit: Option<u64>) -> usize {
 }
 
 async fn list_failing(access: Access) -> Result<Response> {
-    let manage = access.account(Operation::ListBasins)?.subscriptions().manage();
+    let manage = access
+        .account(Operation::ListBasins)?
+        .subscriptions()
+        .manage();
     let page = manage
-        .failing_subscriptions(|container| authorize(&access, Operation::GetBasinConfig, container).is_ok())
+        .failing_subscriptions(|container| {
+            authorize(&access, Operation::GetBasinConfig, container).is_ok()
+        })
         .await?;
     let items: Vec<_> = page
         .items
         .iter()
         .map(|entry| json!({entry.container.kind(): entry.container.as_str(), "name": entry.name.as_str()}))
         .collect();
-    Ok(respond::json(StatusCode::OK, &json!({"subscriptions": items, "is_complete": !page.has_more})))
+    Ok(respond::json(
+        StatusCode::OK,
+        &json!({"subscriptions": items, "is_complete": !page.has_more}),
+    ))
 }
 
 async fn list_parked(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {
     let (container, name) = names(&uri)?;
-    let from = query.u64("start_after")?.map_or(0, |position| position.saturating_add(1));
+    let from = query
+        .u64("start_after")?
+        .map_or(0, |position| position.saturating_add(1));
     let limit = page_size(query.u64("limit")?);
     let subscriptions = authorize(&access, Operation::GetBasinConfig, &container)?.subscriptions();
-    let doc = subscriptions.manage().subscription(&container, &name).await?;
+    let doc = subscriptions
+        .manage()
+        .subscription(&container, &name)
+        .await?;
     let page = subscriptions.parking().list(&doc, from, limit).await?;
-    Ok(respond::json(StatusCode::OK, &json!({"parked": page.items, "has_more": page.has_more})))
+    Ok(respond::json(
+        StatusCode::OK,
+        &json!({"parked": page.items, "has_more": page.has_more}),
+    ))
 }
 
 async fn list(access: Access, uri: Uri, Query(query): Query) -> Result<Response> {
@@ -84,11 +103,20 @@ async fn list(access: Access, uri: Uri, Query(query): Query) -> Result<Response>
     let after = query.text("start_after")?.unwrap_or_default();
     let limit = page_size(query.u64("limit")?);
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;
-    let page = service.subscriptions().manage().list_subscriptions(&container, &after, limit).await?;
+    let page = service
+        .subscriptions()
+        .manage()
+        .list_subscriptions(&container, &after, limit)
+        .await?;
     let mut items: Vec<_> = page.items.iter().map(describe).collect();
     // Each may have 1,000 of them.
-    items.iter_mut().for_each(|item| drop(item.remove("streams")));
-    Ok(respond::json(StatusCode::OK, &json!({"subscriptions": items, "has_more": page.has_more})))
+    items
+        .iter_mut()
+        .for_each(|item| drop(item.remove("streams")));
+    Ok(respond::json(
+        StatusCode::OK,
+        &json!({"subscriptions": items, "has_more": page.has_more}),
+    ))
 }
 
 async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Response> {
@@ -96,9 +124,20 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
     let (position, (mut settings, tuning)) = (body.position, body.check()?);
     tuning.apply(service.subscriptions(), &mut settings).await?;
-    let create = Box::pin(service.subscriptions().manage().subscribe(&container, &name, settings, position));
-    let (status, provision) = audit(&access, "create-subscription", &container, &name).run(create).await?;
-    let code = if provision == Provision::Created { StatusCode::CREATED } else { StatusCode::OK };
+    let create = Box::pin(
+        service
+            .subscriptions()
+            .manage()
+            .subscribe(&container, &name, settings, position),
+    );
+    let (status, provision) = audit(&access, "create-subscription", &container, &name)
+        .run(create)
+        .await?;
+    let code = if provision == Provision::Created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
     Ok(respond::json(code, &describe(&status)))
 }
 
@@ -106,7 +145,9 @@ async fn show(access: Access, uri: Uri) -> Result<Response> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::GetBasinConfig, &container)?;
     let manage = service.subscriptions().manage();
-    let status = manage.subscription_status(manage.subscription(&container, &name).await?).await?;
+    let status = manage
+        .subscription_status(manage.subscription(&container, &name).await?)
+        .await?;
     Ok(respond::json(StatusCode::OK, &describe(&status)))
 }
 
@@ -114,12 +155,23 @@ async fn change(access: Access, uri: Uri, Json(body): Json<Update>) -> Result<Re
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
     check_query(&uri, &[])?;
-    let doc = service.subscriptions().manage().subscription(&container, &name).await?;
+    let doc = service
+        .subscriptions()
+        .manage()
+        .subscription(&container, &name)
+        .await?;
     authorize_wakes(&access, &doc.settings)?;
-    let audit = audit(&access, "change-subscription", &container, &name).detail(body.for_audit(&name));
+    let audit =
+        audit(&access, "change-subscription", &container, &name).detail(body.for_audit(&name));
     let change = body.check()?;
-    let status =
-        audit.run(Box::pin(service.subscriptions().manage().change_subscription(&doc, &change))).await?;
+    let status = audit
+        .run(Box::pin(
+            service
+                .subscriptions()
+                .manage()
+                .change_subscription(&doc, &change),
+        ))
+        .await?;
     Ok(respond::json(StatusCode::OK, &describe(&status)))
 }
 
@@ -128,7 +180,12 @@ async fn delete(access: Access, uri: Uri, deletion: Deletion) -> Result<StatusCo
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
     deletion.check_is_bare()?;
     audit(&access, "delete-subscription", &container, &name)
-        .run(service.subscriptions().manage().unsubscribe(&container, &name))
+        .run(
+            service
+                .subscriptions()
+                .manage()
+                .unsubscribe(&container, &name),
+        )
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -141,7 +198,9 @@ impl From<subscriptions::Error> for Error {
             E::NotFound(_) => Code::SubscriptionNotFound,
             E::NoFeed(_) => Code::FeedNotFound,
             E::Taken(_) => Code::ResourceAlreadyExists,
-            E::UrlRejected(_) | E::InvalidToken | E::Fenced | E::Claimed { .. } | E::NoWork => Code::Invalid,
+            E::UrlRejected(_) | E::InvalidToken | E::Fenced | E::Claimed { .. } | E::NoWork => {
+                Code::Invalid
+            }
         };
         Self::new(code, error.to_string())
     }

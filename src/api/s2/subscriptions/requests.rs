@@ -18,8 +18,16 @@ use crate::types::{config::Patch, feed::EventKind, query::Query, subscription::S
 /// Size of the names and values of all headers of a subscription.
 const HEADERS_BYTES_MAX: usize = 8 * 1_024;
 /// Headers that Leat or the connection sets, and the beginnings of such names.
-const OWN_HEADERS: [&str; 8] =
-    ["connection", "expect", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
+const OWN_HEADERS: [&str; 8] = [
+    "connection",
+    "expect",
+    "host",
+    "keep-alive",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
 const OWN_PREFIXES: [&str; 2] = ["content-", "webhook-"];
 
 #[derive(Deserialize)]
@@ -52,14 +60,20 @@ impl Create {
         if self.url.is_none() && self.queue.is_none() {
             return Err(Error::new(Code::BadJson, "missing field `url` or `queue`"));
         }
-        let (prefix, types) = (self.prefix.unwrap_or_default(), self.types.unwrap_or_default());
+        let (prefix, types) = (
+            self.prefix.unwrap_or_default(),
+            self.types.unwrap_or_default(),
+        );
         StreamNamePart::parse(&prefix, "prefix").map_err(invalid)?;
         for name in &types {
-            name.parse::<EventKind>().map_err(|why| Error::invalid(format!("`types`: {why}")))?;
+            name.parse::<EventKind>()
+                .map_err(|why| Error::invalid(format!("`types`: {why}")))?;
         }
         let query = self.query.unwrap_or_default();
         query.check().map_err(invalid)?;
-        if self.stream.is_some() && (!prefix.is_empty() || !types.is_empty() || query.names_stream()) {
+        if self.stream.is_some()
+            && (!prefix.is_empty() || !types.is_empty() || query.names_stream())
+        {
             return Err(Error::invalid(
                 "`prefix`, `types` and a `stream` in the `query` select in the feed: leave them out, or leave out `stream`",
             ));
@@ -117,7 +131,16 @@ pub(super) struct Update {
 impl Update {
     /// What the audit log says. It has neither secrets nor the URL, which may contain one.
     pub(super) fn for_audit(&self, name: &SubscriptionName) -> String {
-        let Self { paused, position, skip, park, resend, discard, queue, .. } = self;
+        let Self {
+            paused,
+            position,
+            skip,
+            park,
+            resend,
+            discard,
+            queue,
+            ..
+        } = self;
         let new_secrets = self.headers != Patch::Keep || self.secret != Patch::Keep;
         json!({
             "name": name.as_str(), "paused": paused, "position": position, "new_url": self.url.is_some(), "queue": queue,
@@ -142,15 +165,23 @@ impl Update {
         } = self;
         let numbers = [
             ("batch_events", batch_events, 1..=BATCH_RECORDS_MAX as u64),
-            ("batch_bytes", batch_bytes.apply(None), 4_096..=8 * 1_024 * 1_024),
+            (
+                "batch_bytes",
+                batch_bytes.apply(None),
+                4_096..=8 * 1_024 * 1_024,
+            ),
             ("timeout_ms", timeout_ms, 1_000..=TIMEOUT_MS_MAX),
             ("park_after", park_after.apply(None), 1..=10_000),
         ];
         for (field, value, allowed) in numbers {
-            value.map(|value| within(field, value, allowed)).transpose()?;
+            value
+                .map(|value| within(field, value, allowed))
+                .transpose()?;
         }
         if [position, skip, park].iter().flatten().count() > 1 {
-            return Err(Error::invalid("give only one of `position`, `skip` and `park`"));
+            return Err(Error::invalid(
+                "give only one of `position`, `skip` and `park`",
+            ));
         }
         let headers = match self.headers {
             Patch::Keep => None,
@@ -171,8 +202,21 @@ impl Update {
             headers,
             secret,
         };
-        let (resend, discard) = (chosen("resend", self.resend)?, chosen("discard", self.discard)?);
-        Ok(Change { paused, position, url, tuning, skip, park, resend, discard, ..Change::default() })
+        let (resend, discard) = (
+            chosen("resend", self.resend)?,
+            chosen("discard", self.discard)?,
+        );
+        Ok(Change {
+            paused,
+            position,
+            url,
+            tuning,
+            skip,
+            park,
+            resend,
+            discard,
+            ..Change::default()
+        })
     }
 }
 
@@ -185,22 +229,31 @@ fn chosen(field: &str, value: Option<Value>) -> Result<Option<Chosen>> {
         }
     };
     let refused = || Error::invalid(format!("`{field}` must be \"all\" or a list of positions"));
-    value.map(|value| parse(value).ok_or_else(refused)).transpose()
+    value
+        .map(|value| parse(value).ok_or_else(refused))
+        .transpose()
 }
 
 /// Yields the headers with names in lower case. No error has a value.
 fn check_headers(given: BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
-    let bytes = given.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let bytes = given
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
     check_length("`headers`", bytes, 0..=HEADERS_BYTES_MAX).map_err(invalid)?;
     let mut headers = BTreeMap::new();
     for (name, value) in given {
         let (name, value) = (name.to_ascii_lowercase(), value.trim());
         let why = if HeaderName::try_from(&name).is_err() {
             "is not the name of a header"
-        } else if OWN_HEADERS.contains(&&*name) || OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        } else if OWN_HEADERS.contains(&&*name)
+            || OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         {
             "is reserved for Leat and the connection"
-        } else if !value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
+        } else if !value
+            .bytes()
+            .all(|byte| byte == b' ' || byte.is_ascii_graphic())
+        {
             "must have a value of printable ASCII characters"
         } else if headers.insert(name.clone(), value.to_owned()).is_some() {
             "is given twice"
@@ -213,8 +266,13 @@ fn check_headers(given: BTreeMap<String, String>) -> Result<BTreeMap<String, Str
 }
 
 fn parse_secret(text: &str) -> Result<Vec<u8>> {
-    let key =
-        BASE64_STANDARD_NO_PAD.decode(text.trim().trim_start_matches("whsec_").trim_end_matches('=')).ok();
+    let key = BASE64_STANDARD_NO_PAD
+        .decode(
+            text.trim()
+                .trim_start_matches("whsec_")
+                .trim_end_matches('='),
+        )
+        .ok();
     key.filter(|key| (24..=64).contains(&key.len())).ok_or_else(|| {
         Error::invalid(
             "`secret` must be `whsec_` and 24 to 64 bytes in base64, such as from `openssl rand -base64 32`",

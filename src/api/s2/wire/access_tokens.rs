@@ -77,13 +77,22 @@ struct Permissions {
 
 type Check = fn(&str) -> std::result::Result<(), Invalid>;
 
-fn names(given: Option<Object<Names>>, field: &str, exact: Check, prefix: Check) -> Result<access::Names> {
+fn names(
+    given: Option<Object<Names>>,
+    field: &str,
+    exact: Check,
+    prefix: Check,
+) -> Result<access::Names> {
     let bad = |Invalid(why): Invalid| Error::new(Code::BadJson, format!("`scope.{field}`: {why}"));
     match given.map(|Object(names)| names) {
         None => Ok(access::Names::None),
         Some(Names::Exact(name)) if name.is_empty() => Ok(access::Names::None),
-        Some(Names::Exact(name)) => exact(&name).map(|()| access::Names::Exact(name)).map_err(bad),
-        Some(Names::Prefix(text)) => prefix(&text).map(|()| access::Names::Prefix(text)).map_err(bad),
+        Some(Names::Exact(name)) => exact(&name)
+            .map(|()| access::Names::Exact(name))
+            .map_err(bad),
+        Some(Names::Prefix(text)) => prefix(&text)
+            .map(|()| access::Names::Prefix(text))
+            .map_err(bad),
     }
 }
 
@@ -93,7 +102,10 @@ fn check_basin_prefix(text: &str) -> std::result::Result<(), Invalid> {
 }
 
 fn operation(name: &str) -> Result<Operation> {
-    let known = Operation::ALL.iter().copied().find(|operation| operation.as_str() == name);
+    let known = Operation::ALL
+        .iter()
+        .copied()
+        .find(|operation| operation.as_str() == name);
     known.ok_or_else(|| {
         if name == "erase" {
             return Error::new(
@@ -101,10 +113,16 @@ fn operation(name: &str) -> Result<Operation> {
                 r#"`scope.ops` cannot permit erasing: add `"erase":true` to the scope"#,
             );
         }
-        let all: Vec<_> = Operation::ALL.iter().map(|operation| operation.as_str()).collect();
+        let all: Vec<_> = Operation::ALL
+            .iter()
+            .map(|operation| operation.as_str())
+            .collect();
         Error::new(
             Code::BadJson,
-            format!("`scope.ops`: unknown operation `{name}`; known are {}", all.join(", ")),
+            format!(
+                "`scope.ops`: unknown operation `{name}`; known are {}",
+                all.join(", ")
+            ),
         )
     })
 }
@@ -112,21 +130,44 @@ fn operation(name: &str) -> Result<Operation> {
 impl TryFrom<Scope> for access::Scope {
     type Error = Error;
 
-    fn try_from(Scope { basins, streams, access_tokens, op_groups, ops, erase }: Scope) -> Result<Self> {
-        let OpGroups { account, basin, stream } = op_groups.unwrap_or_default();
-        let groups = [(Group::Account, account), (Group::Basin, basin), (Group::Stream, stream)];
-        let groups = groups.into_iter().fold(Groups::default(), |all, (group, permissions)| {
-            let Permissions { read, write } = permissions.unwrap_or_default();
-            all.with(group, Mode::Read, read).with(group, Mode::Write, write)
-        });
+    fn try_from(
+        Scope {
+            basins,
+            streams,
+            access_tokens,
+            op_groups,
+            ops,
+            erase,
+        }: Scope,
+    ) -> Result<Self> {
+        let OpGroups {
+            account,
+            basin,
+            stream,
+        } = op_groups.unwrap_or_default();
+        let groups = [
+            (Group::Account, account),
+            (Group::Basin, basin),
+            (Group::Stream, stream),
+        ];
+        let groups = groups
+            .into_iter()
+            .fold(Groups::default(), |all, (group, permissions)| {
+                let Permissions { read, write } = permissions.unwrap_or_default();
+                all.with(group, Mode::Read, read)
+                    .with(group, Mode::Write, write)
+            });
         // Buckets of the Durable Streams API count as basins.
         let container: Check = |name| ContainerName::try_from(name).map(|_| ());
         let stream_name: Check = |name| StreamName::try_from(name).map(|_| ());
         let stream_prefix: Check = |text| StreamNamePart::parse(text, "prefix").map(|_| ());
         let token_id: Check = |id| TokenId::try_from(id).map(|_| ());
         let token_prefix: Check = |text| TokenIdPart::parse(text, "prefix").map(|_| ());
-        let operations: access::Operations =
-            ops.iter().flatten().map(|name| operation(name)).collect::<Result<_>>()?;
+        let operations: access::Operations = ops
+            .iter()
+            .flatten()
+            .map(|name| operation(name))
+            .collect::<Result<_>>()?;
         Ok(Self {
             basins: names(basins, "basins", container, check_basin_prefix)?,
             streams: names(streams, "streams", stream_name, stream_prefix)?,
@@ -148,7 +189,15 @@ impl From<access::Names> for Option<Object<Names>> {
 }
 
 impl From<access::Scope> for Scope {
-    fn from(access::Scope { basins, streams, access_tokens, groups, operations }: access::Scope) -> Self {
+    fn from(
+        access::Scope {
+            basins,
+            streams,
+            access_tokens,
+            groups,
+            operations,
+        }: access::Scope,
+    ) -> Self {
         let permissions = |group| {
             Some(Permissions {
                 read: groups.permits(group, Mode::Read),
@@ -165,7 +214,12 @@ impl From<access::Scope> for Scope {
                 stream: permissions(Group::Stream),
             }),
             erase: operations.may_erase.then_some(true),
-            ops: Some(operations.iter().map(|operation| operation.as_str().to_owned()).collect()),
+            ops: Some(
+                operations
+                    .iter()
+                    .map(|operation| operation.as_str().to_owned())
+                    .collect(),
+            ),
         }
     }
 }
@@ -174,12 +228,20 @@ impl TryFrom<IssueAccessToken> for access::AccessToken {
     type Error = Error;
 
     fn try_from(
-        IssueAccessToken { id, expires_at, auto_prefix_streams, scope }: IssueAccessToken,
+        IssueAccessToken {
+            id,
+            expires_at,
+            auto_prefix_streams,
+            scope,
+        }: IssueAccessToken,
     ) -> Result<Self> {
         let bad = |field: &str, why: &str| Error::new(Code::BadJson, format!("`{field}`: {why}"));
         let expires_at_ns = expires_at.map(|text| {
             parse_rfc3339_ns(&text).ok_or_else(|| {
-                bad("expires_at", "must be a time such as `2027-01-31T12:00:00Z`, before the year 2554")
+                bad(
+                    "expires_at",
+                    "must be a time such as `2027-01-31T12:00:00Z`, before the year 2554",
+                )
             })
         });
         let Object(scope) = scope;
@@ -191,12 +253,16 @@ impl TryFrom<IssueAccessToken> for access::AccessToken {
         };
         // Official tests compare these two messages.
         if !token.scope.operations.may_erase
-            && !Operation::ALL.iter().any(|operation| token.scope.permits(*operation))
+            && !Operation::ALL
+                .iter()
+                .any(|operation| token.scope.permits(*operation))
         {
             return Err(Error::invalid("Access token permissions cannot be empty"));
         }
         if token.auto_prefix_streams && !matches!(token.scope.streams, access::Names::Prefix(_)) {
-            return Err(Error::invalid("Auto prefixing is only allowed for streams with prefix matching"));
+            return Err(Error::invalid(
+                "Auto prefixing is only allowed for streams with prefix matching",
+            ));
         }
         Ok(token)
     }
@@ -217,7 +283,10 @@ impl From<Page<access::AccessToken>> for ListAccessTokens {
             auto_prefix_streams: token.auto_prefix_streams,
             scope: token.scope.into(),
         };
-        Self { access_tokens: items.into_iter().map(info).collect(), has_more }
+        Self {
+            access_tokens: items.into_iter().map(info).collect(),
+            has_more,
+        }
     }
 }
 
@@ -238,7 +307,10 @@ mod tests {
                 "op_groups":{"stream":{"read":true}},"ops":["list-streams"]}}"#,
         )
         .unwrap();
-        let listed = ListAccessTokens::from(Page { items: vec![token], has_more: false });
+        let listed = ListAccessTokens::from(Page {
+            items: vec![token],
+            has_more: false,
+        });
         assert_eq!(
             serde_json::to_string(&listed).unwrap(),
             r#"{"access_tokens":[{"id":"web","expires_at":"2027-01-31T12:00:00.000000001Z","auto_prefix_streams":true,"scope":{"basins":{"exact":"orders-eu"},"streams":{"prefix":"a/"},"access_tokens":null,"op_groups":{"account":{"read":false,"write":false},"basin":{"read":false,"write":false},"stream":{"read":true,"write":false}},"ops":["list-streams"]}}],"has_more":false}"#
@@ -250,13 +322,41 @@ mod tests {
         for (json, status, part) in [
             ("{}", 400, "missing field `id`"),
             (r#"{"id":"a"}"#, 400, "missing field `scope`"),
-            (r#"{"id":"","scope":{"ops":["read"]}}"#, 400, "`id`: access token id must be 1 to 96"),
-            (r#"{"id":"a","scope":{}}"#, 422, "permissions cannot be empty"),
-            (r#"{"id":"a","scope":{"ops":["fly"]}}"#, 400, "unknown operation `fly`"),
-            (r#"{"id":"a","scope":{"ops":["read"],"basins":{"exact":"A"}}}"#, 400, "`scope.basins`"),
-            (r#"{"id":"a","scope":{"ops":["read"],"basins":{"any":""}}}"#, 400, "`scope.basins"),
-            (r#"{"id":"a","scope":{"ops":["read"]},"expires_at":"tomorrow"}"#, 400, "`expires_at`"),
-            (r#"{"id":"a","scope":{"ops":["read"]},"auto_prefix_streams":true}"#, 422, "Auto prefixing"),
+            (
+                r#"{"id":"","scope":{"ops":["read"]}}"#,
+                400,
+                "`id`: access token id must be 1 to 96",
+            ),
+            (
+                r#"{"id":"a","scope":{}}"#,
+                422,
+                "permissions cannot be empty",
+            ),
+            (
+                r#"{"id":"a","scope":{"ops":["fly"]}}"#,
+                400,
+                "unknown operation `fly`",
+            ),
+            (
+                r#"{"id":"a","scope":{"ops":["read"],"basins":{"exact":"A"}}}"#,
+                400,
+                "`scope.basins`",
+            ),
+            (
+                r#"{"id":"a","scope":{"ops":["read"],"basins":{"any":""}}}"#,
+                400,
+                "`scope.basins",
+            ),
+            (
+                r#"{"id":"a","scope":{"ops":["read"]},"expires_at":"tomorrow"}"#,
+                400,
+                "`expires_at`",
+            ),
+            (
+                r#"{"id":"a","scope":{"ops":["read"]},"auto_prefix_streams":true}"#,
+                422,
+                "Auto prefixing",
+            ),
         ] {
             let error = read(json).expect_err(json);
             let message = String::from_utf8(error.body()).unwrap();

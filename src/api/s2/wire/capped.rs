@@ -31,7 +31,10 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for ListVisitor<T,
         let mut kept = Vec::new();
         while kept.len() < MAX {
             let Some(element) = list.next_element()? else {
-                return Ok(Capped { count: kept.len(), kept });
+                return Ok(Capped {
+                    count: kept.len(),
+                    kept,
+                });
             };
             kept.push(element);
         }

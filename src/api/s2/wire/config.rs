@@ -98,7 +98,9 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Patch<T> {
 }
 
 /// Parses an optional field that must not be null.
-fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Option<bool>, D::Error> {
+fn not_null<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<bool>, D::Error> {
     bool::deserialize(deserializer).map(Some)
 }
 
@@ -112,7 +114,10 @@ fn try_map<T, U>(patch: Patch<T>, convert: impl FnOnce(T) -> Result<U>) -> Resul
 
 fn storage_class(name: &str) -> Result<config::StorageClass> {
     config::StorageClass::parse(name).ok_or_else(|| {
-        Error::invalid(format!("`storage_class` must be `standard` or `express`, got `{}`", echo(name)))
+        Error::invalid(format!(
+            "`storage_class` must be `standard` or `express`, got `{}`",
+            echo(name)
+        ))
     })
 }
 
@@ -121,9 +126,9 @@ impl TryFrom<Object<RetentionPolicy>> for config::RetentionPolicy {
 
     fn try_from(Object(policy): Object<RetentionPolicy>) -> Result<Self> {
         match policy {
-            RetentionPolicy::Age(0) => {
-                Err(Error::invalid("`retention_policy.age` must be at least 1 second, got 0"))
-            }
+            RetentionPolicy::Age(0) => Err(Error::invalid(
+                "`retention_policy.age` must be at least 1 second, got 0",
+            )),
             RetentionPolicy::Age(secs) => Ok(Self::Age(secs)),
             RetentionPolicy::Infinite(Object(Infinite {})) => Ok(Self::Infinite),
         }
@@ -143,7 +148,12 @@ impl TryFrom<StreamConfig> for config::StreamConfigLayer {
     type Error = Error;
 
     fn try_from(given: StreamConfig) -> Result<Self> {
-        let StreamConfig { storage_class: class, retention_policy, timestamping, delete_on_empty } = given;
+        let StreamConfig {
+            storage_class: class,
+            retention_policy,
+            timestamping,
+            delete_on_empty,
+        } = given;
         let Object(Timestamping { mode, uncapped }) = timestamping.unwrap_or_default();
         Ok(Self {
             storage_class: class.as_deref().map(storage_class).transpose()?,
@@ -164,7 +174,10 @@ impl From<config::StreamConfigLayer> for StreamConfig {
             timestamping_uncapped,
             delete_on_empty_min_age_secs,
         } = layer;
-        let timestamping = Timestamping { mode: timestamping_mode, uncapped: timestamping_uncapped };
+        let timestamping = Timestamping {
+            mode: timestamping_mode,
+            uncapped: timestamping_uncapped,
+        };
         Self {
             storage_class: storage_class.map(|class| Cow::Borrowed(class.as_str())),
             retention_policy: retention_policy.map(Into::into),
@@ -223,11 +236,21 @@ impl TryFrom<StreamReconfiguration> for config::StreamConfigPatch {
     type Error = Error;
 
     fn try_from(given: StreamReconfiguration) -> Result<Self> {
-        let StreamReconfiguration { storage_class: class, retention_policy, timestamping, delete_on_empty } =
-            given;
+        let StreamReconfiguration {
+            storage_class: class,
+            retention_policy,
+            timestamping,
+            delete_on_empty,
+        } = given;
         let TimestampingReconfiguration { mode, uncapped } = match timestamping {
-            Patch::Keep => TimestampingReconfiguration { mode: Patch::Keep, uncapped: Patch::Keep },
-            Patch::Clear => TimestampingReconfiguration { mode: Patch::Clear, uncapped: Patch::Clear },
+            Patch::Keep => TimestampingReconfiguration {
+                mode: Patch::Keep,
+                uncapped: Patch::Keep,
+            },
+            Patch::Clear => TimestampingReconfiguration {
+                mode: Patch::Clear,
+                uncapped: Patch::Clear,
+            },
             Patch::Set(Object(given)) => given,
         };
         Ok(Self {

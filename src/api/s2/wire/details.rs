@@ -3,7 +3,9 @@
 use serde::Serialize;
 
 use crate::api::s2::wire::config::StreamConfig;
-use crate::types::details::{Description, DurableDetails, RelatedStream, SnapshotDetails, StreamDetails};
+use crate::types::details::{
+    Description, DurableDetails, RelatedStream, SnapshotDetails, StreamDetails,
+};
 use crate::types::durable::Lifetime;
 use crate::types::encryption::Cipher;
 use crate::types::name::StreamName;
@@ -25,11 +27,17 @@ struct BucketInfo {
 
 impl From<Page<ListedBucket>> for ListBuckets {
     fn from(Page { items, has_more }: Page<ListedBucket>) -> Self {
-        let info = |ListedBucket { name, created_at_ms }: ListedBucket| BucketInfo {
+        let info = |ListedBucket {
+                        name,
+                        created_at_ms,
+                    }: ListedBucket| BucketInfo {
             name: name.to_string(),
             created_at: rfc3339(created_at_ms),
         };
-        Self { buckets: items.into_iter().map(info).collect(), has_more }
+        Self {
+            buckets: items.into_iter().map(info).collect(),
+            has_more,
+        }
     }
 }
 
@@ -96,10 +104,19 @@ impl Details {
     /// The details of a stream. `shown` yields the name of another stream as the client knows it.
     pub(crate) fn new(
         name: &StreamName,
-        Description { details, feed_problems }: Description,
+        Description {
+            details,
+            feed_problems,
+        }: Description,
         shown: impl Fn(&StreamName) -> Option<StreamName>,
     ) -> Self {
-        let StreamDetails { created_at_ms, last_append_ms, first_seq_num, tail, .. } = details;
+        let StreamDetails {
+            created_at_ms,
+            last_append_ms,
+            first_seq_num,
+            tail,
+            ..
+        } = details;
         Self {
             name: name.to_string(),
             created_at: rfc3339(created_at_ms),
@@ -118,17 +135,24 @@ impl Details {
 
 impl Durable {
     fn new(details: DurableDetails, shown: impl Fn(&StreamName) -> Option<StreamName>) -> Self {
-        let related = |RelatedStream { name, is_in_same_bucket }, seq_num| Related {
+        let related = |RelatedStream {
+                           name,
+                           is_in_same_bucket,
+                       },
+                       seq_num| Related {
             stream: shown(&name).map(|name| name.to_string()),
             same_bucket: is_in_same_bucket,
             seq_num,
         };
-        let producers = details.producers.into_iter().map(|(last, at_ms)| ProducerInfo {
-            id: last.id().to_owned(),
-            epoch: last.epoch,
-            seq: last.seq,
-            last_append_at: rfc3339(at_ms),
-        });
+        let producers = details
+            .producers
+            .into_iter()
+            .map(|(last, at_ms)| ProducerInfo {
+                id: last.id().to_owned(),
+                epoch: last.epoch,
+                seq: last.seq,
+                last_append_at: rfc3339(at_ms),
+            });
         Self {
             content_type: details.content_type.as_str().to_owned(),
             closed: details.is_closed,
@@ -137,16 +161,30 @@ impl Durable {
                 Lifetime::Unlimited | Lifetime::UntilMs(_) => None,
             },
             expires_at: details.expires_at_ms.map(rfc3339),
-            stream_seq: details.writer_seq.map(|seq| String::from_utf8_lossy(seq.as_bytes()).into_owned()),
+            stream_seq: details
+                .writer_seq
+                .map(|seq| String::from_utf8_lossy(seq.as_bytes()).into_owned()),
             producers: producers.collect(),
             has_older_producers: details.has_older_producers,
-            forked_from: details.forked_from.map(|(source, at)| related(source, Some(at))),
-            forks: details.forks.into_iter().map(|fork| related(fork, None)).collect(),
-            snapshot: details.snapshot.map(|SnapshotDetails { at, content_type, bytes }| SnapshotInfo {
-                seq_num: at,
-                content_type: content_type.as_str().to_owned(),
-                bytes,
-            }),
+            forked_from: details
+                .forked_from
+                .map(|(source, at)| related(source, Some(at))),
+            forks: details
+                .forks
+                .into_iter()
+                .map(|fork| related(fork, None))
+                .collect(),
+            snapshot: details.snapshot.map(
+                |SnapshotDetails {
+                     at,
+                     content_type,
+                     bytes,
+                 }| SnapshotInfo {
+                    seq_num: at,
+                    content_type: content_type.as_str().to_owned(),
+                    bytes,
+                },
+            ),
         }
     }
 }

@@ -37,7 +37,11 @@ impl EventId {
         let mut numbers = text.trim().split(',').map(decimal);
         let mut next = || numbers.next().flatten().filter(|number| *number < u64::MAX);
         let (seq_num, count, bytes) = (next()?, next()?, next()?);
-        numbers.next().is_none().then_some(Self { seq_num, count, bytes })
+        numbers.next().is_none().then_some(Self {
+            seq_num,
+            count,
+            bytes,
+        })
     }
 }
 
@@ -65,13 +69,24 @@ impl EventWriter {
     /// Continues the counts of an earlier connection.
     pub(crate) fn new(format: Format, resumed: Option<EventId>) -> Self {
         let (count, bytes) = resumed.map_or((0, 0), |id| (id.count, id.bytes));
-        Self { format, count, bytes }
+        Self {
+            format,
+            count,
+            bytes,
+        }
     }
 
     /// The beginning of an event with a batch of records. The rest is the same for all clients: see [`Self::data`].
     /// `counted` are its records that count for the limits of the read.
-    pub(crate) fn begin(&mut self, batch: &record::ReadBatch, counted: &[record::SequencedRecord]) -> Bytes {
-        let metered: u64 = counted.iter().map(record::SequencedRecord::metered_bytes).sum();
+    pub(crate) fn begin(
+        &mut self,
+        batch: &record::ReadBatch,
+        counted: &[record::SequencedRecord],
+    ) -> Bytes {
+        let metered: u64 = counted
+            .iter()
+            .map(record::SequencedRecord::metered_bytes)
+            .sum();
         self.count = self.count.saturating_add(counted.len() as u64);
         self.bytes = self.bytes.saturating_add(metered);
         let id = batch.records.last().map(|last| EventId {
@@ -85,7 +100,13 @@ impl EventWriter {
     /// The rest of an event with a batch of records.
     pub(crate) fn data(&self, batch: &record::ReadBatch) -> Bytes {
         let mut event = b"data: ".to_vec();
-        write_json(&ReadBatch { format: self.format, batch }, &mut event);
+        write_json(
+            &ReadBatch {
+                format: self.format,
+                batch,
+            },
+            &mut event,
+        );
         event.extend(b"\n\n");
         event.into()
     }
@@ -97,7 +118,10 @@ impl EventWriter {
 
     /// A heartbeat with the current tail.
     pub(crate) fn ping(now_ms: u64, tail: record::StreamPosition) -> Bytes {
-        let data = to_json(&PingData { timestamp: now_ms, tail });
+        let data = to_json(&PingData {
+            timestamp: now_ms,
+            tail,
+        });
         event(Some("ping"), None, &data)
     }
 
@@ -113,7 +137,9 @@ impl EventWriter {
 }
 
 fn event(name: Option<&str>, id: Option<EventId>, data: &[u8]) -> Bytes {
-    [head(name, id).as_bytes(), b"data: ", data, b"\n\n"].concat().into()
+    [head(name, id).as_bytes(), b"data: ", data, b"\n\n"]
+        .concat()
+        .into()
 }
 
 fn head(name: Option<&str>, id: Option<EventId>) -> String {
@@ -135,19 +161,33 @@ mod tests {
     use crate::api::s2::error::Code;
 
     fn record(seq_num: u64, body: &'static str) -> record::SequencedRecord {
-        record::SequencedRecord { seq_num, timestamp: 5, headers: vec![], body: body.into() }
+        record::SequencedRecord {
+            seq_num,
+            timestamp: 5,
+            headers: vec![],
+            body: body.into(),
+        }
     }
 
     fn written(writer: &mut EventWriter, batch: &record::ReadBatch) -> Bytes {
-        [writer.begin(batch, &batch.records), writer.data(batch)].concat().into()
+        [writer.begin(batch, &batch.records), writer.data(batch)]
+            .concat()
+            .into()
     }
 
     #[test]
     fn an_event_id_is_three_numbers_below_the_maximum() {
-        let id = EventId { seq_num: 5, count: 2, bytes: 30 };
+        let id = EventId {
+            seq_num: 5,
+            count: 2,
+            bytes: 30,
+        };
         assert_eq!(EventId::parse("5,2,30"), Some(id));
         assert_eq!(EventId::parse(&id.to_string()), Some(id));
-        assert_eq!(EventId::parse("18446744073709551614,0,0").unwrap().seq_num, u64::MAX - 1);
+        assert_eq!(
+            EventId::parse("18446744073709551614,0,0").unwrap().seq_num,
+            u64::MAX - 1
+        );
         for bad in ["5,2,30,", "-1,0,0", "5,1,18446744073709551615"] {
             assert_eq!(EventId::parse(bad), None, "{bad}");
         }
@@ -155,8 +195,18 @@ mod tests {
 
     #[test]
     fn the_counts_of_an_id_continue_after_a_reconnection() {
-        let mut writer = EventWriter::new(Format::Raw, Some(EventId { seq_num: 6, count: 4, bytes: 100 }));
-        let batch = record::ReadBatch { records: vec![record(7, "a\r\n\nb"), record(9, "")], tail: None };
+        let mut writer = EventWriter::new(
+            Format::Raw,
+            Some(EventId {
+                seq_num: 6,
+                count: 4,
+                bytes: 100,
+            }),
+        );
+        let batch = record::ReadBatch {
+            records: vec![record(7, "a\r\n\nb"), record(9, "")],
+            tail: None,
+        };
         assert_eq!(
             written(&mut writer, &batch),
             concat!(
@@ -165,16 +215,30 @@ mod tests {
                 "\n\n"
             )
         );
-        let batch = record::ReadBatch { records: vec![record(10, "x")], tail: None };
+        let batch = record::ReadBatch {
+            records: vec![record(10, "x")],
+            tail: None,
+        };
         assert!(written(&mut writer, &batch).starts_with(b"event: batch\nid: 10,7,130\n"));
-        let mut full =
-            EventWriter::new(Format::Raw, Some(EventId { seq_num: 0, count: u64::MAX, bytes: u64::MAX }));
-        assert!(written(&mut full, &batch).starts_with(b"event: batch\nid: 10,18446744073709551615,"));
+        let mut full = EventWriter::new(
+            Format::Raw,
+            Some(EventId {
+                seq_num: 0,
+                count: u64::MAX,
+                bytes: u64::MAX,
+            }),
+        );
+        assert!(
+            written(&mut full, &batch).starts_with(b"event: batch\nid: 10,18446744073709551615,")
+        );
     }
 
     #[test]
     fn only_batches_have_an_id() {
-        let tail = record::StreamPosition { seq_num: 3, timestamp: 4 };
+        let tail = record::StreamPosition {
+            seq_num: 3,
+            timestamp: 4,
+        };
         assert_eq!(
             EventWriter::ping(99, tail),
             "event: ping\ndata: {\"timestamp\":99,\"tail\":{\"seq_num\":3,\"timestamp\":4}}\n\n"

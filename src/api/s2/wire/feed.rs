@@ -46,7 +46,13 @@ impl FeedSettings {
 }
 
 impl From<&FeedInfo> for Feed {
-    fn from(FeedInfo { config, state, incarnation }: &FeedInfo) -> Self {
+    fn from(
+        FeedInfo {
+            config,
+            state,
+            incarnation,
+        }: &FeedInfo,
+    ) -> Self {
         Self {
             settings: FeedSettings {
                 name: Some(config.name.to_string()),

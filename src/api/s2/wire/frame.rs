@@ -59,7 +59,10 @@ pub(crate) fn encode_with(coding: Option<Coding>, write: impl FnOnce(&mut BytesM
 
 /// Encodes the last frame of a session that failed.
 pub(crate) fn encode_terminal(error: &Error) -> Bytes {
-    frame(TERMINAL, &[&error.status().as_u16().to_be_bytes(), &error.body()])
+    frame(
+        TERMINAL,
+        &[&error.status().as_u16().to_be_bytes(), &error.body()],
+    )
 }
 
 fn frame(flag: u8, payload: &[&[u8]]) -> Bytes {
@@ -87,20 +90,26 @@ impl Decoder {
 
     /// Returns the next message, decompressed, or `None` if the frame is incomplete.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>> {
-        let Some(length) = self.pending.get(..LENGTH_BYTES).map(|mut bytes| bytes.get_uint(LENGTH_BYTES))
+        let Some(length) = self
+            .pending
+            .get(..LENGTH_BYTES)
+            .map(|mut bytes| bytes.get_uint(LENGTH_BYTES))
         else {
             return Ok(None);
         };
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if length == 0 || length > FRAME_BYTES_MAX {
-            return Err(bad_frame(format!("a frame's length must be 1 to {FRAME_BYTES_MAX}, got {length}")));
+            return Err(bad_frame(format!(
+                "a frame's length must be 1 to {FRAME_BYTES_MAX}, got {length}"
+            )));
         }
         // An invalid flag is reported before the payload has arrived.
         if let Some(flag) = self.pending.get(LENGTH_BYTES) {
             check_flag(*flag)?;
         }
         if self.pending.len() < LENGTH_BYTES + length {
-            self.pending.reserve(LENGTH_BYTES + length - self.pending.len());
+            self.pending
+                .reserve(LENGTH_BYTES + length - self.pending.len());
             return Ok(None);
         }
         let mut frame = self.pending.split_to(LENGTH_BYTES + length).freeze();
@@ -122,10 +131,14 @@ impl Decoder {
 
 fn check_flag(flag: u8) -> Result<()> {
     if flag & TERMINAL != 0 {
-        return Err(bad_frame("a client must not send a terminal frame".to_owned()));
+        return Err(bad_frame(
+            "a client must not send a terminal frame".to_owned(),
+        ));
     }
     if flag & COMPRESSION == COMPRESSION || flag & !(COMPRESSION | RECONNECT) != 0 {
-        return Err(bad_frame(format!("a frame's flag {flag:#010b} has unknown bits")));
+        return Err(bad_frame(format!(
+            "a frame's flag {flag:#010b} has unknown bits"
+        )));
     }
     Ok(())
 }
@@ -161,11 +174,16 @@ mod tests {
 
     #[test]
     fn frames_can_be_split_at_any_byte() {
-        let messages: Vec<Vec<u8>> = vec![vec![], b"a".to_vec(), vec![7; 5_000], (0..=255).collect()];
+        let messages: Vec<Vec<u8>> =
+            vec![vec![], b"a".to_vec(), vec![7; 5_000], (0..=255).collect()];
         for coding in [None, Some(Coding::Zstd), Some(Coding::Gzip)] {
             let bytes: Vec<u8> = messages.iter().flat_map(|m| encode(m, coding)).collect();
             for piece in [1, 2, 3, 5, 4_096, bytes.len()] {
-                assert_eq!(decode_all(&bytes, piece).unwrap(), messages, "{coding:?} in pieces of {piece}");
+                assert_eq!(
+                    decode_all(&bytes, piece).unwrap(),
+                    messages,
+                    "{coding:?} in pieces of {piece}"
+                );
             }
         }
     }
@@ -174,9 +192,16 @@ mod tests {
     fn the_size_limit_applies_before_and_after_decompression() {
         let largest = vec![0; PAYLOAD_BYTES_MAX];
         for coding in [None, Some(Coding::Zstd), Some(Coding::Gzip)] {
-            assert_eq!(decode_all(&encode(&largest, coding), 1 << 20).unwrap(), [&largest[..]]);
+            assert_eq!(
+                decode_all(&encode(&largest, coding), 1 << 20).unwrap(),
+                [&largest[..]]
+            );
             let larger = encode(&vec![0; PAYLOAD_BYTES_MAX + 1], coding);
-            assert_eq!(decode_all(&larger, 1 << 20).unwrap_err().status(), 400, "{coding:?}");
+            assert_eq!(
+                decode_all(&larger, 1 << 20).unwrap_err().status(),
+                400,
+                "{coding:?}"
+            );
         }
         for bad in [
             &[0, 0, 0, 0][..],

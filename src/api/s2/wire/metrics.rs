@@ -18,11 +18,23 @@ pub(crate) type Points = Vec<(u64, f64)>;
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Metric {
     /// Sums over intervals, by their start.
-    Accumulation { name: &'static str, unit: Unit, interval: &'static str, values: Points },
+    Accumulation {
+        name: &'static str,
+        unit: Unit,
+        interval: &'static str,
+        values: Points,
+    },
     /// Values at certain times.
-    Gauge { name: &'static str, unit: Unit, values: Points },
+    Gauge {
+        name: &'static str,
+        unit: Unit,
+        values: Points,
+    },
     /// A set of names.
-    Label { name: &'static str, values: Vec<String> },
+    Label {
+        name: &'static str,
+        values: Vec<String>,
+    },
 }
 
 /// Unit of a metric.
@@ -37,7 +49,12 @@ pub(crate) enum Unit {
 impl Metric {
     /// Sums over intervals.
     pub(crate) fn sums(name: &'static str, unit: Unit, interval: Interval, values: Points) -> Self {
-        Self::Accumulation { name, unit, interval: interval.as_str(), values }
+        Self::Accumulation {
+            name,
+            unit,
+            interval: interval.as_str(),
+            values,
+        }
     }
 
     /// Whether the metric has no values.
@@ -51,26 +68,54 @@ impl Metric {
 
 #[cfg(test)]
 mod tests {
-    use s2_api::v1::metrics::{Metric as Theirs, MetricSetResponse, MetricUnit, TimeseriesInterval};
+    use s2_api::v1::metrics::{
+        Metric as Theirs, MetricSetResponse, MetricUnit, TimeseriesInterval,
+    };
 
     use super::*;
 
     #[test]
     fn official_clients_read_every_kind_of_metric() {
         let values = vec![
-            Metric::sums("total", Unit::Usd, Interval::Day, vec![(1_797_465_600, 0.25)]),
-            Metric::Gauge { name: "storage", unit: Unit::Bytes, values: vec![(60, 7.0)] },
-            Metric::Label { name: "active_basins", values: vec!["demo-basin".to_owned()] },
+            Metric::sums(
+                "total",
+                Unit::Usd,
+                Interval::Day,
+                vec![(1_797_465_600, 0.25)],
+            ),
+            Metric::Gauge {
+                name: "storage",
+                unit: Unit::Bytes,
+                values: vec![(60, 7.0)],
+            },
+            Metric::Label {
+                name: "active_basins",
+                values: vec!["demo-basin".to_owned()],
+            },
         ];
         let json = serde_json::to_string(&Metrics { values }).unwrap();
         let MetricSetResponse { values } = serde_json::from_str(&json).unwrap();
-        let [Theirs::Accumulation(sums), Theirs::Gauge(gauge), Theirs::Label(label)] = &values[..] else {
+        let [
+            Theirs::Accumulation(sums),
+            Theirs::Gauge(gauge),
+            Theirs::Label(label),
+        ] = &values[..]
+        else {
             panic!("{values:?}")
         };
-        assert!(matches!((&sums.unit, &sums.interval), (MetricUnit::Usd, TimeseriesInterval::Day)));
-        assert_eq!((&*sums.name, &*sums.values), ("total", &[(1_797_465_600, 0.25)][..]));
+        assert!(matches!(
+            (&sums.unit, &sums.interval),
+            (MetricUnit::Usd, TimeseriesInterval::Day)
+        ));
+        assert_eq!(
+            (&*sums.name, &*sums.values),
+            ("total", &[(1_797_465_600, 0.25)][..])
+        );
         assert!(matches!(gauge.unit, MetricUnit::Bytes));
         assert_eq!(gauge.values, [(60, 7.0)]);
-        assert_eq!((&*label.name, &*label.values), ("active_basins", &["demo-basin".to_owned()][..]));
+        assert_eq!(
+            (&*label.name, &*label.values),
+            ("active_basins", &["demo-basin".to_owned()][..])
+        );
     }
 }

@@ -12,8 +12,8 @@ use std::{fmt, marker::PhantomData};
 
 use serde::Serialize;
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, Error as _, IgnoredAny, IntoDeserializer, MapAccess, Visitor,
-    value,
+    Deserialize, DeserializeSeed, Deserializer, Error as _, IgnoredAny, IntoDeserializer,
+    MapAccess, Visitor, value,
 };
 use serde_json::value::RawValue;
 
@@ -53,7 +53,10 @@ pub(crate) struct Strict<T>(pub(crate) T);
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         deserializer
-            .deserialize_map(ObjectVisitor { unknown: Unknown::Ignore, value: PhantomData })
+            .deserialize_map(ObjectVisitor {
+                unknown: Unknown::Ignore,
+                value: PhantomData,
+            })
             .map(Object)
     }
 }
@@ -61,14 +64,18 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Strict<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         deserializer
-            .deserialize_map(ObjectVisitor { unknown: Unknown::RequireKnown, value: PhantomData })
+            .deserialize_map(ObjectVisitor {
+                unknown: Unknown::RequireKnown,
+                value: PhantomData,
+            })
             .map(Strict)
     }
 }
 
 /// Parses a JSON object. The error names the path of the invalid field.
 pub(crate) fn parse<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<T> {
-    let json = without_bom(json).map_err(|why| Error::new(Code::BadJson, format!("body: {why}")))?;
+    let json =
+        without_bom(json).map_err(|why| Error::new(Code::BadJson, format!("body: {why}")))?;
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let Object(value) = serde_path_to_error::deserialize(&mut deserializer).map_err(|e| {
         let path = e.path().to_string();
@@ -85,7 +92,9 @@ pub(crate) fn parse<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<T> {
         };
         Error::new(Code::BadJson, message + advice)
     })?;
-    deserializer.end().map_err(|e| Error::new(Code::BadJson, format!("body: {}", explain_json(json, &e))))?;
+    deserializer
+        .end()
+        .map_err(|e| Error::new(Code::BadJson, format!("body: {}", explain_json(json, &e))))?;
     Ok(value)
 }
 
@@ -107,12 +116,17 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Err(fields) = T::deserialize(FieldNames) else { return f.write_str("an object") };
+        let Err(fields) = T::deserialize(FieldNames) else {
+            return f.write_str("an object");
+        };
         write!(f, "an object with {fields}")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> std::result::Result<T, A::Error> {
-        T::deserialize(ObjectDeserializer { map, unknown: self.unknown })
+        T::deserialize(ObjectDeserializer {
+            map,
+            unknown: self.unknown,
+        })
     }
 }
 
@@ -141,7 +155,10 @@ impl<'de> Deserializer<'de> for FieldNames {
         variants: &'static [&'static str],
         _: V,
     ) -> std::result::Result<V::Value, value::Error> {
-        Err(value::Error::custom(format!("`{}`", variants.join("` or `"))))
+        Err(value::Error::custom(format!(
+            "`{}`",
+            variants.join("` or `")
+        )))
     }
 
     serde::forward_to_deserialize_any! {
@@ -160,7 +177,10 @@ struct ObjectDeserializer<A> {
 impl<'de, A: MapAccess<'de>> Deserializer<'de> for ObjectDeserializer<A> {
     type Error = A::Error;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> std::result::Result<V::Value, A::Error> {
+    fn deserialize_any<V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> std::result::Result<V::Value, A::Error> {
         visitor.visit_map(self.map)
     }
 
@@ -217,23 +237,35 @@ struct CheckedFields<A> {
 
 impl<A> CheckedFields<A> {
     fn check_name<E: serde::de::Error>(&mut self, name: &str) -> std::result::Result<(), E> {
-        let is_shortened = |known: &&str| known.strip_prefix(name).is_some_and(|rest| rest.starts_with('_'));
+        let is_shortened = |known: &&str| {
+            known
+                .strip_prefix(name)
+                .is_some_and(|rest| rest.starts_with('_'))
+        };
         let known = || self.known.iter().copied();
         if let Some(right) = correction(name, known()).or_else(|| known().find(is_shortened)) {
-            return Err(E::custom(format_args!("unknown field `{}`: did you mean `{right}`?", echo(name))));
+            return Err(E::custom(format_args!(
+                "unknown field `{}`: did you mean `{right}`?",
+                echo(name)
+            )));
         }
-        let misplaced =
-            |names: &[&str], place: fmt::Arguments<'_>| match correction(name, names.iter().copied()) {
-                Some(right) => Err(E::custom(format_args!(
-                    "unknown field `{}`: did you mean `{right}` {place}?",
-                    echo(name)
-                ))),
-                None if names.contains(&name) => {
-                    Err(E::custom(format_args!("unknown field `{name}`: it belongs {place}")))
-                }
-                None => Ok(()),
-            };
-        if let Some(wrapper) = WRAPPERS.into_iter().find(|wrapper| self.known.contains(wrapper)) {
+        let misplaced = |names: &[&str], place: fmt::Arguments<'_>| match correction(
+            name,
+            names.iter().copied(),
+        ) {
+            Some(right) => Err(E::custom(format_args!(
+                "unknown field `{}`: did you mean `{right}` {place}?",
+                echo(name)
+            ))),
+            None if names.contains(&name) => Err(E::custom(format_args!(
+                "unknown field `{name}`: it belongs {place}"
+            ))),
+            None => Ok(()),
+        };
+        if let Some(wrapper) = WRAPPERS
+            .into_iter()
+            .find(|wrapper| self.known.contains(wrapper))
+        {
             misplaced(&SETTINGS, format_args!("in `{wrapper}`"))?;
         }
         if self.known.contains(&"retention_policy") && is_one_of(name, &["dry_run"]) {
@@ -258,7 +290,9 @@ impl<A> CheckedFields<A> {
     fn check_whole<E: serde::de::Error>(&self) -> std::result::Result<(), E> {
         match self.unknown_names.as_slice() {
             _ if self.has_known => Ok(()),
-            [name, ..] if self.unknown == Unknown::RequireKnown => Err(E::unknown_field(name, self.known)),
+            [name, ..] if self.unknown == Unknown::RequireKnown => {
+                Err(E::unknown_field(name, self.known))
+            }
             [name] if name == CONFIG => Err(E::unknown_field(name, self.known)),
             _ => Ok(()),
         }
@@ -273,8 +307,11 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for CheckedFields<A> {
         seed: K,
     ) -> std::result::Result<Option<K::Value>, A::Error> {
         let mut unknown_name = None;
-        let key =
-            self.map.next_key_seed(FieldName { seed, known: self.known, unknown: &mut unknown_name })?;
+        let key = self.map.next_key_seed(FieldName {
+            seed,
+            known: self.known,
+            unknown: &mut unknown_name,
+        })?;
         match (&key, unknown_name) {
             (None, _) => self.check_whole()?,
             (Some(_), None) => self.has_known = true,
@@ -287,8 +324,12 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for CheckedFields<A> {
         &mut self,
         seed: V,
     ) -> std::result::Result<V::Value, A::Error> {
-        let Some((name, advice)) = self.foreign.take() else { return self.map.next_value_seed(seed) };
-        advice.check("field", &name, self.map.next_value::<&RawValue>()?.get()).map_err(A::Error::custom)?;
+        let Some((name, advice)) = self.foreign.take() else {
+            return self.map.next_value_seed(seed);
+        };
+        advice
+            .check("field", &name, self.map.next_value::<&RawValue>()?.get())
+            .map_err(A::Error::custom)?;
         seed.deserialize(().into_deserializer())
     }
 }
@@ -303,7 +344,10 @@ struct FieldName<'a, K> {
 impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for FieldName<'_, K> {
     type Value = K::Value;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> std::result::Result<K::Value, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(
+        self,
+        deserializer: D,
+    ) -> std::result::Result<K::Value, D::Error> {
         deserializer.deserialize_identifier(self)
     }
 }
@@ -332,7 +376,10 @@ mod tests {
 
     fn message<'de, T: Deserialize<'de> + fmt::Debug>(json: &'de str) -> String {
         match parse::<T>(json.as_bytes()) {
-            Err(Error::Coded(HttpError { code: Code::BadJson, message })) => message,
+            Err(Error::Coded(HttpError {
+                code: Code::BadJson,
+                message,
+            })) => message,
             other => panic!("{json}: {other:?}"),
         }
     }
@@ -340,10 +387,24 @@ mod tests {
     #[test]
     fn only_an_object_is_accepted_and_an_error_names_the_field() {
         let good: StreamPosition = parse(br#" {"seq_num":1,"timestamp":2,"other":[{}]} "#).unwrap();
-        assert_eq!(good, StreamPosition { seq_num: 1, timestamp: 2 });
-        for bad in
-            ["", "null", "[1,2]", "1", "\"\"", "{", "{}", r#"{"seq_num":1,"timestamp":2}{}"#, "\u{feff}{}"]
-        {
+        assert_eq!(
+            good,
+            StreamPosition {
+                seq_num: 1,
+                timestamp: 2
+            }
+        );
+        for bad in [
+            "",
+            "null",
+            "[1,2]",
+            "1",
+            "\"\"",
+            "{",
+            "{}",
+            r#"{"seq_num":1,"timestamp":2}{}"#,
+            "\u{feff}{}",
+        ] {
             message::<StreamPosition>(bad);
         }
         let message = message::<StreamPosition>(r#"{"seq_num":-1,"timestamp":2}"#);
@@ -377,7 +438,10 @@ mod tests {
             ("\u{feff}{} # mine", "no comments"),
             ("{'storage_class':1}", "double quotes"),
             ("```json\n{}\n```", "code fence"),
-            ("{\r\n\"retention_policy\":{\"age\":Infinity}}", "neither NaN nor Infinity"),
+            (
+                "{\r\n\"retention_policy\":{\"age\":Infinity}}",
+                "neither NaN nor Infinity",
+            ),
             (r#"{"storage_class":null,}"#, "body: trailing comma"),
         ] {
             let message = message::<StreamConfig>(json);
@@ -411,6 +475,9 @@ mod tests {
         }
         assert_eq!(parse::<Given>(br#"{"new":1}"#).unwrap().body, "");
         let message = message::<Strict<Given>>(r#"{"text":"x","new":1}"#);
-        assert!(message.starts_with("body: unknown field `text`, expected `body`"), "{message}");
+        assert!(
+            message.starts_with("body: unknown field `text`, expected `body`"),
+            "{message}"
+        );
     }
 }

@@ -4,7 +4,9 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use prost::Message;
 use s2_api::data::Format as TheirFormat;
-use s2_api::v1::stream::s2s::{CompressionAlgorithm, FrameDecoder, SessionMessage, TerminalMessage};
+use s2_api::v1::stream::s2s::{
+    CompressionAlgorithm, FrameDecoder, SessionMessage, TerminalMessage,
+};
 use s2_api::v1::stream::{self as their_json, proto as theirs};
 use s2_api::v1::{
     basin as their_basin, config as their_config, error::ErrorCode,
@@ -17,7 +19,9 @@ use tokio_util::codec::Decoder as _;
 
 use crate::api::http::compression::Coding;
 use crate::api::s2::error::{Code, Error, HttpError};
-use crate::api::s2::wire::config::{BasinConfig, BasinReconfiguration, StreamConfig, StreamReconfiguration};
+use crate::api::s2::wire::config::{
+    BasinConfig, BasinReconfiguration, StreamConfig, StreamReconfiguration,
+};
 use crate::api::s2::wire::frame::{self, Decoder};
 use crate::api::s2::wire::records::{ReadBatch, append_input};
 use crate::api::s2::wire::resources::{CreateBasin, ListBasins, ListStreams, LocationInfo};
@@ -50,29 +54,41 @@ fn blob() -> impl Strategy<Value = Bytes> {
 /// Headers, sometimes those of a valid or invalid command.
 fn headers() -> impl Strategy<Value = Vec<theirs::Header>> {
     let any_header = (blob(), blob()).prop_map(|(name, value)| theirs::Header { name, value });
-    let command = prop_oneof![Just("fence"), Just("trim"), Just("other")]
-        .prop_map(|value| vec![theirs::Header { name: Bytes::new(), value: value.into() }]);
+    let command = prop_oneof![Just("fence"), Just("trim"), Just("other")].prop_map(|value| {
+        vec![theirs::Header {
+            name: Bytes::new(),
+            value: value.into(),
+        }]
+    });
     prop_oneof![4 => prop::collection::vec(any_header, 0..4), 1 => command]
 }
 
 fn append_record() -> impl Strategy<Value = theirs::AppendRecord> {
-    let body = prop_oneof![3 => blob(), 1 => prop::collection::vec(any::<u8>(), 8).prop_map(Bytes::from)];
-    (any::<Option<u64>>(), headers(), body).prop_map(|(timestamp, headers, body)| theirs::AppendRecord {
-        timestamp,
-        headers,
-        body,
+    let body =
+        prop_oneof![3 => blob(), 1 => prop::collection::vec(any::<u8>(), 8).prop_map(Bytes::from)];
+    (any::<Option<u64>>(), headers(), body).prop_map(|(timestamp, headers, body)| {
+        theirs::AppendRecord {
+            timestamp,
+            headers,
+            body,
+        }
     })
 }
 
 fn their_input() -> impl Strategy<Value = theirs::AppendInput> {
     let records = prop::collection::vec(append_record(), 0..5);
-    (records, any::<Option<u64>>(), prop::option::of("[a-zé]{0,40}")).prop_map(
-        |(records, match_seq_num, fencing_token)| theirs::AppendInput {
-            records,
-            match_seq_num,
-            fencing_token,
-        },
+    (
+        records,
+        any::<Option<u64>>(),
+        prop::option::of("[a-zé]{0,40}"),
     )
+        .prop_map(
+            |(records, match_seq_num, fencing_token)| theirs::AppendInput {
+                records,
+                match_seq_num,
+                fencing_token,
+            },
+        )
 }
 
 fn position() -> impl Strategy<Value = record::StreamPosition> {
@@ -82,16 +98,30 @@ fn position() -> impl Strategy<Value = record::StreamPosition> {
 
 /// A batch as returned by a read. Header names are not empty.
 fn our_batch() -> impl Strategy<Value = record::ReadBatch> {
-    let header = ("[a-z]{1,9}", blob()).prop_map(|(name, value)| record::Header { name: name.into(), value });
-    let one = (position(), prop::collection::vec(header, 0..3), blob()).prop_map(|(at, headers, body)| {
-        record::SequencedRecord { seq_num: at.seq_num, timestamp: at.timestamp, headers, body }
+    let header = ("[a-z]{1,9}", blob()).prop_map(|(name, value)| record::Header {
+        name: name.into(),
+        value,
     });
-    (prop::collection::vec(one, 0..5), prop::option::of(position()))
+    let one = (position(), prop::collection::vec(header, 0..3), blob()).prop_map(
+        |(at, headers, body)| record::SequencedRecord {
+            seq_num: at.seq_num,
+            timestamp: at.timestamp,
+            headers,
+            body,
+        },
+    );
+    (
+        prop::collection::vec(one, 0..5),
+        prop::option::of(position()),
+    )
         .prop_map(|(records, tail)| record::ReadBatch { records, tail })
 }
 
 fn their_position(p: record::StreamPosition) -> theirs::StreamPosition {
-    theirs::StreamPosition { seq_num: p.seq_num, timestamp: p.timestamp }
+    theirs::StreamPosition {
+        seq_num: p.seq_num,
+        timestamp: p.timestamp,
+    }
 }
 
 fn their_sequenced(r: &record::SequencedRecord) -> theirs::SequencedRecord {
@@ -99,7 +129,12 @@ fn their_sequenced(r: &record::SequencedRecord) -> theirs::SequencedRecord {
     theirs::SequencedRecord {
         seq_num: r.seq_num,
         timestamp: r.timestamp,
-        headers: headers.map(|h| theirs::Header { name: h.name.clone(), value: h.value.clone() }).collect(),
+        headers: headers
+            .map(|h| theirs::Header {
+                name: h.name.clone(),
+                value: h.value.clone(),
+            })
+            .collect(),
         body: r.body.clone(),
     }
 }
@@ -108,26 +143,42 @@ fn their_sequenced(r: &record::SequencedRecord) -> theirs::SequencedRecord {
 fn their_batch(batch: &record::ReadBatch) -> s2_common::stream::ReadBatch {
     let records = batch.records.iter().map(|r| {
         let headers = r.headers.iter();
-        let headers =
-            headers.map(|h| their_record::Header { name: h.name.clone(), value: h.value.clone() }).collect();
-        let record = their_record::Record::try_from_parts(headers, r.body.clone()).expect("no command");
-        let at = their_record::StreamPosition { seq_num: r.seq_num, timestamp: r.timestamp };
+        let headers = headers
+            .map(|h| their_record::Header {
+                name: h.name.clone(),
+                value: h.value.clone(),
+            })
+            .collect();
+        let record =
+            their_record::Record::try_from_parts(headers, r.body.clone()).expect("no command");
+        let at = their_record::StreamPosition {
+            seq_num: r.seq_num,
+            timestamp: r.timestamp,
+        };
         record.metered().sequenced(at)
     });
     let tail = batch.tail;
     s2_common::stream::ReadBatch {
         records: records.collect(),
-        tail: tail.map(|t| their_record::StreamPosition { seq_num: t.seq_num, timestamp: t.timestamp }),
+        tail: tail.map(|t| their_record::StreamPosition {
+            seq_num: t.seq_num,
+            timestamp: t.timestamp,
+        }),
     }
 }
 
 fn storage_class() -> impl Strategy<Value = Option<StorageClass>> {
-    prop::option::of(prop_oneof![Just(StorageClass::Standard), Just(StorageClass::Express)])
+    prop::option::of(prop_oneof![
+        Just(StorageClass::Standard),
+        Just(StorageClass::Express)
+    ])
 }
 
 fn stream_config() -> impl Strategy<Value = config::StreamConfigLayer> {
-    let retention =
-        prop_oneof![Just(RetentionPolicy::Infinite), (1..1_u64 << 40).prop_map(RetentionPolicy::Age)];
+    let retention = prop_oneof![
+        Just(RetentionPolicy::Infinite),
+        (1..1_u64 << 40).prop_map(RetentionPolicy::Age)
+    ];
     let mode = prop_oneof![
         Just(TimestampingMode::ClientPrefer),
         Just(TimestampingMode::ClientRequire),
@@ -140,15 +191,17 @@ fn stream_config() -> impl Strategy<Value = config::StreamConfigLayer> {
         any::<Option<bool>>(),
         any::<Option<u64>>(),
     )
-        .prop_map(|(storage_class, retention_policy, timestamping_mode, uncapped, min_age)| {
-            config::StreamConfigLayer {
-                storage_class,
-                retention_policy,
-                timestamping_mode,
-                timestamping_uncapped: uncapped,
-                delete_on_empty_min_age_secs: min_age,
-            }
-        })
+        .prop_map(
+            |(storage_class, retention_policy, timestamping_mode, uncapped, min_age)| {
+                config::StreamConfigLayer {
+                    storage_class,
+                    retention_policy,
+                    timestamping_mode,
+                    timestamping_uncapped: uncapped,
+                    delete_on_empty_min_age_secs: min_age,
+                }
+            },
+        )
 }
 
 fn basin_config() -> impl Strategy<Value = config::BasinConfig> {
@@ -301,7 +354,9 @@ fn official_patches_are_decoded() {
         })),
         delete_on_empty: Maybe::Specified(None),
     };
-    let patch: config::StreamConfigPatch = through_json::<StreamReconfiguration>(&clear).try_into().unwrap();
+    let patch: config::StreamConfigPatch = through_json::<StreamReconfiguration>(&clear)
+        .try_into()
+        .unwrap();
     assert_eq!(
         patch,
         config::StreamConfigPatch {
@@ -318,12 +373,17 @@ fn official_patches_are_decoded() {
         create_stream_on_append: Maybe::Specified(true),
         create_stream_on_read: Maybe::Unspecified,
     };
-    let read: config::BasinConfigPatch = through_json::<BasinReconfiguration>(&of_basin).try_into().unwrap();
+    let read: config::BasinConfigPatch = through_json::<BasinReconfiguration>(&of_basin)
+        .try_into()
+        .unwrap();
     assert_eq!(
         (read.default_stream_config, read.stream_cipher),
         (patch, config::Patch::Set(Cipher::Aegis256))
     );
-    assert_eq!((read.create_stream_on_append, read.create_stream_on_read), (Some(true), None));
+    assert_eq!(
+        (read.create_stream_on_append, read.create_stream_on_read),
+        (Some(true), None)
+    );
 }
 
 #[test]
@@ -333,24 +393,47 @@ fn official_clients_decode_basins_streams_and_locations() {
         created_at_ms: 1_700_000_000_123,
         deleted_at_ms: Some(1_700_000_001_000),
     };
-    let page = stream::Page { items: vec![basin], has_more: true };
-    let read: their_basin::ListBasinsResponse = through_json(&ListBasins::new(page, "aws:eu-west-1"));
+    let page = stream::Page {
+        items: vec![basin],
+        has_more: true,
+    };
+    let read: their_basin::ListBasinsResponse =
+        through_json(&ListBasins::new(page, "aws:eu-west-1"));
     assert!(read.has_more);
     assert_eq!(read.basins[0].name.as_ref(), "orders-eu");
-    assert_eq!(read.basins[0].location.as_ref().unwrap().as_ref(), "aws:eu-west-1");
+    assert_eq!(
+        read.basins[0].location.as_ref().unwrap().as_ref(),
+        "aws:eu-west-1"
+    );
     assert!(read.basins[0].deleted_at.unwrap() > read.basins[0].created_at);
 
-    let (name, cipher) = (StreamName::try_from("a/é").unwrap(), Some(Cipher::Aes256Gcm));
-    let one = stream::StreamInfo { name, created_at_ms: 5_000, cipher };
-    let page = stream::Page { items: vec![one], has_more: false };
+    let (name, cipher) = (
+        StreamName::try_from("a/é").unwrap(),
+        Some(Cipher::Aes256Gcm),
+    );
+    let one = stream::StreamInfo {
+        name,
+        created_at_ms: 5_000,
+        cipher,
+    };
+    let page = stream::Page {
+        items: vec![one],
+        has_more: false,
+    };
     let read: their_json::ListStreamsResponse = through_json(&ListStreams::from(page));
     assert_eq!(read.streams[0].name.as_ref(), "a/é");
     assert_eq!(read.streams[0].created_at.unix_timestamp(), 5);
     assert!(read.streams[0].deleted_at.is_none());
-    assert_eq!(read.streams[0].cipher, Some(their_config::EncryptionAlgorithm::Aes256Gcm));
+    assert_eq!(
+        read.streams[0].cipher,
+        Some(their_config::EncryptionAlgorithm::Aes256Gcm)
+    );
 
-    let read: TheirLocationInfo =
-        through_json(&LocationInfo::new("local", &StorageClass::ALL, StorageClass::Express));
+    let read: TheirLocationInfo = through_json(&LocationInfo::new(
+        "local",
+        &StorageClass::ALL,
+        StorageClass::Express,
+    ));
     assert_eq!((read.name.as_ref(), read.is_private), ("local", false));
     assert_eq!(read.default_storage_class.unwrap(), "express");
 }
@@ -387,7 +470,10 @@ fn error_codes_have_the_same_status_as_those_of_s2() {
             .unwrap_or_else(|_| panic!("{code:?}"));
         assert_eq!(theirs.status().as_u16(), code.status().as_u16(), "{code:?}");
     }
-    for error in [Error::SeqNumMismatch(7), Error::FencingTokenMismatch("t".to_owned())] {
+    for error in [
+        Error::SeqNumMismatch(7),
+        Error::FencingTokenMismatch("t".to_owned()),
+    ] {
         let body: Value = serde_json::from_slice(&error.body()).unwrap();
         let read: their_json::AppendConditionFailed = through_json(&body);
         assert_eq!(serde_json::to_value(read).unwrap(), body);

@@ -40,9 +40,15 @@ pub(crate) fn decode_append(body: Bytes) -> Result<record::AppendInput> {
     let malformed = |e| Error::new(Code::BadProto, format!("AppendInput: {e}"));
     let invalid = |Invalid(why)| Error::invalid(why);
     record::check_record_count(count_records(&body).map_err(malformed)?).map_err(invalid)?;
-    let AppendInput { records, match_seq_num, fencing_token } =
-        AppendInput::decode(body).map_err(malformed)?;
-    let fencing_token = fencing_token.map(record::FencingToken::new).transpose().map_err(invalid)?;
+    let AppendInput {
+        records,
+        match_seq_num,
+        fencing_token,
+    } = AppendInput::decode(body).map_err(malformed)?;
+    let fencing_token = fencing_token
+        .map(record::FencingToken::new)
+        .transpose()
+        .map_err(invalid)?;
     record::AppendInput::new(records, match_seq_num, fencing_token).map_err(invalid)
 }
 
@@ -59,8 +65,15 @@ fn count_records(mut input: &[u8]) -> std::result::Result<usize, DecodeError> {
 
 /// Encodes the response to an append.
 pub(crate) fn encode_ack(ack: record::AppendAck) -> Vec<u8> {
-    let record::AppendAck { start, end, tail, .. } = ack;
-    AppendAck { start: Some(start), end: Some(end), tail: Some(tail) }.encode_to_vec()
+    let record::AppendAck {
+        start, end, tail, ..
+    } = ack;
+    AppendAck {
+        start: Some(start),
+        end: Some(end),
+        tail: Some(tail),
+    }
+    .encode_to_vec()
 }
 
 /// Encodes the response to a read.
@@ -99,9 +112,15 @@ mod tests {
 
     #[test]
     fn an_append_round_trips() {
-        let header = record::Header { name: Bytes::from_static(b"k"), value: Bytes::from_static(&[0xff, 0]) };
-        let record =
-            Record { timestamp: Some(u64::MAX), headers: vec![header], body: Bytes::from_static(b"b") };
+        let header = record::Header {
+            name: Bytes::from_static(b"k"),
+            value: Bytes::from_static(&[0xff, 0]),
+        };
+        let record = Record {
+            timestamp: Some(u64::MAX),
+            headers: vec![header],
+            body: Bytes::from_static(b"b"),
+        };
         let sent = AppendInput {
             records: vec![record.clone(), Record::default()],
             match_seq_num: Some(u64::MAX),
@@ -120,16 +139,28 @@ mod tests {
             fencing_token: Some("t".repeat(37)),
             ..Default::default()
         };
-        assert_eq!(decode_append(long_token.encode_to_vec().into()).unwrap_err().status(), 422);
+        assert_eq!(
+            decode_append(long_token.encode_to_vec().into())
+                .unwrap_err()
+                .status(),
+            422
+        );
         assert_eq!(decode(&[]).unwrap_err().status(), 422);
-        assert_eq!(decode_append(Bytes::from([0x0a, 0x00].repeat(1_001))).unwrap_err().status(), 422);
+        assert_eq!(
+            decode_append(Bytes::from([0x0a, 0x00].repeat(1_001)))
+                .unwrap_err()
+                .status(),
+            422
+        );
         // A truncated message, a wrong wire type, a token that is not UTF-8, an integer without an end.
         for bad in [
             &[0x0a, 0x04, 0x1a, 0x02, 0x68][..],
             &[0x0a],
             &[0x08, 0x01],
             &[0x0a, 0x00, 0x1a, 0x01, 0xff],
-            &[0x10, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01],
+            &[
+                0x10, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01,
+            ],
             b"{\"records\":[{}]}",
         ] {
             let error = decode(bad).unwrap_err();
@@ -143,7 +174,10 @@ mod tests {
     #[test]
     fn an_acknowledgement_contains_all_positions_even_zeros() {
         let zero = StreamPosition::default();
-        let end = StreamPosition { seq_num: 1, timestamp: 0 };
+        let end = StreamPosition {
+            seq_num: 1,
+            timestamp: 0,
+        };
         let ack = encode_ack(record::AppendAck {
             start: zero,
             end,
@@ -162,10 +196,15 @@ mod tests {
             headers: vec![],
             body: Bytes::from_static(b"hi"),
         };
-        let batch = ReadBatch { records: vec![record], tail: Some(StreamPosition::default()) };
+        let batch = ReadBatch {
+            records: vec![record],
+            tail: Some(StreamPosition::default()),
+        };
         assert_eq!(
             encode_batch(&batch),
-            [0x0a, 0x08, 0x08, 0x01, 0x10, 0x02, 0x22, 0x02, 0x68, 0x69, 0x12, 0x00]
+            [
+                0x0a, 0x08, 0x08, 0x01, 0x10, 0x02, 0x22, 0x02, 0x68, 0x69, 0x12, 0x00
+            ]
         );
     }
 

@@ -38,7 +38,11 @@ struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl Text<'_> {
     /// Returns the bytes that the text stands for: a slice of `json` if possible.
-    fn decode(self, format: Format, json: &Bytes) -> std::result::Result<Bytes, base64::DecodeError> {
+    fn decode(
+        self,
+        format: Format,
+        json: &Bytes,
+    ) -> std::result::Result<Bytes, base64::DecodeError> {
         match (format, self.0) {
             (Format::Raw, Cow::Borrowed(text)) => Ok(json.slice_ref(text.as_bytes())),
             (Format::Raw, Cow::Owned(text)) => Ok(Bytes::from(text)),
@@ -49,10 +53,16 @@ impl Text<'_> {
 
 impl AppendRecord<'_> {
     fn decode(self, format: Format, json: &Bytes, index: usize) -> Result<record::Record> {
-        let Self { timestamp, headers, body } = self;
+        let Self {
+            timestamp,
+            headers,
+            body,
+        } = self;
         let decode = |text: Text<'_>, field: &str| {
             let decoded = text.decode(format, json);
-            decoded.map_err(|e| Error::invalid(format!("record {index}: the {field} is not base64: {e}")))
+            decoded.map_err(|e| {
+                Error::invalid(format!("record {index}: the {field} is not base64: {e}"))
+            })
         };
         let headers = headers.into_iter().map(|(name, value)| {
             Ok(record::Header {
@@ -70,7 +80,11 @@ impl AppendRecord<'_> {
 
 /// Parses the body of an append.
 pub(crate) fn append_input(json: &Bytes, format: Format) -> Result<record::AppendInput> {
-    let AppendInput { records, match_seq_num, fencing_token } = parse(json)?;
+    let AppendInput {
+        records,
+        match_seq_num,
+        fencing_token,
+    } = parse(json)?;
     let fencing_token = fencing_token
         .map(record::FencingToken::new)
         .transpose()
@@ -117,7 +131,15 @@ impl Serialize for Encoded<'_, [record::SequencedRecord]> {
 
 impl Serialize for Encoded<'_, record::SequencedRecord> {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let Self(format, record::SequencedRecord { seq_num, timestamp, headers, body }) = self;
+        let Self(
+            format,
+            record::SequencedRecord {
+                seq_num,
+                timestamp,
+                headers,
+                body,
+            },
+        ) = self;
         let mut object = serializer.serialize_struct("SequencedRecord", 4)?;
         object.serialize_field("seq_num", seq_num)?;
         object.serialize_field("timestamp", timestamp)?;
@@ -134,7 +156,11 @@ impl Serialize for Encoded<'_, record::SequencedRecord> {
 impl Serialize for Encoded<'_, [record::Header]> {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
         let encoded = |bytes| Encoded::<[u8]>(self.0, bytes);
-        serializer.collect_seq(self.1.iter().map(|header| (encoded(&header.name), encoded(&header.value))))
+        serializer.collect_seq(
+            self.1
+                .iter()
+                .map(|header| (encoded(&header.name), encoded(&header.value))),
+        )
     }
 }
 
@@ -165,15 +191,24 @@ mod tests {
         let base64 = r#"{"records":[{"headers":[["","dHJpbQ=="]],"body":"AAAAAAAAAP8="}],
             "match_seq_num":null,"fencing_token":null}"#;
         let input = append_input(&Bytes::from(base64), Format::Base64).unwrap();
-        assert_eq!(input.records()[0].command(), Ok(Some(record::Command::Trim(255))));
-        assert_eq!((input.match_seq_num, input.fencing_token.as_ref()), (None, None));
+        assert_eq!(
+            input.records()[0].command(),
+            Ok(Some(record::Command::Trim(255)))
+        );
+        assert_eq!(
+            (input.match_seq_num, input.fencing_token.as_ref()),
+            (None, None)
+        );
     }
 
     #[test]
     fn a_body_without_escapes_is_a_slice_of_the_request() {
         let json = Bytes::from(r#"{"records":[{"body":"plain"},{"body":"a\nb"}]}"#);
         let input = append_input(&json, Format::Raw).unwrap();
-        let is_slice = |index: usize| json.as_ptr_range().contains(&input.records()[index].body.as_ptr());
+        let is_slice = |index: usize| {
+            json.as_ptr_range()
+                .contains(&input.records()[index].body.as_ptr())
+        };
         assert_eq!((is_slice(0), is_slice(1)), (true, false));
     }
 
@@ -181,28 +216,57 @@ mod tests {
     fn an_invalid_append_is_rejected_with_400_or_422() {
         let many = |n: usize| format!(r#"{{"records":[{}]}}"#, vec!["{}"; n].join(","));
         let sized = |n: usize| format!(r#"{{"records":[{{"body":"{}"}}]}}"#, "x".repeat(n));
-        let token = |n: usize| format!(r#"{{"records":[{{}}],"fencing_token":"{}"}}"#, "x".repeat(n));
+        let token = |n: usize| {
+            format!(
+                r#"{{"records":[{{}}],"fencing_token":"{}"}}"#,
+                "x".repeat(n)
+            )
+        };
         for good in [many(1), many(1000), sized(1024 * 1024 - 8), token(36)] {
             assert!(append_input(&good.into(), Format::Raw).is_ok());
         }
         for (json, status, part) in [
             (r#"{"records":{}}"#.into(), 400, "`records`"),
             (r#"{"records":[[]]}"#.into(), 400, "`records[0]`"),
-            (r#"{"records":[{"headers":[["a","b","c"]]}]}"#.into(), 400, "records[0].headers[0]"),
-            (r#"{"records":[{}],"match_seq_num":18446744073709551616}"#.into(), 400, "`match_seq_num`"),
+            (
+                r#"{"records":[{"headers":[["a","b","c"]]}]}"#.into(),
+                400,
+                "records[0].headers[0]",
+            ),
+            (
+                r#"{"records":[{}],"match_seq_num":18446744073709551616}"#.into(),
+                400,
+                "`match_seq_num`",
+            ),
             (
                 r#"{"records":[{"text":"x"}]}"#.into(),
                 400,
                 "`records[0]`: unknown field `text`, expected one of",
             ),
-            (r#"{"records":[{"body":"x","timeStamp":1}]}"#.into(), 400, "did you mean `timestamp`?"),
-            (r#"{"records":[{}],"match_seqnum":1}"#.into(), 400, "did you mean `match_seq_num`?"),
+            (
+                r#"{"records":[{"body":"x","timeStamp":1}]}"#.into(),
+                400,
+                "did you mean `timestamp`?",
+            ),
+            (
+                r#"{"records":[{}],"match_seqnum":1}"#.into(),
+                400,
+                "did you mean `match_seq_num`?",
+            ),
             (token(37), 400, "`fencing_token`"),
             (many(0), 422, "1 to 1000 records"),
             (many(1001), 422, "1 to 1000 records"),
             (sized(1024 * 1024 - 7), 422, "metered bytes"),
-            (r#"{"records":[{"headers":[["","x"],["a","b"]]}]}"#.into(), 422, "command"),
-            (r#"{"records":[{"headers":[["","seal"]]}]}"#.into(), 422, "unknown command"),
+            (
+                r#"{"records":[{"headers":[["","x"],["a","b"]]}]}"#.into(),
+                422,
+                "command",
+            ),
+            (
+                r#"{"records":[{"headers":[["","seal"]]}]}"#.into(),
+                422,
+                "unknown command",
+            ),
         ] {
             let error = append_input(&json.clone().into(), Format::Raw).expect_err(part);
             assert_eq!(error.status(), status, "{part}");
@@ -211,13 +275,22 @@ mod tests {
         }
         for bad in ["aGk", "a-_=", "aGk=\n", "=", "aGl="] {
             let json = serde_json::json!({"records": [{"body": bad}]}).to_string();
-            assert_eq!(append_input(&json.into(), Format::Base64).expect_err(bad).status(), 422, "{bad}");
+            assert_eq!(
+                append_input(&json.into(), Format::Base64)
+                    .expect_err(bad)
+                    .status(),
+                422,
+                "{bad}"
+            );
         }
     }
 
     #[test]
     fn empty_headers_and_bodies_are_left_out_of_a_batch() {
-        let header = record::Header { name: Bytes::from_static(b"k"), value: Bytes::from_static(&[0xff]) };
+        let header = record::Header {
+            name: Bytes::from_static(b"k"),
+            value: Bytes::from_static(&[0xff]),
+        };
         let record = |seq_num, headers, body: &'static [u8]| record::SequencedRecord {
             seq_num,
             timestamp: 7,
@@ -230,9 +303,18 @@ mod tests {
                 record(1, vec![header], b"x\r\n\r\nevent: control\ndata:{}"),
                 record(u64::MAX, vec![], &[0xf0, 0x28, b'"']),
             ],
-            tail: Some(record::StreamPosition { seq_num: 3, timestamp: 7 }),
+            tail: Some(record::StreamPosition {
+                seq_num: 3,
+                timestamp: 7,
+            }),
         };
-        let encode = |format| serde_json::to_string(&ReadBatch { format, batch: &batch }).unwrap();
+        let encode = |format| {
+            serde_json::to_string(&ReadBatch {
+                format,
+                batch: &batch,
+            })
+            .unwrap()
+        };
         assert_eq!(
             encode(Format::Raw),
             concat!(
@@ -252,7 +334,11 @@ mod tests {
             )
         );
         let empty = record::ReadBatch::default();
-        let json = serde_json::to_string(&ReadBatch { format: Format::Raw, batch: &empty }).unwrap();
+        let json = serde_json::to_string(&ReadBatch {
+            format: Format::Raw,
+            batch: &empty,
+        })
+        .unwrap();
         assert_eq!(json, r#"{"records":[]}"#);
     }
 

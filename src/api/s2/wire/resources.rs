@@ -40,16 +40,34 @@ fn bad_name(field: &str, Invalid(why): &Invalid) -> Error {
 impl TryFrom<CreateBasin> for (BasinName, config::BasinConfig) {
     type Error = Error;
 
-    fn try_from(CreateBasin { basin, config, location: _ }: CreateBasin) -> Result<Self> {
+    fn try_from(
+        CreateBasin {
+            basin,
+            config,
+            location: _,
+        }: CreateBasin,
+    ) -> Result<Self> {
         let name = BasinName::try_from(basin.as_str()).map_err(|e| bad_name("basin", &e))?;
-        Ok((name, EnsureBasin { config, location: None }.try_into()?))
+        Ok((
+            name,
+            EnsureBasin {
+                config,
+                location: None,
+            }
+            .try_into()?,
+        ))
     }
 }
 
 impl TryFrom<EnsureBasin> for config::BasinConfig {
     type Error = Error;
 
-    fn try_from(EnsureBasin { config, location: _ }: EnsureBasin) -> Result<Self> {
+    fn try_from(
+        EnsureBasin {
+            config,
+            location: _,
+        }: EnsureBasin,
+    ) -> Result<Self> {
         let Object(config) = config.unwrap_or_default();
         config.try_into()
     }
@@ -78,14 +96,22 @@ pub(crate) struct BasinInfo {
 impl BasinInfo {
     /// All basins have the same location.
     pub(crate) fn new(info: stream::BasinInfo, location: &str) -> Self {
-        let stream::BasinInfo { name, created_at_ms, deleted_at_ms } = info;
+        let stream::BasinInfo {
+            name,
+            created_at_ms,
+            deleted_at_ms,
+        } = info;
         Self {
             name: name.as_str().to_owned(),
             location: location.to_owned(),
             created_at: rfc3339(created_at_ms),
             deleted_at: deleted_at_ms.map(rfc3339),
             // `deleted_at` replaces it, but older clients need it.
-            state: if deleted_at_ms.is_some() { "deleting" } else { "active" },
+            state: if deleted_at_ms.is_some() {
+                "deleting"
+            } else {
+                "active"
+            },
         }
     }
 }
@@ -100,7 +126,13 @@ pub(crate) struct StreamInfo {
 }
 
 impl From<stream::StreamInfo> for StreamInfo {
-    fn from(stream::StreamInfo { name, created_at_ms, cipher }: stream::StreamInfo) -> Self {
+    fn from(
+        stream::StreamInfo {
+            name,
+            created_at_ms,
+            cipher,
+        }: stream::StreamInfo,
+    ) -> Self {
         Self {
             name: name.as_str().to_owned(),
             created_at: rfc3339(created_at_ms),
@@ -122,7 +154,13 @@ impl ListBasins {
     /// All basins have the same location.
     pub(crate) fn new(page: stream::Page<stream::BasinInfo>, location: &str) -> Self {
         let stream::Page { items, has_more } = page;
-        Self { basins: items.into_iter().map(|info| BasinInfo::new(info, location)).collect(), has_more }
+        Self {
+            basins: items
+                .into_iter()
+                .map(|info| BasinInfo::new(info, location))
+                .collect(),
+            has_more,
+        }
     }
 }
 
@@ -144,7 +182,11 @@ impl<'a> LocationInfo<'a> {
         Self {
             name,
             is_private: false,
-            storage_classes: classes.iter().copied().map(config::StorageClass::as_str).collect(),
+            storage_classes: classes
+                .iter()
+                .copied()
+                .map(config::StorageClass::as_str)
+                .collect(),
             default_storage_class: default.as_str(),
         }
     }
@@ -159,7 +201,10 @@ pub(crate) struct ListStreams {
 
 impl From<stream::Page<stream::StreamInfo>> for ListStreams {
     fn from(stream::Page { items, has_more }: stream::Page<stream::StreamInfo>) -> Self {
-        Self { streams: items.into_iter().map(Into::into).collect(), has_more }
+        Self {
+            streams: items.into_iter().map(Into::into).collect(),
+            has_more,
+        }
     }
 }
 
@@ -173,21 +218,34 @@ mod tests {
         let read = |json: &str| -> Result<(BasinName, config::BasinConfig)> {
             parse::<CreateBasin>(json.as_bytes())?.try_into()
         };
-        let (name, config) = read(r#"{"basin":"orders-eu","config":null,"location":null}"#).unwrap();
+        let (name, config) =
+            read(r#"{"basin":"orders-eu","config":null,"location":null}"#).unwrap();
         assert_eq!(name.as_str(), "orders-eu");
         assert_eq!(config, config::BasinConfig::default());
         for (json, status, part) in [
             ("{}", 400, "missing field `basin`"),
-            (r#"{"basin":"orders-eu","retention_policy":{}}"#, 400, "it belongs in `config`"),
+            (
+                r#"{"basin":"orders-eu","retention_policy":{}}"#,
+                400,
+                "it belongs in `config`",
+            ),
             (
                 r#"{"basin":"orders-eu","config":{"create_stream_on_read":true,"retention_policy":{"infinite":{}}}}"#,
                 400,
                 "it belongs in `default_stream_config`",
             ),
             (r#"{"basin":null}"#, 400, "`basin`"),
-            (r#"{"basin":"short"}"#, 400, "`basin`: basin name must be 8 to 48"),
+            (
+                r#"{"basin":"short"}"#,
+                400,
+                "`basin`: basin name must be 8 to 48",
+            ),
             (r#"{"basin":"orders-eu","config":[]}"#, 400, "`config`"),
-            (r#"{"basin":"orders-eu","config":{"stream_cipher":"rot13"}}"#, 400, "config.stream_cipher"),
+            (
+                r#"{"basin":"orders-eu","config":{"stream_cipher":"rot13"}}"#,
+                400,
+                "config.stream_cipher",
+            ),
         ] {
             let error = read(json).expect_err(json);
             assert_eq!(error.status(), status, "{json}");
@@ -207,7 +265,10 @@ mod tests {
             (r#"{"stream":".."}"#, 400),
             (r#"{"stream":"a\u0000b"}"#, 400),
             (r#"{"stream":"\ud800"}"#, 400),
-            (r#"{"stream":"a","config":{"retention_policy":{"age":0}}}"#, 422),
+            (
+                r#"{"stream":"a","config":{"retention_policy":{"age":0}}}"#,
+                422,
+            ),
         ] {
             assert_eq!(read(json).expect_err(json).status(), status, "{json}");
         }
@@ -220,14 +281,24 @@ mod tests {
             created_at_ms: 0,
             deleted_at_ms: Some(1_000),
         };
-        let page = stream::Page { items: vec![basin], has_more: true };
+        let page = stream::Page {
+            items: vec![basin],
+            has_more: true,
+        };
         assert_eq!(
             serde_json::to_string(&ListBasins::new(page, "here")).unwrap(),
             r#"{"basins":[{"name":"orders-eu","location":"here","created_at":"1970-01-01T00:00:00Z","deleted_at":"1970-01-01T00:00:01Z","state":"deleting"}],"has_more":true}"#
         );
         let name = StreamName::try_from("a/b").unwrap();
-        let stream = stream::StreamInfo { name, created_at_ms: 0, cipher: Some(Cipher::Aegis256) };
-        let page = stream::Page { items: vec![stream], has_more: false };
+        let stream = stream::StreamInfo {
+            name,
+            created_at_ms: 0,
+            cipher: Some(Cipher::Aegis256),
+        };
+        let page = stream::Page {
+            items: vec![stream],
+            has_more: false,
+        };
         assert_eq!(
             serde_json::to_string(&ListStreams::from(page)).unwrap(),
             r#"{"streams":[{"name":"a/b","created_at":"1970-01-01T00:00:00Z","deleted_at":null,"cipher":"aegis-256"}],"has_more":false}"#

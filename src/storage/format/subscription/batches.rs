@@ -81,7 +81,12 @@ pub(crate) struct Parked {
 impl Parked {
     /// Expired events, of which nothing is left to copy. No stream reaches its sequence number.
     pub(crate) fn of_expired(count: u64, now_ms: u64) -> Self {
-        Self { seq_num: u64::MAX, at_ms: now_ms, is_due: false, expired: Some(count) }
+        Self {
+            seq_num: u64::MAX,
+            at_ms: now_ms,
+            is_due: false,
+            expired: Some(count),
+        }
     }
 }
 
@@ -111,7 +116,11 @@ impl Batches {
     /// Most events in the next batch.
     pub(crate) fn events_max(&self, batch_events: u64) -> u64 {
         let half = (self.suspects > 0).then(|| self.suspects.div_ceil(2));
-        self.limit.into_iter().chain(half).fold(batch_events, u64::min).max(1)
+        self.limit
+            .into_iter()
+            .chain(half)
+            .fold(batch_events, u64::min)
+            .max(1)
     }
 
     /// Records that the receiver has taken this many events.
@@ -123,24 +132,33 @@ impl Batches {
                 .map(|limit| limit + limit.div_ceil(8))
                 .filter(|limit| *limit < BATCH_RECORDS_MAX as u64);
         }
-        (self.suspects, self.failed, self.parked_in_a_row) = (self.suspects.saturating_sub(events), None, 0);
+        (self.suspects, self.failed, self.parked_in_a_row) =
+            (self.suspects.saturating_sub(events), None, 0);
     }
 
     /// Records a failure. Yields how often this batch was refused.
     pub(crate) fn fail(&mut self, batch: FailedBatch, cause: Cause) -> u32 {
         // A receiver that has just taken as many events fails for another reason. If it does so often, a limit would sink to one.
-        let is_known_size =
-            cause != Cause::Size && batch.events <= self.taken && (self.limit.is_some() || self.suspects > 0);
+        let is_known_size = cause != Cause::Size
+            && batch.events <= self.taken
+            && (self.limit.is_some() || self.suspects > 0);
         match cause {
             Cause::Outage => {}
             _ if is_known_size || batch.events <= 1 => self.limit = None,
             _ => (self.limit, self.taken) = (Some(batch.events.div_ceil(2)), 0),
         }
-        if matches!(cause, Cause::Content | Cause::Unclear) || cause == Cause::Size && batch.events == 1 {
+        if matches!(cause, Cause::Content | Cause::Unclear)
+            || cause == Cause::Size && batch.events == 1
+        {
             self.suspects = batch.events;
         }
-        let same = self.failed.take().filter(|last| last.is_repeated_by(&batch));
-        let refusals = same.map_or(0, |last| last.refusals).saturating_add(cause.may_be_event().into());
+        let same = self
+            .failed
+            .take()
+            .filter(|last| last.is_repeated_by(&batch));
+        let refusals = same
+            .map_or(0, |last| last.refusals)
+            .saturating_add(cause.may_be_event().into());
         self.failed = Some(FailedBatch { refusals, ..batch });
         refusals
     }
@@ -160,13 +178,17 @@ impl Batches {
 
     /// The event that has failed on its own, unless the receiver may just be unavailable.
     pub(crate) fn failing_event(&self) -> Option<&FailedBatch> {
-        self.failed.as_ref().filter(|failed| failed.events == 1 && failed.refusals > 0)
+        self.failed
+            .as_ref()
+            .filter(|failed| failed.events == 1 && failed.refusals > 0)
     }
 
     /// Position of the event to park now. A broken receiver refuses all events, so each one in a row needs twice the attempts.
     pub(crate) fn to_park(&self, park_after: u64) -> Option<u64> {
         let needed = park_after << self.parked_in_a_row.min(32);
-        let failed = self.failing_event().filter(|failed| u64::from(failed.refusals) >= needed)?;
+        let failed = self
+            .failing_event()
+            .filter(|failed| u64::from(failed.refusals) >= needed)?;
         (self.parked.len() < PARKED_MAX).then_some(failed.first)
     }
 
@@ -177,6 +199,9 @@ impl Batches {
 
     /// The first parked event that waits to be sent again.
     pub(crate) fn to_resend(&self) -> Option<(u64, Parked)> {
-        self.parked.iter().find(|(_, copy)| copy.is_due).map(|(position, copy)| (*position, *copy))
+        self.parked
+            .iter()
+            .find(|(_, copy)| copy.is_due)
+            .map(|(position, copy)| (*position, *copy))
     }
 }

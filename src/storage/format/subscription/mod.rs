@@ -79,9 +79,10 @@ pub(crate) struct SubscriptionKey(String);
 impl SubscriptionKey {
     pub(crate) fn new(container: &ContainerName, name: &SubscriptionName) -> Self {
         match container {
-            ContainerName::Basin(basin) => {
-                Self(format!("subscriptions/documents/{basin}/{}", name_key(name)))
-            }
+            ContainerName::Basin(basin) => Self(format!(
+                "subscriptions/documents/{basin}/{}",
+                name_key(name)
+            )),
             ContainerName::Bucket(_) => Self::durable(name),
         }
     }
@@ -100,12 +101,19 @@ pub(crate) struct Topic {
 
 impl Topic {
     pub(crate) fn feed(container: ContainerName) -> Self {
-        Self { container, stream: None }
+        Self {
+            container,
+            stream: None,
+        }
     }
 
     /// Folder of its entries.
     pub(crate) fn prefix(&self) -> String {
-        Entry::prefix(&self.container) + &self.stream.map(|hash| format!("{hash}/")).unwrap_or_default()
+        Entry::prefix(&self.container)
+            + &self
+                .stream
+                .map(|hash| format!("{hash}/"))
+                .unwrap_or_default()
     }
 }
 
@@ -125,11 +133,19 @@ impl Entry {
     }
 
     pub(crate) fn topic(&self) -> Topic {
-        Topic { container: self.container.clone(), stream: self.stream }
+        Topic {
+            container: self.container.clone(),
+            stream: self.stream,
+        }
     }
 
     pub(crate) fn key(&self) -> String {
-        format!("{}{}!{}", self.topic().prefix(), name_key(&self.name), self.incarnation)
+        format!(
+            "{}{}!{}",
+            self.topic().prefix(),
+            name_key(&self.name),
+            self.incarnation
+        )
     }
 
     pub(crate) fn parse(key: &str) -> Option<Self> {
@@ -225,10 +241,12 @@ impl Subscription {
     pub(crate) fn decode_any(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new(WHAT, why);
         let opened = frame::open_as(KIND, WHAT, bytes)?;
-        let proto = SubscriptionProto::decode(opened.payload).map_err(|e| damaged(&e.to_string()))?;
+        let proto =
+            SubscriptionProto::decode(opened.payload).map_err(|e| damaged(&e.to_string()))?;
         Ok(Self {
             header: DocumentHeader::from_proto(proto.header.as_ref(), opened.min_writer)?,
-            container: parse_container(&proto.container).ok_or_else(|| damaged("invalid basin or bucket"))?,
+            container: parse_container(&proto.container)
+                .ok_or_else(|| damaged("invalid basin or bucket"))?,
             name: SubscriptionName::try_from(&*proto.name).map_err(|e| damaged(&e.0))?,
             feed: Incarnation::from_slice(&proto.feed).ok_or_else(|| damaged("invalid feed"))?,
             stream: StreamHash::from_slice(&proto.stream),
@@ -253,8 +271,13 @@ impl Document for Subscription {
 
     /// Every delivery begins with a commit. So a release that does not know a setting cannot deliver without it.
     fn writer(&self) -> u8 {
-        let is_plain = self.settings.is_known_to_all_releases() && self.progress.batches.parked.is_empty();
-        if is_plain { self.header.writer() } else { frame::INDEXED_WRITER }
+        let is_plain =
+            self.settings.is_known_to_all_releases() && self.progress.batches.parked.is_empty();
+        if is_plain {
+            self.header.writer()
+        } else {
+            frame::INDEXED_WRITER
+        }
     }
 
     fn encode(&self) -> Bytes {
@@ -263,7 +286,10 @@ impl Document for Subscription {
             container: container_key(&self.container),
             name: self.name.to_string(),
             feed: self.feed.as_bytes().to_vec(),
-            stream: self.stream.map(|hash| hash.as_bytes().to_vec()).unwrap_or_default(),
+            stream: self
+                .stream
+                .map(|hash| hash.as_bytes().to_vec())
+                .unwrap_or_default(),
             created_at_ms: self.created_at_ms,
             settings: self.settings.clone(),
             progress: self.progress.clone(),
@@ -274,16 +300,22 @@ impl Document for Subscription {
     fn decode(bytes: &Bytes, id: &SubscriptionKey) -> Result<Self, Damaged> {
         let decoded = Self::decode_any(bytes)?;
         if decoded.entry().document() != *id {
-            return Err(Damaged::new(WHAT, format!("it belongs to subscription `{}`", decoded.name)));
+            return Err(Damaged::new(
+                WHAT,
+                format!("it belongs to subscription `{}`", decoded.name),
+            ));
         }
         Ok(decoded)
     }
 
     fn check_next(&self, next: &Self, (): &()) -> Result<(), String> {
         next.header.check_follows(&self.header)?;
-        let continues = next.feed == self.feed && next.progress.generation >= self.progress.generation;
+        let continues =
+            next.feed == self.feed && next.progress.generation >= self.progress.generation;
         if next.is_live_as(&self.entry()) && !continues {
-            return Err("a subscription keeps its feed, and its generation never decreases".to_owned());
+            return Err(
+                "a subscription keeps its feed, and its generation never decreases".to_owned(),
+            );
         }
         Ok(())
     }

@@ -45,7 +45,11 @@ pub(crate) struct Link {
 impl Link {
     /// A stream that is acknowledged up to this offset.
     fn at(offset: u64) -> Self {
-        Self { acked: offset, tail: offset, ..Self::default() }
+        Self {
+            acked: offset,
+            tail: offset,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn is_pending(&self) -> bool {
@@ -54,7 +58,9 @@ impl Link {
 
     fn acknowledge(&mut self, offset: u64, woken_ms: u64) {
         // Otherwise the offset may belong to an earlier incarnation.
-        let Some(woken_tail) = self.woken_tail else { return };
+        let Some(woken_tail) = self.woken_tail else {
+            return;
+        };
         self.acked = self.acked.max(offset.min(self.tail));
         if self.acked >= woken_tail {
             self.since_ms = self.since_ms.max(woken_ms);
@@ -137,18 +143,27 @@ pub(crate) struct Progress {
 impl Progress {
     /// Time since which the oldest message of a tracked stream waits.
     pub(crate) fn pending_since_ms(&self) -> Option<u64> {
-        self.links.values().filter(|link| link.is_pending()).map(|link| link.since_ms).min()
+        self.links
+            .values()
+            .filter(|link| link.is_pending())
+            .map(|link| link.since_ms)
+            .min()
     }
 
     /// The link of a stream; a new one begins at `offset`. `None` if there is no room.
     pub(crate) fn link(&mut self, stream: &str, offset: u64) -> Option<&mut Link> {
         if self.links.len() >= LINKS_KEPT && !self.links.contains_key(stream) {
-            self.links.retain(|_, link| link.is_named || link.is_pending());
+            self.links
+                .retain(|_, link| link.is_named || link.is_pending());
             if self.links.len() >= LINKS_MAX {
                 return None;
             }
         }
-        Some(self.links.entry(stream.to_owned()).or_insert_with(|| Link::at(offset)))
+        Some(
+            self.links
+                .entry(stream.to_owned())
+                .or_insert_with(|| Link::at(offset)),
+        )
     }
 
     /// Records the messages of an event. `None` if there is no room for their stream.
@@ -170,7 +185,13 @@ impl Progress {
     /// Forgets the offsets of a stream that was deleted.
     pub(crate) fn reset(&mut self, stream: &str) {
         if self.links.remove(stream).is_some_and(|link| link.is_named) {
-            self.links.insert(stream.to_owned(), Link { is_named: true, ..Link::at(0) });
+            self.links.insert(
+                stream.to_owned(),
+                Link {
+                    is_named: true,
+                    ..Link::at(0)
+                },
+            );
         }
     }
 
@@ -179,7 +200,10 @@ impl Progress {
         if count > 0 {
             self.expired_events += count;
             let message = format!("{count} events expired before the subscription reached them");
-            self.last_error = Some(Failure { at_ms: now_ms, message });
+            self.last_error = Some(Failure {
+                at_ms: now_ms,
+                message,
+            });
         }
     }
 
@@ -190,7 +214,12 @@ impl Progress {
         self.moves += 1;
         self.batches.end_search();
         self.links.retain(|_, link| link.is_named);
-        self.links.values_mut().for_each(|link| *link = Link { is_named: true, ..Link::at(link.tail) });
+        self.links.values_mut().for_each(|link| {
+            *link = Link {
+                is_named: true,
+                ..Link::at(link.tail)
+            }
+        });
     }
 
     /// Continues after the next event, which is skipped or parked.
@@ -206,17 +235,27 @@ impl Progress {
 
     /// Ends the wake if its lease is over.
     pub(crate) fn expire_lease(&mut self, now_ms: u64) {
-        if self.wake.as_ref().is_some_and(|wake| wake.phase() == Phase::Leased && wake.due_ms <= now_ms) {
+        if self
+            .wake
+            .as_ref()
+            .is_some_and(|wake| wake.phase() == Phase::Leased && wake.due_ms <= now_ms)
+        {
             self.wake = None;
             let message = "the lease ended before the worker reported `done`".to_owned();
-            self.last_error = Some(Failure { at_ms: now_ms, message });
+            self.last_error = Some(Failure {
+                at_ms: now_ms,
+                message,
+            });
         }
     }
 
     /// Starts the next generation, with the current tails.
     pub(crate) fn start_wake(&mut self, now_ms: u64) {
         self.generation += 1;
-        self.wake = Some(Wake { id: format!("w_{}", random_hex()), ..Wake::default() });
+        self.wake = Some(Wake {
+            id: format!("w_{}", random_hex()),
+            ..Wake::default()
+        });
         self.take_tails(now_ms);
     }
 
@@ -229,22 +268,34 @@ impl Progress {
 
     /// Starts an attempt, which others may repeat from `due_ms` on. A wake is repeated unchanged while it lists work.
     pub(crate) fn start_attempt(&mut self, now_ms: u64, due_ms: u64) {
-        if self.wake.is_none() || self.links.values().all(|link| link.woken_tail <= Some(link.acked)) {
+        if self.wake.is_none()
+            || self
+                .links
+                .values()
+                .all(|link| link.woken_tail <= Some(link.acked))
+        {
             self.start_wake(now_ms);
         }
-        self.wake.iter_mut().for_each(|wake| (wake.due_ms, wake.has_failed) = (due_ms, false));
+        self.wake
+            .iter_mut()
+            .for_each(|wake| (wake.due_ms, wake.has_failed) = (due_ms, false));
     }
 
     /// Records that an attempt has failed, and schedules the next.
     pub(crate) fn fail(&mut self, message: &str, now_ms: u64) {
         self.failures = self.failures.saturating_add(1);
-        self.last_error = Some(Failure { at_ms: now_ms, message: message.to_owned() });
+        self.last_error = Some(Failure {
+            at_ms: now_ms,
+            message: message.to_owned(),
+        });
         self.retry_at(now_ms + retry_pause_ms(self.failures));
     }
 
     /// Schedules the attempt after a failed one.
     pub(crate) fn retry_at(&mut self, due_ms: u64) {
-        self.wake.iter_mut().for_each(|wake| (wake.due_ms, wake.has_failed) = (due_ms, true));
+        self.wake
+            .iter_mut()
+            .for_each(|wake| (wake.due_ms, wake.has_failed) = (due_ms, true));
     }
 
     /// Records that the wake has arrived.
@@ -262,7 +313,9 @@ impl Progress {
         }
         self.take_tails(now_ms);
         self.enter(Phase::Leased, now_ms + lease_ms);
-        self.wake.iter_mut().for_each(|wake| wake.worker = worker.to_owned());
+        self.wake
+            .iter_mut()
+            .for_each(|wake| wake.worker = worker.to_owned());
     }
 
     /// Whether this wake is the current one.
@@ -280,7 +333,9 @@ impl Progress {
     /// Acknowledges the tails of the wake, and ends it.
     pub(crate) fn complete_wake(&mut self) {
         let woken_ms = self.wake.as_ref().map_or(0, |wake| wake.woken_ms);
-        self.links.values_mut().for_each(|link| link.acknowledge(link.woken_tail.unwrap_or(0), woken_ms));
+        self.links
+            .values_mut()
+            .for_each(|link| link.acknowledge(link.woken_tail.unwrap_or(0), woken_ms));
         self.end_wake();
     }
 

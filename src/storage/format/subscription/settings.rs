@@ -104,8 +104,18 @@ pub(crate) struct QueryItemProto {
 }
 
 impl From<QueryItem> for QueryItemProto {
-    fn from(QueryItem { types, tags, stream }: QueryItem) -> Self {
-        Self { types, tags, stream }
+    fn from(
+        QueryItem {
+            types,
+            tags,
+            stream,
+        }: QueryItem,
+    ) -> Self {
+        Self {
+            types,
+            tags,
+            stream,
+        }
     }
 }
 
@@ -123,12 +133,24 @@ impl Settings {
 
     /// Whether both come from the same request, which may have been sent to different servers.
     pub(crate) fn is_repeated_by(&self, other: &Self) -> bool {
-        *self == Self { callback_url: self.callback_url.clone(), ..other.clone() }
+        *self
+            == Self {
+                callback_url: self.callback_url.clone(),
+                ..other.clone()
+            }
     }
 
     /// The query that the records of the events must match.
     pub(crate) fn to_query(&self) -> Query {
-        let item = |QueryItemProto { types, tags, stream }| QueryItem { types, tags, stream };
+        let item = |QueryItemProto {
+                        types,
+                        tags,
+                        stream,
+                    }| QueryItem {
+            types,
+            tags,
+            stream,
+        };
         self.query.iter().cloned().map(item).collect()
     }
 
@@ -137,7 +159,8 @@ impl Settings {
         let query = self.to_query();
         move |(event, record)| {
             event.stream.as_str().starts_with(&self.prefix)
-                && (self.types.is_empty() || self.types.iter().any(|name| name == event.kind.as_str()))
+                && (self.types.is_empty()
+                    || self.types.iter().any(|name| name == event.kind.as_str()))
                 && (self.query.is_empty()
                     || Header::terms(&record.headers, Source::Feed)
                         .is_some_and(|terms| query.matches(&terms)))
@@ -146,6 +169,8 @@ impl Settings {
 
     /// Whether a stream matches the pattern.
     pub(crate) fn matches(&self, stream: &str) -> bool {
-        self.pattern.as_ref().is_some_and(|pattern| matches_pattern(pattern, stream))
+        self.pattern
+            .as_ref()
+            .is_some_and(|pattern| matches_pattern(pattern, stream))
     }
 }

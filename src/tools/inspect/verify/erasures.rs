@@ -6,7 +6,10 @@ use crate::store::Store;
 use crate::tools::inspect::verify::finding::{Damage, Verification};
 
 pub(super) async fn check_all(store: &dyn Store) -> Result<Verification, Error> {
-    let Listing { mut erasures, damaged } = StoredErasure::list_pending(store).await?;
+    let Listing {
+        mut erasures,
+        damaged,
+    } = StoredErasure::list_pending(store).await?;
     let mut checked = Verification::default();
     for key in damaged {
         let message = format!("object `{key}` is damaged, so erased records may stay or come back");
@@ -14,14 +17,24 @@ pub(super) async fn check_all(store: &dyn Store) -> Result<Verification, Error> 
     }
     // A listing can miss a marker that a sweep is just replacing.
     for _ in 0..2 {
-        drop_scheduled(store, &mut erasures).await.map_err(Error::Store)?;
+        drop_scheduled(store, &mut erasures)
+            .await
+            .map_err(Error::Store)?;
     }
     for StoredErasure { key, doc, .. } in erasures {
-        if StoredErasure::load(store, &key).await?.is_some_and(|now| now.doc == doc) {
-            let message =
-                format!("the erasure `{key}` has no due marker, so no sweep removes its last bytes");
+        if StoredErasure::load(store, &key)
+            .await?
+            .is_some_and(|now| now.doc == doc)
+        {
+            let message = format!(
+                "the erasure `{key}` has no due marker, so no sweep removes its last bytes"
+            );
             let (container, stream) = (doc.container(), doc.own().identity().name);
-            checked.report((Some(&container), Some(&stream)), Damage::Erasure(key), [message]);
+            checked.report(
+                (Some(&container), Some(&stream)),
+                Damage::Erasure(key),
+                [message],
+            );
         }
     }
     Ok(checked)

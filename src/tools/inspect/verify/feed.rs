@@ -27,20 +27,28 @@ impl FeedCheck {
             .header()
             .feed_link()
             .filter(|link| link.state == FeedState::Active && container.is_open())?;
-        Some(Self { link: Box::new(link.clone()), events: container.identity(&link.config.name) })
+        Some(Self {
+            link: Box::new(link.clone()),
+            events: container.identity(&link.config.name),
+        })
     }
 
     /// Checks that the stream with the events exists. As long as it is listed, it is checked like any other.
     pub(super) async fn check_exists(&self, store: &dyn Store) -> Checked {
         let entries = key::catalog_name(self.events.container, &self.events.name);
-        if !list_all(store, entries).await.map_err(Error::Store)?.is_empty() {
+        if !list_all(store, entries)
+            .await
+            .map_err(Error::Store)?
+            .is_empty()
+        {
             return Ok(None);
         }
         match load::<Manifest>(store, &self.events).await {
             Ok(Some(found)) if found.doc.header.is_live() => Ok(None),
             Ok(_) => {
                 let message = "the feed has lost its events".to_owned();
-                self.if_still_active(store, Damage::Feed(self.link.clone()), message).await
+                self.if_still_active(store, Damage::Feed(self.link.clone()), message)
+                    .await
             }
             Err(error) if error.is_damaged() => Ok(None),
             Err(error) => Err(error),
@@ -62,35 +70,58 @@ impl FeedCheck {
             return Ok(None);
         }
         let damage = Damage::Member(identity.clone(), feed.clone());
-        let Some(member) = live.header.membership().filter(|member| member.feed == *feed) else {
-            return self.if_still_active(store, damage, "the stream is not in the feed".to_owned()).await;
+        let Some(member) = live
+            .header
+            .membership()
+            .filter(|member| member.feed == *feed)
+        else {
+            return self
+                .if_still_active(store, damage, "the stream is not in the feed".to_owned())
+                .await;
         };
-        let Some(marker) = member.marker else { return Ok(None) };
+        let Some(marker) = member.marker else {
+            return Ok(None);
+        };
         let key = Marked::Stream(live.hash, marker).key(feed.id);
         if store.get(&key).await.map_err(Error::Store)?.is_some()
-            || load::<Manifest>(store, identity).await?.and_then(|now| now.doc.header.membership()?.marker)
+            || load::<Manifest>(store, identity)
+                .await?
+                .and_then(|now| now.doc.header.membership()?.marker)
                 != Some(marker)
         {
             return Ok(None);
         }
-        self.if_still_active(store, damage, format!("object `{key}` is missing, so the feed lacks changes"))
-            .await
+        self.if_still_active(
+            store,
+            damage,
+            format!("object `{key}` is missing, so the feed lacks changes"),
+        )
+        .await
     }
 
     /// The events after the checkpoint must be there. It is loaded after them, and never goes back.
     async fn check_checkpoint(&self, store: &dyn Store, events: &Manifest) -> Checked {
         let id = &self.link.feed.id;
-        let end =
-            load::<Checkpoint>(store, id).await.map(|found| found.map_or(0, |found| found.doc.collected.end));
+        let end = load::<Checkpoint>(store, id)
+            .await
+            .map(|found| found.map_or(0, |found| found.doc.collected.end));
         let message = match end {
             Ok(end) if end.max(self.link.first_seq_num) >= events.first_held() => return Ok(None),
             Ok(_) => {
-                format!("object `{}` is missing or outdated, so the feed cannot go on", Checkpoint::key(id))
+                format!(
+                    "object `{}` is missing or outdated, so the feed cannot go on",
+                    Checkpoint::key(id)
+                )
             }
             Err(error) if error.is_damaged() => describe(&error),
             Err(error) => return Err(error),
         };
-        self.if_still_active(store, Damage::Checkpoint(self.events.clone(), self.link.clone()), message).await
+        self.if_still_active(
+            store,
+            Damage::Checkpoint(self.events.clone(), self.link.clone()),
+            message,
+        )
+        .await
     }
 
     /// The removal of a feed looks like each of these problems.

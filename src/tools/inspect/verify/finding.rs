@@ -105,7 +105,12 @@ impl Problem {
             Some(ContainerName::Bucket(name)) => (None, Some(name.to_string())),
             None => (None, None),
         };
-        Self { basin, bucket, stream, message }
+        Self {
+            basin,
+            bucket,
+            stream,
+            message,
+        }
     }
 }
 
@@ -143,7 +148,10 @@ impl fmt::Display for Verification {
             0 => "no problems".to_owned(),
             number => count(number as u64, "problem"),
         };
-        writeln!(f, "Checked {streams} with {objects} and {records}: found {problems}.")
+        writeln!(
+            f,
+            "Checked {streams} with {objects} and {records}: found {problems}."
+        )
     }
 }
 
@@ -165,7 +173,11 @@ impl Verification {
 
     /// Adds damage that is no problem.
     pub(super) fn note(&mut self, (container, stream): Subject<'_>, message: String) {
-        self.notes.push(Problem::new(container, stream.map(ToString::to_string), message));
+        self.notes.push(Problem::new(
+            container,
+            stream.map(ToString::to_string),
+            message,
+        ));
     }
 
     /// Adds the result for another part of the store.

@@ -28,17 +28,23 @@ struct Checked {
 }
 
 /// Verifies all journals and, if the keys of all manifests are known, that each of their streams has one.
-pub(super) async fn check_all(store: &dyn Store, manifests: Option<&Keys>) -> Result<Verification, Error> {
+pub(super) async fn check_all(
+    store: &dyn Store,
+    manifests: Option<&Keys>,
+) -> Result<Verification, Error> {
     let read = move |id| async move { (id, survey(store, id).await) };
-    let mut surveys =
-        stream::iter(journal_survey::ids(store).await?).map(read).buffered(READS_AT_ONCE).boxed();
+    let mut surveys = stream::iter(journal_survey::ids(store).await?)
+        .map(read)
+        .buffered(READS_AT_ONCE)
+        .boxed();
     let (mut done, mut unknown) = (Verification::default(), BTreeSet::new());
     let mut with_streams = Vec::new();
     while let Some((id, survey)) = surveys.next().await {
         match survey {
             Ok(survey) => {
                 done.report((None, None), Damage::Journal(id), problems(id, &survey));
-                let is_unknown = |hash: &_| manifests.is_some_and(|all| !all.contains(&key::manifest(hash)));
+                let is_unknown =
+                    |hash: &_| manifests.is_some_and(|all| !all.contains(&key::manifest(hash)));
                 with_streams.extend(survey.newest.values().max().map(|last| (id, *last)));
                 unknown.extend(survey.newest.into_keys().filter(is_unknown));
             }
@@ -47,11 +53,16 @@ pub(super) async fn check_all(store: &dyn Store, manifests: Option<&Keys>) -> Re
     }
     // They may have been created meanwhile.
     let load = move |hash| async move { (hash, store.get(&key::manifest(&hash)).await) };
-    let mut loads = stream::iter(unknown).map(load).buffered(STREAMS_AT_ONCE).boxed();
+    let mut loads = stream::iter(unknown)
+        .map(load)
+        .buffered(STREAMS_AT_ONCE)
+        .boxed();
     while let Some((hash, found)) = loads.next().await {
         if found.map_err(Error::Store)?.is_none() {
-            let message =
-                format!("manifest `{}` is missing, although a journal names it", key::manifest(&hash));
+            let message = format!(
+                "manifest `{}` is missing, although a journal names it",
+                key::manifest(&hash)
+            );
             done.report((None, None), Damage::StrayManifest(hash), [message]);
         }
     }
@@ -73,8 +84,12 @@ async fn check_markers(
         let scheduled = BTreeSet::from_iter(journal_survey::scheduled(store, u64::MAX).await?);
         journals.retain(|(id, _)| !scheduled.contains(id));
     }
-    let read = move |(id, last)| async move { (id, journal_survey::has_records(store, id, last).await) };
-    let mut reads = stream::iter(journals).map(read).buffered(READS_AT_ONCE).boxed();
+    let read =
+        move |(id, last)| async move { (id, journal_survey::has_records(store, id, last).await) };
+    let mut reads = stream::iter(journals)
+        .map(read)
+        .buffered(READS_AT_ONCE)
+        .boxed();
     while let Some((id, has_records)) = reads.next().await {
         if has_records? {
             let message = format!(
@@ -89,12 +104,17 @@ async fn check_markers(
 
 impl Journals {
     /// Why a stream in a journal may lack records. Readers look for that only now and then.
-    pub(super) async fn loss(&self, store: &dyn Store, at: Attachment) -> Result<Option<String>, Error> {
+    pub(super) async fn loss(
+        &self,
+        store: &dyn Store,
+        at: Attachment,
+    ) -> Result<Option<String>, Error> {
         let cell = self.0.lock().entry(at.journal).or_default().clone();
         let check = move || async move {
-            survey(store, at.journal)
-                .await
-                .map(|of| Checked { first_lost: of.lost.first().map(|lost| lost.start), end: of.end })
+            survey(store, at.journal).await.map(|of| Checked {
+                first_lost: of.lost.first().map(|lost| lost.start),
+                end: of.end,
+            })
         };
         let Checked { first_lost, end } = cell.get_or_try_init(check).await?;
         Ok(first_lost
@@ -115,16 +135,29 @@ async fn survey(store: &dyn Store, id: Incarnation) -> Result<Survey, Error> {
 }
 
 fn problems(id: Incarnation, survey: &Survey) -> Vec<String> {
-    let flipped =
-        survey.damaged.iter().filter(|number| !survey.lost.iter().any(|lost| lost.contains(number)));
-    let flipped = flipped
-        .map(|number| format!("journal entry `{}` has a flipped bit", key::journal_entry(id, *number)));
-    let index = (!survey.has_index)
-        .then(|| format!("journal index `{}` is damaged or missing", key::journal_index(id)));
+    let flipped = survey
+        .damaged
+        .iter()
+        .filter(|number| !survey.lost.iter().any(|lost| lost.contains(number)));
+    let flipped = flipped.map(|number| {
+        format!(
+            "journal entry `{}` has a flipped bit",
+            key::journal_entry(id, *number)
+        )
+    });
+    let index = (!survey.has_index).then(|| {
+        format!(
+            "journal index `{}` is damaged or missing",
+            key::journal_index(id)
+        )
+    });
     let loss = survey.lost.first().map(|first| lost(id, first.start));
     loss.into_iter().chain(flipped).chain(index).collect()
 }
 
 fn lost(id: Incarnation, number: u64) -> String {
-    format!("journal entry `{}` is damaged or missing", key::journal_entry(id, number))
+    format!(
+        "journal entry `{}` is damaged or missing",
+        key::journal_entry(id, number)
+    )
 }

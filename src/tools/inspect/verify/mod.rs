@@ -102,9 +102,22 @@ pub(crate) fn verify<'a>(
             }
             markers.sort();
         }
-        let (journals, memory) = (Journals::default(), Semaphore::new(objects::READ_BYTES_MAX as usize));
-        let shared = Arc::new(Shared { engine: engine.clone(), journals, markers, memory, progress });
-        let mut run = Run { shared, manifests: Keys::default(), done: Verification::default() };
+        let (journals, memory) = (
+            Journals::default(),
+            Semaphore::new(objects::READ_BYTES_MAX as usize),
+        );
+        let shared = Arc::new(Shared {
+            engine: engine.clone(),
+            journals,
+            markers,
+            memory,
+            progress,
+        });
+        let mut run = Run {
+            shared,
+            manifests: Keys::default(),
+            done: Verification::default(),
+        };
         match container {
             Some(container) => run.check_container(container, stream).await?,
             None => run.check_store().await?,
@@ -139,42 +152,66 @@ impl Run {
             let identity = stream.identity();
             self.manifests.push(&key::manifest(&identity.hash()));
             let version = walk::load_stream(&shared.engine, &identity).await;
-            let found = FoundStream { identity, entries: Vec::new(), version };
+            let found = FoundStream {
+                identity,
+                entries: Vec::new(),
+                version,
+            };
             // They do not count as streams of the store.
             let checked = StreamCheck::run(shared.clone(), None, None, found).await;
-            self.done.add(Verification { streams: 0, objects: 0, records: 0, ..checked });
+            self.done.add(Verification {
+                streams: 0,
+                objects: 0,
+                records: 0,
+                ..checked
+            });
         }
         if has_read_catalogs {
-            self.done.add(unlisted::find(shared.store(), &mut self.manifests).await?);
+            self.done
+                .add(unlisted::find(shared.store(), &mut self.manifests).await?);
         }
-        self.done
-            .add(journals::check_all(shared.store(), has_read_catalogs.then_some(&self.manifests)).await?);
+        self.done.add(
+            journals::check_all(shared.store(), has_read_catalogs.then_some(&self.manifests))
+                .await?,
+        );
         self.done.add(erasures::check_all(shared.store()).await?);
         Ok(())
     }
 
-    async fn check_container(&mut self, name: &ContainerName, stream: Option<&StreamName>) -> Result<()> {
+    async fn check_container(
+        &mut self,
+        name: &ContainerName,
+        stream: Option<&StreamName>,
+    ) -> Result<()> {
         let container = match Container::load(self.shared.store(), name).await {
             Ok(Some(found)) if found.header().state != State::Tombstone => found,
             Ok(_) => return Err(Error::ContainerNotFound(name.clone())),
             Err(error) => {
-                let damage =
-                    if error.is_damaged() { Damage::Container(name.clone()) } else { Damage::Unchecked };
-                self.done.report((Some(name), None), damage, [describe(&error)]);
+                let damage = if error.is_damaged() {
+                    Damage::Container(name.clone())
+                } else {
+                    Damage::Unchecked
+                };
+                self.done
+                    .report((Some(name), None), damage, [describe(&error)]);
                 return Ok(());
             }
         };
-        if let Some(feed) =
-            FeedCheck::of(&container).filter(|feed| stream.is_none_or(|only| *only == feed.events.name))
+        if let Some(feed) = FeedCheck::of(&container)
+            .filter(|feed| stream.is_none_or(|only| *only == feed.events.name))
             && let Some((damage, message)) = feed.check_exists(self.shared.store()).await?
         {
-            self.done.report((Some(name), Some(&feed.events.name)), damage, [message]);
+            self.done
+                .report((Some(name), Some(&feed.events.name)), damage, [message]);
             if stream.is_some() {
                 return Ok(());
             }
         }
         match stream {
-            Some(stream) => self.check_streams(&container, Names::Only(stream.clone())).await,
+            Some(stream) => {
+                self.check_streams(&container, Names::Only(stream.clone()))
+                    .await
+            }
             None if container.is_open() => {
                 self.check_basin_entry(&container).await?;
                 self.check_streams(&container, Names::All).await
@@ -183,29 +220,48 @@ impl Run {
         }
     }
 
-    async fn check_basin_entry(&mut self, container: &Container) -> std::result::Result<(), storage::Error> {
-        let Container::Basin(basin) = container else { return Ok(()) };
+    async fn check_basin_entry(
+        &mut self,
+        container: &Container,
+    ) -> std::result::Result<(), storage::Error> {
+        let Container::Basin(basin) = container else {
+            return Ok(());
+        };
         let (store, name) = (self.shared.store(), container.name());
-        if walk::objects(store, &key::basin_entries(&basin.name), None).try_next().await?.is_none()
+        if walk::objects(store, &key::basin_entries(&basin.name), None)
+            .try_next()
+            .await?
+            .is_none()
             && Container::load(store, &name).await?.as_ref() == Some(container)
         {
             let damage = Damage::UnlistedBasin(basin.name.clone(), basin.header.incarnation);
-            let message = "it has no entry in the list of basins; the sweeper adds one within a day";
-            self.done.report((Some(&name), None), damage, [message.to_owned()]);
+            let message =
+                "it has no entry in the list of basins; the sweeper adds one within a day";
+            self.done
+                .report((Some(&name), None), damage, [message.to_owned()]);
         }
         Ok(())
     }
 
     async fn check_streams(&mut self, container: &Container, names: Names) -> Result<()> {
-        let (Self { shared, manifests, done }, name) = (self, container.name());
+        let (
+            Self {
+                shared,
+                manifests,
+                done,
+            },
+            name,
+        ) = (self, container.name());
         let check = |found: Found| match found {
             Found::Stream(found) => {
                 manifests.push(&key::manifest(&found.identity.hash()));
-                let is_absent =
-                    matches!(&found.version, Ok(of) if of.iter().all(|of| !of.doc.header.is_live()));
+                let is_absent = matches!(&found.version, Ok(of) if of.iter().all(|of| !of.doc.header.is_live()));
                 if is_absent && found.entries.is_empty() {
-                    return std::future::ready(Err(Error::StreamNotFound(name.clone(), found.identity.name)))
-                        .boxed();
+                    return std::future::ready(Err(Error::StreamNotFound(
+                        name.clone(),
+                        found.identity.name,
+                    )))
+                    .boxed();
                 }
                 walk::spawned(StreamCheck::run(
                     shared.clone(),

@@ -37,22 +37,33 @@ pub(super) struct Read {
 
 impl<'a> ObjectCheck<'a> {
     pub(super) fn new(shared: &'a Shared) -> Self {
-        Self { shared, intact: HashSet::new(), failed: HashSet::new() }
+        Self {
+            shared,
+            intact: HashSet::new(),
+            failed: HashSet::new(),
+        }
     }
 
     /// Reads a version. `None` if an object fails for the first time, because a sweeper may have replaced it.
     pub(super) async fn read(&mut self, manifest: &Manifest) -> store::Result<Option<Read>> {
         let mut read = Read::default();
         // The oldest is the last.
-        let mut open: Vec<Ref> = manifest.levels.iter().flat_map(|refs| refs.iter().rev()).copied().collect();
+        let mut open: Vec<Ref> = manifest
+            .levels
+            .iter()
+            .flat_map(|refs| refs.iter().rev())
+            .copied()
+            .collect();
         let mut previous: Option<Ref> = None;
         while !open.is_empty() {
             let mut chunks = Vec::new();
             while let Some(r) = open.pop_if(|r| matches!(r.target, Target::Chunk { .. })) {
-                let is_later =
-                    |of: Ref| of.last_timestamp > r.last_timestamp || of.last_arrival_ms > r.first_arrival_ms;
+                let is_later = |of: Ref| {
+                    of.last_timestamp > r.last_timestamp || of.last_arrival_ms > r.first_arrival_ms
+                };
                 if previous.replace(r).is_some_and(is_later) {
-                    read.inconsistent.push(format!("times decrease at record {}", r.base_seq));
+                    read.inconsistent
+                        .push(format!("times decrease at record {}", r.base_seq));
                 }
                 chunks.push(r);
             }
@@ -64,7 +75,12 @@ impl<'a> ObjectCheck<'a> {
                 Err(problem) => read.damaged.push((r.id, problem)),
             }
         }
-        let side_objects = manifest.log.durable.iter().flat_map(|durable| durable.objects()).collect();
+        let side_objects = manifest
+            .log
+            .durable
+            .iter()
+            .flat_map(|durable| durable.objects())
+            .collect();
         self.read_chunks(manifest, side_objects, &mut read).await?;
         check_inline_records(manifest, &mut read);
         let failed_before = self.failed.len();
@@ -80,10 +96,20 @@ impl<'a> ObjectCheck<'a> {
     ) -> store::Result<()> {
         read.objects += chunks.len() as u64;
         read.records += chunks.iter().map(|r| r.count).sum::<u64>();
-        let unread: Vec<_> = chunks.into_iter().filter(|r| !self.intact.contains(&r.id)).collect();
+        let unread: Vec<_> = chunks
+            .into_iter()
+            .filter(|r| !self.intact.contains(&r.id))
+            .collect();
         let shared = self.shared;
-        let check = move |r| async move { read_object(shared, manifest, r).await.map(|found| (r, found)) };
-        let mut checks = stream::iter(unread).map(check).buffered(CHUNKS_AT_ONCE).boxed();
+        let check = move |r| async move {
+            read_object(shared, manifest, r)
+                .await
+                .map(|found| (r, found))
+        };
+        let mut checks = stream::iter(unread)
+            .map(check)
+            .buffered(CHUNKS_AT_ONCE)
+            .boxed();
         while let Some((r, found)) = checks.try_next().await? {
             if let Err(problem) = found {
                 read.records -= r.count;
@@ -102,7 +128,9 @@ async fn read_object(
     manifest: &Manifest,
     r: Ref,
 ) -> store::Result<Result<Vec<Ref>, String>> {
-    let bytes = u32::try_from(r.chunk_bytes()).unwrap_or(u32::MAX).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+    let bytes = u32::try_from(r.chunk_bytes())
+        .unwrap_or(u32::MAX)
+        .clamp(READ_BYTES_MIN, READ_BYTES_MAX);
     let _memory = shared.memory.acquire_many(bytes).await;
     let incarnation = manifest.header.incarnation;
     let key = r.key(&manifest.hash, incarnation);
@@ -121,7 +149,11 @@ async fn read_object(
 
 fn check_chunk(object: &Bytes, r: &Ref, incarnation: Incarnation) -> Result<(), String> {
     if object.len() as u64 != r.chunk_bytes() {
-        return Err(format!("it has {} bytes instead of {}", object.len(), r.chunk_bytes()));
+        return Err(format!(
+            "it has {} bytes instead of {}",
+            object.len(),
+            r.chunk_bytes()
+        ));
     }
     let (mut last, mut is_sorted) = (r.timestamp_floor, true);
     let read = read_records(object, r, incarnation, |_, record| {
@@ -132,7 +164,10 @@ fn check_chunk(object: &Bytes, r: &Ref, incarnation: Incarnation) -> Result<(), 
         Err(damaged) => Err(damaged.to_string()),
         Ok(()) if !is_sorted => Err("timestamps decrease".to_owned()),
         Ok(()) if last == r.last_timestamp => Ok(()),
-        Ok(()) => Err(format!("it ends with timestamp {last} instead of {}", r.last_timestamp)),
+        Ok(()) => Err(format!(
+            "it ends with timestamp {last} instead of {}",
+            r.last_timestamp
+        )),
     }
 }
 
@@ -141,7 +176,9 @@ fn check_inline_records(manifest: &Manifest, read: &mut Read) {
     for commit in &manifest.tail.0 {
         match decode_run(&commit.run, commit.count) {
             Ok(_) => read.records += commit.count,
-            Err(error) => read.inconsistent.push(format!("the records from {at} in the manifest: {error}")),
+            Err(error) => read
+                .inconsistent
+                .push(format!("the records from {at} in the manifest: {error}")),
         }
         at += commit.count;
     }

@@ -37,17 +37,32 @@ impl StreamCheck<'_> {
         shared: Arc<Shared>,
         container: Option<ContainerName>,
         feed: Option<FeedCheck>,
-        FoundStream { identity, entries, version }: FoundStream,
+        FoundStream {
+            identity,
+            entries,
+            version,
+        }: FoundStream,
     ) -> BoxFuture<'static, Verification> {
         Box::pin(async move {
-            let done = Verification { streams: 1, ..Verification::default() };
-            let mut check = StreamCheck { shared: &shared, container, feed, identity: &identity, done };
+            let done = Verification {
+                streams: 1,
+                ..Verification::default()
+            };
+            let mut check = StreamCheck {
+                shared: &shared,
+                container,
+                feed,
+                identity: &identity,
+                done,
+            };
             if let Err(error) = async { check.check(version?, &entries).await }.await {
                 match check.cause(&error).await {
                     Some(damage) => check.report(damage, [describe(&error)]),
                     None => {
-                        check
-                            .report(Damage::Unchecked, [format!("it was not checked: {}", describe(&error))]);
+                        check.report(
+                            Damage::Unchecked,
+                            [format!("it was not checked: {}", describe(&error))],
+                        );
                     }
                 }
             }
@@ -56,12 +71,18 @@ impl StreamCheck<'_> {
     }
 
     fn report(&mut self, damage: Damage, messages: impl IntoIterator<Item = String>) {
-        self.done.report((self.container.as_ref(), Some(&self.identity.name)), damage, messages);
+        self.done.report(
+            (self.container.as_ref(), Some(&self.identity.name)),
+            damage,
+            messages,
+        );
     }
 
     /// The damage that keeps the stream from being loaded.
     async fn cause(&self, error: &Error) -> Option<Damage> {
-        let Error::Storage(error) = error else { return None };
+        let Error::Storage(error) = error else {
+            return None;
+        };
         let identity = self.identity.clone();
         match &**error {
             storage::Error::Store(error) if is_lost(error) => Some(Damage::Manifest(identity)),
@@ -69,14 +90,20 @@ impl StreamCheck<'_> {
                 Some(Damage::Manifest(identity))
             }
             storage::Error::Damaged { .. } => {
-                let stored = load::<Manifest>(self.shared.store(), &identity).await.ok()??;
+                let stored = load::<Manifest>(self.shared.store(), &identity)
+                    .await
+                    .ok()??;
                 Some(Damage::Attached(identity, stored.doc.journal?))
             }
             _ => None,
         }
     }
 
-    async fn check(&mut self, version: Option<Arc<ManifestVersion>>, entries: &[CatalogEntry]) -> Result<()> {
+    async fn check(
+        &mut self,
+        version: Option<Arc<ManifestVersion>>,
+        entries: &[CatalogEntry],
+    ) -> Result<()> {
         let (store, identity) = (self.shared.store(), self.identity);
         let live = version.filter(|version| version.doc.header.is_live());
         let incarnation = live.as_ref().map(|live| live.doc.header.incarnation);
@@ -84,7 +111,10 @@ impl StreamCheck<'_> {
             if Some(entry.incarnation) != incarnation
                 && let Some(lost) = LostStream::find(store, identity, entry.incarnation).await?
             {
-                self.report(Damage::LostManifest(identity.clone(), entry.clone()), [lost.to_string()]);
+                self.report(
+                    Damage::LostManifest(identity.clone(), entry.clone()),
+                    [lost.to_string()],
+                );
             }
         }
         let Some(live) = live else {
@@ -92,14 +122,20 @@ impl StreamCheck<'_> {
                 && self.stays_without_stream(entry).await?
             {
                 let message = "the stream is listed but does not exist; unless a restore completes it, a later sweep removes it from the list";
-                self.report(Damage::LostManifest(identity.clone(), entry.clone()), [message.to_owned()]);
+                self.report(
+                    Damage::LostManifest(identity.clone(), entry.clone()),
+                    [message.to_owned()],
+                );
             }
             return Ok(());
         };
-        let has_entry =
-            self.container.is_none() || entries.iter().any(|of| Some(of.incarnation) == incarnation);
+        let has_entry = self.container.is_none()
+            || entries.iter().any(|of| Some(of.incarnation) == incarnation);
         if !has_entry && is_unlisted(store, identity, live.doc.header.incarnation).await? {
-            self.report(Damage::UnlistedStream(identity.clone()), ["the stream is not listed".to_owned()]);
+            self.report(
+                Damage::UnlistedStream(identity.clone()),
+                ["the stream is not listed".to_owned()],
+            );
         }
         if let Some(at) = live.doc.journal
             && let Some(loss) = self.shared.journals.loss(store, at).await?
@@ -113,7 +149,11 @@ impl StreamCheck<'_> {
         {
             self.report(damage, [message]);
         }
-        if live.doc.has_marker() { self.check_marker(&live.doc.due).await } else { Ok(()) }
+        if live.doc.has_marker() {
+            self.check_marker(&live.doc.due).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether a catalog entry without a stream remains when creations and deletions have had their time.
@@ -121,14 +161,23 @@ impl StreamCheck<'_> {
         let key = key::catalog_entry(self.identity.container, entry);
         for pause_ms in PAUSES_MS {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            let header = load::<Manifest>(self.shared.store(), self.identity).await?.map(|of| of.doc.header);
+            let header = load::<Manifest>(self.shared.store(), self.identity)
+                .await?
+                .map(|of| of.doc.header);
             if header.as_ref().is_some_and(|of| of.is_live())
                 || self.shared.store().get(&key).await?.is_none()
             {
                 return Ok(false);
             }
-            let age_ms = self.shared.engine.clock().now_ms().saturating_sub(entry.created_at_ms);
-            if age_ms > CREATION_MS_MAX && header.is_none_or(|of| of.incarnation != entry.incarnation) {
+            let age_ms = self
+                .shared
+                .engine
+                .clock()
+                .now_ms()
+                .saturating_sub(entry.created_at_ms);
+            if age_ms > CREATION_MS_MAX
+                && header.is_none_or(|of| of.incarnation != entry.incarnation)
+            {
                 break;
             }
         }
@@ -155,25 +204,42 @@ impl StreamCheck<'_> {
                     return Ok(());
                 }
             }
-            let Some(current) = self.reload().await? else { return Ok(()) };
+            let Some(current) = self.reload().await? else {
+                return Ok(());
+            };
             version = current;
         }
-        Err(Error::Overloaded("the stream is being rewritten faster than it can be read"))
+        Err(Error::Overloaded(
+            "the stream is being rewritten faster than it can be read",
+        ))
     }
 
     /// Compares the segments with the records of a version. `None` if that needs a newer version.
     async fn check_event_index(&mut self, manifest: &Manifest) -> Result<Option<()>> {
-        let Some(index) = manifest.header.event_index() else { return Ok(Some(())) };
+        let Some(index) = manifest.header.event_index() else {
+            return Ok(Some(()));
+        };
         let (shared, identity) = (self.shared, self.identity);
         let _memory = shared.memory.acquire_many(INDEX_BYTES).await;
-        let faults = match Box::pin(StreamIndex(&shared.engine.stream(identity)).verify(manifest)).await {
-            Err(Error::Missing(_)) => return Ok(None),
-            faults => faults?,
-        };
+        let faults =
+            match Box::pin(StreamIndex(&shared.engine.stream(identity)).verify(manifest)).await {
+                Err(Error::Missing(_)) => return Ok(None),
+                faults => faults?,
+            };
         // A segment that was built after a later trim lacks records of this version.
-        let basis = |of: &Manifest| (of.header.event_index().map(|index| index.id), of.first_held());
-        if faults.iter().any(|fault| matches!(fault, SegmentFault::Wrong { .. }))
-            && self.reload().await?.is_none_or(|current| basis(&current.doc) != basis(manifest))
+        let basis = |of: &Manifest| {
+            (
+                of.header.event_index().map(|index| index.id),
+                of.first_held(),
+            )
+        };
+        if faults
+            .iter()
+            .any(|fault| matches!(fault, SegmentFault::Wrong { .. }))
+            && self
+                .reload()
+                .await?
+                .is_none_or(|current| basis(&current.doc) != basis(manifest))
         {
             return Ok(None);
         }
@@ -209,8 +275,14 @@ impl StreamCheck<'_> {
     }
 
     async fn check_marker(&mut self, due: &str) -> Result<()> {
-        let exists = self.shared.markers.contains(due) || self.shared.store().get(due).await?.is_some();
-        if !exists && self.reload().await?.is_some_and(|current| current.doc.due == due) {
+        let exists =
+            self.shared.markers.contains(due) || self.shared.store().get(due).await?.is_some();
+        if !exists
+            && self
+                .reload()
+                .await?
+                .is_some_and(|current| current.doc.due == due)
+        {
             let message = format!("object `{due}` is missing, so the stream is never swept");
             self.report(Damage::Marker(self.identity.clone()), [message]);
         }

@@ -55,7 +55,11 @@ pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verifi
                 done.report((None, None), Damage::StrayManifest(hash), [message]);
             }
             Err(Error::Store(error)) if is_lost(&error) => {
-                done.report((None, None), Damage::StrayManifest(hash), [describe(&error)]);
+                done.report(
+                    (None, None),
+                    Damage::StrayManifest(hash),
+                    [describe(&error)],
+                );
             }
             Err(error) => done.report((None, None), Damage::Unchecked, [describe(&error)]),
         }
@@ -64,11 +68,20 @@ pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verifi
     checked.1.append(&mut others.1);
     checked.sort();
     // A container exists before the manifests of its streams, and ends after them.
-    let known = if one_per_container.is_empty() { None } else { incarnations(store).await? };
-    one_per_container.retain(|container, _| known.as_ref().is_some_and(|known| !known.contains(container)));
+    let known = if one_per_container.is_empty() {
+        None
+    } else {
+        incarnations(store).await?
+    };
+    one_per_container.retain(|container, _| {
+        known
+            .as_ref()
+            .is_some_and(|known| !known.contains(container))
+    });
     for (container, (key, identity, incarnation)) in one_per_container {
         if is_live(store, &identity, incarnation).await? {
-            let message = format!("manifest `{key}` exists, but the record of its basin or bucket was lost");
+            let message =
+                format!("manifest `{key}` exists, but the record of its basin or bucket was lost");
             done.report(
                 (None, Some(&identity.name)),
                 Damage::LostContainer(identity.kind, container),
@@ -81,14 +94,21 @@ pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verifi
 
 async fn read(store: &dyn Store, hash: StreamHash) -> Result<Unchecked> {
     let key = key::manifest(&hash);
-    let Some(object) = store.get(&key).await.map_err(Error::Store)? else { return Ok(Unchecked::Deleted) };
-    let Manifest { identity, header, .. } =
-        Manifest::decode_any(&object.bytes).map_err(|e| Error::damaged(key, e))?;
-    let Some(identity) = identity.filter(|_| header.is_live()) else { return Ok(Unchecked::Deleted) };
-    Ok(match is_unlisted(store, &identity, header.incarnation).await? {
-        true => Unchecked::Unlisted(identity),
-        false => Unchecked::Listed(identity, header.incarnation),
-    })
+    let Some(object) = store.get(&key).await.map_err(Error::Store)? else {
+        return Ok(Unchecked::Deleted);
+    };
+    let Manifest {
+        identity, header, ..
+    } = Manifest::decode_any(&object.bytes).map_err(|e| Error::damaged(key, e))?;
+    let Some(identity) = identity.filter(|_| header.is_live()) else {
+        return Ok(Unchecked::Deleted);
+    };
+    Ok(
+        match is_unlisted(store, &identity, header.incarnation).await? {
+            true => Unchecked::Unlisted(identity),
+            false => Unchecked::Listed(identity, header.incarnation),
+        },
+    )
 }
 
 /// Whether an incarnation that was live before this call lacks its catalog entry. A damaged entry is a problem of its own.
@@ -97,27 +117,38 @@ pub(super) async fn is_unlisted(
     identity: &Identity,
     incarnation: Incarnation,
 ) -> Result<bool> {
-    let listed =
-        list_all(store, key::catalog_name(identity.container, &identity.name)).await.map_err(Error::Store)?;
+    let listed = list_all(store, key::catalog_name(identity.container, &identity.name))
+        .await
+        .map_err(Error::Store)?;
     let is_other = |key: &str| {
         key::parse_catalog_entry(identity.container, key)
             .is_some_and(|entry| entry.incarnation != incarnation)
     };
-    Ok(listed.iter().all(|listed| is_other(&listed.key)) && is_live(store, identity, incarnation).await?)
+    Ok(listed.iter().all(|listed| is_other(&listed.key))
+        && is_live(store, identity, incarnation).await?)
 }
 
 async fn is_live(store: &dyn Store, identity: &Identity, incarnation: Incarnation) -> Result<bool> {
-    let header = load::<Manifest>(store, identity).await?.map(|found| found.doc.header);
+    let header = load::<Manifest>(store, identity)
+        .await?
+        .map(|found| found.doc.header);
     Ok(header.is_some_and(|header| header.is_live() && header.incarnation == incarnation))
 }
 
 /// Incarnations of all basins and buckets; `None` if one of them is unknown.
 async fn incarnations(store: &dyn Store) -> Result<Option<HashSet<Incarnation>>> {
     let load = move |name| async move { Container::load(store, &name).await };
-    let loads =
-        futures::stream::iter(Container::names(store).await?).map(load).buffered(STREAMS_AT_ONCE).boxed();
+    let loads = futures::stream::iter(Container::names(store).await?)
+        .map(load)
+        .buffered(STREAMS_AT_ONCE)
+        .boxed();
     match loads.try_collect::<Vec<_>>().await {
-        Ok(all) => Ok(Some(all.iter().flatten().map(|found| found.header().incarnation).collect())),
+        Ok(all) => Ok(Some(
+            all.iter()
+                .flatten()
+                .map(|found| found.header().incarnation)
+                .collect(),
+        )),
         Err(error) if error.is_damaged() => Ok(None),
         Err(error) => Err(error),
     }

@@ -38,19 +38,27 @@ pub(super) struct Audit {
 }
 
 pub(super) fn inspector(store: Arc<dyn Store>) -> Inspector {
-    Inspector::new(Arc::new(Placement::new(store)), StoreRecord::new(Incarnation::fresh(), 0, None))
+    Inspector::new(
+        Arc::new(Placement::new(store)),
+        StoreRecord::new(Incarnation::fresh(), 0, None),
+    )
 }
 
 impl Audit {
     pub(super) fn new(network: &Network) -> Self {
-        Self { store: read_only(&network.store), plan: network.plan.clone(), generations: BTreeMap::new() }
+        Self {
+            store: read_only(&network.store),
+            plan: network.plan.clone(),
+            generations: BTreeMap::new(),
+        }
     }
 
     /// The records of each stream; `None` if it cannot be read.
     pub(super) fn streams(&self, now_ms: u64) -> Vec<Option<Marks>> {
         simulated_time::run(async {
             let clock = Clock::manual(START_MS + now_ms);
-            let service = Service::new(self.store.clone(), clock, self.plan.options(Role::Function));
+            let service =
+                Service::new(self.store.clone(), clock, self.plan.options(Role::Function));
             let streams = 0..self.plan.streams.len();
             futures::future::join_all(streams.map(|stream| self.read(&service, stream))).await
         })
@@ -62,7 +70,9 @@ impl Audit {
         if self.plan.streams[stream].is_durable() {
             let target = crate::simulation::durable::target(&self.plan, stream);
             let mut reader = match service.snapshot(&target).await {
-                Err(StreamNotFound(_) | BucketNotFound(_) | DeletedWithForks(_)) => return Some(Marks::new()),
+                Err(StreamNotFound(_) | BucketNotFound(_) | DeletedWithForks(_)) => {
+                    return Some(Marks::new());
+                }
                 found => found.ok()?.1,
             };
             while !reader.is_at_tail() {
@@ -74,14 +84,27 @@ impl Audit {
                 records => records.ok()?,
             };
         }
-        Some(records.iter().filter_map(mark).filter(|mark| *mark != COMMAND).collect())
+        Some(
+            records
+                .iter()
+                .filter_map(mark)
+                .filter(|mark| *mark != COMMAND)
+                .collect(),
+        )
     }
 
     /// For each problem that `leat inspect --verify` finds, the stream that it names.
     pub(super) fn problems(&self) -> Vec<Option<String>> {
         simulated_time::run(async {
-            let verified = inspector(self.store.clone()).verify(None, None).await.expect("in memory");
-            verified.problems.into_iter().map(|problem| problem.stream).collect()
+            let verified = inspector(self.store.clone())
+                .verify(None, None)
+                .await
+                .expect("in memory");
+            verified
+                .problems
+                .into_iter()
+                .map(|problem| problem.stream)
+                .collect()
         })
     }
 
@@ -92,24 +115,38 @@ impl Audit {
 
     /// The records that can be restored from each complete generation.
     pub(super) fn generations(&mut self) -> BTreeMap<String, Marks> {
-        let objects: BTreeSet<_> = BACKUP.iter().flat_map(|prefix| keys(&self.store, prefix)).collect();
-        self.generations.retain(|_, restorable| restorable.objects.is_subset(&objects));
+        let objects: BTreeSet<_> = BACKUP
+            .iter()
+            .flat_map(|prefix| keys(&self.store, prefix))
+            .collect();
+        self.generations
+            .retain(|_, restorable| restorable.objects.is_subset(&objects));
         simulated_time::run(async {
-            let mut all = Backup::new(self.store.clone()).list().await.expect("in memory").generations;
+            let mut all = Backup::new(self.store.clone())
+                .list()
+                .await
+                .expect("in memory")
+                .generations;
             all.retain(|generation| generation.finished_at.is_some());
-            self.generations.retain(|name, _| all.iter().any(|generation| generation.started_at == *name));
+            self.generations
+                .retain(|name, _| all.iter().any(|generation| generation.started_at == *name));
             for name in all.into_iter().map(|generation| generation.started_at) {
                 if !self.generations.contains_key(&name) {
-                    self.generations.insert(name.clone(), self.restore(&name).await);
+                    self.generations
+                        .insert(name.clone(), self.restore(&name).await);
                 }
             }
         });
-        self.generations.iter().map(|(name, restorable)| (name.clone(), restorable.records.clone())).collect()
+        self.generations
+            .iter()
+            .map(|(name, restorable)| (name.clone(), restorable.records.clone()))
+            .collect()
     }
 
     /// Forgets the results that depend on an object which has changed.
     pub(super) fn forget(&mut self, key: &str) {
-        self.generations.retain(|_, restorable| !restorable.objects.contains(key));
+        self.generations
+            .retain(|_, restorable| !restorable.objects.contains(key));
     }
 
     async fn restore(&self, name: &str) -> Restorable {
@@ -118,9 +155,14 @@ impl Audit {
         let store = memory();
         let mut options = self.plan.options(Role::Function);
         options.engine.has_express_store = false;
-        let target = Service::new(store.clone(), Clock::manual(at_ms.expect("a time")), options);
-        if let Ok(restore) =
-            Backup::new(Arc::new(source.clone())).restore(&target, Selection::Store, at_ms).await
+        let target = Service::new(
+            store.clone(),
+            Clock::manual(at_ms.expect("a time")),
+            options,
+        );
+        if let Ok(restore) = Backup::new(Arc::new(source.clone()))
+            .restore(&target, Selection::Store, at_ms)
+            .await
         {
             // A damaged generation gives a part.
             drop(restore.run(Expired::Keep, Mode::Apply).await);
@@ -136,6 +178,9 @@ impl Audit {
         }
         let stored = keys(&self.store, BACKUP[1]);
         let read = source.log().into_iter().map(|(_, key)| key);
-        Restorable { records, objects: read.filter(|key| stored.contains(key)).collect() }
+        Restorable {
+            records,
+            objects: read.filter(|key| stored.contains(key)).collect(),
+        }
     }
 }

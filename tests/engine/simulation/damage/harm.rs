@@ -38,11 +38,23 @@ pub(super) enum Harm {
 
 impl Harm {
     /// Chooses among the objects that have not been `harmed`.
-    pub(super) fn choose(store: &Arc<dyn Store>, is_in_backup: bool, harmed: &[String]) -> Option<Self> {
-        let prefixes =
-            if is_in_backup { vec![BACKUP[0], BACKUP[1], BACKUP[1], BACKUP[1]] } else { IN_STORE.to_vec() };
-        let mut choices: Vec<_> = prefixes.into_iter().map(|prefix| keys(store, prefix)).collect();
-        choices.iter_mut().for_each(|keys| keys.retain(|key| !harmed.contains(key)));
+    pub(super) fn choose(
+        store: &Arc<dyn Store>,
+        is_in_backup: bool,
+        harmed: &[String],
+    ) -> Option<Self> {
+        let prefixes = if is_in_backup {
+            vec![BACKUP[0], BACKUP[1], BACKUP[1], BACKUP[1]]
+        } else {
+            IN_STORE.to_vec()
+        };
+        let mut choices: Vec<_> = prefixes
+            .into_iter()
+            .map(|prefix| keys(store, prefix))
+            .collect();
+        choices
+            .iter_mut()
+            .for_each(|keys| keys.retain(|key| !harmed.contains(key)));
         choices.retain(|keys| !keys.is_empty());
         let key = (!choices.is_empty()).then(|| pick(&pick(&choices)))?;
         Some(match key.rsplit_once('/') {
@@ -74,13 +86,21 @@ impl Harm {
         let Some((prefix, _)) = key.rsplit_once('/').filter(|_| self.removes("journal/")) else {
             return false;
         };
-        let journal = prefix.rsplit('/').next().and_then(Incarnation::parse).expect("an id");
+        let journal = prefix
+            .rsplit('/')
+            .next()
+            .and_then(Incarnation::parse)
+            .expect("an id");
         let has_records = |later: &String| {
             let number = u64::from_str_radix(later.rsplit('/').next()?, 16).ok()?;
-            let entry = load::<Entry>(&**store, &EntryId { journal, number }).now_or_never()?.ok()??;
+            let entry = load::<Entry>(&**store, &EntryId { journal, number })
+                .now_or_never()?
+                .ok()??;
             matches!(entry.doc.content, Content::Append(_)).then_some(())
         };
-        !keys(store, prefix).iter().any(|later| later > key && has_records(later).is_some())
+        !keys(store, prefix)
+            .iter()
+            .any(|later| later > key && has_records(later).is_some())
     }
 
     pub(super) fn apply(&self, store: &Arc<dyn Store>) {

@@ -70,9 +70,18 @@ impl Operations {
         let is_express = site.plan.has_express_store && !one_in(4);
         site.trace(format_args!(
             "! the {} is unmounted",
-            if is_express { "express store" } else { "backup" }
+            if is_express {
+                "express store"
+            } else {
+                "backup"
+            }
         ));
-        if is_express { &self.express } else { &self.backup }.set(false);
+        if is_express {
+            &self.express
+        } else {
+            &self.backup
+        }
+        .set(false);
         if is_express && one_in(2) {
             self.start(site, site.any_process(), Command::Repair);
             self.wait(site);
@@ -85,7 +94,12 @@ impl Operations {
     }
 
     /// Starts a command. It may go on beside the next calls, or be interrupted.
-    pub(in crate::simulation) fn command(&mut self, site: &mut Site, process: usize, command: Command) {
+    pub(in crate::simulation) fn command(
+        &mut self,
+        site: &mut Site,
+        process: usize,
+        command: Command,
+    ) {
         if one_in(3) {
             self.mount_all();
         }
@@ -108,12 +122,22 @@ impl Operations {
         let stream = fastrand::usize(site.plan.busy_streams());
         if one_in(4) && site.world.frozen_ms(process) == 0 {
             let client = site.client(process);
-            site.spawn(process, async move { Job::Call(Request::Delete).run(&client, stream).await });
+            site.spawn(process, async move {
+                Job::Call(Request::Delete).run(&client, stream).await
+            });
             site.advance(2 * SECOND);
         }
         let generations: Vec<_> = self.audit.generations().into_keys().collect();
         let generation = (!generations.is_empty() && one_in(3)).then(|| pick(&generations));
-        self.command(site, process, Command::Restore { stream, with_container: one_in(4), generation });
+        self.command(
+            site,
+            process,
+            Command::Restore {
+                stream,
+                with_container: one_in(4),
+                generation,
+            },
+        );
     }
 
     fn start(&mut self, site: &mut Site, process: usize, command: Command) {
@@ -122,7 +146,11 @@ impl Operations {
         }
         // The name of a generation is its start.
         site.advance(1);
-        let saved = if site.plan.has_damage() { self.check_backup(site) } else { Marks::new() };
+        let saved = if site.plan.has_damage() {
+            self.check_backup(site)
+        } else {
+            Marks::new()
+        };
         let client = site.client(process);
         let process = &site.world.processes[process];
         site.trace(format_args!("{} > {command:?}", process.host.name));
@@ -134,8 +162,15 @@ impl Operations {
             backup: self.backup.clone(),
         };
         // A repair is not `Send`, and all processes share this thread.
-        let report = process.runtime.spawn(SendWrapper::new(operator.run(command.clone())));
-        self.running.push(Running { command, report, harms: self.harmed.len(), saved });
+        let report = process
+            .runtime
+            .spawn(SendWrapper::new(operator.run(command.clone())));
+        self.running.push(Running {
+            command,
+            report,
+            harms: self.harmed.len(),
+            saved,
+        });
     }
 
     pub(in crate::simulation) fn complete(&mut self, site: &mut Site, command: Command) {
@@ -156,14 +191,25 @@ impl Operations {
 
     pub(in crate::simulation) fn check_finished(&mut self, site: &mut Site) {
         if self.is_pruning() {
-            let late_ms = if site.plan.faults.is_empty() { MINUTE } else { LATE_MS_MAX };
+            let late_ms = if site.plan.faults.is_empty() {
+                MINUTE
+            } else {
+                LATE_MS_MAX
+            };
             self.prunes_until_ms = site.world.now_ms + late_ms;
         }
-        while let Some(index) = self.running.iter().position(|running| running.report.is_finished()) {
+        while let Some(index) = self
+            .running
+            .iter()
+            .position(|running| running.report.is_finished())
+        {
             let mut running = self.running.remove(index);
             // Otherwise the command was interrupted, or its process has crashed.
             if let Ok(report) = (&mut running.report).now_or_never().expect("finished") {
-                site.trace(format_args!("< {:?}: {} {}", running.command, report.is_success, report.text));
+                site.trace(format_args!(
+                    "< {:?}: {} {}",
+                    running.command, report.is_success, report.text
+                ));
                 self.check_report(site, &running, &report);
             } else if matches!(running.command, Command::Repair) && self.has_removals {
                 // The operator has read its plan, which may ask for a restart.
@@ -173,7 +219,9 @@ impl Operations {
     }
 
     fn is_pruning(&self) -> bool {
-        self.running.iter().any(|running| matches!(running.command, Command::Prune { .. }))
+        self.running
+            .iter()
+            .any(|running| matches!(running.command, Command::Prune { .. }))
     }
 
     fn restart_all(&mut self, site: &mut Site) {
@@ -183,7 +231,9 @@ impl Operations {
 
     pub(in crate::simulation) fn harm_store(&mut self, site: &mut Site) {
         let store = site.world.network.store.clone();
-        let Some(harm) = Harm::choose(&store, false, &self.harmed) else { return };
+        let Some(harm) = Harm::choose(&store, false, &self.harmed) else {
+            return;
+        };
         site.suffer(Soundness::Damaged);
         let before = self.check_store(site);
         let leaves_no_trace = harm.shortens_journal(&store);
@@ -191,22 +241,29 @@ impl Operations {
         if matches!(harm, Harm::Removed(_)) {
             site.ledger.lock().distrust_all();
         }
-        self.has_stale_servers |= ["manifest/", "basins/", "buckets/"].iter().any(|part| harm.removes(part));
+        self.has_stale_servers |= ["manifest/", "basins/", "buckets/"]
+            .iter()
+            .any(|part| harm.removes(part));
         if leaves_no_trace || harm.keys().len() > 1 {
             // Nobody can find out at which entry the server of the journal is.
             self.restart_all(site);
         }
-        let records =
-            |streams: Vec<Option<Marks>>| streams.into_iter().flatten().flatten().collect::<Marks>();
+        let records = |streams: Vec<Option<Marks>>| {
+            streams.into_iter().flatten().flatten().collect::<Marks>()
+        };
         let lost = &records(before) - &records(self.audit.streams(site.world.now_ms));
         // An earlier removal may have taken the traces of this one.
         if !lost.is_empty() && !leaves_no_trace && !self.has_removals {
             let problems = self.audit.problems();
             let is_found = |mark: &u32| {
                 let stream = format!("s{}", site.ledger.lock().sent[mark].stream);
-                problems.contains(&Some(stream)) || !problems.is_empty() && !harm.removes("journal/")
+                problems.contains(&Some(stream))
+                    || !problems.is_empty() && !harm.removes("journal/")
             };
-            assert!(lost.iter().all(is_found), "a verification misses the loss of {lost:?}");
+            assert!(
+                lost.iter().all(is_found),
+                "a verification misses the loss of {lost:?}"
+            );
         }
         self.has_removals |= matches!(harm, Harm::Removed(_));
         if one_in(3) && harm.removes("manifest/") {
@@ -221,9 +278,17 @@ impl Operations {
         }
         if one_in(2) {
             // Then there are two copies of each record.
-            self.complete(site, Command::Backup { copies: Copies::Everything, pack_bytes: 100_000 });
+            self.complete(
+                site,
+                Command::Backup {
+                    copies: Copies::Everything,
+                    pack_bytes: 100_000,
+                },
+            );
         }
-        let Some(harm) = Harm::choose(&site.world.network.store, true, &self.harmed) else { return };
+        let Some(harm) = Harm::choose(&site.world.network.store, true, &self.harmed) else {
+            return;
+        };
         site.suffer(Soundness::Damaged);
         self.check_backup(site);
         self.apply(site, &harm);
@@ -232,7 +297,11 @@ impl Operations {
             site.ledger.lock().saved.retain(|mark| left.contains(mark));
         }
         if one_in(2) {
-            self.command(site, site.any_process(), Command::Prune { keep_ms: Some(0) });
+            self.command(
+                site,
+                site.any_process(),
+                Command::Prune { keep_ms: Some(0) },
+            );
         }
     }
 
@@ -249,13 +318,18 @@ impl Operations {
         let saved = {
             let mut ledger = site.ledger.lock();
             // A chunk can also have records that were refused.
-            let is_acknowledged = |mark: &&u32| ledger.sent.get(mark).is_some_and(|sent| sent.ack.is_some());
+            let is_acknowledged =
+                |mark: &&u32| ledger.sent.get(mark).is_some_and(|sent| sent.ack.is_some());
             let acknowledged: Marks = restorable.iter().filter(is_acknowledged).copied().collect();
             ledger.saved.extend(acknowledged);
             ledger.saved.clone()
         };
         let saved = site.left(&saved);
-        assert_eq!(&saved - &restorable, Marks::new(), "saved records cannot be restored any more");
+        assert_eq!(
+            &saved - &restorable,
+            Marks::new(),
+            "saved records cannot be restored any more"
+        );
         saved
     }
 
@@ -266,7 +340,9 @@ impl Operations {
         let mut lost = site.left(&safe);
         let ledger = site.ledger.lock();
         lost.retain(|mark| {
-            streams[ledger.sent[mark].stream].as_ref().is_some_and(|found| !found.contains(mark))
+            streams[ledger.sent[mark].stream]
+                .as_ref()
+                .is_some_and(|found| !found.contains(mark))
         });
         assert_eq!(lost, Marks::new(), "acknowledged records have disappeared");
         streams
@@ -275,30 +351,58 @@ impl Operations {
     /// Checks that a command has done what it reports.
     fn check_report(&mut self, site: &mut Site, running: &Running, report: &Report) {
         let now_ms = site.world.now_ms;
-        let warnings = ["the effect of", "no erasure reaches", "send its request again"];
+        let warnings = [
+            "the effect of",
+            "no erasure reaches",
+            "send its request again",
+        ];
         self.has_warned_of_erasures |= warnings.iter().any(|warning| report.text.contains(warning));
-        if matches!(running.command, Command::Repair) && report.text.contains("restart the servers") {
+        if matches!(running.command, Command::Repair) && report.text.contains("restart the servers")
+        {
             self.restart_all(site);
             site.ledger.lock().distrust_all();
         }
         if running.harms != self.harmed.len() || !site.plan.has_damage() {
             return;
         }
-        let generation = report.generation.as_ref().and_then(|name| self.audit.generations().remove(name));
+        let generation = report
+            .generation
+            .as_ref()
+            .and_then(|name| self.audit.generations().remove(name));
         let is_backup_harmed = self.harmed.iter().any(|key| is_in_backup(key));
         match (&running.command, generation) {
-            (Command::Backup { .. }, Some(generation)) if report.is_success && !is_backup_harmed => {
-                let dropped = site.left(&(&running.saved - &generation));
-                assert_eq!(dropped, Marks::new(), "a backup succeeds without saved records");
-            }
-            (&Command::Restore { stream, with_container: false, .. }, Some(generation))
-                if report.restored_streams == 1 =>
+            (Command::Backup { .. }, Some(generation))
+                if report.is_success && !is_backup_harmed =>
             {
+                let dropped = site.left(&(&running.saved - &generation));
+                assert_eq!(
+                    dropped,
+                    Marks::new(),
+                    "a backup succeeds without saved records"
+                );
+            }
+            (
+                &Command::Restore {
+                    stream,
+                    with_container: false,
+                    ..
+                },
+                Some(generation),
+            ) if report.restored_streams == 1 => {
                 site.ledger.lock().trust(stream, now_ms);
                 if let (true, Some(found)) = (report.is_success, &self.check_store(site)[stream]) {
-                    let own: Marks = site.ledger.lock().acknowledged(stream).map(|(mark, _)| mark).collect();
+                    let own: Marks = site
+                        .ledger
+                        .lock()
+                        .acknowledged(stream)
+                        .map(|(mark, _)| mark)
+                        .collect();
                     let lacking = site.left(&(&(&generation & &own) - found));
-                    assert_eq!(lacking, Marks::new(), "a restore succeeds without saved records");
+                    assert_eq!(
+                        lacking,
+                        Marks::new(),
+                        "a restore succeeds without saved records"
+                    );
                 }
             }
             (Command::Verify | Command::Repair, _) if report.is_success => {
@@ -328,13 +432,20 @@ impl Operations {
         // These appends may have committed a chunk that was damaged after its upload.
         site.advance(MINUTE);
         self.complete(site, Command::Repair);
-        site.pause(if site.plan.has_subscriptions() { MINUTE } else { pick(&[HOUR, 9 * DAY]) });
+        site.pause(if site.plan.has_subscriptions() {
+            MINUTE
+        } else {
+            pick(&[HOUR, 9 * DAY])
+        });
         self.complete(site, Command::any_backup());
         if !site.plan.erases() || one_in(2) {
             self.complete(site, Command::Prune { keep_ms: Some(0) });
         }
         self.check_backup(site);
-        assert!(self.check_store(site).iter().all(Option::is_some), "a stream is damaged after its repair");
+        assert!(
+            self.check_store(site).iter().all(Option::is_some),
+            "a stream is damaged after its repair"
+        );
     }
 }
 
@@ -352,7 +463,9 @@ fn rebuilt_streams(plans: &str) -> BTreeSet<&str> {
         } else if line.starts_with('[') {
             planned.clear();
         } else if !line.starts_with(' ') {
-            stream = line.split_once(", stream ").and_then(|(_, rest)| Some(rest.split_once(':')?.0));
+            stream = line
+                .split_once(", stream ")
+                .and_then(|(_, rest)| Some(rest.split_once(':')?.0));
         }
     }
     rebuilt

@@ -40,12 +40,21 @@ pub(in crate::simulation) enum Command {
 
 impl Command {
     pub(in crate::simulation) fn any_backup() -> Self {
-        let copies = if one_in(5) { Copies::Everything } else { Copies::Changes };
-        Self::Backup { copies, pack_bytes: pick(&[200, 100_000]) }
+        let copies = if one_in(5) {
+            Copies::Everything
+        } else {
+            Copies::Changes
+        };
+        Self::Backup {
+            copies,
+            pack_bytes: pick(&[200, 100_000]),
+        }
     }
 
     pub(in crate::simulation) fn any_pruning() -> Self {
-        Self::Prune { keep_ms: pick(&[None, None, Some(0), Some(0), Some(3 * DAY)]) }
+        Self::Prune {
+            keep_ms: pick(&[None, None, Some(0), Some(0), Some(3 * DAY)]),
+        }
     }
 }
 
@@ -62,7 +71,11 @@ pub(super) struct Report {
 
 impl Report {
     fn new(is_success: bool, text: &impl ToString) -> Self {
-        Self { is_success, text: text.to_string(), ..Self::default() }
+        Self {
+            is_success,
+            text: text.to_string(),
+            ..Self::default()
+        }
     }
 }
 
@@ -77,33 +90,53 @@ pub(super) struct Operator {
 
 impl Operator {
     pub(super) async fn run(self, command: Command) -> Report {
-        Box::pin(self.try_run(command)).await.unwrap_or_else(|error| Report::new(false, &error))
+        Box::pin(self.try_run(command))
+            .await
+            .unwrap_or_else(|error| Report::new(false, &error))
     }
 
-    async fn try_run(self, command: Command) -> Result<Report, Box<dyn std::error::Error + Send + Sync>> {
+    async fn try_run(
+        self,
+        command: Command,
+    ) -> Result<Report, Box<dyn std::error::Error + Send + Sync>> {
         let Self { client, clock, .. } = self;
         let backup = Backup::new(self.backup.of(self.store.clone()));
         let has_express_store = client.plan.has_express_store;
-        let store =
-            if has_express_store { mount::with_express(self.store, &self.express) } else { self.store };
+        let store = if has_express_store {
+            mount::with_express(self.store, &self.express)
+        } else {
+            self.store
+        };
         let options = client.plan.options(Role::Function);
         let service = Service::new(store.clone(), clock.clone(), options.clone());
         Ok(match command {
             Command::Backup { copies, pack_bytes } => {
                 // A generation counts as a read of every stream.
                 let streams = 0..client.plan.streams.len();
-                let reads: Vec<_> = streams.map(|stream| client.begin(stream, Request::CheckTail)).collect();
-                let saved = backup.with_pack_bytes(pack_bytes).save(&service, None, copies).await?;
+                let reads: Vec<_> = streams
+                    .map(|stream| client.begin(stream, Request::CheckTail))
+                    .collect();
+                let saved = backup
+                    .with_pack_bytes(pack_bytes)
+                    .save(&service, None, copies)
+                    .await?;
                 if client.is_intact() {
                     assert_eq!(saved.generation.damage.count, 0, "{saved}");
                     backup::check_generation(&client, &saved.generation.started_at, &reads).await;
                 }
                 let report = Report::new(saved.generation.damage.count == 0, &saved);
-                Report { generation: Some(saved.generation.started_at), ..report }
+                Report {
+                    generation: Some(saved.generation.started_at),
+                    ..report
+                }
             }
             Command::Prune { keep_ms } => {
                 let pruned = match keep_ms {
-                    Some(keep_ms) => backup.prune_older_than(keep_ms, clock.now_ms(), Mode::Apply).await,
+                    Some(keep_ms) => {
+                        backup
+                            .prune_older_than(keep_ms, clock.now_ms(), Mode::Apply)
+                            .await
+                    }
                     None => backup.prune(u64::MAX, Mode::Apply).await,
                 };
                 if client.is_intact() {
@@ -111,7 +144,11 @@ impl Operator {
                 }
                 Report::new(true, &pruned?)
             }
-            Command::Restore { stream, with_container, generation } => {
+            Command::Restore {
+                stream,
+                with_container,
+                generation,
+            } => {
                 let container = client.plan.streams[stream].container();
                 let selection = if with_container {
                     Selection::Container(container)
@@ -122,7 +159,11 @@ impl Operator {
                 let restore = backup.restore(&service, selection, at_ms).await?;
                 let restored = restore.run(Expired::Remove, Mode::Apply).await?;
                 let report = Report::new(restored.problems.count == 0, &restored);
-                Report { generation: Some(restored.generation), restored_streams: restored.streams, ..report }
+                Report {
+                    generation: Some(restored.generation),
+                    restored_streams: restored.streams,
+                    ..report
+                }
             }
             Command::Verify => {
                 let verified = inspector(store).verify(None, None).await?;

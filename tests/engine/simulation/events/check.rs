@@ -58,24 +58,33 @@ impl Era {
 
     /// Number of records that were certainly committed before a time.
     fn tail_min(&self, at_ms: u64) -> u64 {
-        self.records.partition_point(|scanned| scanned.present_ms < at_ms) as u64
+        self.records
+            .partition_point(|scanned| scanned.present_ms < at_ms) as u64
     }
 
     /// Number of records that may have been committed until a time.
     fn tail_max(&self, at_ms: u64) -> u64 {
-        self.records.partition_point(|scanned| scanned.absent_ms <= at_ms) as u64
+        self.records
+            .partition_point(|scanned| scanned.absent_ms <= at_ms) as u64
     }
 
     /// Number of records that may be trimmed or expired at a time.
     fn gone_max(&self, at_ms: u64) -> u64 {
-        let trims = self.within(0..self.tail_max(at_ms)).filter(|record| values(record, "").eq([b"trim"]));
+        let trims = self
+            .within(0..self.tail_max(at_ms))
+            .filter(|record| values(record, "").eq([b"trim"]));
         let trimmed = trims
-            .map(|trim| u64::from_be_bytes(trim.body[..].try_into().expect("a trim")).min(trim.seq_num + 1))
+            .map(|trim| {
+                u64::from_be_bytes(trim.body[..].try_into().expect("a trim")).min(trim.seq_num + 1)
+            })
             .max();
         let may_expire = |record: &&SequencedRecord| {
             record.timestamp + self.retention_ms_min < START_MS + at_ms + AGE_ERROR_MS_MAX
         };
-        let expired = self.within(0..u64::MAX).rfind(may_expire).map(|last| last.seq_num + 1);
+        let expired = self
+            .within(0..u64::MAX)
+            .rfind(may_expire)
+            .map(|last| last.seq_num + 1);
         // A placeholder may stand for a trim.
         let lost = self
             .within(0..u64::MAX)
@@ -103,13 +112,23 @@ impl Era {
 
 pub(in crate::simulation) fn check(plan: &Plan, observer: &Observer, history: &History) {
     let answers = &history.answers;
-    let data = if plan.erases() { Data::MayBeErased } else { Data::Kept };
-    let is_excused = |error: &Error| observer.has_hidden_chunks || !matches!(error, Error::Storage { .. });
-    let appends: BTreeMap<_, _> = answers.appends.iter().map(|append| (append.marks[0], append)).collect();
+    let data = if plan.erases() {
+        Data::MayBeErased
+    } else {
+        Data::Kept
+    };
+    let is_excused =
+        |error: &Error| observer.has_hidden_chunks || !matches!(error, Error::Storage { .. });
+    let appends: BTreeMap<_, _> = answers
+        .appends
+        .iter()
+        .map(|append| (append.marks[0], append))
+        .collect();
     let mut stored = BTreeSet::new();
     for era in &observer.eras {
         for scanned in &era.records[era.inherited..] {
-            let Some((first, append)) = mark(&scanned.record).and_then(|mark| appends.get_key_value(&mark))
+            let Some((first, append)) =
+                mark(&scanned.record).and_then(|mark| appends.get_key_value(&mark))
             else {
                 continue;
             };
@@ -118,23 +137,47 @@ pub(in crate::simulation) fn check(plan: &Plan, observer: &Observer, history: &H
         }
     }
     for (first, append) in &appends {
-        let Some((received_ms, answer)) = &append.answer else { continue };
-        let may_be_stored =
-            matches!(answer, Ok(Ok(Appended { is_repeat: false, .. })) | Err(Error::Indefinite { .. }));
-        assert!(may_be_stored || !stored.contains(first), "append {first} is stored in spite of {answer:?}");
-        let mut eras = observer.eras.iter().filter(|era| era.overlaps(append.sent_ms, *received_ms));
+        let Some((received_ms, answer)) = &append.answer else {
+            continue;
+        };
+        let may_be_stored = matches!(
+            answer,
+            Ok(Ok(Appended {
+                is_repeat: false,
+                ..
+            })) | Err(Error::Indefinite { .. })
+        );
+        assert!(
+            may_be_stored || !stored.contains(first),
+            "append {first} is stored in spite of {answer:?}"
+        );
+        let mut eras = observer
+            .eras
+            .iter()
+            .filter(|era| era.overlaps(append.sent_ms, *received_ms));
         let is_right = answer.as_ref().map_or_else(is_excused, |answer| {
             eras.any(|era| explains_answer(era, append, *received_ms, answer, data))
         });
         let is_seen = observer.has_seen(append.sent_ms, *received_ms);
-        assert!(is_right || !is_seen, "append {first} got a wrong answer: {answer:?}");
+        assert!(
+            is_right || !is_seen,
+            "append {first} got a wrong answer: {answer:?}"
+        );
     }
     for page in &answers.pages {
         // A clock that is set back during a freeze hides its length.
-        let is_age_known = page.read.max_age.is_zero() || !plan.incidents.contains(&Incident::ClockStep);
-        let since_ms =
-            if is_age_known { page.sent_ms.saturating_sub(page.read.max_age.as_millis() as u64) } else { 0 };
-        let mut eras = observer.eras.iter().filter(|era| era.overlaps(since_ms, page.received_ms));
+        let is_age_known =
+            page.read.max_age.is_zero() || !plan.incidents.contains(&Incident::ClockStep);
+        let since_ms = if is_age_known {
+            page.sent_ms
+                .saturating_sub(page.read.max_age.as_millis() as u64)
+        } else {
+            0
+        };
+        let mut eras = observer
+            .eras
+            .iter()
+            .filter(|era| era.overlaps(since_ms, page.received_ms));
         let is_right = match &page.page {
             Ok(found) => eras.any(|era| explains_page(era, page, found, since_ms)),
             Err(Error::Invalid(why)) => eras.any(|era| explains_refusal(era, page, why)),
@@ -150,25 +193,44 @@ pub(in crate::simulation) fn check(plan: &Plan, observer: &Observer, history: &H
 /// Checks that the condition of a stored append held at its position, and that it is whole and no repeat.
 fn check_stored(era: &Era, first: u64, at_ms: u64, append: &Append) {
     let serial = append.marks[0];
-    let records: Vec<_> = era.within(first..first + append.marks.len() as u64).collect();
-    let is_own = |(record, own): (&&SequencedRecord, &u32)| mark(record) == Some(*own) || is_erased(record);
-    let is_whole = records.len() == append.marks.len() && records.iter().zip(&append.marks).all(is_own);
+    let records: Vec<_> = era
+        .within(first..first + append.marks.len() as u64)
+        .collect();
+    let is_own =
+        |(record, own): (&&SequencedRecord, &u32)| mark(record) == Some(*own) || is_erased(record);
+    let is_whole =
+        records.len() == append.marks.len() && records.iter().zip(&append.marks).all(is_own);
     assert!(is_whole, "append {serial} is not whole");
-    let from = append.condition.as_ref().and_then(|condition| condition.after).map_or(0, |after| after + 1);
+    let from = append
+        .condition
+        .as_ref()
+        .and_then(|condition| condition.after)
+        .map_or(0, |after| after + 1);
     if let Some(condition) = &append.condition {
-        assert!(from <= first, "append {serial} is stored at {first}, before the position of its condition");
         assert!(
-            condition.history.is_none_or(|history| Some(history) == era.history),
+            from <= first,
+            "append {serial} is stored at {first}, before the position of its condition"
+        );
+        assert!(
+            condition
+                .history
+                .is_none_or(|history| Some(history) == era.history),
             "append {serial} is stored in another history"
         );
-        let matched = era.within(from..first).find(|record| matches(&condition.fail_if_events_match, record));
+        let matched = era
+            .within(from..first)
+            .find(|record| matches(&condition.fail_if_events_match, record));
         assert!(
             matched.is_none(),
             "append {serial} is stored at {first}, although its condition matches {matched:?}"
         );
     }
     if let Some(id) = append.events[0].id.as_ref() {
-        let from = if append.condition.is_some() { from } else { era.gone_max(at_ms) };
+        let from = if append.condition.is_some() {
+            from
+        } else {
+            era.gone_max(at_ms)
+        };
         assert!(
             !(from..first).any(|position| era.has_id(position, Some(id))),
             "append {serial} is a repeat, and stored again at {first}"
@@ -184,9 +246,13 @@ fn explains_answer(
     data: Data,
 ) -> bool {
     let (condition, tail) = (append.condition.as_ref(), era.tail_max(received_ms));
-    let from = condition.and_then(|condition| condition.after).map_or(0, |after| after + 1);
+    let from = condition
+        .and_then(|condition| condition.after)
+        .map_or(0, |after| after + 1);
     let has_events = |first: u64, data| {
-        (first..).zip(&append.events).all(|(position, event)| era.has_event(position, event, data))
+        (first..)
+            .zip(&append.events)
+            .all(|(position, event)| era.has_event(position, event, data))
     };
     let has_first_id = |position| {
         append.events[0].id.is_some()
@@ -194,17 +260,26 @@ fn explains_answer(
             && era.has_id(position, append.events[0].id.as_ref())
     };
     match *answer {
-        Ok(Appended { first, last, is_repeat, .. }) => {
+        Ok(Appended {
+            first,
+            last,
+            is_repeat,
+            ..
+        }) => {
             let is_own = era
                 .within(first..first + 1)
                 .any(|record| mark(record) == Some(append.marks[0]) || is_erased(record));
             last + 1 - first == append.events.len() as u64
-                && if is_repeat { has_first_id(first) && has_events(first, data) } else { is_own }
+                && if is_repeat {
+                    has_first_id(first) && has_events(first, data)
+                } else {
+                    is_own
+                }
         }
         Err(Declined::ConditionFailed { position }) => {
-            let first = era
-                .within(from..tail)
-                .find(|record| condition.is_some_and(|of| matches(&of.fail_if_events_match, record)));
+            let first = era.within(from..tail).find(|record| {
+                condition.is_some_and(|of| matches(&of.fail_if_events_match, record))
+            });
             let is_repeat = (from..era.tail_min(append.sent_ms)).any(has_first_id);
             first.is_some_and(|first| first.seq_num == position) && !is_repeat
         }
@@ -215,21 +290,36 @@ fn explains_answer(
         }
         Err(Declined::BeyondEnd { .. }) => from > era.tail_min(append.sent_ms),
         // The stream may not have existed yet.
-        Err(Declined::OtherHistory) => {
-            condition.and_then(|of| of.history).is_some_and(|history| Some(history) != era.history)
+        Err(Declined::OtherHistory) => condition
+            .and_then(|of| of.history)
+            .is_some_and(|history| Some(history) != era.history),
+        Err(Declined::EventsGone { oldest }) => {
+            from < oldest && oldest <= era.gone_max(received_ms)
         }
-        Err(Declined::EventsGone { oldest }) => from < oldest && oldest <= era.gone_max(received_ms),
         Err(other) => panic!("unknown answer {other:?}"),
     }
 }
 
 /// Whether a read could not have continued without a gap.
-fn explains_refusal(era: &Era, Page { read, sent_ms, received_ms, .. }: &Page, why: &str) -> bool {
+fn explains_refusal(
+    era: &Era,
+    Page {
+        read,
+        sent_ms,
+        received_ms,
+        ..
+    }: &Page,
+    why: &str,
+) -> bool {
     if why.contains("another `history`") {
         // The stream may not have existed yet.
-        return read.history.is_some_and(|history| Some(history) != era.history);
+        return read
+            .history
+            .is_some_and(|history| Some(history) != era.history);
     }
-    let Some(after) = read.after else { return false };
+    let Some(after) = read.after else {
+        return false;
+    };
     if why.contains("trimmed or have expired") {
         return after + 1 < era.gone_max(*received_ms);
     }
@@ -239,16 +329,30 @@ fn explains_refusal(era: &Era, Page { read, sent_ms, received_ms, .. }: &Page, w
 /// `since_ms` is the time before which the read must see every commit.
 fn explains_page(
     era: &Era,
-    Page { read, sent_ms, received_ms, .. }: &Page,
+    Page {
+        read,
+        sent_ms,
+        received_ms,
+        ..
+    }: &Page,
     page: &EventPage,
     since_ms: u64,
 ) -> bool {
-    let (after, before) = (read.after.map_or(0, |after| after + 1), read.before.unwrap_or(u64::MAX));
+    let (after, before) = (
+        read.after.map_or(0, |after| after + 1),
+        read.before.unwrap_or(u64::MAX),
+    );
     let (from, end) = (after.max(page.oldest), page.head.map_or(0, |head| head + 1));
     let is_forwards = read.direction == Direction::Forwards;
-    let looked =
-        if is_forwards || !page.has_more { from..end } else { page.next.expect("more follows")..end };
-    let mut expected: Vec<_> = era.within(looked).filter(|record| matches(&read.query, record)).collect();
+    let looked = if is_forwards || !page.has_more {
+        from..end
+    } else {
+        page.next.expect("more follows")..end
+    };
+    let mut expected: Vec<_> = era
+        .within(looked)
+        .filter(|record| matches(&read.query, record))
+        .collect();
     if !is_forwards {
         expected.reverse();
     }
@@ -259,7 +363,11 @@ fn explains_page(
             event.position == record.seq_num && (event.data == record.body || is_erased)
         });
     // A bound may come from a process that knows more, so no maximum age excuses a page that ends before it.
-    let since_ms = if read.before.is_some() { *sent_ms } else { since_ms };
+    let since_ms = if read.before.is_some() {
+        *sent_ms
+    } else {
+        since_ms
+    };
     let may_skip = read.after.is_none() || after >= before || !is_forwards && page.has_more;
     let continues = after <= era.tail_max(*received_ms) && (may_skip || page.oldest <= after);
     let reaches_end = is_forwards && page.has_more || end >= era.tail_min(since_ms).min(before);
@@ -269,7 +377,9 @@ fn explains_page(
         && continues
         && reaches_end
         && is_possible
-        && page.history.is_none_or(|history| Some(history) == era.history)
+        && page
+            .history
+            .is_none_or(|history| Some(history) == era.history)
 }
 
 /// Checks that an earlier release cannot commit a stream with segments, or a submission with a condition.
@@ -289,7 +399,11 @@ pub(in crate::simulation) fn check_segments(observer: &Observer, world: &World) 
     let store = &world.network.store;
     let name = s2::target(&world.network.plan, STREAM).name;
     let mut manifests = stored_manifests(store).filter(|manifest| manifest.header.is_live());
-    let manifest = manifests.find(|it| it.identity.as_ref().is_some_and(|identity| identity.name == name));
+    let manifest = manifests.find(|it| {
+        it.identity
+            .as_ref()
+            .is_some_and(|identity| identity.name == name)
+    });
     let manifest = manifest.expect("the stream exists");
     assert!(
         manifest.header.min_writer > EARLIER_WRITER,
@@ -298,8 +412,14 @@ pub(in crate::simulation) fn check_segments(observer: &Observer, world: &World) 
     let (mut indexes, mut shards) = (BTreeSet::new(), BTreeMap::<(u64, u32), u64>::new());
     // Fine segments and blocks exist or not, depending on the sizes of the events.
     let depends_on_sizes = |key: &str| key.contains("-m") || key.ends_with(".blocks");
-    for key in keys(store, &key::pages(&manifest.hash, manifest.header.incarnation)) {
-        let Some((_, rest)) = key.split_once("/events/").filter(|(_, rest)| !depends_on_sizes(rest)) else {
+    for key in keys(
+        store,
+        &key::pages(&manifest.hash, manifest.header.incarnation),
+    ) {
+        let Some((_, rest)) = key
+            .split_once("/events/")
+            .filter(|(_, rest)| !depends_on_sizes(rest))
+        else {
             continue;
         };
         let [index, _, start, level, _] = rest.split(['/', '-']).collect::<Vec<_>>()[..] else {
@@ -307,11 +427,21 @@ pub(in crate::simulation) fn check_segments(observer: &Observer, world: &World) 
         };
         indexes.insert(index.to_owned());
         *shards
-            .entry((u64::from_str_radix(start, 16).expect("a number"), level.parse().expect("a level")))
+            .entry((
+                u64::from_str_radix(start, 16).expect("a number"),
+                level.parse().expect("a level"),
+            ))
             .or_default() += 1;
     }
-    assert!(indexes.len() <= 1, "segments of a former index are left: {indexes:?}");
-    let (span_min, whole_level) = if world.network.plan.has_small_manifests { (2, 1) } else { (256, 3) };
+    assert!(
+        indexes.len() <= 1,
+        "segments of a former index are left: {indexes:?}"
+    );
+    let (span_min, whole_level) = if world.network.plan.has_small_manifests {
+        (2, 1)
+    } else {
+        (256, 3)
+    };
     let (mut expected, mut start) = (BTreeMap::new(), 0);
     for level in (0..8u32).rev() {
         while start + (span_min << (2 * level)) <= observer.tail() {
@@ -323,5 +453,8 @@ pub(in crate::simulation) fn check_segments(observer: &Observer, world: &World) 
             start = end;
         }
     }
-    assert_eq!(shards, expected, "the store has other segments than the largest ones");
+    assert_eq!(
+        shards, expected,
+        "the store has other segments than the largest ones"
+    );
 }

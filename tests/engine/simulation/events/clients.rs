@@ -74,7 +74,9 @@ fn query(plan: &Plan) -> Query {
         let item = tags.fold(QueryItem::default(), QueryItem::with_tag);
         (0..pick(&[0, 0, 1, 2])).fold(item, |item, _| item.with_type(any_type()))
     };
-    (0..pick(&[0, 1, 1, 1, 1, 1, 1, 1, 2, 3])).map(item).collect()
+    (0..pick(&[0, 1, 1, 1, 1, 1, 1, 1, 2, 3]))
+        .map(item)
+        .collect()
 }
 
 fn new_id() -> String {
@@ -83,20 +85,33 @@ fn new_id() -> String {
 
 fn new_event(plan: &Plan) -> NewEvent {
     let Terms { event_type, tags } = any_terms(plan);
-    let data = if one_in(4) { String::new() } else { new_id() + &"x".repeat(pick(&[0, 30, 300])) };
-    tags.into_iter().fold(NewEvent::new(event_type, data), NewEvent::with_tag)
+    let data = if one_in(4) {
+        String::new()
+    } else {
+        new_id() + &"x".repeat(pick(&[0, 30, 300]))
+    };
+    tags.into_iter()
+        .fold(NewEvent::new(event_type, data), NewEvent::with_tag)
 }
 
 fn events(plan: &Plan) -> Vec<NewEvent> {
     let has_ids = !one_in(3);
-    let event = |_| if has_ids { new_event(plan).with_id(new_id()) } else { new_event(plan) };
+    let event = |_| {
+        if has_ids {
+            new_event(plan).with_id(new_id())
+        } else {
+            new_event(plan)
+        }
+    };
     (0..pick(&[1, 1, 2, 3, 6])).map(event).collect()
 }
 
 /// Events that reach one of the limits.
 fn large_events(plan: &Plan) -> Vec<NewEvent> {
     let id = new_id();
-    let mut event = NewEvent::new(any_type(), "").with_tag(any_tag(plan)).with_id(format!("{id:_<512}"));
+    let mut event = NewEvent::new(any_type(), "")
+        .with_tag(any_tag(plan))
+        .with_id(format!("{id:_<512}"));
     match fastrand::u8(..3) {
         0 => vec![(1..100).fold(event, |event, n| event.with_tag(format!("{id}-{n:0480}")))],
         1 => {
@@ -139,18 +154,29 @@ impl EventJob {
     /// `tail` is that of the last scan.
     pub(in crate::simulation) async fn run(self, client: &Client, tail: u64) {
         let plan = &*client.plan;
-        let calls = EventCalls { client, target: s2::target(plan, STREAM) };
+        let calls = EventCalls {
+            client,
+            target: s2::target(plan, STREAM),
+        };
         let feed = cluster::target("$all");
         match self {
             Self::Decide => {
                 let query = query(plan);
                 let read = EventRead::from(query.clone()).with_max_age(millis(pick(&[0, 0, 500])));
-                let Some(last) = calls.read(read).await else { return };
+                let Some(last) = calls.read(read).await else {
+                    return;
+                };
                 let history = if one_in(2) { last.history } else { None };
-                let condition = Condition::no_match(query).after(last.head).in_history(history);
+                let condition = Condition::no_match(query)
+                    .after(last.head)
+                    .in_history(history);
                 calls.append(events(plan), Some(condition)).await;
             }
-            Self::Guess => calls.append(events(plan), (!one_in(5)).then(|| calls.guess(tail))).await,
+            Self::Guess => {
+                calls
+                    .append(events(plan), (!one_in(5)).then(|| calls.guess(tail)))
+                    .await
+            }
             Self::Repeat => calls.repeat().await,
             Self::Large => calls.append(large_events(plan), None).await,
             Self::NextPage => calls.read_next_page().await,
@@ -158,7 +184,9 @@ impl EventJob {
                 let bound = || one_in(3).then(|| fastrand::u64(..tail + 3));
                 let read = EventRead::from(query(plan)).after(bound()).before(bound());
                 let read = read.with_max_age(millis(pick(&[0, 0, 0, 300])));
-                calls.read(if one_in(3) { read.backwards() } else { read }).await;
+                calls
+                    .read(if one_in(3) { read.backwards() } else { read })
+                    .await;
             }
             Self::Index => drop(client.service.events().index(&calls.target).await),
             Self::QueryFeed => {
@@ -197,15 +225,27 @@ async fn compare_with_records(client: &Client, target: &StreamRef) {
     let records = s2::records(&client.service, target, 0).await;
     for (query, positions) in found {
         let (Ok(positions), Ok(records)) = (&positions, &records) else {
-            assert!(may_fail, "a read fails without faults: {positions:?} {:?}", records.as_ref().err());
+            assert!(
+                may_fail,
+                "a read fails without faults: {positions:?} {:?}",
+                records.as_ref().err()
+            );
             continue;
         };
         // Records may have expired since the query.
         let oldest = records.first().map_or(u64::MAX, |record| record.seq_num);
-        let positions: Vec<_> = positions.iter().copied().filter(|position| *position >= oldest).collect();
+        let positions: Vec<_> = positions
+            .iter()
+            .copied()
+            .filter(|position| *position >= oldest)
+            .collect();
         let matching = records.iter().filter(|record| matches(&query, record));
         let expected: Vec<_> = matching.map(|record| record.seq_num).collect();
-        assert_eq!(positions, expected, "the index of {} is wrong for {query:?}", target.name);
+        assert_eq!(
+            positions, expected,
+            "the index of {} is wrong for {query:?}",
+            target.name
+        );
     }
 }
 
@@ -220,22 +260,46 @@ impl EventCalls<'_> {
     }
 
     fn guess(&self, tail: u64) -> Condition {
-        let earlier =
-            self.answers(|answers| answers.pages.iter().find_map(|it| it.page.as_ref().ok()?.history));
-        let positions = [fastrand::u64(..=tail), tail.saturating_sub(1), tail + fastrand::u64(..9)];
+        let earlier = self.answers(|answers| {
+            answers
+                .pages
+                .iter()
+                .find_map(|it| it.page.as_ref().ok()?.history)
+        });
+        let positions = [
+            fastrand::u64(..=tail),
+            tail.saturating_sub(1),
+            tail + fastrand::u64(..9),
+        ];
         let after = (!one_in(3)).then(|| pick(&positions));
         let history = if one_in(4) { earlier } else { None };
-        Condition::no_match(query(&self.client.plan)).after(after).in_history(history)
+        Condition::no_match(query(&self.client.plan))
+            .after(after)
+            .in_history(history)
     }
 
     async fn repeat(&self) {
-        let earlier =
-            self.answers(|answers| answers.appends.iter().rev().nth(pick(&[0, 0, 0, 1, 9])).cloned());
-        let Some(Append { mut events, condition, .. }) = earlier else { return };
+        let earlier = self.answers(|answers| {
+            answers
+                .appends
+                .iter()
+                .rev()
+                .nth(pick(&[0, 0, 0, 1, 9]))
+                .cloned()
+        });
+        let Some(Append {
+            mut events,
+            condition,
+            ..
+        }) = earlier
+        else {
+            return;
+        };
         if one_in(3) {
             vary(&self.client.plan, &mut events);
         }
-        self.append(events, if one_in(3) { None } else { condition }).await;
+        self.append(events, if one_in(3) { None } else { condition })
+            .await;
     }
 
     async fn append(&self, mut events: Vec<NewEvent>, condition: Option<Condition>) {
@@ -243,27 +307,54 @@ impl EventCalls<'_> {
         let sent_ms = client.host.now_ms();
         let mut marks = Vec::new();
         for event in &mut events {
-            let terms = Terms { event_type: event.event_type.clone(), tags: event.tags.clone() };
+            let terms = Terms {
+                event_type: event.event_type.clone(),
+                tags: event.tags.clone(),
+            };
             let mark = client.ledger.lock().add(STREAM, terms, 0, sent_ms);
-            event.metadata = vec![Header { name: ORIGIN.into(), value: secret(mark as usize).into() }];
+            event.metadata = vec![Header {
+                name: ORIGIN.into(),
+                value: secret(mark as usize).into(),
+            }];
             marks.push(mark);
         }
         client.trace(format_args!("> events from {} on {condition:?}", marks[0]));
-        let call =
-            client.begin(STREAM, Request::Append(Batch { records: marks.clone(), clauses: Vec::new() }));
-        let append =
-            Append { events: events.clone(), marks, condition: condition.clone(), sent_ms, answer: None };
+        let call = client.begin(
+            STREAM,
+            Request::Append(Batch {
+                records: marks.clone(),
+                clauses: Vec::new(),
+            }),
+        );
+        let append = Append {
+            events: events.clone(),
+            marks,
+            condition: condition.clone(),
+            sent_ms,
+            answer: None,
+        };
         let index = self.answers(|answers| answers.appends.len());
         self.answers(|answers| answers.appends.push(append));
-        let answer = client.service.events().append(&self.target, events, condition).await;
+        let answer = client
+            .service
+            .events()
+            .append(&self.target, events, condition)
+            .await;
         let response = match &answer {
-            Ok(Ok(Appended { last, is_repeat: false, .. })) => Response::Done(Status::tail(last + 1)),
+            Ok(Ok(Appended {
+                last,
+                is_repeat: false,
+                ..
+            })) => Response::Done(Status::tail(last + 1)),
             Ok(other) => Response::Failed(format!("{other:?}")),
             Err(error) => error.clone().into(),
         };
         client.end(call, response);
         self.answers(|answers| {
-            assert!(answer.is_ok() || !answers.must_succeed, "an append fails without faults: {answer:?}");
+            assert!(
+                answer.is_ok() || !answers.must_succeed,
+                "an append fails without faults: {answer:?}"
+            );
             answers.appends[index].answer = Some((client.host.now_ms(), answer));
         });
     }
@@ -272,7 +363,12 @@ impl EventCalls<'_> {
     async fn read(&self, mut read: EventRead) -> Option<EventPage> {
         let sent_ms = self.client.host.now_ms();
         let limit = pick(&[1, 3, 1_000, 1_000]);
-        let mut reader = self.client.service.events().read(&self.target, read.clone()).await;
+        let mut reader = self
+            .client
+            .service
+            .events()
+            .read(&self.target, read.clone())
+            .await;
         loop {
             let page = self.page(&mut reader, &read, sent_ms, limit).await?;
             if !page.has_more {
@@ -284,17 +380,30 @@ impl EventCalls<'_> {
 
     /// Reads one page with a new request, as a client of the HTTP API does. This process may know less than that of the page before.
     async fn read_next_page(&self) {
-        let read = self.answers(|answers| answers.unfinished.pop()).unwrap_or_else(|| {
-            let read = EventRead::from(query(&self.client.plan));
-            if one_in(2) { read.backwards() } else { read }
-        });
+        let read = self
+            .answers(|answers| answers.unfinished.pop())
+            .unwrap_or_else(|| {
+                let read = EventRead::from(query(&self.client.plan));
+                if one_in(2) { read.backwards() } else { read }
+            });
         let read = read.with_max_age(millis(pick(&[0, 60_000, 60_000])));
         let sent_ms = self.client.host.now_ms();
-        let mut reader = self.client.service.events().read(&self.target, read.clone()).await;
-        let Some(page) = self.page(&mut reader, &read, sent_ms, pick(&[1, 2])).await else { return };
+        let mut reader = self
+            .client
+            .service
+            .events()
+            .read(&self.target, read.clone())
+            .await;
+        let Some(page) = self.page(&mut reader, &read, sent_ms, pick(&[1, 2])).await else {
+            return;
+        };
         if page.has_more && !one_in(3) {
             let history = if one_in(2) { page.history } else { None };
-            self.answers(|answers| answers.unfinished.push(after_page(read, &page).in_history(history)));
+            self.answers(|answers| {
+                answers
+                    .unfinished
+                    .push(after_page(read, &page).in_history(history))
+            });
         }
     }
 
@@ -311,16 +420,32 @@ impl EventCalls<'_> {
             Err(error) => Err(error.clone()),
         };
         let received_ms = self.client.host.now_ms();
-        let positions = |page: &EventPage| page.events.iter().map(|event| event.position).collect::<Vec<_>>();
+        let positions = |page: &EventPage| {
+            page.events
+                .iter()
+                .map(|event| event.position)
+                .collect::<Vec<_>>()
+        };
         let shown = page.as_ref().map(|page| (positions(page), page.head));
         self.client.trace(format_args!("< {read:?}: {shown:?}"));
         self.answers(|answers| {
             let is_answered = matches!(page, Ok(_) | Err(Error::Invalid(_)));
-            assert!(is_answered || !answers.must_succeed, "a read fails without faults: {page:?}");
-            answers.pages.push(Page { read: read.clone(), sent_ms, received_ms, page: page.clone() });
+            assert!(
+                is_answered || !answers.must_succeed,
+                "a read fails without faults: {page:?}"
+            );
+            answers.pages.push(Page {
+                read: read.clone(),
+                sent_ms,
+                received_ms,
+                page: page.clone(),
+            });
         });
         let page = page.ok()?;
-        assert!(page.events.len() <= limit, "a page has more events than its limit");
+        assert!(
+            page.events.len() <= limit,
+            "a page has more events than its limit"
+        );
         Some(page)
     }
 }

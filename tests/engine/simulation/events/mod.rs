@@ -30,7 +30,10 @@ pub(super) fn harm(site: &mut Site, harm: EventHarm) {
         site.ledger.lock().distrust_all();
     }
     site.advance(0);
-    let is_harmed = site.observer.as_mut().is_some_and(|observer| observer.harm(&site.world, harm));
+    let is_harmed = site
+        .observer
+        .as_mut()
+        .is_some_and(|observer| observer.harm(&site.world, harm));
     if is_harmed && harm == EventHarm::LoseExpressStore {
         // The manual demands that after a recovery.
         site.start_all();

@@ -36,18 +36,26 @@ pub(in crate::simulation) enum EventHarm {
 impl EventHarm {
     /// About half of the harms. Frequent ones occur several times.
     pub(in crate::simulation) fn some() -> Vec<Self> {
-        let all =
-            [(Self::Segment, 6), (Self::HideChunk, 2), (Self::LoseChunk, 1), (Self::LoseExpressStore, 1)];
-        crate::simulation::subset(&all).into_iter().flat_map(|(harm, times)| vec![harm; times]).collect()
+        let all = [
+            (Self::Segment, 6),
+            (Self::HideChunk, 2),
+            (Self::LoseChunk, 1),
+            (Self::LoseExpressStore, 1),
+        ];
+        crate::simulation::subset(&all)
+            .into_iter()
+            .flat_map(|(harm, times)| vec![harm; times])
+            .collect()
     }
 
     /// The objects that it can hit.
     fn objects(self, world: &World) -> Vec<String> {
         let store = &world.network.store;
         match self {
-            Self::Segment => {
-                keys(store, "index/").into_iter().filter(|key| key.contains("/events/")).collect()
-            }
+            Self::Segment => keys(store, "index/")
+                .into_iter()
+                .filter(|key| key.contains("/events/"))
+                .collect(),
             Self::HideChunk | Self::LoseChunk => keys(store, "data/"),
             // Only the stream of events is recovered.
             Self::LoseExpressStore if keys(store, key::MANIFESTS).len() > 1 => Vec::new(),
@@ -85,7 +93,9 @@ pub(super) struct Era {
 
 impl Era {
     fn new(world: &World, from_ms: u64) -> Self {
-        let retention = s2::target(&world.network.plan, STREAM).config.retention_policy;
+        let retention = s2::target(&world.network.plan, STREAM)
+            .config
+            .retention_policy;
         let age_secs = retention.and_then(|retention| retention.age_secs());
         Self {
             from_ms,
@@ -125,7 +135,11 @@ impl Machine for Operator {
 fn scanner(runtime: &Runtime, world: &World) -> Service {
     let _entered = runtime.enter();
     let options = world.network.plan.options(Role::Function);
-    Service::new(read_only(&world.network.store), Clock::manual(START_MS), options)
+    Service::new(
+        read_only(&world.network.store),
+        Clock::manual(START_MS),
+        options,
+    )
 }
 
 impl Observer {
@@ -145,7 +159,9 @@ impl Observer {
 
     fn operate<T>(&self, world: &World, work: impl Future<Output = T>) -> T {
         let started = self.runtime.block_on(async { monotonic() });
-        simulate(Arc::new(Operator(world.now_ms, started)), || self.runtime.block_on(Box::pin(work)))
+        simulate(Arc::new(Operator(world.now_ms, started)), || {
+            self.runtime.block_on(Box::pin(work))
+        })
     }
 
     fn era(&self) -> &Era {
@@ -158,19 +174,29 @@ impl Observer {
 
     /// Whether the scans show everything that a call between these times can have met.
     pub(super) fn has_seen(&self, from_ms: u64, until_ms: u64) -> bool {
-        !self.unseen.iter().any(|times| *times.start() <= until_ms && from_ms <= *times.end())
+        !self
+            .unseen
+            .iter()
+            .any(|times| *times.start() <= until_ms && from_ms <= *times.end())
     }
 
     /// The records from a position on, by plain reads.
     fn read(&self, world: &World, from: u64) -> Vec<SequencedRecord> {
         let target = s2::target(&world.network.plan, STREAM);
-        self.operate(world, s2::records(&self.scanner, &target, from)).expect("the stream can be scanned")
+        self.operate(world, s2::records(&self.scanner, &target, from))
+            .expect("the stream can be scanned")
     }
 
     fn history(&self, world: &World) -> Option<History> {
         let target = s2::target(&world.network.plan, STREAM);
-        let read =
-            async { self.scanner.events().read(&target, EventRead::default()).await?.next_page(0).await };
+        let read = async {
+            self.scanner
+                .events()
+                .read(&target, EventRead::default())
+                .await?
+                .next_page(0)
+                .await
+        };
         match self.operate(world, read) {
             Err(leat::service::Error::StreamNotFound(_)) => None,
             page => page.expect("readable").history,
@@ -185,11 +211,16 @@ impl Observer {
             return;
         }
         let absent_ms = std::mem::replace(&mut self.scanned_ms, world.now_ms);
-        self.hidden.iter().for_each(|(key, bytes)| put(store, key, bytes.clone()));
+        self.hidden
+            .iter()
+            .for_each(|(key, bytes)| put(store, key, bytes.clone()));
         let known = self.era().history;
         let may_be_deleted = calls.calls_of(STREAM).any(Call::may_delete);
-        let history =
-            if may_be_deleted { self.history(world) } else { known.or_else(|| self.history(world)) };
+        let history = if may_be_deleted {
+            self.history(world)
+        } else {
+            known.or_else(|| self.history(world))
+        };
         if may_be_deleted && (history != known || history.is_none()) {
             self.unseen.push(absent_ms..=world.now_ms);
             if known.is_some() {
@@ -203,7 +234,11 @@ impl Observer {
         let era = self.eras.last_mut().expect("there is one");
         era.history = history;
         // A slow trim can reach a later stream of the name, and remove records that no scan has seen.
-        if may_be_deleted && records.first().is_some_and(|first| first.seq_num > era.records.len() as u64) {
+        if may_be_deleted
+            && records
+                .first()
+                .is_some_and(|first| first.seq_num > era.records.len() as u64)
+        {
             self.unseen.push(absent_ms..=u64::MAX);
             self.is_blind = true;
             return;
@@ -214,17 +249,31 @@ impl Observer {
                 era.records.len() as u64,
                 "records were removed before they were scanned"
             );
-            era.records.push(Scanned { record, absent_ms, present_ms: world.now_ms });
+            era.records.push(Scanned {
+                record,
+                absent_ms,
+                present_ms: world.now_ms,
+            });
         }
         super::check::check_writers(store);
     }
 
     /// The answers about events name no incarnation, so the search for an order of the calls needs these records.
-    fn note_records(&self, world: &World, records: &[SequencedRecord], calls: &mut history::History) {
+    fn note_records(
+        &self,
+        world: &World,
+        records: &[SequencedRecord],
+        calls: &mut history::History,
+    ) {
         let Some(first) = records.first() else { return };
         let target = s2::target(&world.network.plan, STREAM);
-        let session = self.scanner.read_session(&target, crate::cluster::from_seq(first.seq_num));
-        let incarnation = self.operate(world, session).expect("it was just read").incarnation();
+        let session = self
+            .scanner
+            .read_session(&target, crate::cluster::from_seq(first.seq_num));
+        let incarnation = self
+            .operate(world, session)
+            .expect("it was just read")
+            .incarnation();
         for record in records {
             if let Some(mark) = history::mark(record) {
                 calls.note_record((incarnation, record.seq_num), mark);
@@ -233,7 +282,9 @@ impl Observer {
     }
 
     pub(in crate::simulation) fn return_chunks(&mut self, world: &World) {
-        self.hidden.drain(..).for_each(|(key, bytes)| put(&world.network.store, &key, bytes));
+        self.hidden
+            .drain(..)
+            .for_each(|(key, bytes)| put(&world.network.store, &key, bytes));
     }
 
     /// Follows a scan. Returns whether there was something to harm.
@@ -244,20 +295,30 @@ impl Observer {
         }
         let objects = harm.objects(world);
         let key = pick(&objects);
-        world.network.trace.line(world.now_ms, format_args!("! {harm:?} {key}"));
+        world
+            .network
+            .trace
+            .line(world.now_ms, format_args!("! {harm:?} {key}"));
         match harm {
             EventHarm::Segment => {
-                let mut bytes = get(store, &pick(&[key.clone(), key.clone(), pick(&objects)])).to_vec();
+                let mut bytes =
+                    get(store, &pick(&[key.clone(), key.clone(), pick(&objects)])).to_vec();
                 let at = fastrand::usize(..bytes.len());
                 bytes[at] ^= u8::from(!one_in(3));
-                if one_in(2) { delete(store, &key) } else { put(store, &key, bytes.into()) }
+                if one_in(2) {
+                    delete(store, &key)
+                } else {
+                    put(store, &key, bytes.into())
+                }
             }
             EventHarm::HideChunk => {
                 self.hidden.push((key.clone(), get(store, &key)));
                 delete(store, &key);
                 self.has_hidden_chunks = true;
             }
-            EventHarm::LoseChunk => return self.era().history.is_some() && self.lose_chunk(world, &key),
+            EventHarm::LoseChunk => {
+                return self.era().history.is_some() && self.lose_chunk(world, &key);
+            }
             EventHarm::LoseExpressStore => return self.lose_express_store(world, &objects),
         }
         true
@@ -271,8 +332,10 @@ impl Observer {
             let options = world.network.plan.options(Role::Function);
             let repairer = Repairer::new(store.clone(), Clock::system(), options.engine);
             let target = s2::target(&world.network.plan, STREAM);
-            let plan =
-                repairer.plan(Some(&(&target.basin).into()), Some(&target.name)).await.expect("planned");
+            let plan = repairer
+                .plan(Some(&(&target.basin).into()), Some(&target.name))
+                .await
+                .expect("planned");
             let has_work = plan.to_string().contains("replace 1 object");
             if has_work {
                 repairer.apply(&plan).await;
@@ -295,18 +358,27 @@ impl Observer {
         let objects: Vec<_> = lost_keys.iter().map(|key| (key, get(store, key))).collect();
         lost_keys.iter().for_each(|key| delete(store, key));
         let recovered_tail = self.operate(world, async {
-            let lost = placement.find_lost(keys(store, key::MANIFESTS).first()?).await.expect("readable")?;
+            let lost = placement
+                .find_lost(keys(store, key::MANIFESTS).first()?)
+                .await
+                .expect("readable")?;
             // After a loss during the creation, or of a chunk that the copy names, the stream needs more than a recovery.
             let copy = &lost.copy;
-            let mut chunks =
-                copy.levels.iter().flatten().map(|it| it.key(&copy.hash, copy.header.incarnation));
+            let mut chunks = copy
+                .levels
+                .iter()
+                .flatten()
+                .map(|it| it.key(&copy.hash, copy.header.incarnation));
             let is_whole = copy.header.is_live() && chunks.all(|key| !keys(store, &key).is_empty());
-            let is_recovered =
-                is_whole && self.era().history.is_some() && placement.restore(&lost).await.expect("restored");
+            let is_recovered = is_whole
+                && self.era().history.is_some()
+                && placement.restore(&lost).await.expect("restored");
             is_recovered.then_some(copy.log.next_seq_num)
         });
         let Some(tail) = recovered_tail else {
-            objects.into_iter().for_each(|(key, bytes)| put(store, key, bytes));
+            objects
+                .into_iter()
+                .for_each(|(key, bytes)| put(store, key, bytes));
             return false;
         };
         self.begin_era(world, self.era().records[..tail as usize].to_vec());
@@ -323,6 +395,11 @@ impl Observer {
         self.eras.last_mut().expect("there is one").until_ms = Some(world.now_ms);
         let inherited = records.len();
         let history = self.history(world);
-        self.eras.push(Era { history, records, inherited, ..Era::new(world, world.now_ms) });
+        self.eras.push(Era {
+            history,
+            records,
+            inherited,
+            ..Era::new(world, world.now_ms)
+        });
     }
 }

@@ -38,12 +38,25 @@ pub(super) struct Times {
 pub(super) fn all(history: &History) -> Vec<Change> {
     let named = |call: &Call| Some((call.stream, call.response.status().incarnation?));
     let changes = |(stream, incarnation)| {
-        let records = history.records.range((incarnation, 0)..=(incarnation, u64::MAX));
+        let records = history
+            .records
+            .range((incarnation, 0)..=(incarnation, u64::MAX));
         let records = records.map(|((_, seq_num), _)| Step::Record(*seq_num));
         let steps = records.chain([Step::Created, Step::Closed, Step::Deleted]);
-        steps.map(move |step| Change { stream, incarnation, step })
+        steps.map(move |step| Change {
+            stream,
+            incarnation,
+            step,
+        })
     };
-    history.calls.iter().filter_map(named).collect::<BTreeSet<_>>().into_iter().flat_map(changes).collect()
+    history
+        .calls
+        .iter()
+        .filter_map(named)
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .flat_map(changes)
+        .collect()
 }
 
 fn earliest(times: impl Iterator<Item = u64>) -> u64 {
@@ -53,7 +66,11 @@ fn earliest(times: impl Iterator<Item = u64>) -> u64 {
 impl Change {
     pub(super) fn times(self, plan: &Plan, history: &History) -> Times {
         let calls = history.calls_of(self.stream);
-        let showing = |is_there| calls.clone().filter(move |call| self.is_shown_by(call) == Some(is_there));
+        let showing = |is_there| {
+            calls
+                .clone()
+                .filter(move |call| self.is_shown_by(call) == Some(is_there))
+        };
         let absent_ms = showing(false).map(|call| call.began_ms).max().unwrap_or(0);
         let mut known_ms = earliest(showing(true).map(|call| call.ended_ms));
         let causes = calls
@@ -67,18 +84,27 @@ impl Change {
             let is_gone = |call: &&Call| match call.response {
                 Response::Done(_) if call.request == Request::Delete => true,
                 Response::Absent | Response::DeletedWithForks => !expires,
-                _ => call.response.status().incarnation.is_some_and(|other| other != self.incarnation),
+                _ => call
+                    .response
+                    .status()
+                    .incarnation
+                    .is_some_and(|other| other != self.incarnation),
             };
             let later = calls.filter(|call| call.began_ms > existed_ms);
             known_ms = earliest(later.filter(is_gone).map(|call| call.ended_ms));
             sent_ms = if expires { 0 } else { sent_ms };
         }
-        Times { sent_ms, absent_ms: absent_ms.max(sent_ms), known_ms }
+        Times {
+            sent_ms,
+            absent_ms: absent_ms.max(sent_ms),
+            known_ms,
+        }
     }
 
     /// Whether the incarnation had this change, if the response says so.
     fn is_shown_by(self, call: &Call) -> Option<bool> {
-        let status = Some(call.response.status()).filter(|of| of.incarnation == Some(self.incarnation))?;
+        let status =
+            Some(call.response.status()).filter(|of| of.incarnation == Some(self.incarnation))?;
         match self.step {
             Step::Created => Some(true),
             Step::Record(seq_num) => status.tail.map(|tail| tail > seq_num),
@@ -88,7 +114,10 @@ impl Change {
     }
 
     fn may_be_made_by(self, call: &Call, plan: &Plan, history: &History) -> bool {
-        if self.step == Step::Created && plan.creates_on_use && !plan.streams[self.stream].is_durable() {
+        if self.step == Step::Created
+            && plan.creates_on_use
+            && !plan.streams[self.stream].is_durable()
+        {
             // Even a call that fails may have created its stream.
             return true;
         }
@@ -101,10 +130,11 @@ impl Change {
                     Some(mark) => batch.records.contains(mark),
                     // The answer to an append of events names no incarnation.
                     None => match call.response.status().tail {
-                        Some(tail) => {
-                            (tail.saturating_sub(batch.records.len() as u64)..tail).contains(&seq_num)
+                        Some(tail) => (tail.saturating_sub(batch.records.len() as u64)..tail)
+                            .contains(&seq_num),
+                        None => {
+                            call.is_unknown() && batch.records.iter().any(|mark| *mark != COMMAND)
                         }
-                        None => call.is_unknown() && batch.records.iter().any(|mark| *mark != COMMAND),
                     },
                 }
             }
@@ -121,12 +151,24 @@ impl Change {
             Step::Created | Step::Closed | Step::Deleted => u64::MAX,
         };
         let of_s2 = history.read_starts.iter();
-        let of_s2 = of_s2.map(|read| (history.calls[read.call].began_ms, read.incarnation, read.first));
-        let of_durable = history.calls_of(self.stream).filter_map(|call| {
-            Some((call.began_ms, call.response.status().incarnation?, call.response.status().start?))
+        let of_s2 = of_s2.map(|read| {
+            (
+                history.calls[read.call].began_ms,
+                read.incarnation,
+                read.first,
+            )
         });
-        of_s2.chain(of_durable).any(|(began_ms, incarnation, start)| {
-            began_ms > at_ms && incarnation == self.incarnation && start <= start_max
-        })
+        let of_durable = history.calls_of(self.stream).filter_map(|call| {
+            Some((
+                call.began_ms,
+                call.response.status().incarnation?,
+                call.response.status().start?,
+            ))
+        });
+        of_s2
+            .chain(of_durable)
+            .any(|(began_ms, incarnation, start)| {
+                began_ms > at_ms && incarnation == self.incarnation && start <= start_max
+            })
     }
 }

@@ -25,13 +25,23 @@ pub(in crate::simulation) fn check(plan: &Plan, history: &History, spread_ms: u6
     let Some(config) = &plan.feed else { return };
     for (id, feed) in &history.feeds.seen {
         let mut times = BTreeMap::new();
-        for change in changes::all(history).into_iter().chain(feed.events.values().map(|event| event.change))
+        for change in changes::all(history)
+            .into_iter()
+            .chain(feed.events.values().map(|event| event.change))
         {
             if plan.streams[change.stream].is_durable() == feed.is_durable {
-                times.entry(change).or_insert_with(|| change.times(plan, history));
+                times
+                    .entry(change)
+                    .or_insert_with(|| change.times(plan, history));
             }
         }
-        let check = Check { config, history, feed, times, spread_ms };
+        let check = Check {
+            config,
+            history,
+            feed,
+            times,
+            spread_ms,
+        };
         check.order_of_each_stream();
         check.causes(history.feeds.enabling_ms(*id));
         check.order_across_streams();
@@ -41,15 +51,27 @@ pub(in crate::simulation) fn check(plan: &Plan, history: &History, spread_ms: u6
 
 /// Checks that the feeds end with what readers find in the restored streams. The history has only those reads.
 pub(in crate::simulation) fn check_restored(plan: &Plan, history: &History) {
-    let Some(config) =
-        plan.feed.as_ref().filter(|feed| feed.retention_policy == Some(RetentionPolicy::Infinite))
+    let Some(config) = plan
+        .feed
+        .as_ref()
+        .filter(|feed| feed.retention_policy == Some(RetentionPolicy::Infinite))
     else {
         return;
     };
-    let config = &FeedConfig { history: true, ..config.clone() };
+    let config = &FeedConfig {
+        history: true,
+        ..config.clone()
+    };
     let mut shown = Vec::new();
     for feed in history.feeds.seen.values() {
-        Check { config, history, feed, times: BTreeMap::new(), spread_ms: 0 }.order_of_each_stream();
+        Check {
+            config,
+            history,
+            feed,
+            times: BTreeMap::new(),
+            spread_ms: 0,
+        }
+        .order_of_each_stream();
         shown.extend(feed.events.values().map(|event| event.change));
     }
     for stream in 0..plan.streams.len() {
@@ -57,14 +79,28 @@ pub(in crate::simulation) fn check_restored(plan: &Plan, history: &History) {
             .calls_of(stream)
             .rfind(|call| matches!(call.request, Request::Read { .. }))
             .expect("read");
-        let last =
-            shown.iter().rfind(|change| change.stream == stream).filter(|last| last.step != Step::Deleted);
+        let last = shown
+            .iter()
+            .rfind(|change| change.stream == stream)
+            .filter(|last| last.step != Step::Deleted);
         let restored = read.response.status().incarnation;
-        assert_eq!(last.is_some(), restored.is_some(), "the feed ends with {last:?}, unlike {read}");
-        let Some((last, restored)) = last.zip(restored) else { continue };
+        assert_eq!(
+            last.is_some(),
+            restored.is_some(),
+            "the feed ends with {last:?}, unlike {read}"
+        );
+        let Some((last, restored)) = last.zip(restored) else {
+            continue;
+        };
         for ((_, seq_num), _) in history.records.range((restored, 0)..=(restored, u64::MAX)) {
-            let change = Change { step: Step::Record(*seq_num), ..*last };
-            assert!(shown.contains(&change), "the feed lacks the restored {change:?}");
+            let change = Change {
+                step: Step::Record(*seq_num),
+                ..*last
+            };
+            assert!(
+                shown.contains(&change),
+                "the feed lacks the restored {change:?}"
+            );
         }
     }
 }
@@ -79,10 +115,19 @@ impl Check<'_> {
     fn order_of_each_stream(&self) {
         let (mut last_of_name, mut last_step) = (BTreeMap::new(), BTreeMap::new());
         for (&at, event) in &self.feed.events {
-            let Change { stream, incarnation, step } = event.change;
+            let Change {
+                stream,
+                incarnation,
+                step,
+            } = event.change;
             let earlier = last_step.insert(incarnation, step);
-            assert!(earlier < Some(step), "event {at} is a repetition: {event:?} after {earlier:?}");
-            let Some((last_at, last)) = last_of_name.insert(stream, (at, event.change)) else { continue };
+            assert!(
+                earlier < Some(step),
+                "event {at} is a repetition: {event:?} after {earlier:?}"
+            );
+            let Some((last_at, last)) = last_of_name.insert(stream, (at, event.change)) else {
+                continue;
+            };
             let is_next = match (last.step, step) {
                 steps if last.incarnation != incarnation => steps == (Step::Deleted, Step::Created),
                 (Step::Record(last), Step::Record(next)) => next == last + 1,
@@ -103,9 +148,15 @@ impl Check<'_> {
     fn causes(&self, enabling_ms: u64) {
         for (at, event) in &self.feed.events {
             let times = self.times[&event.change];
-            assert!(times.absent_ms <= event.read_ms, "event {at} has no cause: {event:?}, {times:?}");
+            assert!(
+                times.absent_ms <= event.read_ms,
+                "event {at} has no cause: {event:?}, {times:?}"
+            );
             let is_wanted = self.config.history || times.known_ms >= enabling_ms;
-            assert!(is_wanted, "event {at} is older than its feed: {event:?}, {times:?}");
+            assert!(
+                is_wanted,
+                "event {at} is older than its feed: {event:?}, {times:?}"
+            );
         }
     }
 
@@ -113,7 +164,9 @@ impl Check<'_> {
     fn order_across_streams(&self) {
         let mut latest = None;
         for (at, event) in &self.feed.events {
-            let Times { sent_ms, known_ms, .. } = self.times[&event.change];
+            let Times {
+                sent_ms, known_ms, ..
+            } = self.times[&event.change];
             if let Some((sent_ms, other_at, other)) = latest {
                 assert!(
                     sent_ms < known_ms.saturating_add(self.spread_ms),
@@ -128,21 +181,35 @@ impl Check<'_> {
 
     /// Each reported end lies after the events of all changes that were known when the call began.
     fn completeness(&self) {
-        let Feed { events, ends, active_ms, .. } = self.feed;
-        let positions: BTreeMap<_, _> = events.iter().map(|(at, event)| (event.change, *at)).collect();
+        let Feed {
+            events,
+            ends,
+            active_ms,
+            ..
+        } = self.feed;
+        let positions: BTreeMap<_, _> = events
+            .iter()
+            .map(|(at, event)| (event.change, *at))
+            .collect();
         let mut included = None;
-        for (change, times) in self.times.iter().filter(|(_, times)| times.known_ms < u64::MAX) {
+        for (change, times) in self
+            .times
+            .iter()
+            .filter(|(_, times)| times.known_ms < u64::MAX)
+        {
             let at = positions.get(change);
             let is_included = at.is_some()
                 || included == Some(change.incarnation)
                 || times.absent_ms > *active_ms
-                || self.config.history && change.was_readable_after(active_ms + self.spread_ms, self.history);
+                || self.config.history
+                    && change.was_readable_after(active_ms + self.spread_ms, self.history);
             let may_skip = self.config.history && change.step == Step::Created;
             included = (is_included && !may_skip).then_some(change.incarnation);
             let before = ends.iter().filter(|end| end.ended_ms < times.absent_ms);
             let at_min = before.map(|end| end.tail).max().unwrap_or(0);
-            for End { tail, began_ms, .. } in
-                ends.iter().filter(|end| is_included && end.began_ms > times.known_ms)
+            for End { tail, began_ms, .. } in ends
+                .iter()
+                .filter(|end| is_included && end.began_ms > times.known_ms)
             {
                 assert!(
                     at.map_or_else(|| !self.has_all(at_min, *tail), |at| at < tail),
@@ -153,7 +220,9 @@ impl Check<'_> {
             }
         }
         for end in ends {
-            let lost = events.range(end.tail..).find(|(_, event)| event.read_ms < end.began_ms);
+            let lost = events
+                .range(end.tail..)
+                .find(|(_, event)| event.read_ms < end.began_ms);
             assert!(lost.is_none(), "{end:?} lies before {lost:?}");
         }
     }

@@ -36,14 +36,26 @@ pub(in crate::simulation) enum FeedJob {
 impl FeedJob {
     /// Runs on the feed in the container of a stream.
     pub(in crate::simulation) async fn run(self, client: &Client, stream: usize) -> Response {
-        let Some(config) = &client.plan.feed else { return Response::done() };
-        let (is_durable, began_ms) = (client.plan.streams[stream].is_durable(), client.host.now_ms());
+        let Some(config) = &client.plan.feed else {
+            return Response::done();
+        };
+        let (is_durable, began_ms) = (
+            client.plan.streams[stream].is_durable(),
+            client.host.now_ms(),
+        );
         let container = client.plan.streams[stream].container();
-        let call = FeedCall { client, config, is_durable, began_ms };
+        let call = FeedCall {
+            client,
+            config,
+            is_durable,
+            began_ms,
+        };
         call.trace(format_args!("> {self:?}"));
         let outcome = match self {
             Self::Enable => Box::pin(call.enable(&container)).await,
-            Self::Remove => Box::pin(client.service.remove_feed(&container)).await.map(drop),
+            Self::Remove => Box::pin(client.service.remove_feed(&container))
+                .await
+                .map(drop),
             Self::Read { follow_ms } if is_durable => Box::pin(call.read_durable(follow_ms)).await,
             Self::Read { follow_ms } => Box::pin(call.read_s2(follow_ms)).await,
         };
@@ -63,22 +75,44 @@ struct FeedCall<'a> {
 impl FeedCall<'_> {
     fn trace(&self, text: std::fmt::Arguments<'_>) {
         let container = if self.is_durable { "bucket" } else { "basin" };
-        self.client.trace(format_args!("feed of {container} {text}"));
+        self.client
+            .trace(format_args!("feed of {container} {text}"));
     }
 
     /// Changes what is known of a feed that is active.
     fn note<T>(&self, id: Incarnation, change: impl FnOnce(&mut Feed) -> T) -> T {
-        let new =
-            Feed { is_durable: self.is_durable, active_ms: self.client.host.now_ms(), ..Feed::default() };
-        change(self.client.history.lock().feeds.seen.entry(id).or_insert(new))
+        let new = Feed {
+            is_durable: self.is_durable,
+            active_ms: self.client.host.now_ms(),
+            ..Feed::default()
+        };
+        change(
+            self.client
+                .history
+                .lock()
+                .feeds
+                .seen
+                .entry(id)
+                .or_insert(new),
+        )
     }
 
     async fn enable(&self, container: &ContainerName) -> Result<()> {
         let history = &self.client.history;
         let call = history.lock().feeds.enablings.len();
-        history.lock().feeds.enablings.push(Enabling { began_ms: self.began_ms, enabled: None });
-        let info = self.client.service.enable_feed(container, self.config).await?;
-        assert!(info.state != FeedState::Enabling && info.config == *self.config, "{info:?}");
+        history.lock().feeds.enablings.push(Enabling {
+            began_ms: self.began_ms,
+            enabled: None,
+        });
+        let info = self
+            .client
+            .service
+            .enable_feed(container, self.config)
+            .await?;
+        assert!(
+            info.state != FeedState::Enabling && info.config == *self.config,
+            "{info:?}"
+        );
         if let Some(id) = stream_of_feed(&self.client.network.store, info.incarnation) {
             history.lock().feeds.enablings[call].enabled = Some((self.client.host.now_ms(), id));
             self.note(id, |_| ());
@@ -89,15 +123,31 @@ impl FeedCall<'_> {
     /// Where a read begins: mostly after the events that were read before. The feed may have been replaced since.
     fn start(&self) -> u64 {
         let history = self.client.history.lock();
-        let feeds = history.feeds.seen.values().filter(|feed| feed.is_durable == self.is_durable);
-        let newest = feeds.max_by_key(|feed| feed.active_ms).filter(|_| !one_in(4));
-        newest.and_then(|feed| (0..).find(|at| !feed.events.contains_key(at))).unwrap_or(0)
+        let feeds = history
+            .feeds
+            .seen
+            .values()
+            .filter(|feed| feed.is_durable == self.is_durable);
+        let newest = feeds
+            .max_by_key(|feed| feed.active_ms)
+            .filter(|_| !one_in(4));
+        newest
+            .and_then(|feed| (0..).find(|at| !feed.events.contains_key(at)))
+            .unwrap_or(0)
     }
 
     async fn read_s2(&self, follow_ms: u64) -> Result<()> {
-        let (mut next, target) = (self.start(), StreamRef::new(basin(), self.config.name.clone()));
+        let (mut next, target) = (
+            self.start(),
+            StreamRef::new(basin(), self.config.name.clone()),
+        );
         let (start, limits) = (ReadStart::SeqNum(next), ReadLimits::default());
-        let request = ReadRequest { start, beyond_tail: BeyondTail::Clamp, limits, wait_secs: None };
+        let request = ReadRequest {
+            start,
+            beyond_tail: BeyondTail::Clamp,
+            limits,
+            wait_secs: None,
+        };
         let session = self.client.service.read_session(&target, request).await?;
         let mut session = session.in_batches_of(pick(&[2_000, u64::MAX]));
         let id = session.incarnation();
@@ -129,7 +179,11 @@ impl FeedCall<'_> {
     async fn read_durable(&self, follow_ms: u64) -> Result<()> {
         let Client { service, host, .. } = self.client;
         let name = self.config.name.clone();
-        let target = DurableRef { bucket: bucket(), name, missing_bucket: MissingBucket::Refuse };
+        let target = DurableRef {
+            bucket: bucket(),
+            name,
+            missing_bucket: MissingBucket::Refuse,
+        };
         let mut from = self.start();
         let mut first = from;
         let mut reader = loop {
@@ -154,7 +208,9 @@ impl FeedCall<'_> {
                 }
             }
             self.note_end(id, reader.next(), self.began_ms);
-            let left_ms = until_ms.get_or_insert(host.now_ms() + follow_ms).saturating_sub(host.now_ms());
+            let left_ms = until_ms
+                .get_or_insert(host.now_ms() + follow_ms)
+                .saturating_sub(host.now_ms());
             if left_ms == 0 || !reader.wait(millis(left_ms)).await? {
                 self.note_followed(id, reader.next(), follow_ms);
                 return Ok(());
@@ -165,10 +221,18 @@ impl FeedCall<'_> {
     /// Checks that the events that a read has skipped may have expired.
     fn check_skipped(&self, id: Incarnation, from: u64, first: u64) {
         let written_ms = self.note(id, |feed| {
-            feed.ends.iter().filter(|end| end.tail < first).map(|end| end.began_ms).max().unwrap_or(0)
+            feed.ends
+                .iter()
+                .filter(|end| end.tail < first)
+                .map(|end| end.began_ms)
+                .max()
+                .unwrap_or(0)
         });
         let age_ms_max = (self.client.host.now_ms() + AGE_ERROR_MS_MAX).saturating_sub(written_ms);
-        let retention = self.config.retention_policy.and_then(|policy| policy.age_secs());
+        let retention = self
+            .config
+            .retention_policy
+            .and_then(|policy| policy.age_secs());
         let has_expired = retention.is_some_and(|secs| secs * SECOND <= age_ms_max);
         let is_restored = self.client.history.lock().feeds.is_restored;
         assert!(
@@ -179,7 +243,13 @@ impl FeedCall<'_> {
 
     fn note_end(&self, id: Incarnation, tail: u64, began_ms: u64) {
         self.trace(format_args!("{id} ends at {tail}"));
-        self.note(id, |feed| feed.ends.push(End { tail, began_ms, ended_ms: self.client.host.now_ms() }));
+        self.note(id, |feed| {
+            feed.ends.push(End {
+                tail,
+                began_ms,
+                ended_ms: self.client.host.now_ms(),
+            })
+        });
     }
 
     fn note_followed(&self, id: Incarnation, next: u64, follow_ms: u64) {
@@ -191,11 +261,19 @@ impl FeedCall<'_> {
     fn note_events(&self, id: Incarnation, first: u64, records: &[SequencedRecord]) {
         for (at, record) in (first..).zip(records) {
             assert_eq!(record.seq_num, at, "a gap in a read of {id}");
-            let Some(change) = self.note_change(record) else { continue };
-            let event = Event { change, read_ms: self.client.host.now_ms() };
+            let Some(change) = self.note_change(record) else {
+                continue;
+            };
+            let event = Event {
+                change,
+                read_ms: self.client.host.now_ms(),
+            };
             self.trace(format_args!("{id} event {at}: {:?}", event.change));
             let known = self.note(id, |feed| feed.events.entry(at).or_insert(event).change);
-            assert!(known == event.change || !self.client.is_intact(), "two events at {at} of {id}");
+            assert!(
+                known == event.change || !self.client.is_intact(),
+                "two events at {at} of {id}"
+            );
         }
     }
 
@@ -205,7 +283,13 @@ impl FeedCall<'_> {
         let event = FeedEvent::parse(record);
         assert!(event.is_some() || !is_exact, "{record:?} is no event");
         let event = event?;
-        let FeedEvent { kind, incarnation, seq_num, timestamp, .. } = event;
+        let FeedEvent {
+            kind,
+            incarnation,
+            seq_num,
+            timestamp,
+            ..
+        } = event;
         let name = event.stream.as_str();
         let is_restored = self.client.history.lock().feeds.is_restored;
         let stream = name[1..].parse().ok();
@@ -214,15 +298,23 @@ impl FeedCall<'_> {
             "{event:?}"
         );
         let stream = stream?;
-        let has_bodies = self.config.bodies && (self.is_durable || self.client.plan.cipher.is_none());
+        let has_bodies =
+            self.config.bodies && (self.is_durable || self.client.plan.cipher.is_none());
         let content = self.content(record);
-        let sighting = Sighting { stream, position: seq_num, record: &content, began_ms: self.began_ms };
+        let sighting = Sighting {
+            stream,
+            position: seq_num,
+            record: &content,
+            began_ms: self.began_ms,
+        };
         let (step, mark) = match kind {
             EventKind::Created => (Step::Created, None),
             EventKind::Closed => (Step::Closed, None),
             EventKind::Deleted => (Step::Deleted, None),
             EventKind::Record if has_bodies => (Step::Record(seq_num), self.client.see(&sighting)),
-            EventKind::Reference if !has_bodies && content.body.is_empty() => (Step::Record(seq_num), None),
+            EventKind::Reference if !has_bodies && content.body.is_empty() => {
+                (Step::Record(seq_num), None)
+            }
             // An erased record of an encrypted stream is a trim, too.
             EventKind::Trim if self.client.plan.cipher.is_some() && self.client.plan.erases() => {
                 (Step::Record(seq_num), None)
@@ -238,7 +330,11 @@ impl FeedCall<'_> {
         if step == Step::Record(seq_num) {
             history.note_timestamp((incarnation, seq_num), timestamp);
         }
-        Some(Change { stream, incarnation, step })
+        Some(Change {
+            stream,
+            incarnation,
+            step,
+        })
     }
 
     /// An event with the body of its record.
@@ -249,8 +345,13 @@ impl FeedCall<'_> {
         let message: serde_json::Value = serde_json::from_slice(&event.body).unwrap_or_default();
         let body = match message.get("data") {
             Some(data) => data.to_string().into_bytes(),
-            None => BASE64_STANDARD.decode(message["data_base64"].as_str().unwrap_or("")).expect("Base64"),
+            None => BASE64_STANDARD
+                .decode(message["data_base64"].as_str().unwrap_or(""))
+                .expect("Base64"),
         };
-        SequencedRecord { body: body.into(), ..event.clone() }
+        SequencedRecord {
+            body: body.into(),
+            ..event.clone()
+        }
     }
 }

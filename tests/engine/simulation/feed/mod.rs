@@ -63,15 +63,29 @@ struct End {
 
 impl Feeds {
     pub(super) fn restored() -> Self {
-        Self { is_restored: true, ..Self::default() }
+        Self {
+            is_restored: true,
+            ..Self::default()
+        }
     }
 
     /// Start of the first call that may have created a feed.
     fn enabling_ms(&self, feed: Incarnation) -> u64 {
         // A call whose feed is removed at once creates another one.
-        let existed_ms = self.seen[&feed].ends.iter().map(|end| end.began_ms).max().unwrap_or(0);
+        let existed_ms = self.seen[&feed]
+            .ends
+            .iter()
+            .map(|end| end.began_ms)
+            .max()
+            .unwrap_or(0);
         let is_earlier = |(ended_ms, other)| other != feed && ended_ms < existed_ms;
-        let calls = self.enablings.iter().filter(|call| !call.enabled.is_some_and(is_earlier));
-        calls.map(|call| call.began_ms).min().expect("a client has enabled the feed")
+        let calls = self
+            .enablings
+            .iter()
+            .filter(|call| !call.enabled.is_some_and(is_earlier));
+        calls
+            .map(|call| call.began_ms)
+            .min()
+            .expect("a client has enabled the feed")
     }
 }

@@ -69,14 +69,21 @@ pub(super) fn number(value: &Value) -> u64 {
 impl Node {
     pub(super) fn new(client: Client) -> Self {
         let router = router(client.service.clone(), ApiOptions::default());
-        Self { client, router, chains: AtomicU64::new(0), stop: watch::Sender::new(false) }
+        Self {
+            client,
+            router,
+            chains: AtomicU64::new(0),
+            stop: watch::Sender::new(false),
+        }
     }
 
     /// Gives a process its receivers, and lets a server deliver.
     pub(in crate::simulation) fn start(client: Client, runtime: &Runtime) -> Arc<Self> {
         let node = Arc::new_cyclic(|node| {
             // The router would set other receivers, and only the first ones count.
-            client.service.set_webhooks(Arc::new(Receiver(node.clone())));
+            client
+                .service
+                .set_webhooks(Arc::new(Receiver(node.clone())));
             Self::new(client)
         });
         let Client { service, host, .. } = &node.client;
@@ -87,19 +94,39 @@ impl Node {
     }
 
     pub(super) fn seen(&self) -> MappedMutexGuard<'_, Deliveries> {
-        MutexGuard::map(self.client.history.lock(), |history| &mut history.deliveries)
+        MutexGuard::map(self.client.history.lock(), |history| {
+            &mut history.deliveries
+        })
     }
 
-    pub(super) async fn send(&self, method: &str, path: &str, token: &str, body: Value) -> (u16, Value) {
-        let request =
-            http::Request::builder().method(method).uri(format!("/v1/{path}")).header("s2-basin", BASIN);
+    pub(super) async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        token: &str,
+        body: Value,
+    ) -> (u16, Value) {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(format!("/v1/{path}"))
+            .header("s2-basin", BASIN);
         let request = request
             .header("content-type", "application/json")
             .header("authorization", format!("Bearer {token}"));
-        let body = if body.is_null() { Body::empty() } else { body.to_string().into() };
-        let Ok(response) = self.router.clone().oneshot(request.body(body).expect("valid")).await;
+        let body = if body.is_null() {
+            Body::empty()
+        } else {
+            body.to_string().into()
+        };
+        let Ok(response) = self
+            .router
+            .clone()
+            .oneshot(request.body(body).expect("valid"))
+            .await;
         let status = response.status().as_u16();
-        let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.expect("a whole body");
+        let bytes = axum::body::to_bytes(response.into_body(), usize::MAX)
+            .await
+            .expect("a whole body");
         (status, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
@@ -120,16 +147,23 @@ impl Node {
                 && self.chains.load(Ordering::Relaxed) == chain
                 && !end.has_passed()
             {
-                let remaining =
-                    self.client.service.deliver(&container, Deadline::after(millis(MINUTE))).await;
+                let remaining = self
+                    .client
+                    .service
+                    .deliver(&container, Deadline::after(millis(MINUTE)))
+                    .await;
                 match remaining.map(|remaining| remaining.pause(millis(SECOND))) {
                     Ok(None) => return,
-                    again => sleep(again.ok().flatten().unwrap_or_default() + millis(5 * SECOND)).await,
+                    again => {
+                        sleep(again.ok().flatten().unwrap_or_default() + millis(5 * SECOND)).await
+                    }
                 }
             }
         };
-        futures::future::join_all([BASIN, "chats"].map(|name| deliver(name.try_into().expect("valid"))))
-            .await;
+        futures::future::join_all(
+            [BASIN, "chats"].map(|name| deliver(name.try_into().expect("valid"))),
+        )
+        .await;
     }
 
     pub(super) async fn set_up(&self) {
@@ -138,14 +172,22 @@ impl Node {
         let requests = [
             (format!("basins/{BASIN}/subscriptions/events"), events),
             ("stream/chats/wakes".to_owned(), Value::Null),
-            (format!("{WAKES}/hook"), wakes("webhook", "webhook", json!({"url": "hook"}))),
-            (format!("{WAKES}/pull"), wakes("pull-wake", "wake_stream", json!("chats/wakes"))),
+            (
+                format!("{WAKES}/hook"),
+                wakes("webhook", "webhook", json!({"url": "hook"})),
+            ),
+            (
+                format!("{WAKES}/pull"),
+                wakes("pull-wake", "wake_stream", json!("chats/wakes")),
+            ),
         ];
         for (path, body) in requests {
             let (status, answer) = self.send("PUT", &path, "", body).await;
             assert!(status < 300, "{path}: {answer}");
         }
-        let (_, shown) = self.get(&format!("basins/{BASIN}/subscriptions/events")).await;
+        let (_, shown) = self
+            .get(&format!("basins/{BASIN}/subscriptions/events"))
+            .await;
         self.seen().feed_start = number(&shown["position"]);
     }
 
@@ -157,7 +199,13 @@ impl Node {
     }
 
     pub(super) async fn delete_stream(&self) {
-        self.send("DELETE", &format!("stream/{}", pick(&STREAMS)), "", Value::Null).await;
+        self.send(
+            "DELETE",
+            &format!("stream/{}", pick(&STREAMS)),
+            "",
+            Value::Null,
+        )
+        .await;
     }
 
     /// Claims only after a new wake event, so that a missing one leaves work undone.
@@ -166,15 +214,27 @@ impl Node {
         if count <= self.seen().wake_events {
             return None;
         }
-        let (status, wake) =
-            self.send("POST", &format!("{WAKES}/pull/claim"), "", json!({"worker": "w"})).await;
+        let (status, wake) = self
+            .send(
+                "POST",
+                &format!("{WAKES}/pull/claim"),
+                "",
+                json!({"worker": "w"}),
+            )
+            .await;
         if matches!(status, 200 | 409) {
             let known = &mut self.seen().wake_events;
             *known = count.max(*known);
         }
         let generation = wake["generation"].as_u64()?;
-        let earlier = self.seen().wakes.insert(("pull", generation), wake["wake_id"].clone());
-        assert!(earlier.is_none() || !self.client.is_intact(), "generation {generation} was claimed twice");
+        let earlier = self
+            .seen()
+            .wakes
+            .insert(("pull", generation), wake["wake_id"].clone());
+        assert!(
+            earlier.is_none() || !self.client.is_intact(),
+            "generation {generation} was claimed twice"
+        );
         let acks = self.process("pull", &wake).await?;
         self.report("pull", &wake, text(&wake["token"]), acks).await;
         Some(())
@@ -185,19 +245,31 @@ impl Node {
         let mut acks = Vec::new();
         for stream in items(&wake["streams"]) {
             let path = text(&stream["path"]);
-            assert!(STREAMS.contains(&path) || !self.client.is_intact(), "{path} has caused a wake");
+            assert!(
+                STREAMS.contains(&path) || !self.client.is_intact(),
+                "{path} has caused a wake"
+            );
             let [from, to] = ["acked_offset", "tail_offset"]
                 .map(|field| usize::from_str_radix(text(&stream[field]), 16).expect("hex"));
             let (status, messages) = self.get(&format!("stream/{path}")).await;
             if !matches!(status, 200 | 404) || self.fails(20) {
                 return None;
             }
-            self.seen()
-                .messages
-                .extend(items(&messages).iter().take(to).skip(from).map(|message| (name, number(message))));
+            self.seen().messages.extend(
+                items(&messages)
+                    .iter()
+                    .take(to)
+                    .skip(from)
+                    .map(|message| (name, number(message))),
+            );
             acks.push(json!({"stream": path, "offset": stream["tail_offset"]}));
         }
-        sleep(millis(if self.fails(4) { fastrand::u64(..5 * SECOND) } else { 0 })).await;
+        sleep(millis(if self.fails(4) {
+            fastrand::u64(..5 * SECOND)
+        } else {
+            0
+        }))
+        .await;
         Some(acks)
     }
 
@@ -205,11 +277,17 @@ impl Node {
     async fn report(&self, name: &'static str, wake: &Value, token: &str, mut acks: Vec<Value>) {
         acks.retain(|_| !self.fails(5));
         let generation = number(&wake["generation"]);
-        let is_stale = self.seen().wakes.keys().any(|(of, later)| *of == name && *later > generation);
+        let is_stale = self
+            .seen()
+            .wakes
+            .keys()
+            .any(|(of, later)| *of == name && *later > generation);
         let body = json!({"wake_id": wake["wake_id"], "generation": generation, "acks": acks, "done": true});
         let path = format!("{WAKES}/{name}/ack");
-        for (status, answer) in
-            futures::future::join_all([(); 2].map(|()| self.send("POST", &path, token, body.clone()))).await
+        for (status, answer) in futures::future::join_all(
+            [(); 2].map(|()| self.send("POST", &path, token, body.clone())),
+        )
+        .await
         {
             // A loss can end the subscription, and a restore can take it back to an earlier wake.
             if !self.client.is_intact() {
@@ -218,24 +296,36 @@ impl Node {
             assert!(matches!(status, 200 | 409 | 429 | 500 | 503), "{answer}");
             let is_only_end =
                 status != 200 || (!is_stale && self.seen().ended_wakes.insert((name, generation)));
-            assert!(is_only_end, "generation {generation} of {name} was acknowledged after its end");
+            assert!(
+                is_only_end,
+                "generation {generation} of {name} was acknowledged after its end"
+            );
         }
     }
 
     async fn receive_wake(self: Arc<Self>, wake: Value) -> Option<Bytes> {
-        let earlier =
-            self.seen().wakes.insert(("hook", number(&wake["generation"])), wake["wake_id"].clone());
+        let earlier = self.seen().wakes.insert(
+            ("hook", number(&wake["generation"])),
+            wake["wake_id"].clone(),
+        );
         let is_unique = earlier.is_none_or(|id| id == wake["wake_id"]);
-        assert!(is_unique || !self.client.is_intact(), "two wakes have the same generation");
+        assert!(
+            is_unique || !self.client.is_intact(),
+            "two wakes have the same generation"
+        );
         if self.fails(3) {
             return None;
         }
         if one_in(2) {
-            return self.process("hook", &wake).await.map(|_| r#"{"done":true}"#.into());
+            return self
+                .process("hook", &wake)
+                .await
+                .map(|_| r#"{"done":true}"#.into());
         }
         tokio::spawn(async move {
             if let Some(acks) = self.process("hook", &wake).await {
-                self.report("hook", &wake, text(&wake["callback_token"]), acks).await;
+                self.report("hook", &wake, text(&wake["callback_token"]), acks)
+                    .await;
                 self.deliver_if_function().await;
             }
         });
@@ -243,15 +333,25 @@ impl Node {
     }
 
     async fn receive_events(&self, batch: &Value) -> Option<Bytes> {
-        sleep(millis(fastrand::u64(..if self.fails(6) { 4 * SECOND } else { 50 }))).await;
+        sleep(millis(fastrand::u64(
+            ..if self.fails(6) { 4 * SECOND } else { 50 },
+        )))
+        .await;
         if self.fails(3) {
             return None;
         }
         let mut ledger = self.seen();
         for event in items(&batch["events"]) {
             let event = (number(&event["position"]), event["body"].clone());
-            let is_repeat = ledger.events.iter().any(|(position, _)| *position == event.0);
-            if is_repeat { ledger.repeats += 1 } else { ledger.events.push(event) }
+            let is_repeat = ledger
+                .events
+                .iter()
+                .any(|(position, _)| *position == event.0);
+            if is_repeat {
+                ledger.repeats += 1
+            } else {
+                ledger.events.push(event)
+            }
         }
         Some(Bytes::new())
     }
@@ -265,7 +365,10 @@ impl Node {
                 .iter()
                 .flat_map(|message| ["hook", "pull"].map(|name| (name, number(message))))
             {
-                assert!(self.seen().messages.contains(&seen), "{seen:?} of {path} was not processed");
+                assert!(
+                    self.seen().messages.contains(&seen),
+                    "{seen:?} of {path} was not processed"
+                );
             }
         }
         self.check_no_lag(&format!("{WAKES}/hook")).await;
@@ -274,26 +377,47 @@ impl Node {
 
     async fn check_no_lag(&self, path: &str) {
         let (_, shown) = self.get(path).await;
-        assert!(shown["lag_ms"] == 0 && shown["status"] == "active", "{shown}");
+        assert!(
+            shown["lag_ms"] == 0 && shown["status"] == "active",
+            "{shown}"
+        );
     }
 
     /// Compares what was delivered with what the feed has. Yields the number of repeated events.
     pub(super) async fn check_feed(&self) -> usize {
-        self.check_no_lag(&format!("basins/{BASIN}/subscriptions/events")).await;
-        let (_, shown) = self.get(&format!("basins/{BASIN}/subscriptions/events")).await;
-        let feed =
-            crate::simulation::s2::records(&self.client.service, &crate::cluster::target("$all"), 0).await;
+        self.check_no_lag(&format!("basins/{BASIN}/subscriptions/events"))
+            .await;
+        let (_, shown) = self
+            .get(&format!("basins/{BASIN}/subscriptions/events"))
+            .await;
+        let feed = crate::simulation::s2::records(
+            &self.client.service,
+            &crate::cluster::target("$all"),
+            0,
+        )
+        .await;
         let mut selected = feed.expect("no faults");
         let seen = self.seen();
         selected.retain(|event| event.headers[1].value == "s0" && event.seq_num >= seen.feed_start);
         let delivered: Vec<_> = seen.events.iter().map(|(position, _)| *position).collect();
         let expected: Vec<_> = selected.iter().map(|event| event.seq_num).collect();
-        assert_eq!(delivered, expected, "the receiver did not get the feed: {shown}");
+        assert_eq!(
+            delivered, expected,
+            "the receiver did not get the feed: {shown}"
+        );
         for ((_, body), event) in seen.events.iter().zip(selected) {
             let is_same = body.as_str().unwrap_or("") == String::from_utf8_lossy(&event.body);
-            let is_erased = event.headers.iter().any(|header| header.name == "leat-erased");
-            let is_command = ["trim", "fence"].iter().any(|kind| event.headers[0].value == kind.as_bytes());
-            assert!(is_same || is_erased || is_command, "{event:?} was delivered with {body}");
+            let is_erased = event
+                .headers
+                .iter()
+                .any(|header| header.name == "leat-erased");
+            let is_command = ["trim", "fence"]
+                .iter()
+                .any(|kind| event.headers[0].value == kind.as_bytes());
+            assert!(
+                is_same || is_erased || is_command,
+                "{event:?} was delivered with {body}"
+            );
         }
         seen.repeats
     }
@@ -313,19 +437,32 @@ impl Webhooks for Receiver {
     }
 
     async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
-        let (node, body) =
-            (self.0.upgrade().expect("the process runs"), serde_json::from_slice(&body).expect("JSON"));
-        let answer =
-            if url == "hook" { node.receive_wake(body).await } else { node.receive_events(&body).await };
+        let (node, body) = (
+            self.0.upgrade().expect("the process runs"),
+            serde_json::from_slice(&body).expect("JSON"),
+        );
+        let answer = if url == "hook" {
+            node.receive_wake(body).await
+        } else {
+            node.receive_events(&body).await
+        };
         answer.ok_or_else(|| "injected".to_owned())
     }
 
     async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
         if call.url != "single" {
-            return Ok(Answer::new(200, self.post(call.url, &call.signature, call.body).await?));
+            return Ok(Answer::new(
+                200,
+                self.post(call.url, &call.signature, call.body).await?,
+            ));
         }
-        let (node, batch) =
-            (self.0.upgrade().expect("the process runs"), serde_json::from_slice(&call.body).expect("JSON"));
-        Ok(Answer::new(single::receive(&node, &batch).await, Bytes::new()))
+        let (node, batch) = (
+            self.0.upgrade().expect("the process runs"),
+            serde_json::from_slice(&call.body).expect("JSON"),
+        );
+        Ok(Answer::new(
+            single::receive(&node, &batch).await,
+            Bytes::new(),
+        ))
     }
 }

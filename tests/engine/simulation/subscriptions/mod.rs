@@ -60,7 +60,11 @@ pub(super) fn check(site: &mut Site) {
         let node = Node::new(site.client(0));
         site.spawn(0, async move { _ = node.work().await });
     }
-    let has_stream = !site.history.lock().calls_of(events::STREAM).any(Call::may_delete);
+    let has_stream = !site
+        .history
+        .lock()
+        .calls_of(events::STREAM)
+        .any(Call::may_delete);
     if has_stream {
         site.complete(0, async |client| single::release(&Node::new(client)).await);
     }
@@ -70,9 +74,14 @@ pub(super) fn check(site: &mut Site) {
     if has_stream {
         site.complete(0, async |client| single::check(&Node::new(client)).await);
     }
-    if ![Action::DeleteContainer, Action::ReplaceFeed].iter().any(|action| site.plan.actions.contains(action))
+    if ![Action::DeleteContainer, Action::ReplaceFeed]
+        .iter()
+        .any(|action| site.plan.actions.contains(action))
     {
         let repeats = site.complete(0, async |client| Node::new(client).check_feed().await);
-        assert!(has_faults || repeats == 0, "{repeats} events were sent again after their confirmation");
+        assert!(
+            has_faults || repeats == 0,
+            "{repeats} events were sent again after their confirmation"
+        );
     }
 }

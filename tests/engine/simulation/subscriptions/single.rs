@@ -51,8 +51,9 @@ fn expires(node: &Node) -> bool {
 /// The acknowledged events that the query selects, by position.
 fn appended(node: &Node) -> BTreeMap<u64, Mark> {
     let ledger = node.client.ledger.lock();
-    let selected =
-        ledger.acknowledged(STREAM).filter(|(mark, _)| TYPES.contains(&&*ledger.sent[mark].terms.event_type));
+    let selected = ledger
+        .acknowledged(STREAM)
+        .filter(|(mark, _)| TYPES.contains(&&*ledger.sent[mark].terms.event_type));
     selected.map(|(mark, ack)| (ack.position, mark)).collect()
 }
 
@@ -111,9 +112,15 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
         return 503;
     }
     if let [only] = events {
-        node.seen().single.may_be_parked.insert(number(&only["position"]));
+        node.seen()
+            .single
+            .may_be_parked
+            .insert(number(&only["position"]));
     }
-    sleep(millis(fastrand::u64(..if node.fails(10) { 4 * SECOND } else { 50 }))).await;
+    sleep(millis(fastrand::u64(
+        ..if node.fails(10) { 4 * SECOND } else { 50 },
+    )))
+    .await;
     if !is_calm && events.iter().any(|event| has_type(event, TYPES[1])) {
         return pick(&[413, 500]);
     }
@@ -124,18 +131,33 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
         let position = number(&event["position"]);
         let first = position + 1 - event["count"].as_u64().unwrap_or(1);
         let mark = marks_in(event.to_string().as_bytes()).pop();
-        let is_open =
-            |earlier| !single.received.contains_key(earlier) && !single.may_be_parked.contains(earlier);
+        let is_open = |earlier| {
+            !single.received.contains_key(earlier) && !single.may_be_parked.contains(earlier)
+        };
         let rules = [
-            (appended.range(..first).any(|(earlier, _)| is_open(earlier)), "has overtaken another"),
-            (event["type"] == "expired" && !expires(node), "cannot have expired"),
+            (
+                appended.range(..first).any(|(earlier, _)| is_open(earlier)),
+                "has overtaken another",
+            ),
+            (
+                event["type"] == "expired" && !expires(node),
+                "cannot have expired",
+            ),
             (has_type(event, "type2"), "does not match"),
-            (mark.is_some_and(|mark| single.held_back.contains(&mark)), "was sent during a pause"),
+            (
+                mark.is_some_and(|mark| single.held_back.contains(&mark)),
+                "was sent during a pause",
+            ),
         ];
         single.violations.extend(
-            rules.iter().filter(|(is_broken, _)| *is_broken).map(|(_, why)| format!("{event} {why}")),
+            rules
+                .iter()
+                .filter(|(is_broken, _)| *is_broken)
+                .map(|(_, why)| format!("{event} {why}")),
         );
-        single.received.extend((first..=position).map(|position| (position, (single.calls, mark))));
+        single
+            .received
+            .extend((first..=position).map(|position| (position, (single.calls, mark))));
     }
     200
 }
@@ -143,26 +165,38 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
 /// Checks that nothing waits without a reason, and then asks for the rest.
 pub(super) async fn release(node: &Node) {
     let (_, shown) = node.get(PATH).await;
-    assert!(shown["status"] == "paused" || shown["position"] == shown["tail"], "{shown}");
+    assert!(
+        shown["status"] == "paused" || shown["position"] == shown["tail"],
+        "{shown}"
+    );
     node.seen().single.held_back.clear();
-    change(node, json!({"paused": false, "resend": "all"})).await.expect("no faults");
+    change(node, json!({"paused": false, "resend": "all"}))
+        .await
+        .expect("no faults");
 }
 
 pub(super) async fn check(node: &Node) {
     let (_, shown) = node.get(PATH).await;
     assert!(
-        shown["status"] == "active" && shown["parked_events"] == 0 && shown["position"] == shown["tail"],
+        shown["status"] == "active"
+            && shown["parked_events"] == 0
+            && shown["position"] == shown["tail"],
         "{shown}"
     );
     let single = &node.seen().single;
     assert!(single.violations.is_empty(), "{:?}", single.violations);
     for (position, mark) in &appended(node) {
-        let (call, received) =
-            single.received.get(position).unwrap_or_else(|| panic!("event {position} is lost"));
+        let (call, received) = single
+            .received
+            .get(position)
+            .unwrap_or_else(|| panic!("event {position} is lost"));
         assert!(
             received.is_none_or(|received| received == *mark),
             "event {position} has the mark {received:?}"
         );
-        assert!(*call > single.rewound_after, "event {position} was not sent again after a move");
+        assert!(
+            *call > single.rewound_after,
+            "event {position} was not sent again after a move"
+        );
     }
 }

@@ -46,10 +46,17 @@ fn a_field_of_a_stream_config_can_be_absent_null_or_set() {
     };
     assert_eq!(stream(full), Ok(layer));
     assert_eq!(
-        stream(r#"{"retention_policy":{"infinite":{}}}"#).unwrap().retention_policy,
+        stream(r#"{"retention_policy":{"infinite":{}}}"#)
+            .unwrap()
+            .retention_policy,
         Some(config::RetentionPolicy::Infinite)
     );
-    assert_eq!(stream(r#"{"delete_on_empty":{}}"#).unwrap().delete_on_empty_min_age_secs, Some(0));
+    assert_eq!(
+        stream(r#"{"delete_on_empty":{}}"#)
+            .unwrap()
+            .delete_on_empty_min_age_secs,
+        Some(0)
+    );
 }
 
 #[test]
@@ -57,22 +64,70 @@ fn an_invalid_stream_config_is_rejected_with_400_or_422() {
     for (json, status, field) in [
         ("[]", 400, "body"),
         (r#"{"storage_class":1}"#, 400, "storage_class"),
-        (r#"{"storage_class":"turbo"}"#, 422, "`standard` or `express`, got `turbo`"),
+        (
+            r#"{"storage_class":"turbo"}"#,
+            422,
+            "`standard` or `express`, got `turbo`",
+        ),
         (r#"{"storage_class":""}"#, 422, "storage_class"),
-        (r#"{"retention_policy":{"age":0}}"#, 422, "retention_policy.age"),
-        (r#"{"retention_policy":{"age":-1}}"#, 400, "retention_policy.age"),
-        (r#"{"retention_policy":{"age":18446744073709551616}}"#, 400, "retention_policy.age"),
-        (r#"{"retention_policy":{"age":1.5}}"#, 400, "retention_policy.age"),
-        (r#"{"retention_policy":{"age":1,"infinite":{}}}"#, 400, "retention_policy"),
-        (r#"{"retention_policy":{"infinite":null}}"#, 400, "retention_policy.infinite"),
-        (r#"{"retention_policy":"infinite"}"#, 400, "retention_policy"),
+        (
+            r#"{"retention_policy":{"age":0}}"#,
+            422,
+            "retention_policy.age",
+        ),
+        (
+            r#"{"retention_policy":{"age":-1}}"#,
+            400,
+            "retention_policy.age",
+        ),
+        (
+            r#"{"retention_policy":{"age":18446744073709551616}}"#,
+            400,
+            "retention_policy.age",
+        ),
+        (
+            r#"{"retention_policy":{"age":1.5}}"#,
+            400,
+            "retention_policy.age",
+        ),
+        (
+            r#"{"retention_policy":{"age":1,"infinite":{}}}"#,
+            400,
+            "retention_policy",
+        ),
+        (
+            r#"{"retention_policy":{"infinite":null}}"#,
+            400,
+            "retention_policy.infinite",
+        ),
+        (
+            r#"{"retention_policy":"infinite"}"#,
+            400,
+            "retention_policy",
+        ),
         (r#"{"retention_policy":{}}"#, 400, "retention_policy"),
-        (r#"{"timestamping":{"mode":"server"}}"#, 400, "timestamping.mode"),
-        (r#"{"timestamping":{"uncapped":1}}"#, 400, "timestamping.uncapped"),
+        (
+            r#"{"timestamping":{"mode":"server"}}"#,
+            400,
+            "timestamping.mode",
+        ),
+        (
+            r#"{"timestamping":{"uncapped":1}}"#,
+            400,
+            "timestamping.uncapped",
+        ),
         (r#"{"timestamping":[]}"#, 400, "timestamping"),
-        (r#"{"delete_on_empty":{"min_age_secs":null}}"#, 400, "delete_on_empty.min_age_secs"),
+        (
+            r#"{"delete_on_empty":{"min_age_secs":null}}"#,
+            400,
+            "delete_on_empty.min_age_secs",
+        ),
         (r#"{"delete_on_empty":[5]}"#, 400, "delete_on_empty"),
-        (r#"{"storage_class":null,"storage_class":null}"#, 400, "storage_class"),
+        (
+            r#"{"storage_class":null,"storage_class":null}"#,
+            400,
+            "storage_class",
+        ),
     ] {
         let error = stream(json).expect_err(json);
         assert_eq!(error.status(), status, "{json}");
@@ -106,7 +161,10 @@ fn a_stream_config_is_encoded_with_all_fields() {
 
 #[test]
 fn a_basin_config_is_parsed_and_encoded() {
-    for empty in ["{}", r#"{"default_stream_config":null,"stream_cipher":null}"#] {
+    for empty in [
+        "{}",
+        r#"{"default_stream_config":null,"stream_cipher":null}"#,
+    ] {
         assert_eq!(basin(empty), Ok(config::BasinConfig::default()), "{empty}");
     }
     let json = serde_json::to_string(&BasinConfig::from(config::BasinConfig::default())).unwrap();
@@ -119,19 +177,27 @@ fn a_basin_config_is_parsed_and_encoded() {
     );
     let config = given.unwrap();
     assert_eq!(config.stream_cipher, Some(Cipher::Aes256Gcm));
-    assert_eq!(config.default_stream_config.delete_on_empty_min_age_secs, Some(0));
+    assert_eq!(
+        config.default_stream_config.delete_on_empty_min_age_secs,
+        Some(0)
+    );
     assert!(config.create_stream_on_read && !config.create_stream_on_append);
     let json = serde_json::to_string(&BasinConfig::from(config)).unwrap();
-    assert!(json.contains(r#""delete_on_empty":{"min_age_secs":0}"#), "{json}");
+    assert!(
+        json.contains(r#""delete_on_empty":{"min_age_secs":0}"#),
+        "{json}"
+    );
     assert!(json.contains(r#""stream_cipher":"aes-256-gcm""#), "{json}");
-    assert_eq!(basin(r#"{"stream_cipher":"rot13"}"#).unwrap_err().status(), 400);
+    assert_eq!(
+        basin(r#"{"stream_cipher":"rot13"}"#).unwrap_err().status(),
+        400
+    );
 }
 
 #[test]
 fn a_patch_distinguishes_absent_null_and_set_fields() {
     assert_eq!(stream_patch("{}"), Ok(StreamConfigPatch::default()));
-    let all_null =
-        r#"{"storage_class":null,"retention_policy":null,"timestamping":null,"delete_on_empty":null}"#;
+    let all_null = r#"{"storage_class":null,"retention_policy":null,"timestamping":null,"delete_on_empty":null}"#;
     assert_eq!(stream_patch(all_null), Ok(StreamConfigPatch::CLEAR));
     let mixed = stream_patch(
         r#"{"storage_class":"standard","timestamping":{"mode":null,"uncapped":true},"delete_on_empty":{}}"#,
@@ -163,7 +229,9 @@ fn a_patch_distinguishes_absent_null_and_set_fields() {
 fn a_basin_patch_contains_a_stream_patch() {
     assert_eq!(basin_patch("{}"), Ok(BasinConfigPatch::default()));
     assert_eq!(
-        basin_patch(r#"{"default_stream_config":null,"stream_cipher":null,"create_stream_on_append":true}"#),
+        basin_patch(
+            r#"{"default_stream_config":null,"stream_cipher":null,"create_stream_on_append":true}"#
+        ),
         Ok(BasinConfigPatch {
             default_stream_config: StreamConfigPatch::CLEAR,
             stream_cipher: Patch::Clear,
