@@ -185,7 +185,8 @@ async fn measure(name: &'static str, store: Arc<dyn Store>, time: Duration) -> R
 
 /// Measures small PUTs, appends and large PUTs in turns, so that changes of the machine's speed affect all of them.
 async fn measure_single(process: &Process, time: Duration) -> (Latencies, Latencies, Latencies) {
-    let (stream, content) = (target("single"), body());
+    let stream = target("single");
+    let content = body();
     for _ in 0..WARM_UP_APPENDS {
         process
             .service
@@ -254,17 +255,22 @@ async fn measure_load(
     batch_records: usize,
     time: Duration,
 ) -> Load {
-    let (stream, content) = (target(&load_name(clients, batch_records)), body());
+    let stream = target(&load_name(clients, batch_records));
+    let content = body();
     process
         .service
         .append(&stream, batch(&content, 1))
         .await
         .expect("created");
-    let (before, cpu, started) = (process.store.counts(), cpu_time(), monotonic());
+    let before = process.store.counts();
+    let cpu = cpu_time();
+    let started = monotonic();
     let deadline = Deadline::after(time);
     let tasks: Vec<_> = (0..clients)
         .map(|_| {
-            let (process, stream, content) = (process.clone(), stream.clone(), content.clone());
+            let process = process.clone();
+            let stream = stream.clone();
+            let content = content.clone();
             tokio::spawn(async move {
                 let mut latencies = Vec::new();
                 let batches_max = BATCHES_MAX / clients as u64;
@@ -311,7 +317,8 @@ async fn measure_read(process: &Process, stream: &str) -> Flow {
         limits: ReadLimits::default(),
         wait_secs: Some(0),
     };
-    let (cpu, started) = (cpu_time(), monotonic());
+    let cpu = cpu_time();
+    let started = monotonic();
     let mut session = process
         .service
         .read_session(&target(stream), request)

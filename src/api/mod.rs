@@ -89,7 +89,8 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
     ]
     .concat();
     let cors = Cors::new(api.options.browsers.clone(), &exposed);
-    let (authentication, log) = (Arc::new(authentication), RequestLog::new(is_public));
+    let authentication = Arc::new(authentication);
+    let log = RequestLog::new(is_public);
     let middleware = Arc::new(Middleware {
         api: api.clone(),
         authentication,

@@ -425,7 +425,8 @@ async fn acks(body: Body) -> usize {
         .await
         .unwrap();
     let body = body.unwrap().to_bytes();
-    let (mut rest, mut acks) = (&body[..], 0);
+    let mut rest = &body[..];
+    let mut acks = 0;
     while let [0, 0, length, 0, after @ ..] = rest {
         rest = &after[usize::from(*length) - 1..];
         acks += 1;
@@ -626,7 +627,8 @@ async fn responses_that_nobody_reads_leave_memory_for_others() {
             .unwrap()
     };
     let budget = Budget::new(16 * 1024 * 1024);
-    let (hostile, other) = (budget.share(), budget.share());
+    let hostile = budget.share();
+    let other = budget.share();
     let body = format!(r#"{{"records":[{{"body":"{}"}}]}}"#, "x".repeat(1_000_000));
     assert_eq!(send("POST", RECORDS, body, &other).await.status(), 200);
     let read = "/v1/streams/a/records?seq_num=0";

@@ -24,7 +24,8 @@ use crate::types::{error::ErrorWithCause, time::Clock};
 const CACHES_BYTES: usize = 64 * 1024 * 1024;
 
 pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
-    let (format, clock) = (config.format, Clock::system());
+    let format = config.format;
+    let clock = Clock::system();
     let problems = match &config.action {
         Action::Save {
             scope,

@@ -192,7 +192,8 @@ async fn run_server(
             Loopback::IfNamed
         },
     );
-    let (service, engine) = (leat.service(), leat.service().engine().options());
+    let service = leat.service();
+    let engine = leat.service().engine().options();
     let address = engine
         .journal
         .as_ref()
@@ -424,7 +425,8 @@ async fn run_recover(config: RecoverConfig, stores: &Stores) -> Result<ExitCode,
 }
 
 async fn run_inspect(config: &InspectConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
-    let (container, stream) = (config.container.as_ref(), config.stream.as_ref());
+    let container = config.container.as_ref();
+    let stream = config.stream.as_ref();
     let (store, opened) = open(stores, OpenMode::ReadOnly, &Clock::system()).await?;
     let inspector = Inspector::new(Arc::new(Placement::new(store)), opened.record);
     if config.verify {

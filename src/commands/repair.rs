@@ -16,7 +16,8 @@ const PLANS_MAX: usize = 12;
 
 /// Fails unless the last verification has found no problem.
 pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
-    let (clock, out) = (Clock::system(), &mut Stdout);
+    let clock = Clock::system();
+    let out = &mut Stdout;
     let mode = if config.dry_run {
         OpenMode::ReadOnly
     } else {

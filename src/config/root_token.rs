@@ -208,11 +208,9 @@ mod tests {
                 .await
                 .unwrap()
         };
-        let (before, during, after) = (
-            with(&[OLD]).await,
-            with(&[OLD, NEW]).await,
-            with(&[NEW]).await,
-        );
+        let before = with(&[OLD]).await;
+        let during = with(&[OLD, NEW]).await;
+        let after = with(&[NEW]).await;
         let trusts =
             |own: &Auth, other: &Auth| own.has_signed(b"m", &other.signing_key().sign(b"m"));
         assert!(trusts(&before, &during) && trusts(&during, &before) && trusts(&during, &after));

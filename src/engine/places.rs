@@ -179,7 +179,8 @@ impl CopySaver {
             return;
         }
         *copied_at = Some(monotonic());
-        let (placement, next) = (shared.places.placement(), next.clone());
+        let placement = shared.places.placement();
+        let next = next.clone();
         shared.tasks.spawn(async move {
             if let Err(error) = placement.save_copy(&key::manifest(&next.hash), &next).await {
                 tracing::warn!(

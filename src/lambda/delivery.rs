@@ -121,7 +121,8 @@ impl Delivery {
     async fn handle(&self, event: LambdaEvent<Batch>) -> Result<(), Diagnostic> {
         let end = deadline(event.context.deadline);
         let turn = Deadline::after(TURN.min(end.remaining() / 2));
-        let (mut topics, mut outcomes) = (Vec::new(), Vec::new());
+        let mut topics = Vec::new();
+        let mut outcomes = Vec::new();
         for message in event.payload.messages() {
             let poll_min = if matches!(message, Message::Marker(_)) {
                 FIRST_POLL

@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn a_lone_change_is_delivered_at_once_and_busy_ones_share_a_later_delivery() {
-        let (mut pace, topic) = (Pace::new(), Topic::feed("test-basin".try_into().unwrap()));
+        let mut pace = Pace::new();
+        let topic = Topic::feed("test-basin".try_into().unwrap());
         let delays = [5_000, 5_100, 6_099, 6_100, 6_500, 8_100].map(|now_ms| {
             pace.delay_secs(&topic, now_ms)
                 .inspect(|secs| pace.add(&topic, now_ms, *secs))

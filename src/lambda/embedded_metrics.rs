@@ -128,7 +128,8 @@ impl EmbeddedMetrics {
             ("Commits", "Count", count(&self.0.commits)),
             ("Conflicts", "Count", count(&self.0.conflicts)),
         ];
-        let (mut entry, mut names) = (Map::new(), Vec::new());
+        let mut entry = Map::new();
+        let mut names = Vec::new();
         for (name, unit, value) in counted {
             if !value.is_null() && value != json!([]) {
                 names.push(json!({"Name": name, "Unit": unit}));

@@ -175,7 +175,8 @@ impl Event {
         if context.http.is_some() {
             let mut event: ApiGatewayV2httpRequest = deserialize(json)?;
             let body = decode(event.body.take(), event.is_base64_encoded);
-            let (headers, raw_query) = (event.headers.clone(), event.raw_query_string.take());
+            let headers = event.headers.clone();
+            let raw_query = event.raw_query_string.take();
             Ok(Self {
                 head: LambdaRequest::ApiGatewayV2(event),
                 headers,

@@ -55,7 +55,8 @@ where
                   body,
                   context,
               }| {
-            let (client, handled) = (client.clone(), Box::pin(handle(body, context.deadline)));
+            let client = client.clone();
+            let handled = Box::pin(handle(body, context.deadline));
             async move {
                 let outcome = AssertUnwindSafe(handled).catch_unwind().await;
                 let outcome =

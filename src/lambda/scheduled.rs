@@ -47,7 +47,8 @@ async fn run_scheduled<T: Serialize>(
     work: impl AsyncFn(Deadline) -> Result<T, Diagnostic>,
 ) -> Result<(), Error> {
     // A program that uses the library may record its metrics elsewhere.
-    let (work, metrics) = (&work, &EmbeddedMetrics::start(String::new()).ok());
+    let work = &work;
+    let metrics = &EmbeddedMetrics::start(String::new()).ok();
     let handler = service_fn(|event: LambdaEvent<Value>| async move {
         let outcome = work(deadline(event.context.deadline)).await;
         metrics.iter().for_each(EmbeddedMetrics::write_store_cost);

@@ -340,7 +340,8 @@ async fn events_of_a_durable_stream_last_over_a_second_and_end_before_the_deadli
 #[tokio::test(start_paused = true)]
 async fn a_token_that_was_revoked_during_a_freeze_is_refused() {
     let store = crate::store::memory();
-    let (frozen, other) = (function_on(store.clone()), function_on(store));
+    let frozen = function_on(store.clone());
+    let other = function_on(store);
     let token =
         json!({ "id": "t", "scope": { "basins": { "prefix": "" }, "ops": ["list-basins"] } });
     let issued: Value =
@@ -357,10 +358,8 @@ async fn a_token_that_was_revoked_during_a_freeze_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn readiness_is_checked_again_after_a_freeze() {
     let store = crate::store::memory();
-    let (function, ready) = (
-        function_on(store.clone()),
-        get(Gateway::FunctionUrl, "/ready"),
-    );
+    let function = function_on(store.clone());
+    let ready = get(Gateway::FunctionUrl, "/ready");
     store
         .put(crate::storage::key::STORE, Bytes::new())
         .await

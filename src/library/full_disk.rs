@@ -97,7 +97,8 @@ async fn a_basin_is_deleted_on_a_full_disk() {
 async fn a_store_opens_on_a_full_disk_without_a_reserve_or_at_another_path() {
     for is_moved in [false, true] {
         let disk = SmallDisk::new();
-        let (first, second) = (disk.path().join("first"), disk.path().join("second"));
+        let first = disk.path().join("first");
+        let second = disk.path().join("second");
         drop(Leat::open(first.to_str().unwrap()).await.unwrap());
         match is_moved {
             true => std::fs::rename(&first, &second).unwrap(),

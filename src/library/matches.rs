@@ -51,7 +51,8 @@ impl Matches {
         read: EventRead,
         at_end: AtEnd,
     ) -> Result<Self> {
-        let (query, direction) = (read.query.clone(), read.direction);
+        let query = read.query.clone();
+        let direction = read.direction;
         let mut matches = Self {
             leat: leat.clone(),
             reader: service.events().read(target, read).boxed().await?,

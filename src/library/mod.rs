@@ -222,10 +222,8 @@ impl Leat {
 
     /// The options of the HTTP API that follow from the process.
     pub(crate) fn api_options(&self) -> ApiOptions {
-        let (draining, clock) = (
-            self.0.draining.subscribe(),
-            self.service().engine().clock().clone(),
-        );
+        let draining = self.0.draining.subscribe();
+        let clock = self.service().engine().clock().clone();
         let options = ApiOptions {
             draining,
             clock,

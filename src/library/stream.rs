@@ -127,7 +127,8 @@ impl Stream {
     }
 
     async fn records(&self, from: u64, wait_secs: Option<u32>) -> Result<Records> {
-        let (start, limits) = (ReadStart::SeqNum(from), ReadLimits::default());
+        let start = ReadStart::SeqNum(from);
+        let limits = ReadLimits::default();
         let request = ReadRequest {
             start,
             beyond_tail: BeyondTail::Refuse,
@@ -140,7 +141,8 @@ impl Stream {
             .read_session(&self.target, request)
             .boxed()
             .await?;
-        let (leat, is_following) = (self.leat.clone(), wait_secs.is_none());
+        let leat = self.leat.clone();
+        let is_following = wait_secs.is_none();
         Ok(Records {
             leat,
             session,
@@ -178,7 +180,8 @@ impl Stream {
             let why = "appends of events cannot check a fencing token: use a handle without one, and a condition";
             return Err(Error::Invalid(why.to_owned()).into());
         }
-        let (events, condition) = (events.into_iter().collect(), condition.into());
+        let events = events.into_iter().collect();
+        let condition = condition.into();
         Ok(self
             .leat
             .open_service()?
@@ -248,7 +251,8 @@ impl Stream {
     /// # Ok(()) }
     /// ```
     pub async fn erase(&self, request: Erase) -> Result<Erased> {
-        let (basin, name) = ((&self.target.basin).into(), &self.target.name);
+        let basin = (&self.target.basin).into();
+        let name = &self.target.name;
         loop {
             let erased = self
                 .leat

@@ -103,7 +103,8 @@ impl Share {
         let pool = &self.0.budget.0;
         // A request that needs more than everything waits until it is alone.
         let bytes = bytes.min(pool.bytes_max);
-        let (mut held, mut own) = (pool.held.lock(), self.0.held.lock());
+        let mut held = pool.held.lock();
+        let mut own = self.0.held.lock();
         let free = pool.bytes_max.saturating_sub(*held);
         let is_allowed = bytes <= free && (*own == 0 || *own + bytes <= free);
         is_allowed.then(|| {
@@ -239,7 +240,9 @@ mod tests {
     fn stuck_consumers_leave_memory_for_others() {
         let budget = Budget::new(64 * MIB);
         let fill = |share: &Share| std::iter::from_fn(|| share.try_take(MIB)).collect::<Vec<_>>();
-        let (first, second, third) = (budget.share(), budget.share(), budget.share());
+        let first = budget.share();
+        let second = budget.share();
+        let third = budget.share();
         let held = fill(&first);
         assert_eq!(held.len(), 32);
         let others = fill(&second);
@@ -252,7 +255,8 @@ mod tests {
     #[tokio::test]
     async fn a_consumer_waits_until_memory_is_released() {
         let budget = Budget::new(64 * MIB);
-        let (one, other) = (budget.share(), budget.share());
+        let one = budget.share();
+        let other = budget.share();
         let all = one.take(1_000 * MIB).await;
         assert_eq!(all.bytes(), 64 * MIB);
         let mut waiting = Box::pin(other.take(MIB));

@@ -63,7 +63,8 @@ impl Server {
     ) -> Self {
         let refusals = Arc::new(Refusals::new());
         let connections_max = limits.connections_max;
-        let (head_timeout, memory) = (limits.head_timeout, limits.memory.clone());
+        let head_timeout = limits.head_timeout;
+        let memory = limits.memory.clone();
         Self {
             limits: limits.clone(),
             connection: Connection {
@@ -322,7 +323,8 @@ fn service(
         request.extensions_mut().insert(memory.clone());
         let mut running = Some(activity.begin(request.version()));
         let response = app.call(request);
-        let (activity, refusals) = (activity.clone(), refusals.clone());
+        let activity = activity.clone();
+        let refusals = refusals.clone();
         async move {
             let Ok(response) = response.await;
             if response.status() == StatusCode::UNAUTHORIZED {
@@ -363,7 +365,8 @@ mod tests {
             watch::channel(false).1,
         );
         for requests in 0..3 {
-            let ((mut client, socket), open) = (tokio::io::duplex(16), server.connections.add());
+            let (mut client, socket) = tokio::io::duplex(16);
+            let open = server.connections.add();
             let serve = server
                 .connection
                 .clone()
@@ -405,8 +408,10 @@ mod tests {
             watch::channel(false).1,
         );
         let delay_ms = async |path: &str| {
-            let ((mut client, socket), open) = (tokio::io::duplex(1_024), server.connections.add());
-            let (address, memory) = ([127, 0, 0, 1].into(), server.limits.memory.share());
+            let (mut client, socket) = tokio::io::duplex(1_024);
+            let open = server.connections.add();
+            let address = [127, 0, 0, 1].into();
+            let memory = server.limits.memory.share();
             let service = service(
                 app.clone(),
                 address,

@@ -245,7 +245,8 @@ mod tests {
         let address = listener.local_addr().expect("bound");
         let (signals, received) = mpsc::channel(2);
         let (sender, draining) = watch::channel(false);
-        let (entered, answer) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let entered = Arc::new(Notify::new());
+        let answer = Arc::new(Notify::new());
         let app = Router::new()
             .route("/", get(handler))
             .route("/ready", get(async || "ready"));

@@ -139,7 +139,8 @@ impl Service {
             engine,
         } = options;
         let creations_by_reads = Arc::new(CreationRate::new(&clock));
-        let (engine, tasks) = (Engine::new(store, clock, engine), TaskTracker::new());
+        let engine = Engine::new(store, clock, engine);
+        let tasks = TaskTracker::new();
         let context = Arc::new(Context {
             engine,
             default_storage_class,

@@ -122,10 +122,8 @@ impl<'a> Restoration<'a> {
         if tombstone.is_some_and(|current| current.header.state != State::Tombstone) {
             return Ok(None);
         }
-        let (mut manifest, now_ms) = (
-            successor(saved, stream, tombstone),
-            restore.context.now_ms(),
-        );
+        let mut manifest = successor(saved, stream, tombstone);
+        let now_ms = restore.context.now_ms();
         let uploaded_ms = now_ms + DAY_MS + saved.metered_bytes() / BYTES_PER_MS_MIN;
         let visit_ms = next_visit_ms(&manifest, now_ms)
             .min(now_ms + FIRST_VISIT_MS_MAX)
@@ -159,7 +157,8 @@ impl<'a> Restoration<'a> {
             self.put(note, Bytes::new()).await?;
         }
         self.check_time(self.pending.entry_key.clone())?;
-        let (Restore { context, feeds, .. }, pending) = (self.restore, &mut self.pending);
+        let Restore { context, feeds, .. } = self.restore;
+        let pending = &mut self.pending;
         context
             .store()
             .create(&pending.entry_key, Bytes::new())
@@ -248,23 +247,20 @@ impl<'a> Restoration<'a> {
     /// Moves refs into pages until each level has room for appends.
     async fn put_index(&self) -> Result<Vec<Vec<Ref>>, storage::Error> {
         let limits = self.restore.context.engine.options().manifest_limits;
-        let (hash, incarnation) = (
-            &self.pending.manifest.hash,
-            self.pending.manifest.header.incarnation,
-        );
-        let (mut levels, mut refs, mut level) =
-            (Vec::new(), self.pending.manifest.levels.concat(), 0);
+        let hash = &self.pending.manifest.hash;
+        let incarnation = self.pending.manifest.header.incarnation;
+        let mut levels = Vec::new();
+        let mut refs = self.pending.manifest.levels.concat();
+        let mut level = 0;
         while refs.len() > limits.refs_max / 2 {
             levels.push(refs.split_off(refs.len() - 1));
             for refs_of_page in std::mem::take(&mut refs).chunks(limits.page_refs_max) {
-                let (id, page) = (
-                    ObjectId::fresh(),
-                    Page {
-                        incarnation,
-                        level,
-                        refs: refs_of_page.to_vec(),
-                    },
-                );
+                let id = ObjectId::fresh();
+                let page = Page {
+                    incarnation,
+                    level,
+                    refs: refs_of_page.to_vec(),
+                };
                 self.put(key::page(hash, incarnation, id), page.encode())
                     .await?;
                 refs.extend(Ref::over(id, level, refs_of_page));

@@ -50,11 +50,10 @@ impl Transfer<'_> {
         mut version: Arc<ManifestVersion>,
         records: &[SequencedRecord],
     ) -> Result<Vec<u64>> {
-        let (stream, history) = (
-            self.context.engine.stream(identity),
-            version.doc.header.history(),
-        );
-        let (mut times, mut missing) = (Vec::with_capacity(records.len()), None);
+        let stream = self.context.engine.stream(identity);
+        let history = version.doc.header.history();
+        let mut times = Vec::with_capacity(records.len());
+        let mut missing = None;
         let failed = |error| stream_error(&identity.name, error);
         while let Some(next) = records.get(times.len()).filter(|next| {
             version.doc.header.history() == history && next.seq_num >= version.doc.first_held()

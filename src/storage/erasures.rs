@@ -56,10 +56,8 @@ impl StoredErasure {
 
     /// Loads all erasures whose keys have a prefix.
     pub(crate) async fn list(store: &dyn Store, prefix: String) -> Result<Listing, Error> {
-        let (listed, mut listing) = (
-            list_all(store, prefix).await.map_err(Error::Store)?,
-            Listing::default(),
-        );
+        let listed = list_all(store, prefix).await.map_err(Error::Store)?;
+        let mut listing = Listing::default();
         let loads =
             stream::iter(listed).map(|listed| async move { Self::load(store, &listed.key).await });
         let mut loads = loads.buffered(LOADS_AT_ONCE);

@@ -193,7 +193,8 @@ impl EventIndex {
     }
 
     fn cover_with(self, levels: &RangeInclusive<i8>, range: Range<u64>) -> Vec<Span> {
-        let (mut spans, mut next) = (Vec::new(), range.start);
+        let mut spans = Vec::new();
+        let mut next = range.start;
         while let Some(span) = levels
             .clone()
             .rev()
@@ -274,7 +275,8 @@ mod tests {
         assert_eq!(levels(900_000..1_000_000), [4, 4, 3, 0, 0]);
         assert_eq!(levels(0..255), [0; 0]);
         for tail in 0..300 {
-            let (tiny, mut next) = (EventIndex::tiny(0), 0);
+            let tiny = EventIndex::tiny(0);
+            let mut next = 0;
             for span in tiny.cover(LEVEL_MAX, 0..tail) {
                 assert_eq!(std::mem::replace(&mut next, span.end), span.start);
             }

@@ -326,7 +326,8 @@ pub(crate) async fn numbers(
 }
 
 async fn all_numbers(store: &dyn Store, id: Incarnation, first: u64) -> Result<Vec<u64>> {
-    let (mut pages, mut all) = (entry_pages(id, first, LISTED_MAX), Vec::new());
+    let mut pages = entry_pages(id, first, LISTED_MAX);
+    let mut all = Vec::new();
     while let Some(page) = pages.next(store).await.map_err(Error::Store)? {
         all.extend(
             page.iter()

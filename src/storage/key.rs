@@ -759,10 +759,8 @@ mod tests {
 
     #[test]
     fn streams_with_different_kind_container_or_name_have_different_hashes() {
-        let (a, b) = (
-            Incarnation::from_bytes([1; 16]),
-            Incarnation::from_bytes([2; 16]),
-        );
+        let a = Incarnation::from_bytes([1; 16]);
+        let b = Incarnation::from_bytes([2; 16]);
         let hashes = [
             StreamHash::new(StreamKind::S2, a, "x"),
             StreamHash::new(StreamKind::S2, b, "x"),
@@ -791,7 +789,8 @@ mod tests {
     proptest! {
         #[test]
         fn catalog_keys_are_sorted_like_names(a in valid_name(), b in valid_name()) {
-            let ((basin, a), (_, b)) = (entry(&a), entry(&b));
+            let (basin, a) = entry(&a);
+            let (_, b) = entry(&b);
             prop_assert_eq!(
                 a.name.cmp(&b.name),
                 catalog_entry(basin, &a).cmp(&catalog_entry(basin, &b))

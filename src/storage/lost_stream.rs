@@ -53,7 +53,8 @@ impl LostStream {
         identity: &Identity,
         incarnation: Incarnation,
     ) -> Result<Option<Self>, Error> {
-        let (hash, mut prefixes) = (identity.hash(), Vec::new());
+        let hash = identity.hash();
+        let mut prefixes = Vec::new();
         let chunks = DataClass::ALL.map(|class| key::chunks(class, &hash, incarnation));
         for prefix in chunks.into_iter().chain([key::pages(&hash, incarnation)]) {
             let query = ListQuery {

@@ -274,7 +274,8 @@ impl Placement {
         // Uploads that are under way were made for a version that is lost.
         let collection_epoch = lost.copy.collection_epoch + 1;
         // Its journal is lost, too.
-        let (journal, place) = (None, Place::Main);
+        let journal = None;
+        let place = Place::Main;
         let mut restored = Manifest {
             header,
             collection_epoch,

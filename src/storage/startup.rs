@@ -558,7 +558,8 @@ mod tests {
             assert_eq!(read.is_ok(), joined.is_ok(), "{read:?} {joined:?}");
             joined
         };
-        let (main, express): (Arc<dyn Store>, Arc<dyn Store>) = (memory(), memory());
+        let main: Arc<dyn Store> = memory();
+        let express: Arc<dyn Store> = memory();
         check(
             &named(&main, "s3://main").await,
             &named(&express, "s3://fast").await,
@@ -588,10 +589,8 @@ mod tests {
         // Copies of both belong together.
         let copied_express = copy(&express).await;
         for _ in 0..2 {
-            let (main, express) = (
-                named(&copied, "s3://copy").await,
-                named(&copied_express, "s3://fast-copy").await,
-            );
+            let main = named(&copied, "s3://copy").await;
+            let express = named(&copied_express, "s3://fast-copy").await;
             check(&main, &express).await.unwrap();
             assert_eq!(
                 named(&copied, "").await.record.express.unwrap().url,
@@ -617,10 +616,8 @@ mod tests {
         );
         // It can after `leat recover` with a new one.
         let new: Arc<dyn Store> = memory();
-        let (copied, new) = (
-            named(&copied, "s3://copy").await,
-            named(&new, "s3://new").await,
-        );
+        let copied = named(&copied, "s3://copy").await;
+        let new = named(&new, "s3://new").await;
         assert!(matches!(
             check(&copied, &new).await,
             Err(StartupError::OtherExpressStore(_))

@@ -191,10 +191,8 @@ impl<'a> UnusableManifest<'a> {
 
     /// An error after the manifest was replaced, which must not promise that nothing was written.
     fn unfinished(&self, error: crate::store::Error) -> Error {
-        let (key, why) = (
-            key::manifest(&self.identity.hash()),
-            "its last step has failed",
-        );
+        let key = key::manifest(&self.identity.hash());
+        let why = "its last step has failed";
         Error::Indefinite {
             key,
             why,

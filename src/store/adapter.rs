@@ -174,7 +174,8 @@ impl Adapter {
             .await
             .map_err(|error| self.classify(operation, key, error))?;
         let clip = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
-        let (start, end) = (clip(range.start), clip(range.end));
+        let start = clip(range.start);
+        let end = clip(range.end);
         Ok(Some(bytes.slice(start..end.max(start))))
     }
 }
@@ -264,10 +265,8 @@ impl Store for Adapter {
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        let (source, target) = (
-            self.path(Operation::Copy, from)?,
-            self.path(Operation::Copy, to)?,
-        );
+        let source = self.path(Operation::Copy, from)?;
+        let target = self.path(Operation::Copy, to)?;
         let answer = self
             .retrying
             .copy_opts(&source, &target, CopyOptions::default())

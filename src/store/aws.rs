@@ -42,7 +42,8 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
     let Some(name) = name else {
         return sdk_config().await;
     };
-    let (files, selected) = (Default::default(), Some(name.to_owned().into()));
+    let files = Default::default();
+    let selected = Some(name.to_owned().into());
     // The provider of credentials reports why a profile cannot be read.
     let profile = profile::load(&Default::default(), &Default::default(), &files, selected)
         .await

@@ -82,8 +82,8 @@ impl MaybeCopied {
             return Ok(None);
         }
         let read = async {
-            let (mut file, mut bytes) =
-                (tokio::fs::File::open(folder.join(key)).await?, Vec::new());
+            let mut file = tokio::fs::File::open(folder.join(key)).await?;
+            let mut bytes = Vec::new();
             file.seek(SeekFrom::Start(range.start)).await?;
             file.take(range.end.saturating_sub(range.start))
                 .read_to_end(&mut bytes)

@@ -223,7 +223,8 @@ mod tests {
     }
 
     fn cache(lifetime_ms: u64, fails_from: u64) -> (CredentialCache, Clock, Arc<AtomicU64>) {
-        let (clock, calls) = (Clock::manual(1_000_000_000), Arc::new(AtomicU64::new(0)));
+        let clock = Clock::manual(1_000_000_000);
+        let calls = Arc::new(AtomicU64::new(0));
         let provider = NumberedProvider {
             clock: clock.clone(),
             lifetime_ms,

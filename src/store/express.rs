@@ -107,7 +107,8 @@ mod tests {
 
     #[tokio::test]
     async fn keys_with_the_prefix_are_in_the_second_store_and_all_are_listed_in_order() {
-        let (main, express) = (memory(), memory());
+        let main = memory();
+        let express = memory();
         let both = WithExpress::new(main.clone(), express.clone(), "express/");
         // The express store has a record of its own.
         express.put("meta/store", Bytes::new()).await.unwrap();

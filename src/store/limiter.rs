@@ -150,8 +150,10 @@ mod tests {
         accepted_max: u32,
         wanted: u32,
     ) -> (f64, f64) {
-        let (mut accepted, mut refused) = (0u32, 0u32);
-        let (mut in_second, mut second) = (0, start);
+        let mut accepted = 0u32;
+        let mut refused = 0u32;
+        let mut in_second = 0;
+        let mut second = start;
         for step in 0..secs * 1_000 {
             let now = start + Duration::from_millis(step);
             if now >= second + Duration::from_secs(1) {

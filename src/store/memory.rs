@@ -72,10 +72,8 @@ mod tests {
     #[tokio::test]
     async fn a_prefixed_store_uses_only_the_keys_under_its_prefix() {
         let objects = Arc::new(InMemory::new());
-        let (inner, store) = (
-            with_prefix(objects.clone(), ""),
-            with_prefix(objects, "team/leat/"),
-        );
+        let inner = with_prefix(objects.clone(), "");
+        let store = with_prefix(objects, "team/leat/");
         store.put("a/b", Bytes::from_static(b"x")).await.unwrap();
         inner.put("team/leat2", Bytes::new()).await.unwrap();
         assert!(inner.get("team/leat/a/b").await.unwrap().is_some());

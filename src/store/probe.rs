@@ -459,7 +459,8 @@ mod tests {
                 Flaw::IgnoresIfNoneMatch => self.inner.put(key, bytes).await,
                 Flaw::Hangs => std::future::pending().await,
                 Flaw::Refuses => {
-                    let (operation, key) = (Operation::Create, key.to_owned());
+                    let operation = Operation::Create;
+                    let key = key.to_owned();
                     Err(Error::Refused {
                         operation,
                         key,

@@ -77,10 +77,8 @@ impl<'a> QueueClient<'a> {
 
     /// Sends up to ten messages with one request.
     pub(crate) async fn send_batch(&self, messages: Vec<QueueMessage>) -> Result<(), Unsent> {
-        let (mut request, count) = (
-            self.client.send_message_batch().queue_url(self.url),
-            messages.len(),
-        );
+        let mut request = self.client.send_message_batch().queue_url(self.url);
+        let count = messages.len();
         for (index, QueueMessage { body, group, id }) in messages.into_iter().enumerate() {
             let entry = SendMessageBatchRequestEntry::builder()
                 .id(index.to_string())

@@ -54,7 +54,8 @@ async fn repeat<T, F>(
 where
     F: Future<Output = Result<T>>,
 {
-    let (outage, longest) = (Deadline::after(OUTAGE_WAIT), Deadline::after(time_limit));
+    let outage = Deadline::after(OUTAGE_WAIT);
+    let longest = Deadline::after(time_limit);
     let mut last = None;
     let mut pause = PAUSE_MIN;
     loop {

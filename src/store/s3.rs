@@ -174,7 +174,8 @@ fn build_store(
     if !bucket.ends_with(DIRECTORY_BUCKET_SUFFIX) {
         return Ok(Arc::new(adapter(&builder, bucket, prefix)?));
     }
-    let (bucket, prefix) = (bucket.to_owned(), prefix.to_owned());
+    let bucket = bucket.to_owned();
+    let prefix = prefix.to_owned();
     Ok(Arc::new(Sessions(Renewed::new(clock, move || {
         adapter(&builder, &bucket, &prefix)
     })?)))
@@ -204,7 +205,8 @@ fn adapter(builder: &AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Adap
     })?;
     let listing = Listing::new(retrying.clone(), !bucket.ends_with(DIRECTORY_BUCKET_SUFFIX));
     let bucket = format!("bucket `{bucket}`");
-    let (prefix, clock) = (prefix.to_owned(), StoreClock::Server);
+    let prefix = prefix.to_owned();
+    let clock = StoreClock::Server;
     Ok(Adapter {
         bucket,
         prefix,
@@ -434,11 +436,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_directory_bucket_gets_a_new_session_after_a_freeze() {
-        let (bucket, clock, sessions) = (
-            "b--use1-az4--x-s3",
-            Clock::manual(0),
-            Arc::<AtomicUsize>::default(),
-        );
+        let bucket = "b--use1-az4--x-s3";
+        let clock = Clock::manual(0);
+        let sessions = Arc::<AtomicUsize>::default();
         let client = Arc::new(HttpClient::new(DirectoryBucket(sessions.clone())).into());
         let builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)

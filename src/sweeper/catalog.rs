@@ -20,7 +20,8 @@ const PAGES_MAX: usize = 32;
 
 /// Checks the next entries that a catalog marker stands for, and replaces the marker by one for the rest.
 pub(super) async fn check(engine: &Engine, marker: CatalogMarker, content: &[u8]) -> Result<()> {
-    let (basin, store) = (marker.basin, engine.store_of(marker.basin));
+    let basin = marker.basin;
+    let store = engine.store_of(marker.basin);
     let checked = str::from_utf8(content)
         .ok()
         .filter(|key| key::parse_catalog_entry(basin, key).is_some());
@@ -30,7 +31,8 @@ pub(super) async fn check(engine: &Engine, marker: CatalogMarker, content: &[u8]
         start_after,
         limit: LIST_KEYS,
     });
-    let (mut last_key, mut entries) = (None, Vec::new());
+    let mut last_key = None;
+    let mut entries = Vec::new();
     for _ in 0..PAGES_MAX {
         let Some(page) = pages.next(&*store).await? else {
             break;

@@ -301,7 +301,9 @@ impl<'a> Compaction<'a> {
     /// Copies chunks to the right data class if they are in one with a shorter lifetime. Returns each with its copy.
     async fn copy_chunks(&mut self, refs: Vec<Ref>) -> Result<Vec<(Ref, Option<Ref>)>> {
         let copies: Vec<_> = refs.into_iter().map(|r| (r, self.plan_copy(&r))).collect();
-        let (store, hash, incarnation) = (self.store, self.hash, self.incarnation);
+        let store = self.store;
+        let hash = self.hash;
+        let incarnation = self.incarnation;
         let is_dry_run = self.is_dry_run;
         let requests = copies.into_iter().map(|(r, copy)| async move {
             let Some(new) = copy.filter(|_| !is_dry_run) else {

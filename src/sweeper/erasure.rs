@@ -149,11 +149,9 @@ impl<'a> ErasureVisit<'a> {
 
     /// Removes the orphans of one stream, as a visit does (I-12). Returns whether none is left.
     async fn try_remove_orphans(&mut self, key: &str, part: &Part) -> Result<bool> {
-        let (store, stream, now_ms) = (
-            self.store(),
-            self.service.engine().stream(&part.identity()),
-            self.now_ms(),
-        );
+        let store = self.store();
+        let stream = self.service.engine().stream(&part.identity());
+        let now_ms = self.now_ms();
         let Some(found) = stream.reload().await.map_err(|error| failed(key, error))? else {
             // A lost manifest waits for its repair.
             return Ok(part.end == 0);

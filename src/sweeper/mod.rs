@@ -152,10 +152,8 @@ impl Sweeper {
     /// Creates a sweeper for the store of this service.
     #[must_use]
     pub fn new(service: Service, options: Options) -> Self {
-        let (store, clock) = (
-            service.engine().store().clone(),
-            service.engine().clock().clone(),
-        );
+        let store = service.engine().store().clone();
+        let clock = service.engine().clock().clone();
         let large_visits = Semaphore::new(CONCURRENT_LARGE_VISITS);
         Self {
             store,
@@ -360,13 +358,11 @@ impl Sweeper {
             };
         }
         if key::is_due_erasure(&listed.key) {
-            let (visit, key) = (
-                ErasureVisit {
-                    service: &self.service,
-                    report,
-                },
-                String::from_utf8_lossy(&object.bytes),
-            );
+            let visit = ErasureVisit {
+                service: &self.service,
+                report,
+            };
+            let key = String::from_utf8_lossy(&object.bytes);
             return if self.options.dry_run {
                 Ok(())
             } else {

@@ -21,7 +21,8 @@ const COPY_IS_LATE_MS: u64 = 24 * 60 * 60 * 1_000;
 pub(crate) fn chunks_to_merge(refs: &[Ref]) -> (Vec<Range<usize>>, usize) {
     let mut ranges = Vec::new();
     let mut done = 0;
-    let (mut from, mut bytes) = (0, 0);
+    let mut from = 0;
+    let mut bytes = 0;
     for (at, r) in refs.iter().enumerate() {
         let size = match r.target {
             Target::Chunk { bytes, .. } => bytes,

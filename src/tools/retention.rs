@@ -44,10 +44,8 @@ impl<'a> Plan<'a> {
             .default_stream_config
             .resolve(service.default_storage_class())
             .retention_policy;
-        let (basin, progress) = (
-            Container::Basin(record),
-            Progress::show("Checking", "streams"),
-        );
+        let basin = Container::Basin(record);
+        let progress = Progress::show("Checking", "streams");
         let mut plan = Self {
             service,
             name,
@@ -110,7 +108,9 @@ impl<'a> Plan<'a> {
         let streams = walk::streams(self.service.engine(), &self.basin, Names::All);
         let changes = streams.map_ok(async |found| Ok(Box::pin(self.change(found)).await));
         let mut outcomes = changes.try_buffer_unordered(STREAMS_AT_ONCE);
-        let (mut changed, mut failed, progress) = (0, 0, Progress::show("Changing", "streams"));
+        let mut changed = 0;
+        let mut failed = 0;
+        let progress = Progress::show("Changing", "streams");
         while let Some(outcome) = outcomes.try_next().await? {
             progress.add(1);
             match outcome {

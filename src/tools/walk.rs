@@ -162,7 +162,8 @@ pub(crate) async fn unowned_catalogs(
 pub(crate) async fn incarnations(
     store: &dyn Store,
 ) -> Result<(HashSet<Incarnation>, usize), Error> {
-    let (mut owned, mut damaged) = (HashSet::new(), 0);
+    let mut owned = HashSet::new();
+    let mut damaged = 0;
     for name in Container::names(store).await? {
         match Container::load(store, &name).await {
             Err(error) if error.is_damaged() => damaged += 1,

@@ -371,7 +371,8 @@ mod tests {
                     .chain(nothing.iter().map(|n| (n, false)))
                 {
                     let is_allowed = is_permitted && is_named;
-                    let (all, none) = (&prefix(""), &Names::None);
+                    let all = &prefix("");
+                    let none = &Names::None;
                     for (scope, resource) in [
                         (with(names, none, none), Resource::Basin("abcd")),
                         (with(names, all, none), Resource::Stream("abcd", "s")),

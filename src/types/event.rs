@@ -163,7 +163,9 @@ impl StoredEvent {
             is_lost,
             ..
         } = Header::terms(&headers, source).unwrap_or_default();
-        let (event_type, id, stream) = (event_type.map(text), id.map(text), stream.map(text));
+        let event_type = event_type.map(text);
+        let id = id.map(text);
+        let stream = stream.map(text);
         let tags = tags.into_iter().map(text).collect();
         for first in [TYPE, ID]
             .into_iter()

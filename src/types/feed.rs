@@ -199,13 +199,12 @@ impl FeedEvent {
                     .ok()
                     .filter(|_| header.name == name)
             });
-        let (kind, stream) = (
-            values.next()?.parse().ok()?,
-            StreamName::try_from(values.next()?).ok()?,
-        );
+        let kind = values.next()?.parse().ok()?;
+        let stream = StreamName::try_from(values.next()?).ok()?;
         let incarnation = Incarnation::parse(values.next()?)?;
         let mut number = || values.next()?.parse::<u64>().ok();
-        let (seq_num, timestamp) = (number()?, number()?);
+        let seq_num = number()?;
+        let timestamp = number()?;
         let next_seq_num = match kind {
             EventKind::Created | EventKind::Closed | EventKind::Deleted => seq_num,
             EventKind::Lost => number()?,

@@ -88,10 +88,8 @@ impl QueryItem {
     }
 
     fn texts(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let (types, tags) = (
-            self.types.iter().map(|of| ("type", of)),
-            self.tags.iter().map(|of| ("tag", of)),
-        );
+        let types = self.types.iter().map(|of| ("type", of));
+        let tags = self.tags.iter().map(|of| ("tag", of));
         types
             .chain(tags)
             .chain(self.stream.iter().map(|of| ("stream", of)))
@@ -170,7 +168,8 @@ impl Query {
         if self.0.len() > QUERY_ITEMS_MAX {
             return too_many("items", QUERY_ITEMS_MAX, self.0.len());
         }
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for (what, text) in self.0.iter().flat_map(QueryItem::texts) {
             check_length(what, text.len(), 1..=TERM_BYTES_MAX)
                 .map_err(|Invalid(why)| Invalid(format!("query: {why}")))?;
@@ -238,7 +237,8 @@ impl<'a> Terms<'a> {
         headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
         source: Source,
     ) -> Option<Self> {
-        let (mut terms, mut is_reference) = (Self::default(), false);
+        let mut terms = Self::default();
+        let mut is_reference = false;
         for (index, (name, value)) in headers.enumerate() {
             // The feed's own headers count by their places, because a writer may use the same names.
             match (name, source, index) {

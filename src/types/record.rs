@@ -323,10 +323,8 @@ impl AppendInput {
         match_seq_num: u64,
         conditions: Option<Box<AppendConditions>>,
     ) -> Self {
-        let (metered_bytes, match_seq_num) = (
-            records.iter().map(Record::metered_bytes).sum(),
-            Some(match_seq_num),
-        );
+        let metered_bytes = records.iter().map(Record::metered_bytes).sum();
+        let match_seq_num = Some(match_seq_num);
         Self {
             records,
             metered_bytes,

@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn a_token_contains_its_id_and_a_new_secret() {
         let id = TokenId::try_from("chat/é").expect("valid");
-        let (one, other) = (new_token(&id), new_token(&id));
+        let one = new_token(&id);
+        let other = new_token(&id);
         assert_ne!(one, other);
         assert!(
             one.bytes()
@@ -107,7 +108,8 @@ mod tests {
 
     #[test]
     fn only_the_holder_of_a_token_can_sign() {
-        let (key, other) = (SigningKey::of_token(b"one"), SigningKey::of_token(b"other"));
+        let key = SigningKey::of_token(b"one");
+        let other = SigningKey::of_token(b"other");
         let signature = key.sign(b"message");
         assert!(key.public_key().has_signed(b"message", &signature));
         assert!(!key.public_key().has_signed(b"messagf", &signature));

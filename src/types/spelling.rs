@@ -32,7 +32,8 @@ fn typos(name: &str, known: &str) -> Option<usize> {
     if letters(name).count().abs_diff(length) > typos_max {
         return None;
     }
-    let (name, known): (String, String) = (letters(name).collect(), letters(known).collect());
+    let name: String = letters(name).collect();
+    let known: String = letters(known).collect();
     if length <= SHORT_LETTERS_MAX && !name.chars().all(|letter| known.contains(letter)) {
         return None;
     }

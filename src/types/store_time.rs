@@ -106,7 +106,8 @@ impl Bounds {
 
     /// Adds a response, unless it contradicts the earlier ones.
     fn narrowed(self, reported: Period, now: Reading) -> Option<Self> {
-        let (known, new) = (self.at(now), Self::new(reported, now));
+        let known = self.at(now);
+        let new = Self::new(reported, now);
         let earliest = if known.earliest_ms < reported.earliest_ms {
             new.earliest
         } else {
@@ -293,7 +294,8 @@ mod tests {
         ] {
             let mut known = StoreTime::new(response(first_ms, [0; 3]), at(0));
             for number in 1..=needed {
-                let (ms, reported) = (number * 10_000, response(later_ms, [number * 10_000; 3]));
+                let ms = number * 10_000;
+                let reported = response(later_ms, [number * 10_000; 3]);
                 known = known.narrowed(reported, at(ms));
                 assert_eq!(
                     known.bounds.at(at(ms)).distance_ms(reported) == 0,
@@ -316,13 +318,15 @@ mod tests {
             offset_ms in -6_000..6_000i64,
             steps in prop::collection::vec([0..3_000u64, 0..3_000, 0..3_000], 1..20),
         ) {
-            let (mut known, mut now_ms) = (None::<StoreTime>, 0);
+            let mut known = None::<StoreTime>;
+            let mut now_ms = 0;
             for step in steps {
                 let times = step.map(|ms| {
                     now_ms += ms;
                     now_ms
                 });
-                let (reported, now) = (response(offset_ms, times), at(now_ms));
+                let reported = response(offset_ms, times);
+                let now = at(now_ms);
                 let next = known.map_or(StoreTime::new(reported, now), |known| known.narrowed(reported, now));
                 let true_ms = corrected_ms(now.wall_ms, now.wall_ms.saturating_add_signed(offset_ms));
                 prop_assert_eq!(next.corrected(now).nearest_ms(true_ms), true_ms);

@@ -59,7 +59,8 @@ pub(crate) fn stream_path(bucket: &str, name: &str) -> String {
 
 /// Whether a name matches a pattern, in which `*` stands for one segment and `**` for any number.
 pub(crate) fn matches_pattern(pattern: &str, name: &str) -> bool {
-    let (mut wanted, mut given) = (pattern.split('/'), name.split('/'));
+    let mut wanted = pattern.split('/');
+    let mut given = name.split('/');
     // Only the last `**` ever has to take more segments.
     let mut retry = None;
     loop {

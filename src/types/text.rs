@@ -67,7 +67,8 @@ pub(crate) fn as_json(body: &[u8]) -> Option<&RawValue> {
 
 /// Number of nested arrays and objects in a valid JSON value.
 pub(crate) fn json_depth(value: &RawValue) -> usize {
-    let (mut depth, mut deepest) = (0, 0);
+    let mut depth = 0;
+    let mut deepest = 0;
     let mut bytes = value.get().bytes();
     while let Some(byte) = bytes.next() {
         match byte {

@@ -400,10 +400,8 @@ mod tests {
 
     /// Sends a request whose response needs this time for its way back, to a store that is ahead by `offset_ms`.
     fn request(clock: &Clock, offset_ms: i64, late_ms: u64) {
-        let (observe, store_ms) = (
-            clock.expect_date(),
-            clock.local_ms().saturating_add_signed(offset_ms),
-        );
+        let observe = clock.expect_date();
+        let store_ms = clock.local_ms().saturating_add_signed(offset_ms);
         clock.advance_ms(late_ms);
         observe(store_ms / 1_000 * 1_000);
     }

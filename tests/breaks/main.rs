@@ -48,7 +48,8 @@ fn each_edit_finds_its_text_exactly_once() {
 
 #[test]
 fn each_invariant_has_a_break_that_can_be_caught() {
-    let (breaks, page) = (list::load(), read("docs/design/invariants.md"));
+    let breaks = list::load();
+    let page = read("docs/design/invariants.md");
     let numbers = page
         .lines()
         .filter_map(|line| line.strip_prefix("| ")?.split_once(" |"));
@@ -72,10 +73,8 @@ fn each_invariant_has_a_break_that_can_be_caught() {
 #[test]
 #[ignore = "builds a copy of the crate; run it with `just breaks`"]
 fn the_simulation_catches_every_break() {
-    let (breaks, names) = (
-        list::load(),
-        std::env::var("LEAT_BREAKS").unwrap_or_default(),
-    );
+    let breaks = list::load();
+    let names = std::env::var("LEAT_BREAKS").unwrap_or_default();
     let find = |name| {
         breaks
             .iter()
@@ -89,7 +88,8 @@ fn the_simulation_catches_every_break() {
         .next()
         .and_then(|first| first.parse::<u64>().ok())
         .expect("a range of seeds");
-    let (simulation, mut problems) = (copy::build(&breaks), Vec::new());
+    let simulation = copy::build(&breaks);
+    let mut problems = Vec::new();
     println!("| Invariant | Break | Seeds | Failure |\n|---|---|---|---|");
     for it in if named.is_empty() {
         breaks.iter().collect()

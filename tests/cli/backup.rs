@@ -13,7 +13,8 @@ use crate::support::{s3::S3, s3_server::Ignored, server::ServerOptions};
 
 /// Runs a command, checks its exit code and a part of its output, and returns the output.
 async fn leat(line: &str, variables: &[(String, String)], code: i32, part: &str) -> String {
-    let (args, variables) = (format!("{line} --log warn"), variables.to_vec());
+    let args = format!("{line} --log warn");
+    let variables = variables.to_vec();
     let run = move || crate::leat(&args.split(' ').collect::<Vec<_>>(), &variables);
     let output = tokio::task::spawn_blocking(run).await.unwrap();
     let text = crate::stdout(&output) + &crate::stderr(&output);
@@ -27,11 +28,9 @@ async fn leat(line: &str, variables: &[(String, String)], code: i32, part: &str)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drill_back_up_under_load_delete_the_basin_restore_and_compare() {
     let s3 = S3::shared().await;
-    let (store, backup, aws) = (
-        s3.store(&unique("drill")),
-        s3.store(&unique("backup")),
-        s3.variables(),
-    );
+    let store = s3.store(&unique("drill"));
+    let backup = s3.store(&unique("backup"));
+    let aws = s3.variables();
     let server = ServerOptions::on(&store)
         .variables(&aws)
         .flag("--append-timeout-ms", "15000")
@@ -116,11 +115,11 @@ async fn drill_back_up_under_load_delete_the_basin_restore_and_compare() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_folder_moves_to_a_bucket_with_its_tokens_and_protection() {
     const ROOT: &str = "the-root-token-of-this-test";
-    let (folder, s3) = (
-        tempfile::tempdir().unwrap(),
-        S3::in_process(Ignored::Nothing),
-    );
-    let (path, store, aws) = (folder.path().display(), s3.store("moved"), s3.variables());
+    let folder = tempfile::tempdir().unwrap();
+    let s3 = S3::in_process(Ignored::Nothing);
+    let path = folder.path().display();
+    let store = s3.store("moved");
+    let aws = s3.variables();
     let root = crate::variables([("LEAT_ROOT_TOKEN", ROOT)]);
     let old = ServerOptions::on(&format!("{path}/data"))
         .variables(&root)
@@ -258,10 +257,8 @@ async fn a_folder_moves_to_a_bucket_with_its_tokens_and_protection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_at_another_endpoint_has_its_own_credentials_and_no_rule_may_remove_it() {
     let [source, target] = [(); 2].map(|()| S3::in_process(Ignored::Nothing));
-    let (proxy, folder) = (
-        FaultProxy::before(&target.address).await,
-        tempfile::tempdir().unwrap(),
-    );
+    let proxy = FaultProxy::before(&target.address).await;
+    let folder = tempfile::tempdir().unwrap();
     let profiles = folder.path().join("config");
     let profile = format!(
         "[profile vault]\naws_access_key_id = vault-key\naws_secret_access_key = s\nendpoint_url = http://{}\n",
@@ -307,10 +304,8 @@ async fn folder_with_chunk(path: &Path) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_and_export_fail_after_a_lost_stream_was_created_again() {
     let folder = tempfile::tempdir().unwrap();
-    let (save, store) = (
-        folder_with_chunk(folder.path()).await,
-        format!("{}/data", folder.path().display()),
-    );
+    let save = folder_with_chunk(folder.path()).await;
+    let store = format!("{}/data", folder.path().display());
     leat(&save, &[], 0, "1 stream").await;
     std::fs::remove_dir_all(format!("{store}/manifest")).unwrap();
     let server = ServerOptions::on(&store).start();
@@ -346,7 +341,8 @@ async fn backup_and_export_fail_after_a_lost_stream_was_created_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_a_store_gets_its_backup_only_when_the_original_is_gone() {
     let folder = tempfile::tempdir().unwrap();
-    let (save, path) = (folder_with_chunk(folder.path()).await, folder.path());
+    let save = folder_with_chunk(folder.path()).await;
+    let path = folder.path();
     leat(&save, &[], 0, "1 stream").await;
     std::os::unix::fs::symlink(path.join("data"), path.join("link")).unwrap();
     leat(&save.replace("/data", "/link"), &[], 0, "1 stream").await;
@@ -381,10 +377,8 @@ async fn a_copy_of_a_store_gets_its_backup_only_when_the_original_is_gone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_command_takes_an_express_folder_that_is_not_mounted_for_lost() {
     let folder = tempfile::tempdir().unwrap();
-    let (express, away) = (
-        format!("{}/express", folder.path().display()),
-        folder.path().join("away"),
-    );
+    let express = format!("{}/express", folder.path().display());
+    let away = folder.path().join("away");
     let stores = format!(
         "--store {}/data --express-store {express}",
         folder.path().display()

@@ -18,8 +18,8 @@ fn lines(values: impl IntoIterator<Item = Value>) -> String {
 /// Lines whose streams alternate, and whose bodies count. Some are large enough for a chunk.
 fn alternating(count: usize) -> String {
     lines((0..count).map(|n| {
-        let (stream, padding) =
-            (["user", "order", "payment", "order", "order"][n % 5], "x".repeat(n % 7 * 6_000));
+        let stream = ["user", "order", "payment", "order", "order"][n % 5];
+        let padding = "x".repeat(n % 7 * 6_000);
         json!({"stream": stream, "headers": [["tag", (n % 2).to_string()], ["padding", padding]], "body": n})
     }))
 }
@@ -190,7 +190,8 @@ fn erased_records_and_events_survive_and_an_older_file_does_not_bring_them_back(
         older.contains("Skipped 1 record that the store has erased"),
         "{older}"
     );
-    let (typed, mark) = (["type", "a"], ["leat-erased", "true"]);
+    let typed = ["type", "a"];
+    let mark = ["leat-erased", "true"];
     assert_eq!(
         folder.column("export copy-basin", "headers"),
         json!([[typed, mark], [typed, mark], [mark]])
@@ -208,10 +209,8 @@ async fn many_streams_become_one_indexed_stream_with_their_names_as_tags() {
     let orders = (0..2_500).map(
         |n| json!({"stream": n % 1_000, "seq_num": n / 1_000 + 1, "type": "t", "id": n, "data": n}),
     );
-    let (command, input) = (
-        "import demo-basin all --stream-tag order:",
-        lines([fence].into_iter().chain(orders)),
-    );
+    let command = "import demo-basin all --stream-tag order:";
+    let input = lines([fence].into_iter().chain(orders));
     let summary = folder.ok(command, &input);
     for part in [
         "Imported 2500 records and created 1 stream",
@@ -289,10 +288,8 @@ fn times_are_read_as_other_tools_write_them() {
         ("us", "1772357400123456"),
         ("ns", "1772357400123456789"),
     ] {
-        let (command, line) = (
-            format!("import unit-basin {unit}"),
-            line((0, time.to_owned())),
-        );
+        let command = format!("import unit-basin {unit}");
+        let line = line((0, time.to_owned()));
         folder.fails(&command, &line, "name its unit with --time-unit");
         assert!(
             !folder

@@ -209,7 +209,8 @@ fn a_backup_and_a_store_in_folders_must_be_apart_however_they_are_written() {
 
 #[test]
 fn a_backup_and_a_store_in_buckets_must_be_apart_unless_their_servers_differ() {
-    let (places, other) = (Places::new(), S3::in_process(Ignored::Nothing));
+    let places = Places::new();
+    let other = S3::in_process(Ignored::Nothing);
     let profile = |name: &str, s3: &S3| {
         let key = "aws_access_key_id = test\naws_secret_access_key = test";
         format!(

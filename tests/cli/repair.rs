@@ -61,10 +61,8 @@ async fn a_repair_needs_consent_only_for_losses() {
 async fn a_stream_is_restored_after_it_was_repaired_and_deleted() {
     let [folder, backup] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary folder"));
     let server = ServerOptions::on_folder(folder.path()).start();
-    let (client, backup) = (
-        filled(&server).await,
-        format!("file://{}", backup.path().display()),
-    );
+    let client = filled(&server).await;
+    let backup = format!("file://{}", backup.path().display());
     let run = |args: &[&str]| {
         let output = leat(folder.path(), args);
         assert!(output.status.success(), "{args:?}: {}", text(&output));

@@ -39,10 +39,8 @@ impl Ran {
 }
 
 async fn run(args: &[&str], variables: &[(String, String)]) -> Ran {
-    let (args, variables) = (
-        args.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        variables.to_vec(),
-    );
+    let args = args.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let variables = variables.to_vec();
     // The proxies run on this runtime.
     let ran = tokio::task::spawn_blocking(move || {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -662,7 +660,8 @@ async fn a_directory_bucket_is_refused_with_instructions() {
 async fn setup_creates_the_bucket_of_the_express_store() {
     let server = S3::shared().await;
     let variables = server.variables();
-    let (store, express) = ("s3://main-bucket/leat", "s3://fast--use1-az4--x-s3/leat");
+    let store = "s3://main-bucket/leat";
+    let express = "s3://fast--use1-az4--x-s3/leat";
     let planned = setup(
         store,
         &["--express-store", express, "--dry-run"],
@@ -726,7 +725,8 @@ async fn setup_creates_the_bucket_of_the_express_store() {
 async fn a_lost_express_store_can_be_replaced_at_the_same_url() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let url = |name: &str| format!("file://{}", folder.path().join(name).display());
-    let (store, express) = (url("main"), url("fast"));
+    let store = url("main");
+    let express = url("fast");
     let command = async |command: &str| {
         let confirmed = if command == "recover" {
             &["--yes"][..]

@@ -703,7 +703,8 @@ async fn an_export_refuses_queries_and_followers_that_cannot_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_prints_new_records_at_once_and_ends_on_a_signal() {
-    let (folder, wait) = (Folder::new(), Duration::from_secs(60));
+    let folder = Folder::new();
+    let wait = Duration::from_secs(60);
     let (leat, basin) = folder.open().await;
     basin.enable_feed(&FeedConfig::default()).await.unwrap();
     let stream = basin.stream("s").unwrap();

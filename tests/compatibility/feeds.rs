@@ -40,7 +40,8 @@ impl Webhooks for Receiver {
 
 /// Delivers the subscriptions of a basin, and returns what the receivers have got.
 pub(crate) async fn deliver(store: &Upgraded, basin: &str) -> Value {
-    let (service, receiver) = (store.service(), Arc::new(Receiver::default()));
+    let service = store.service();
+    let receiver = Arc::new(Receiver::default());
     service.set_webhooks(receiver.clone());
     let basin = (&BasinName::try_from(basin).unwrap()).into();
     service

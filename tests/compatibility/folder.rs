@@ -16,7 +16,8 @@ use crate::upgrade::later_releases;
 
 /// Unpacks the store and the backup as a power failure can leave them: the last records are in `.leat/next` only.
 fn after_power_failure(release: &str) -> TempDir {
-    let (mut fixture, folder) = (Fixture::load(release), tempfile::tempdir().unwrap());
+    let mut fixture = Fixture::load(release);
+    let folder = tempfile::tempdir().unwrap();
     let last = format!("record {} of busy-", BUSY_RECORDS - 1);
     let has_last = |content: &str| {
         String::from_utf8_lossy(&BASE64_STANDARD.decode(content).unwrap()).contains(&last)

@@ -234,7 +234,8 @@ async fn use_router(service: Service) -> Result {
 
 #[tokio::test]
 async fn a_program_embeds_leat_with_a_store_of_its_own() -> Result {
-    let (url, clock): (StoreUrl, _) = ("memory:".parse()?, Clock::system());
+    let url: StoreUrl = "memory:".parse()?;
+    let clock: _ = Clock::system();
     let store: Arc<dyn Store> = Arc::new(OwnStore(store::open(&url, &S3Options::default())?));
     let OpenedStore {
         record,
@@ -244,10 +245,8 @@ async fn a_program_embeds_leat_with_a_store_of_its_own() -> Result {
     assert!(was_probed && was_recorded);
 
     let service = Service::new(store.clone(), clock.clone(), options());
-    let (basin, name) = (
-        BasinName::try_from("orders-eu")?,
-        StreamName::try_from("42")?,
-    );
+    let basin = BasinName::try_from("orders-eu")?;
+    let name = StreamName::try_from("42")?;
     use_s2(&service, &basin, &name).await?;
     use_durable_streams(&service, name.clone()).await?;
     use_router(service.clone()).await?;

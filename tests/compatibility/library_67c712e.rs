@@ -267,7 +267,8 @@ impl Webhooks for OwnWebhooks {
 
 #[tokio::test]
 async fn a_program_delivers_subscriptions_in_its_own_way() -> Result {
-    let (service, webhooks) = (open().await?.1, Arc::new(OwnWebhooks::default()));
+    let service = open().await?.1;
+    let webhooks = Arc::new(OwnWebhooks::default());
     service.set_webhooks(webhooks.clone());
     let (basin, _) = fill(&service).await?;
     let info: FeedInfo = service
@@ -314,10 +315,8 @@ async fn a_program_delivers_subscriptions_in_its_own_way() -> Result {
 
 #[tokio::test]
 async fn a_program_backs_up_verifies_and_prunes() -> Result {
-    let (service, backup) = (
-        open().await?.1,
-        Backup::new(store::memory()).with_pack_bytes(1 << 20),
-    );
+    let service = open().await?.1;
+    let backup = Backup::new(store::memory()).with_pack_bytes(1 << 20);
     let (basin, _) = fill(&service).await?;
     backup.save(&service, Some(&basin), Copies::Changes).await?;
     let Saved {
@@ -385,7 +384,8 @@ async fn a_program_backs_up_verifies_and_prunes() -> Result {
 
 #[tokio::test]
 async fn a_program_repairs_a_stream_and_restores_it_elsewhere() -> Result {
-    let ((store, service), backup) = (open().await?, Backup::new(store::memory()));
+    let (store, service) = open().await?;
+    let backup = Backup::new(store::memory());
     let (basin, stream) = fill(&service).await?;
     backup.save(&service, None, Copies::Changes).await?;
     for chunk in list_all(&*store, "data/".to_owned()).await? {

@@ -52,7 +52,8 @@ async fn record_a_release() {
 }
 
 async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
-    let (s3, folder) = (S3::start(), tempfile::tempdir().unwrap());
+    let s3 = S3::start();
+    let folder = tempfile::tempdir().unwrap();
     let (stores, backup_url): (&[&str], _) = match kind {
         Kind::Bucket => (
             &["--store", BUCKET_URL, "--express-store", FOLDER_URL],
@@ -130,10 +131,8 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
 
 async fn contents(s3: &S3, url: &str, folder: &Path) -> Contents {
     let options = S3Options::at(&format!("http://{}", s3.address), "test", "test");
-    let (bucket, mut contents) = (
-        store::open(&url.parse().unwrap(), &options).unwrap(),
-        Contents::default(),
-    );
+    let bucket = store::open(&url.parse().unwrap(), &options).unwrap();
+    let mut contents = Contents::default();
     for listed in list_all(&*bucket, String::new()).await.unwrap() {
         let object = bucket.get(&listed.key).await.unwrap().unwrap();
         contents
@@ -165,7 +164,8 @@ fn files(path: &Path) -> Vec<PathBuf> {
 /// Sends a request that must succeed. An old release need not answer as today's API document says.
 async fn send(call: Call) -> String {
     let response = call.open().await.unwrap();
-    let (status, text) = (response.status(), response.text().await.unwrap());
+    let status = response.status();
+    let text = response.text().await.unwrap();
     assert!(status.is_success(), "{status} {text}");
     text
 }
@@ -423,7 +423,8 @@ impl Recorder {
         tokio::spawn(
             axum::serve(listener, axum::Router::new().fallback(async || "")).into_future(),
         );
-        let (client, basin) = (&self.client, format!("/v1/basins/{BASIN}"));
+        let client = &self.client;
+        let basin = format!("/v1/basins/{BASIN}");
         let put = async |path: &str, body: Value| send(client.root("PUT", path).json(&body)).await;
         put(&format!("{basin}/feed"), json!({})).await;
         for name in ["mailer", "paused"] {

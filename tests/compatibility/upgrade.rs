@@ -54,11 +54,9 @@ pub(crate) async fn in_memory(
     contents: &Contents,
     clock: &Clock,
 ) -> (Arc<dyn Store>, Arc<dyn Store>) {
-    let (bucket, local, folder) = (
-        Timed::by(clock),
-        Timed::by(clock),
-        tempfile::tempdir().unwrap(),
-    );
+    let bucket = Timed::by(clock);
+    let local = Timed::by(clock);
+    let folder = tempfile::tempdir().unwrap();
     for (key, content) in &contents.objects {
         bucket
             .put(key, BASE64_STANDARD.decode(content).unwrap().into())
@@ -237,7 +235,8 @@ async fn lists_and_reads_have_the_answers_of_the_release_also_after_sweeps() {
 async fn every_stream_continues_where_the_release_has_stopped() {
     for release in RELEASES {
         let store = Upgraded::open(release).await;
-        let (client, mut reads) = (store.client(), Vec::new());
+        let client = store.client();
+        let mut reads = Vec::new();
         for Recorded {
             basin,
             path,

@@ -67,7 +67,8 @@ impl Stack {
     }
 
     async fn function(&self, role: &str) -> Function {
-        let (runtime, aws) = (Runtime::start().await, self.s3.variables());
+        let runtime = Runtime::start().await;
+        let aws = self.s3.variables();
         let mut variables = vec![
             ("LEAT_ROLE", role),
             ("LEAT_DELIVERY_QUEUE", &self.queue),
@@ -173,10 +174,8 @@ async fn wakes(api: &Function) -> usize {
 
 /// Creates a subscription. Its wakes change the same bucket, so that the function's own writes cause notifications.
 async fn subscribe(stack: &Stack, lease_ms: u64) -> [Function; 2] {
-    let (api, delivery) = (
-        stack.function("lambda").await,
-        stack.function("deliver").await,
-    );
+    let api = stack.function("lambda").await;
+    let delivery = stack.function("deliver").await;
     for stream in ["chats/wake", "chats/1"] {
         call(&api, "PUT", stream, json!([])).await.is(201);
     }
@@ -304,7 +303,8 @@ async fn polls_slow_down_if_a_marker_stays() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_function_without_a_queue_names_the_parameter() {
-    let (runtime, folder) = (Runtime::start().await, tempfile::tempdir().unwrap());
+    let runtime = Runtime::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let environment = Environment::start(
         &runtime,
         &format!("file://{}", folder.path().display()),

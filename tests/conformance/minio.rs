@@ -27,10 +27,8 @@ fn setup_works_on_minio_without_a_warning_and_a_second_run_changes_nothing() {
             .envs(minio.variables())
             .output()
             .unwrap();
-        let (report, log) = (
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr),
-        );
+        let report = String::from_utf8_lossy(&output.stdout);
+        let log = String::from_utf8_lossy(&output.stderr);
         assert!(
             output.status.success() && report.contains(says),
             "{report}{log}"

@@ -386,7 +386,8 @@ async fn records_in_journals_and_in_the_express_store_are_saved() {
 #[apply(simulated_test!)]
 async fn small_streams_share_packs_and_later_runs_write_only_changes() {
     let cluster = small();
-    let (writer, process) = (keeping(&cluster).await, cluster.process());
+    let writer = keeping(&cluster).await;
+    let process = cluster.process();
     writer.append_orders(0..1_100).await;
     writer.append_chunks("long", 5).await;
     let backup = process.backup().with_pack_bytes(200_000);
@@ -426,8 +427,9 @@ async fn small_streams_share_packs_and_later_runs_write_only_changes() {
 #[apply(simulated_test!)]
 async fn each_generation_keeps_its_state_through_random_changes_and_pruning() {
     let process = keeping(&small()).await;
-    let (mut random, mut tails, mut kept) =
-        (fastrand::Rng::with_seed(3), BTreeMap::new(), Vec::new());
+    let mut random = fastrand::Rng::with_seed(3);
+    let mut tails = BTreeMap::new();
+    let mut kept = Vec::new();
     for round in 0..40 {
         for _ in 0..if round % 20 == 0 {
             150
@@ -520,7 +522,8 @@ async fn a_deleted_stream_leaves_new_generations_within_thirty_days() {
 async fn backup_and_pruning_can_crash_at_any_store_call() {
     for calls in 0.. {
         let cluster = small();
-        let (process, dying) = (keeping(&cluster).await, cluster.process());
+        let process = keeping(&cluster).await;
+        let dying = cluster.process();
         process.append_chunks("a", 2).await;
         process.save().await;
         process.append_chunks("a", 4).await;
@@ -572,7 +575,8 @@ async fn backup_and_pruning_can_crash_at_any_store_call() {
 #[apply(simulated_test!)]
 async fn a_run_follows_the_sweeper_that_replaces_its_chunks() {
     let cluster = Cluster::timed();
-    let (writer, process) = (keeping(&cluster).await, cluster.process());
+    let writer = keeping(&cluster).await;
+    let process = cluster.process();
     for _ in 0..33 {
         writer
             .append("s", &[&"x".repeat(33_000)])
@@ -600,7 +604,8 @@ async fn a_run_follows_the_sweeper_that_replaces_its_chunks() {
 #[apply(simulated_test!)]
 async fn a_run_does_not_build_on_a_parent_that_was_pruned_before_it_began() {
     let cluster = small();
-    let (other, slow) = (keeping(&cluster).await, cluster.process());
+    let other = keeping(&cluster).await;
+    let slow = cluster.process();
     other.append_chunks("s", 2).await;
     other.save().await;
     slow.faults.hold(Operation::Create, "generations/");

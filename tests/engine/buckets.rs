@@ -89,7 +89,8 @@ async fn an_interrupted_bucket_deletion_blocks_no_other_request() {
                     options: impatient(),
                     ..Cluster::timed()
                 };
-                let (dying, other) = (cluster.process(), cluster.process());
+                let dying = cluster.process();
+                let other = cluster.process();
                 other
                     .service
                     .create_bucket(&bucket())
@@ -146,7 +147,8 @@ async fn an_interrupted_bucket_deletion_blocks_no_other_request() {
 #[tokio::test]
 async fn a_bucket_deletion_spares_a_bucket_that_was_recreated_meanwhile() {
     let cluster = Cluster::timed();
-    let (deleting, creating) = (cluster.process(), cluster.process());
+    let deleting = cluster.process();
+    let creating = cluster.process();
     creating
         .service
         .create_bucket(&bucket())
@@ -181,7 +183,8 @@ async fn a_bucket_deletion_spares_a_bucket_that_was_recreated_meanwhile() {
 #[apply(simulated_test!)]
 async fn a_bucket_recreated_for_a_failed_stream_creation_can_be_deleted() {
     let cluster = Cluster::timed();
-    let (deleting, creating) = (cluster.process(), cluster.process());
+    let deleting = cluster.process();
+    let creating = cluster.process();
     creating
         .service
         .create_bucket(&bucket())
@@ -299,7 +302,8 @@ async fn deleted_and_expired_streams_do_not_block_the_deletion_of_their_bucket()
 #[tokio::test]
 async fn an_interrupted_stream_creation_does_not_block_the_deletion_of_its_bucket() {
     let cluster = Cluster::timed();
-    let (frozen, process) = (cluster.process(), cluster.process());
+    let frozen = cluster.process();
+    let process = cluster.process();
     process
         .service
         .create_bucket(&bucket())

@@ -182,7 +182,8 @@ async fn enable(process: &Process) {
 async fn append_all(processes: &[Process], numbers: Range<usize>) -> Vec<u64> {
     let mut timestamps = Vec::new();
     for n in numbers {
-        let (process, stream) = (&processes[n % processes.len()], format!("s{}", n % 5));
+        let process = &processes[n % processes.len()];
+        let stream = format!("s{}", n % 5);
         timestamps.push(
             process
                 .append(&stream, &[&n.to_string()])
@@ -240,7 +241,8 @@ fn a_late_response_does_not_reorder_the_changes_of_one_process() {
 fn processes_whose_clocks_agree_keep_the_order_whatever_the_time_of_the_store() {
     for error_ms in ERRORS_MS {
         Host::run(error_ms, async |host| {
-            let (store, mut processes) = (Faulty::over(memory()), Vec::new());
+            let store = Faulty::over(memory());
+            let mut processes = Vec::new();
             for _ in 0..3 {
                 processes.push(host.process(&store).await);
                 sleep(Duration::from_millis(410)).await;
@@ -344,7 +346,8 @@ async fn a_folder_does_not_confirm_a_commit_in_the_millisecond_in_which_it_began
     let folder = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .expect("a folder");
-    let (store, clock) = (LocalStore::new(folder.path()), Clock::system());
+    let store = LocalStore::new(folder.path());
+    let clock = Clock::system();
     let mut etag = store.put("k", Bytes::new()).await.expect("written");
     for n in 0..50 {
         let began_ms = clock.local_ms();
@@ -469,7 +472,8 @@ fn a_stepped_clock_neither_ends_an_express_stream_nor_changes_its_times() {
 
 #[apply(simulated_test!)]
 async fn late_responses_at_the_start_and_in_a_sweep_do_not_set_the_clock() {
-    let (process, late) = (ticking().process(), Fault::AnswerLate(70 * SECOND));
+    let process = ticking().process();
+    let late = Fault::AnswerLate(70 * SECOND);
     startup::open(&process.faults, "here", OpenMode::Probe, &process.clock)
         .await
         .expect("opened");

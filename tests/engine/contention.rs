@@ -85,7 +85,8 @@ async fn client(
     start: Instant,
     end: Instant,
 ) -> (Vec<u128>, Vec<String>) {
-    let (mut latencies, mut failures) = (Vec::new(), Vec::new());
+    let mut latencies = Vec::new();
+    let mut failures = Vec::new();
     // The others go on for a while, so that the last appends are not alone.
     while monotonic() < end + Duration::from_secs(1) {
         let sent = monotonic();
@@ -143,7 +144,9 @@ fn measure(load: Load) -> Measured {
             .zip(before)
             .map(|(now, before)| now - before)
             .collect();
-        let (mut latencies, mut failures, mut busy_appends) = (Vec::new(), Vec::new(), 0);
+        let mut latencies = Vec::new();
+        let mut failures = Vec::new();
+        let mut busy_appends = 0;
         for client in clients {
             let (mut of_client, mut failed) = client.await.expect("no panic");
             latencies.append(&mut of_client);
@@ -271,7 +274,8 @@ fn a_far_server_gets_its_appends_committed() {
             options: cluster.options.clone(),
         };
         let far = Arc::new(far.process());
-        let (start, end) = (monotonic(), monotonic() + Duration::from_secs(20));
+        let start = monotonic();
+        let end = monotonic() + Duration::from_secs(20);
         let run = |process: &Arc<Process>| tokio::spawn(client(process.clone(), LOAD, start, end));
         let busy: Vec<_> = [&near; BUSY_CLIENTS].map(run).into();
         for client in [&far; 4].map(run) {
@@ -445,7 +449,8 @@ fn changes_of_a_busy_stream_take_less_than_a_second() {
 #[test]
 fn snapshots_of_a_busy_stream_take_less_than_a_second() {
     simulate(STANDARD, async |cluster| {
-        let (busy, other) = (Arc::new(cluster.process()), Arc::new(cluster.process()));
+        let busy = Arc::new(cluster.process());
+        let other = Arc::new(cluster.process());
         busy.create("s", &new("first")).await.expect("created");
         let clients = [&busy; BUSY_CLIENTS].map(|process| {
             let process = process.clone();
@@ -481,7 +486,8 @@ fn snapshots_of_a_busy_stream_take_less_than_a_second() {
 fn followers_ask_less_often_if_the_store_is_slow() {
     let polls = |get_ms: f64| {
         simulate(STANDARD.with_get_ms(get_ms), async |cluster| {
-            let (writer, reader) = (cluster.process_with_basin().await, cluster.process());
+            let writer = cluster.process_with_basin().await;
+            let reader = cluster.process();
             writer.append("s", &["first"]).await.expect("created");
             let request = ReadRequest {
                 limits: ReadLimits::default(),
@@ -502,7 +508,8 @@ fn followers_ask_less_often_if_the_store_is_slow() {
             reader.meter.counts().get - before
         })
     };
-    let (usual, slow) = (polls(15.0), polls(250.0));
+    let usual = polls(15.0);
+    let slow = polls(250.0);
     assert!((100..=200).contains(&usual), "{usual} polls in 20 s");
     assert!(slow <= 20, "{slow} polls in 20 s");
 }

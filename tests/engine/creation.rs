@@ -82,7 +82,8 @@ async fn a_creating_append_writes_an_entry_a_manifest_and_only_with_a_retention_
 async fn an_append_at_position_0_requests_the_basin_beside_the_manifest_and_nothing_more() {
     let process = process(&Cluster::timed()).await;
     process.append("first", &["a"]).await.expect("created");
-    let (before, delay) = (process.meter.counts(), Duration::from_millis(10));
+    let before = process.meter.counts();
+    let delay = Duration::from_millis(10);
     process
         .faults
         .inject(Operation::Get, "", 3, Fault::Delay(delay));
@@ -170,11 +171,9 @@ async fn the_loads_before_an_append_count_against_its_deadline() {
 #[apply(simulated_test!)]
 async fn an_append_at_position_0_finds_what_became_of_its_basin() {
     let cluster = Cluster::timed();
-    let (early, late, other) = (
-        process(&cluster).await,
-        cluster.process(),
-        cluster.process(),
-    );
+    let early = process(&cluster).await;
+    let late = cluster.process();
+    let other = cluster.process();
     for stale in [&early, &late] {
         stale.append("first", &["a"]).await.expect("appended");
     }
@@ -213,7 +212,8 @@ async fn an_append_at_position_0_finds_what_became_of_its_basin() {
 async fn of_simultaneous_first_appends_one_is_stored() {
     for seed in 1..20 {
         let cluster = Cluster::timed();
-        let (a, b) = (process(&cluster).await, cluster.process());
+        let a = process(&cluster).await;
+        let b = cluster.process();
         a.faults.interleave(seed);
         b.faults.interleave(seed + 100);
         let stored = match tokio::join!(

@@ -85,7 +85,8 @@ fn damage(error: &Error) -> (u64, u64) {
 
 /// Reads the whole stream as a client would that skips damaged records. Returns their ranges.
 async fn damaged_ranges(process: &Process, end: u64) -> Vec<(u64, u64)> {
-    let (mut next, mut damaged) = (0, Vec::new());
+    let mut next = 0;
+    let mut damaged = Vec::new();
     while next < end {
         match process.service.read(&target("s"), from_seq(next)).await {
             Ok(batch) => {
@@ -137,7 +138,8 @@ async fn a_damaged_or_missing_chunk_or_index_page_hides_only_its_own_records() {
     let page = page.expect("the index has pages");
     let chunk = manifest.levels[0].last().expect("there are chunks");
     for r in [page, chunk] {
-        let (key, expected) = (key(&manifest, r), [(r.base_seq, r.end_seq())]);
+        let key = key(&manifest, r);
+        let expected = [(r.base_seq, r.end_seq())];
         let intact = cluster
             .store
             .get(&key)
@@ -219,7 +221,8 @@ async fn two_chunks_or_index_pages_in_the_wrong_place_are_noticed() {
         let [.., one, other] = &refs[..] else {
             panic!("{refs:?}")
         };
-        let (first, second) = (key(&manifest, one), key(&manifest, other));
+        let first = key(&manifest, one);
+        let second = key(&manifest, other);
         let object = async |key: &str| {
             cluster
                 .store
@@ -229,7 +232,8 @@ async fn two_chunks_or_index_pages_in_the_wrong_place_are_noticed() {
                 .expect("there")
                 .bytes
         };
-        let (left, right) = (object(&first).await, object(&second).await);
+        let left = object(&first).await;
+        let right = object(&second).await;
         cluster
             .store
             .put(&first, right.clone())

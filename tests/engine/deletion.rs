@@ -28,7 +28,8 @@ fn auto() -> BasinConfig {
 #[tokio::test]
 async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.service
         .ensure_basin(&basin(), BasinConfig::default())
         .await
@@ -96,7 +97,8 @@ async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
         options: impatient(),
         ..Cluster::new()
     };
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     b.service
         .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
         .await
@@ -133,7 +135,8 @@ async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
 #[tokio::test]
 async fn deleting_a_basin_deletes_its_streams_and_frees_its_name() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     for n in 0..40 {
         a.append(&format!("s{n}"), &["old"]).await.expect("created");
     }
@@ -171,7 +174,8 @@ async fn a_basin_in_deletion_refuses_changes_until_a_repeated_delete_finishes_it
         options: impatient(),
         ..Cluster::new()
     };
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     for n in 0..5 {
         a.append(&format!("s{n}"), &["old"]).await.expect("created");
     }
@@ -224,7 +228,8 @@ async fn a_concurrent_stream_creation_leaves_no_stream_in_a_deleted_basin() {
     for was_there_before in [false, true] {
         for pause_at in ["catalog/", "manifest/"] {
             let cluster = Cluster::new();
-            let (a, b) = (cluster.process_with_basin().await, cluster.process());
+            let a = cluster.process_with_basin().await;
+            let b = cluster.process();
             if was_there_before {
                 b.append("s", &["former"]).await.expect("created");
                 b.service
@@ -270,10 +275,8 @@ async fn a_concurrent_stream_creation_leaves_no_stream_in_a_deleted_basin() {
 #[apply(simulated_test!)]
 async fn appends_during_a_deletion_succeed_or_are_refused() {
     let cluster = Cluster::new();
-    let (a, b) = (
-        Arc::new(cluster.process_with_basin().await),
-        cluster.process(),
-    );
+    let a = Arc::new(cluster.process_with_basin().await);
+    let b = cluster.process();
     a.service
         .ensure_basin(&basin(), BasinConfig::default())
         .await
@@ -310,7 +313,8 @@ async fn appends_during_a_deletion_succeed_or_are_refused() {
 #[tokio::test]
 async fn a_process_that_cached_a_deleted_basin_finds_the_streams_of_the_new_one() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.append("s", &["old"]).await.expect("created");
     assert_eq!(b.tail("s").await.expect("there"), 1);
     a.service.delete_basin(&basin()).await.expect("accepted");
@@ -337,7 +341,8 @@ async fn a_process_that_cached_a_deleted_basin_finds_the_streams_of_the_new_one(
 #[tokio::test]
 async fn a_delayed_deletion_does_not_delete_the_recreated_stream() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     let config = StreamConfigLayer::default();
     a.service
         .create_stream(&basin(), &name("s"), config, None)
@@ -429,7 +434,8 @@ async fn a_reconfigured_stream_has_a_due_marker_of_its_own_incarnation() {
     use leat::storage::format::due_marker::DueMarker;
     use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     let config = StreamConfigLayer::default();
     a.service
         .create_stream(&basin(), &name("s"), config, None)

@@ -179,7 +179,8 @@ async fn an_append_repeated_after_a_crash_is_stored_once() {
                     options: impatient(),
                     ..Cluster::new()
                 };
-                let (dying, next) = (cluster.process(), cluster.process());
+                let dying = cluster.process();
+                let next = cluster.process();
                 dying.create("s", &new("a")).await.expect("created");
                 dying
                     .post(
@@ -219,10 +220,8 @@ async fn an_append_repeated_after_a_crash_is_stored_once() {
 /// The clock of the machine is two days ahead for a moment.
 #[tokio::test]
 async fn a_stepped_clock_does_not_end_a_stream() {
-    let (store_clock, clock) = (
-        Clock::manual(1_790_000_000_000),
-        Clock::manual(1_790_000_000_000),
-    );
+    let store_clock = Clock::manual(1_790_000_000_000);
+    let clock = Clock::manual(1_790_000_000_000);
     let cluster = Cluster {
         store: Timed::observed_by(&store_clock, &clock),
         clock,
@@ -253,7 +252,8 @@ async fn a_creation_or_fork_repeated_after_a_crash_leaves_one_stream() {
             options,
             ..Cluster::new()
         };
-        let (dying, next) = (cluster.process(), cluster.process());
+        let dying = cluster.process();
+        let next = cluster.process();
         dying.create("source", &new("a")).await.expect("created");
         let body = vec![b'b'; size];
         dying.post("source", post(&body)).await.expect("appended");
@@ -296,7 +296,8 @@ async fn a_creation_or_fork_repeated_after_a_crash_leaves_one_stream() {
 #[tokio::test]
 async fn a_producer_that_uses_two_processes_appends_once_and_in_order() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process(), cluster.process());
+    let a = cluster.process();
+    let b = cluster.process();
     a.create("s", &new("")).await.expect("created");
     let produce = async |process: &Process| {
         let mut seq = 0;
@@ -331,7 +332,8 @@ async fn a_producer_that_uses_two_processes_appends_once_and_in_order() {
 #[tokio::test]
 async fn one_of_two_concurrent_appends_with_the_same_expected_state_succeeds() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process(), cluster.process());
+    let a = cluster.process();
+    let b = cluster.process();
     a.create("s", &new("")).await.expect("created");
     let tag = a
         .service
@@ -426,7 +428,8 @@ async fn an_etag_of_another_incarnation_does_not_match() {
 #[apply(simulated_test!)]
 async fn an_append_returns_the_state_of_the_incarnation_that_it_changed() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process(), cluster.process());
+    let a = cluster.process();
+    let b = cluster.process();
     a.create("s", &new("")).await.expect("created");
     let first = a
         .service
@@ -458,7 +461,8 @@ async fn an_append_returns_the_state_of_the_incarnation_that_it_changed() {
 #[apply(simulated_test!)]
 async fn a_creation_returns_the_state_of_the_incarnation_that_it_created() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process(), cluster.process());
+    let a = cluster.process();
+    let b = cluster.process();
     // The end of an initial content that does not fit into the creating commit.
     a.faults.inject(
         Operation::Replace,
@@ -466,7 +470,8 @@ async fn a_creation_returns_the_state_of_the_incarnation_that_it_created() {
         1,
         Fault::AnswerLate(Duration::from_millis(300)),
     );
-    let (target, large) = (at("s"), new(&"x".repeat(100_000)));
+    let target = at("s");
+    let large = new(&"x".repeat(100_000));
     let (made, (first, next)) = tokio::join!(a.service.create_durable(&target, &large), async {
         a.faults.seen(1, Operation::Replace, "manifest/").await;
         let first = b
@@ -651,7 +656,8 @@ async fn a_fork_stays_complete_after_its_source_is_deleted() {
 #[apply(simulated_test!)]
 async fn a_fork_is_invisible_until_it_is_complete() {
     let cluster = Cluster::new();
-    let (process, other) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let other = cluster.process();
     process.create("source", &new("")).await.expect("created");
     for _ in 0..4 {
         process
@@ -676,7 +682,8 @@ async fn a_fork_is_invisible_until_it_is_complete() {
 #[tokio::test]
 async fn only_an_empty_bucket_can_be_deleted() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process(), cluster.process());
+    let a = cluster.process();
+    let b = cluster.process();
     let bucket = at("x").bucket;
     let strict = |stream: &str| DurableRef {
         missing_bucket: MissingBucket::Refuse,
@@ -964,7 +971,8 @@ async fn a_snapshot_replaces_earlier_messages_and_survives_sweeps() {
 #[tokio::test]
 async fn a_snapshot_that_a_sweep_removed_before_its_commit_is_uploaded_again() {
     let cluster = Cluster::timed();
-    let (process, other) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let other = cluster.process();
     process.create("s", &new("a")).await.expect("created");
     let snapshot = StreamSnapshot {
         at: 1,
@@ -1099,7 +1107,8 @@ async fn a_reader_behind_a_snapshot_gets_an_error() {
 #[tokio::test]
 async fn reading_a_replaced_snapshot_returns_the_newer_one() {
     let cluster = Cluster::timed();
-    let (process, other) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let other = cluster.process();
     other.create("s", &new("a")).await.expect("created");
     for body in ["b", "c"] {
         other

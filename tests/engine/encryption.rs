@@ -63,7 +63,8 @@ async fn bodies(process: &Process) -> Vec<Bytes> {
 #[tokio::test]
 async fn a_stream_that_is_created_again_gets_no_batches_prepared_for_the_former_one() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     for cipher in [None, Some(Cipher::Aegis256), Some(Cipher::Aes256Gcm), None] {
         set_cipher(&b, cipher).await;
         b.service
@@ -100,7 +101,8 @@ async fn other_processes_commit_encrypted_batches_of_the_largest_size() {
         options,
         ..Cluster::new()
     };
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     for cipher in CIPHERS {
         set_cipher(&a, Some(cipher)).await;
         let largest = || batch(vec![record(&vec![b'x'; 1024 * 1024 - 8])]);

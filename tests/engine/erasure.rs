@@ -144,7 +144,9 @@ async fn a_slow_erasure_continues_in_other_processes_and_rewrites_only_its_chunk
     let cluster = small();
     let first = keeping(&cluster).await;
     fill(&first, &[1_100; 140]).await;
-    let (mut erased, mut requests, mut uploads) = (Erased::default(), 0, 0);
+    let mut erased = Erased::default();
+    let mut requests = 0;
+    let mut uploads = 0;
     while !erased.is_complete {
         let process = cluster.process();
         process.faults.inject(
@@ -452,10 +454,8 @@ async fn a_placeholder_is_erased_by_position_only_and_the_damaged_chunk_goes_wit
             .is_complete
     );
     let append = async || {
-        let (events, is_free) = (
-            vec![NewEvent::new("named", "")],
-            Condition::no_match(Query::tag("free")),
-        );
+        let events = vec![NewEvent::new("named", "")];
+        let is_free = Condition::no_match(Query::tag("free"));
         process
             .service
             .events()

@@ -105,7 +105,8 @@ async fn copy_keys(from: &Cluster, to: &Cluster, keys: Vec<String>) {
 #[apply(simulated_test!)]
 async fn a_valid_segment_with_other_terms_is_found_and_repaired_without_loss() {
     // A copy of the store has the same index, and gets another event at position 1.
-    let ((cluster, process), other) = (with_events(1).await, small());
+    let (cluster, process) = with_events(1).await;
+    let other = small();
     copy_keys(&cluster, &other, keys(&cluster, "").await).await;
     other.clock.advance_ms(1_000);
     for (process, tag) in [(&process, "own"), (&other.process(), "other")] {
@@ -306,7 +307,8 @@ async fn a_lost_index_page_is_rebuilt_beside_segments() {
 #[apply(simulated_test!)]
 async fn a_backup_has_no_segments_and_its_restore_has_queries_and_conditions() {
     let (cluster, _) = with_events(10).await;
-    let (before, saver) = (segments(&cluster).await, cluster.process());
+    let before = segments(&cluster).await;
+    let saver = cluster.process();
     saver.save().await;
     assert!(
         !saver

@@ -49,14 +49,12 @@ async fn read(
     read: impl Into<EventRead>,
     limit: usize,
 ) -> Result<Vec<StoredEvent>, Error> {
-    let (mut reader, mut all) = (
-        process
-            .service
-            .events()
-            .read(&target(stream), read.into())
-            .await?,
-        Vec::new(),
-    );
+    let mut reader = process
+        .service
+        .events()
+        .read(&target(stream), read.into())
+        .await?;
+    let mut all = Vec::new();
     loop {
         let page = reader.next_page(limit).await?;
         all.extend(page.events);
@@ -95,10 +93,8 @@ async fn searches_with_the_index_equal_a_scan() {
         (2, small(), 150),
         (3, Cluster::timed(), 6_000),
     ] {
-        let (mut random, process) = (
-            fastrand::Rng::with_seed(seed),
-            cluster.process_with_basin().await,
-        );
+        let mut random = fastrand::Rng::with_seed(seed);
+        let process = cluster.process_with_basin().await;
         // Some tags are on half of the events, and most on a few.
         let tag = |random: &mut fastrand::Rng| {
             let tags = [2, 20, 2_000][random.usize(..3)];
@@ -280,10 +276,8 @@ async fn a_page_for_popular_tags_reads_a_small_part_of_the_stream() {
             process.faults.count(Operation::GetRange, "data/"),
         )
     };
-    let (half, both) = (
-        QueryItem::tag("odd"),
-        QueryItem::tag("odd").with_tag("even"),
-    );
+    let half = QueryItem::tag("odd");
+    let both = QueryItem::tag("odd").with_tag("even");
     assert_eq!(first_page(half.clone()).await, (100, true, 2));
     assert_eq!(
         first_page(both.clone()).await,
@@ -306,7 +300,8 @@ async fn a_page_for_popular_tags_reads_a_small_part_of_the_stream() {
 #[apply(simulated_test!)]
 async fn a_read_with_a_maximum_age_needs_no_request_until_that_has_passed() {
     let cluster = Cluster::timed();
-    let (writer, reader) = (cluster.process_with_basin().await, cluster.process());
+    let writer = cluster.process_with_basin().await;
+    let reader = cluster.process();
     let recent = || EventRead::from(Query::all()).with_max_age(Duration::from_secs(1));
     fill(&writer, 0..1).await;
     assert_eq!(positions(&reader, recent()).await, [0]);
@@ -424,7 +419,8 @@ async fn a_search_has_damaged_and_missing_segments_built_again() {
 #[apply(simulated_test!)]
 async fn a_condition_does_not_pass_over_events_that_were_removed_after_its_version() {
     let cluster = small();
-    let (writer, other) = (cluster.process_with_basin().await, cluster.process());
+    let writer = cluster.process_with_basin().await;
+    let other = cluster.process();
     for n in 0..8 {
         let record = Record::new("x".repeat(2_000)).with_header("tag", format!("n{n}"));
         other

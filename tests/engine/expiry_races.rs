@@ -92,7 +92,8 @@ async fn lands_in_between<T, U>(
 #[tokio::test]
 async fn an_append_during_the_expiry_check_keeps_the_stream() {
     let cluster = Cluster::timed();
-    let (writer, other) = (cluster.process(), cluster.process());
+    let writer = cluster.process();
+    let other = cluster.process();
     writer
         .service
         .create_durable(&at("s"), &lasting(100, 1))
@@ -120,7 +121,8 @@ async fn an_append_during_the_expiry_check_keeps_the_stream() {
 #[tokio::test]
 async fn a_deletion_deletes_a_stream_that_was_used_during_its_expiry_check() {
     let cluster = Cluster::timed();
-    let (writer, other) = (cluster.process(), cluster.process());
+    let writer = cluster.process();
+    let other = cluster.process();
     writer
         .service
         .create_durable(&at("s"), &lasting(100, 1))
@@ -149,9 +151,12 @@ async fn a_deletion_deletes_a_stream_that_was_used_during_its_expiry_check() {
 #[tokio::test]
 async fn a_creation_that_completes_while_it_is_judged_abandoned_succeeds() {
     let cluster = Cluster::timed();
-    let (maker, other) = (cluster.process(), cluster.process());
-    let (first, second) = (lasting(1_000, 100_000), lasting(1_000, 100_000));
-    let (target, same) = (at("s"), at("s"));
+    let maker = cluster.process();
+    let other = cluster.process();
+    let first = lasting(1_000, 100_000);
+    let second = lasting(1_000, 100_000);
+    let target = at("s");
+    let same = at("s");
     let creation = async {
         cluster.clock.advance_ms(30 * SECOND);
         other.service.create_durable(&same, &second).await
@@ -166,7 +171,8 @@ async fn a_creation_that_completes_while_it_is_judged_abandoned_succeeds() {
 #[apply(simulated_test!)]
 async fn a_pending_fork_cannot_complete_after_its_source_is_deleted() {
     let cluster = Cluster::timed();
-    let (deleting, forking) = (cluster.process(), cluster.process());
+    let deleting = cluster.process();
+    let forking = cluster.process();
     deleting
         .service
         .create_durable(&at("s"), &lasting(1_000, 1))
@@ -183,7 +189,8 @@ async fn a_pending_fork_cannot_complete_after_its_source_is_deleted() {
             }),
             ..Creation::default()
         };
-        let (sent, made) = (forking.faults.log().len(), creation());
+        let sent = forking.faults.log().len();
+        let made = creation();
         forking.faults.hold(Operation::Create, "manifest/");
         forking.faults.inject_after(
             (1, usize::MAX),
@@ -246,7 +253,8 @@ async fn a_pending_fork_cannot_complete_after_its_source_is_deleted() {
 #[tokio::test]
 async fn a_stream_that_is_forked_during_its_deletion_is_retained() {
     let cluster = Cluster::timed();
-    let (deleting, forking) = (cluster.process(), cluster.process());
+    let deleting = cluster.process();
+    let forking = cluster.process();
     forking
         .service
         .create_durable(&at("s"), &lasting(1_000, 1))
@@ -295,7 +303,8 @@ async fn a_stream_that_is_forked_during_its_deletion_is_retained() {
 #[tokio::test]
 async fn a_reader_does_not_continue_in_a_recreated_stream() {
     let cluster = Cluster::timed();
-    let (reading, other) = (cluster.process(), cluster.process());
+    let reading = cluster.process();
+    let other = cluster.process();
     other
         .service
         .create_durable(&at("s"), &lasting(60, 1))
@@ -381,7 +390,8 @@ async fn a_source_is_not_retained_for_expired_forks() {
 #[tokio::test]
 async fn the_name_of_a_deleted_source_is_free_after_its_last_fork_ends() {
     let cluster = Cluster::timed();
-    let (process, dying) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let dying = cluster.process();
     let endless = || Creation {
         lifetime: None,
         ..lasting(1, 1)

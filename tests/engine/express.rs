@@ -113,7 +113,8 @@ async fn a_stream_moves_when_its_class_changes() {
         ..Cluster::timed()
     };
     let cluster = cluster.with_express();
-    let (a, b) = (with_stream(&cluster).await, cluster.process());
+    let a = with_stream(&cluster).await;
+    let b = cluster.process();
     let mut expected = Vec::new();
     for round in 0..6 {
         let class = if round % 2 == 0 {
@@ -144,11 +145,9 @@ async fn a_stream_moves_when_its_class_changes() {
 #[apply(simulated_test!)]
 async fn appends_go_on_while_a_stream_moves() {
     let cluster = Cluster::timed().with_express();
-    let (a, b, mover) = (
-        with_stream(&cluster).await,
-        cluster.process(),
-        cluster.process(),
-    );
+    let a = with_stream(&cluster).await;
+    let b = cluster.process();
+    let mover = cluster.process();
     a.faults.interleave(1);
     b.faults.interleave(2);
     mover.faults.interleave(3);
@@ -190,7 +189,8 @@ async fn appends_go_on_while_a_stream_moves() {
 #[apply(simulated_test!)]
 async fn a_process_that_has_seen_an_unfinished_move_can_append() {
     let cluster = Cluster::timed().with_express();
-    let (mover, other) = (with_stream(&cluster).await, cluster.process());
+    let mover = with_stream(&cluster).await;
+    let other = cluster.process();
     mover.append("s", &["a"]).await.expect("appended");
     mover.faults.hold(Operation::Replace, "manifest/");
     let reads = async {
@@ -208,7 +208,8 @@ async fn a_process_that_has_seen_an_unfinished_move_can_append() {
 /// `leat inspect` reads a stream as it is.
 #[apply(simulated_test!)]
 async fn an_unfinished_move_can_be_read_without_writing() {
-    let (main, express) = (memory(), memory());
+    let main = memory();
+    let express = memory();
     let both = || WithExpress::new(main.clone(), express.clone(), "express/");
     let cluster = Cluster {
         store: Arc::new(both()),
@@ -459,7 +460,8 @@ async fn a_busy_server_has_a_journal_in_the_express_store() {
         ..Cluster::timed()
     }
     .with_express();
-    let (server, other) = (with_stream(&cluster).await, cluster.process());
+    let server = with_stream(&cluster).await;
+    let other = cluster.process();
     let mut expected = Vec::new();
     for number in 0..20 {
         let by = if number == 15 { &other } else { &server };
@@ -606,7 +608,8 @@ async fn a_stream_that_has_left_the_express_store_works_while_that_is_down() {
     for fault in [Fault::Unavailable, Fault::Hang] {
         for cluster in [Cluster::timed(), crate::journals::cluster()].map(Cluster::with_express) {
             let owner = crate::journals::with_journal(&cluster, &["s".to_owned()]).await;
-            let (reader, writer) = (cluster.process(), cluster.process());
+            let reader = cluster.process();
+            let writer = cluster.process();
             for process in [&reader, &writer] {
                 process.tail("s").await.expect("known");
                 for operation in [

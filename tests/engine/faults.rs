@@ -40,7 +40,8 @@ async fn a_commit_with_a_lost_response_is_acknowledged_once() {
 #[apply(simulated_test!)]
 async fn a_commit_with_a_lost_response_is_found_after_other_commits() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.append("s", &["first"]).await.expect("created");
     a.faults
         .inject(Operation::Replace, "manifest/", 1, Fault::DropAfterApply);
@@ -54,7 +55,8 @@ async fn a_commit_with_a_lost_response_is_found_after_other_commits() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         b.append("s", &["theirs"]).await
     });
-    let (mine, theirs) = (mine.expect("landed"), theirs.expect("appended"));
+    let mine = mine.expect("landed");
+    let theirs = theirs.expect("appended");
     assert_eq!(mine.start.seq_num, 1);
     assert_eq!(theirs.start.seq_num, 2);
     assert_eq!(b.bodies("s").await, ["first", "mine", "theirs"]);
@@ -183,7 +185,8 @@ async fn a_repeated_commit_does_not_conflict_with_itself() {
 #[tokio::test]
 async fn a_fenced_writer_gets_the_current_token_and_stores_nothing() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     let token = |text: &str| Some(FencingToken::new(text.to_owned()).expect("short"));
     let by = |text: &str| AppendInput::new(vec![record(b"x")], None, token(text)).expect("valid");
     a.append("s", &["a"]).await.expect("created");
@@ -260,7 +263,8 @@ async fn a_crash_loses_no_acknowledged_record_and_leaves_no_gap() {
     for crash_at in 0..12 {
         for drop_answer in [false, true] {
             let cluster = Cluster::new();
-            let (a, b) = (cluster.process_with_basin().await, cluster.process());
+            let a = cluster.process_with_basin().await;
+            let b = cluster.process();
             a.append("s", &["first"]).await.expect("created");
             let fault = if drop_answer {
                 Fault::DropAfterApply
@@ -313,7 +317,8 @@ async fn concurrent_first_appends_all_succeed() {
         let stream = format!("race-{n}");
         let mut tasks = tokio::task::JoinSet::new();
         for i in 0..32 {
-            let (process, stream) = (processes[i % 4].clone(), stream.clone());
+            let process = processes[i % 4].clone();
+            let stream = stream.clone();
             tasks.spawn(async move { process.append(&stream, &["x"]).await });
         }
         for outcome in tasks.join_all().await {
@@ -377,7 +382,8 @@ async fn a_creation_with_a_lost_response_does_not_conflict_with_itself() {
 async fn a_chunk_is_uploaded_again_when_the_data_class_changes_before_its_commit() {
     use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.append("s", &["first"]).await.expect("created");
     let commits = a.faults.count(Operation::Replace, "");
     a.faults.hold(Operation::Replace, "manifest/");
@@ -411,7 +417,8 @@ async fn a_chunk_is_uploaded_again_when_the_data_class_changes_before_its_commit
 async fn a_commit_older_than_the_remembered_commit_ids_is_indefinite() {
     for fault in UNCLEAR {
         let cluster = Cluster::new();
-        let (a, b) = (cluster.process_with_basin().await, cluster.process());
+        let a = cluster.process_with_basin().await;
+        let b = cluster.process();
         a.append("s", &["seed"]).await.expect("created");
         b.append("s", &["warm"]).await.expect("appended");
         a.tail("s").await.expect("there");
@@ -473,7 +480,8 @@ async fn a_conflict_on_a_repeated_write_does_not_mean_that_the_first_one_failed(
 async fn an_indefinite_commit_is_not_repeated_on_a_recreated_stream() {
     for recreated in [false, true] {
         let cluster = Cluster::new();
-        let (a, b) = (cluster.process_with_basin().await, cluster.process());
+        let a = cluster.process_with_basin().await;
+        let b = cluster.process();
         a.append("s", &["former"]).await.expect("created");
         a.faults
             .inject(Operation::Replace, "manifest/", 1, Fault::Unavailable);

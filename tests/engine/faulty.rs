@@ -269,13 +269,16 @@ impl Faulty {
 #[async_trait]
 impl Store for Faulty {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        let (inner, k) = (self.inner.clone(), key.to_owned());
+        let inner = self.inner.clone();
+        let k = key.to_owned();
         self.run(Operation::Get, key, async move { inner.get(&k).await })
             .await
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        let (inner, k, etag) = (self.inner.clone(), key.to_owned(), etag.clone());
+        let inner = self.inner.clone();
+        let k = key.to_owned();
+        let etag = etag.clone();
         self.run(Operation::Get, key, async move {
             inner.get_if_changed(&k, &etag).await
         })
@@ -283,7 +286,8 @@ impl Store for Faulty {
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let (inner, k) = (self.inner.clone(), key.to_owned());
+        let inner = self.inner.clone();
+        let k = key.to_owned();
         self.range_bytes
             .fetch_add(range.end.saturating_sub(range.start), Ordering::Relaxed);
         self.run(Operation::GetRange, key, async move {
@@ -294,7 +298,8 @@ impl Store for Faulty {
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         crate::bucket_policy::assert_allows_put(key);
-        let (inner, k) = (self.inner.clone(), key.to_owned());
+        let inner = self.inner.clone();
+        let k = key.to_owned();
         self.run(
             Operation::Put,
             key,
@@ -304,7 +309,8 @@ impl Store for Faulty {
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        let (inner, k) = (self.inner.clone(), key.to_owned());
+        let inner = self.inner.clone();
+        let k = key.to_owned();
         self.run(Operation::Create, key, async move {
             inner.create(&k, bytes).await
         })
@@ -312,7 +318,9 @@ impl Store for Faulty {
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        let (inner, k, etag) = (self.inner.clone(), key.to_owned(), etag.clone());
+        let inner = self.inner.clone();
+        let k = key.to_owned();
+        let etag = etag.clone();
         self.run(Operation::Replace, key, async move {
             inner.replace(&k, bytes, &etag).await
         })
@@ -321,7 +329,9 @@ impl Store for Faulty {
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
         crate::bucket_policy::assert_allows_put(to);
-        let (inner, source, target) = (self.inner.clone(), from.to_owned(), to.to_owned());
+        let inner = self.inner.clone();
+        let source = from.to_owned();
+        let target = to.to_owned();
         self.run(Operation::Copy, to, async move {
             inner.copy(&source, &target).await
         })
@@ -329,7 +339,8 @@ impl Store for Faulty {
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
-        let (inner, k) = (self.inner.clone(), key.to_owned());
+        let inner = self.inner.clone();
+        let k = key.to_owned();
         self.run(
             Operation::Delete,
             key,
@@ -339,7 +350,8 @@ impl Store for Faulty {
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        let (inner, prefix) = (self.inner.clone(), query.prefix.clone());
+        let inner = self.inner.clone();
+        let prefix = query.prefix.clone();
         let listed = self
             .run(
                 Operation::List,

@@ -29,7 +29,9 @@ async fn a_change_in_the_millisecond_of_the_cutoff_does_not_overtake_an_unlisted
     // A collection that finds a change of the current millisecond is followed by a second one.
     for earlier_collections in [0, 1] {
         let cluster = ticking();
-        let (process, held, slow) = (writer(&cluster).await, cluster.process(), cluster.process());
+        let process = writer(&cluster).await;
+        let held = cluster.process();
+        let slow = cluster.process();
         held.faults.hold(Operation::Put, MARKERS);
         slow.faults.inject_after(
             (earlier_collections, 1),
@@ -66,7 +68,8 @@ async fn a_change_in_the_millisecond_of_the_cutoff_does_not_overtake_an_unlisted
 
 #[apply(simulated_test!)]
 async fn a_journal_with_more_streams_than_a_step_takes_is_collected_in_the_order_of_its_changes() {
-    let (mut cluster, names) = (ticking(), streams(4));
+    let mut cluster = ticking();
+    let names = streams(4);
     with_feed(&cluster, &FeedConfig::default()).await;
     let server = with_journal(&servers(&cluster), &names).await;
     sleep(QUIET).await;
@@ -112,7 +115,8 @@ async fn the_timestamps_of_clients_do_not_order_events() {
 #[apply(simulated_test!)]
 async fn changes_that_another_process_collects_during_a_step_are_not_appended_again() {
     let cluster = ticking();
-    let (process, slow) = (writer(&cluster).await, cluster.process());
+    let process = writer(&cluster).await;
+    let slow = cluster.process();
     slow.faults.inject(
         Operation::Get,
         &manifest_key(&process, "a").await,
@@ -125,7 +129,9 @@ async fn changes_that_another_process_collects_during_a_step_are_not_appended_ag
 #[apply(simulated_test!)]
 async fn a_step_that_loses_to_an_earlier_cutoff_appends_the_remaining_changes() {
     let cluster = ticking();
-    let (process, early, late) = (writer(&cluster).await, cluster.process(), cluster.process());
+    let process = writer(&cluster).await;
+    let early = cluster.process();
+    let late = cluster.process();
     let key = manifest_key(&process, "$all").await;
     for collector in [&early, &late] {
         collector
@@ -142,7 +148,8 @@ async fn a_step_that_loses_to_an_earlier_cutoff_appends_the_remaining_changes() 
 #[apply(simulated_test!)]
 async fn saving_a_position_does_not_forget_a_later_one() {
     let cluster = ticking();
-    let (process, slow) = (writer(&cluster).await, cluster.process());
+    let process = writer(&cluster).await;
+    let slow = cluster.process();
     sleep(QUIET).await;
     slow.faults
         .hold(Operation::Replace, &manifest_key(&process, "a").await);
@@ -158,7 +165,8 @@ async fn saving_a_position_does_not_forget_a_later_one() {
 #[apply(simulated_test!)]
 async fn a_slow_cleanup_does_not_forget_the_position_of_a_later_incarnation() {
     let cluster = ticking();
-    let (process, slow) = (writer(&cluster).await, cluster.process());
+    let process = writer(&cluster).await;
+    let slow = cluster.process();
     // The first marker stays. Its deletion will delay the cleanup of the second.
     process
         .faults
@@ -181,8 +189,10 @@ async fn a_slow_cleanup_does_not_forget_the_position_of_a_later_incarnation() {
 
 #[apply(simulated_test!)]
 async fn a_stream_with_large_first_content_arrives_when_its_creation_completes() {
-    let (cluster, bucket) = (ticking(), at("a").bucket);
-    let (process, slow) = (cluster.process(), cluster.process());
+    let cluster = ticking();
+    let bucket = at("a").bucket;
+    let process = cluster.process();
+    let slow = cluster.process();
     process.service.create_bucket(&bucket).await.unwrap();
     process
         .service

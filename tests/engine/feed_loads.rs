@@ -24,14 +24,12 @@ async fn follow(process: Arc<Process>, from: u64, count: usize) -> Vec<u64> {
         limits: ReadLimits::default(),
         ..from_seq(from)
     };
-    let (mut session, mut delays) = (
-        process
-            .service
-            .read_session(&target("$all"), request)
-            .await
-            .expect("readable"),
-        Vec::new(),
-    );
+    let mut session = process
+        .service
+        .read_session(&target("$all"), request)
+        .await
+        .expect("readable");
+    let mut delays = Vec::new();
     while delays.len() < count {
         if let ReadEvent::Batch(batch) = session.next().await.expect("readable").expect("readable")
         {
@@ -71,11 +69,9 @@ fn a_follower_of_a_busy_server_is_fast_and_cheap() {
             server.tail("$all").await.unwrap(),
             APPENDS,
         ));
-        let (before, mut ticks, mut appends) = (
-            server.meter.counts(),
-            tokio::time::interval(Duration::from_millis(5)),
-            Vec::new(),
-        );
+        let before = server.meter.counts();
+        let mut ticks = tokio::time::interval(Duration::from_millis(5));
+        let mut appends = Vec::new();
         for stream in streams.into_iter().cycle().take(APPENDS) {
             ticks.tick().await;
             let server = server.clone();
@@ -83,10 +79,8 @@ fn a_follower_of_a_busy_server_is_fast_and_cheap() {
                 duration_ms(server.append(&stream, &[&"x".repeat(300)])).await
             }));
         }
-        let (append_ms, delay_ms) = (
-            median(try_join_all(appends).await.unwrap()),
-            median(follower.await.unwrap()),
-        );
+        let append_ms = median(try_join_all(appends).await.unwrap());
+        let delay_ms = median(follower.await.unwrap());
         save_positions(&server).await;
         let counts = server.meter.counts() - before;
         let dollars = STANDARD.dollars(counts) * 1e6 / APPENDS as f64;
@@ -192,11 +186,13 @@ fn journal_backlog(count: usize) -> (Duration, u64) {
         change_all().await;
         let markers = server.service_list("feed-markers/").await.len();
         assert!(markers <= 1 + count / 100, "{markers} markers");
-        let (reader, start) = (cluster.process(), monotonic());
+        let reader = cluster.process();
+        let start = monotonic();
         while let Err(error) = reader.service.read(&target("$all"), from_seq(from)).await {
             assert!(error.is_outage(), "{error}");
         }
-        let (first, gets) = (monotonic() - start, reader.meter.counts().get);
+        let first = monotonic() - start;
+        let gets = reader.meter.counts().get;
         println!(
             "first events of {count} streams after {first:?}, {:?}",
             reader.meter.counts()
@@ -236,11 +232,9 @@ fn a_feed_keeps_up_with_25_megabytes_a_second_of_one_stream() {
             );
             writer.append("bulk", &["first"]).await.unwrap();
             let reader = Arc::new(cluster.process());
-            let (body, mut ticks, mut appends) = (
-                record(&[b'x'; 5_000]),
-                tokio::time::interval(Duration::from_millis(40)),
-                Vec::new(),
-            );
+            let body = record(&[b'x'; 5_000]);
+            let mut ticks = tokio::time::interval(Duration::from_millis(40));
+            let mut appends = Vec::new();
             let follower = tokio::spawn(follow(
                 reader.clone(),
                 reader.tail("$all").await.unwrap(),
@@ -248,7 +242,8 @@ fn a_feed_keeps_up_with_25_megabytes_a_second_of_one_stream() {
             ));
             for _ in 0..BATCHES {
                 ticks.tick().await;
-                let (writer, input) = (writer.clone(), batch(vec![body.clone(); 200]));
+                let writer = writer.clone();
+                let input = batch(vec![body.clone(); 200]);
                 appends.push(tokio::spawn(async move {
                     writer.append_input("bulk", input).await.unwrap()
                 }));
@@ -272,17 +267,20 @@ fn measure_loads_of_a_long_backlog_in_a_journal() {
 fn the_history_of_interleaved_streams_is_not_read_again_in_each_step() {
     const RECORD_BYTES: usize = 4_096;
     simulate(STANDARD, async |mut cluster| {
-        let (streams, rounds) = (streams(128), 32);
+        let streams = streams(128);
+        let rounds = 32;
         let bytes = (streams.len() * rounds * 4 * RECORD_BYTES) as u64;
         cluster.options.cache_bytes_max = bytes / 4;
-        let (writer, mut body) = (cluster.process_with_basin().await, [0; RECORD_BYTES]);
+        let writer = cluster.process_with_basin().await;
+        let mut body = [0; RECORD_BYTES];
         for _ in 0..rounds {
             let append = |stream: &String| {
                 let records = [(); 4].map(|()| {
                     fastrand::fill(&mut body);
                     record(&body)
                 });
-                let (writer, stream) = (&writer, stream.clone());
+                let writer = &writer;
+                let stream = stream.clone();
                 async move { writer.append_input(&stream, batch(records.into())).await }
             };
             try_join_all(streams.iter().map(append))
@@ -298,12 +296,14 @@ fn the_history_of_interleaved_streams_is_not_read_again_in_each_step() {
             .enable_feed(&container(), &config)
             .await
             .expect("enabled");
-        let (reader, start) = (cluster.process(), monotonic());
+        let reader = cluster.process();
+        let start = monotonic();
         assert_eq!(
             collect_all(&reader).await,
             (streams.len() * (1 + 4 * rounds)) as u64
         );
-        let (read, counts) = (reader.faults.range_bytes(), reader.meter.counts());
+        let read = reader.faults.range_bytes();
+        let counts = reader.meter.counts();
         println!(
             "{read} bytes read for {bytes} in {:?}, {counts:?}",
             monotonic() - start

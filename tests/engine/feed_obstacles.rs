@@ -137,7 +137,8 @@ async fn a_refused_object_blocks_new_events_only_and_is_the_only_one_that_is_tri
         (Operation::List, Some(MARKERS), "no new events: "),
     ] {
         let cluster = ticking();
-        let (process, reader) = (writer(&cluster).await, cluster.process());
+        let process = writer(&cluster).await;
+        let reader = cluster.process();
         assert_eq!(collect(&process).await, 2);
         process
             .append("large", &[&"x".repeat(100_000)])
@@ -170,7 +171,8 @@ async fn a_read_that_stored_events_fill_does_not_collect() {
     }
     assert_eq!(collect(&process).await, 5);
     append(&process, "b").await;
-    let (reader, all) = (cluster.process(), ReadLimits::default());
+    let reader = cluster.process();
+    let all = ReadLimits::default();
     let limited = [
         (
             ReadLimits {
@@ -210,7 +212,8 @@ async fn a_read_that_stored_events_fill_does_not_collect() {
 async fn only_the_damaged_stream_of_a_journal_is_tried_again_and_ever_less_often() {
     let cluster = ticking();
     with_feed(&cluster, &FeedConfig::default()).await;
-    let (names, reader) = (streams(100), cluster.process());
+    let names = streams(100);
+    let reader = cluster.process();
     let server = with_journal(&servers(&cluster), &names).await;
     sleep(QUIET).await;
     collect(&server).await;
@@ -244,7 +247,8 @@ async fn only_the_damaged_stream_of_a_journal_is_tried_again_and_ever_less_often
 #[apply(simulated_test!)]
 async fn a_stream_that_is_created_in_the_place_of_a_damaged_one_does_not_wait_for_a_pause() {
     let cluster = ticking();
-    let (process, reader) = (writer(&cluster).await, cluster.process());
+    let process = writer(&cluster).await;
+    let reader = cluster.process();
     cluster
         .store
         .put(&manifest_key(&process, "a").await, "damaged".into())
@@ -289,10 +293,8 @@ async fn the_feed_waits_for_a_lost_manifest_and_writes_nothing_in_its_place() {
             sleep(SECOND).await;
         }
         append(&process, "a").await;
-        let (tail, key) = (
-            process.tail("a").await.unwrap(),
-            manifest_key(&process, "a").await,
-        );
+        let tail = process.tail("a").await.unwrap();
+        let key = manifest_key(&process, "a").await;
         process.service.close_journal().await;
         let lost = cluster.store.get(&key).await.unwrap().unwrap().bytes;
         cluster.store.delete(&key).await.unwrap();
@@ -348,7 +350,8 @@ async fn the_marker_of_a_lost_stream_goes_without_commits_once_its_name_is_in_us
 async fn damaged_events_stop_collecting_only_if_they_follow_the_checkpoint() {
     for has_checkpoint in [false, true] {
         let cluster = ticking();
-        let (process, reader) = (writer(&cluster).await, cluster.process());
+        let process = writer(&cluster).await;
+        let reader = cluster.process();
         assert_eq!(collect(&reader).await, 2);
         process.append("a", &[&"x".repeat(100_000)]).await.unwrap();
         let before = process.service_list("data/").await;

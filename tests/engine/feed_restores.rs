@@ -43,7 +43,8 @@ pub(crate) async fn events(process: &Process, from: u64) -> Vec<String> {
 
 /// Appends to these streams. Then checks that a projection of the feed has exactly them, with their records.
 pub(crate) async fn assert_agrees(process: &Process, streams: &[&str]) {
-    let (mut stored, mut projected) = (BTreeMap::new(), BTreeMap::new());
+    let mut stored = BTreeMap::new();
+    let mut projected = BTreeMap::new();
     for stream in streams {
         process.append(stream, &["more"]).await.expect("appended");
         stored.insert(name(stream), process.bodies(stream).await);
@@ -133,7 +134,8 @@ async fn a_restored_feed_has_the_records_in_their_order_and_no_position_of_the_f
 async fn the_restore_of_a_feed_can_crash_at_any_store_call() {
     for calls in 0.. {
         let cluster = small();
-        let ((process, feed), dying) = (saved(&cluster).await, cluster.process());
+        let (process, feed) = saved(&cluster).await;
+        let dying = cluster.process();
         delete_basin(&process).await;
         dying.faults.die_after(calls, Fault::DropAfterApply);
         let work = tokio::time::timeout(
@@ -341,10 +343,8 @@ pub(crate) async fn call(process: &Process, method: &str, path: &str, json: &str
 #[apply(simulated_test!)]
 async fn subscriptions_return_paused_at_a_position_that_skips_nothing() {
     let (source, _) = saved(&small()).await;
-    let (mailer, agents) = (
-        "/v1/basins/test-basin/subscriptions/mailer",
-        "/v1/stream/__ds/subscriptions/agents",
-    );
+    let mailer = "/v1/basins/test-basin/subscriptions/mailer";
+    let agents = "/v1/stream/__ds/subscriptions/agents";
     let url = "receiver";
     call(
         &source,
@@ -475,10 +475,8 @@ async fn a_subscription_of_one_stream_returns_at_its_position_with_its_parked_ev
 
 #[apply(simulated_test!)]
 async fn a_subscription_of_a_recovered_stream_fails_until_it_gets_a_position() {
-    let (cluster, mailer) = (
-        small().with_express(),
-        "/v1/basins/test-basin/subscriptions/mailer",
-    );
+    let cluster = small().with_express();
+    let mailer = "/v1/basins/test-basin/subscriptions/mailer";
     let server = keeping(&cluster).await;
     server.append("s", &["kept"]).await.expect("appended");
     call(&server, "PUT", mailer, r#"{"url":"receiver","stream":"s"}"#).await;

@@ -151,7 +151,8 @@ async fn a_submitted_batch_does_not_get_the_time_of_an_earlier_one() {
     let mut cluster = ticking();
     let process = writer(&cluster).await;
     cluster.options.conflicts_before_inbox = 0;
-    let (early, late) = (cluster.process(), cluster.process());
+    let early = cluster.process();
+    let late = cluster.process();
     tokio::try_join!(early.tail("a"), late.tail("a")).unwrap();
     early
         .faults
@@ -186,7 +187,8 @@ async fn a_clock_that_is_ahead_neither_hides_nor_reorders_the_changes_of_a_strea
 #[apply(simulated_test!)]
 async fn a_change_does_not_overtake_one_whose_marker_was_not_listed() {
     let cluster = ticking();
-    let (process, slow) = (writer(&cluster).await, cluster.process());
+    let process = writer(&cluster).await;
+    let slow = cluster.process();
     slow.faults
         .inject(Operation::List, MARKERS, 1, Fault::AnswerLate(SECOND));
     during(&slow, collect(&slow), async {
@@ -216,10 +218,8 @@ async fn an_owner_saves_a_position_without_loading_its_own_records() {
     let before = process.faults.log().len();
     collect(&process).await;
     sleep(MOMENT).await;
-    let (key, mut log) = (
-        manifest_key(&cluster.process(), "a").await,
-        process.faults.log(),
-    );
+    let key = manifest_key(&cluster.process(), "a").await;
+    let mut log = process.faults.log();
     let last = log.drain(before..).rfind(|(_, of)| *of == key);
     assert_eq!(last, Some((Operation::Replace, key)));
     append(&process, "a").await;
@@ -231,7 +231,8 @@ async fn an_owner_saves_a_position_without_loading_its_own_records() {
 #[apply(simulated_test!)]
 async fn each_collection_reads_an_open_journal_to_its_end() {
     let cluster = ticking();
-    let (process, reader) = (owner(&cluster).await, cluster.process());
+    let process = owner(&cluster).await;
+    let reader = cluster.process();
     for events in 5..8 {
         append(&process, "a").await;
         assert_eq!(collect(&reader).await, events);
@@ -242,10 +243,8 @@ async fn each_collection_reads_an_open_journal_to_its_end() {
 #[apply(simulated_test!)]
 async fn two_feeds_share_a_journal_and_no_event() {
     let cluster = ticking();
-    let (process, other) = (
-        owner(&cluster).await,
-        BasinName::try_from("other-basin").unwrap(),
-    );
+    let process = owner(&cluster).await;
+    let other = BasinName::try_from("other-basin").unwrap();
     let config = process.service.basin_config(&basin()).await.unwrap();
     process.service.ensure_basin(&other, config).await.unwrap();
     process
@@ -253,9 +252,8 @@ async fn two_feeds_share_a_journal_and_no_event() {
         .enable_feed(&ContainerName::Basin(other.clone()), &FeedConfig::default())
         .await
         .unwrap();
-    let (reader, in_other) = (cluster.process(), |stream| {
-        StreamRef::new(other.clone(), name(stream))
-    });
+    let reader = cluster.process();
+    let in_other = |stream| StreamRef::new(other.clone(), name(stream));
     for events in 2..6 {
         process
             .service
@@ -294,7 +292,8 @@ async fn events_whose_append_was_not_confirmed_are_collected_again() {
 async fn cleaning_up_keeps_a_change_after_the_cutoff() {
     for last in ["record a 1", "deleted a 1"] {
         let cluster = ticking();
-        let (process, slow) = (writer(&cluster).await, cluster.process());
+        let process = writer(&cluster).await;
+        let slow = cluster.process();
         slow.faults
             .inject(Operation::List, MARKERS, ALWAYS, Fault::Delay(QUIET));
         during(&slow, collect(&slow), async {
@@ -313,7 +312,8 @@ async fn cleaning_up_keeps_a_change_after_the_cutoff() {
 #[apply(simulated_test!)]
 async fn a_journal_that_has_ended_keeps_a_change_after_the_cutoff() {
     let cluster = ticking();
-    let (process, slow) = (owner(&cluster).await, cluster.process());
+    let process = owner(&cluster).await;
+    let slow = cluster.process();
     slow.faults
         .inject(Operation::List, MARKERS, ALWAYS, Fault::Delay(SECOND));
     during(&slow, collect(&slow), async {
@@ -340,10 +340,8 @@ async fn changes_are_collected_after_the_sweeper_has_removed_their_journal() {
             append(&dead, "a").await;
         }
         drop(dead);
-        let (sweeper, key) = (
-            cluster.process(),
-            manifest_key(&cluster.process(), "$all").await,
-        );
+        let sweeper = cluster.process();
+        let key = manifest_key(&cluster.process(), "$all").await;
         sweeper
             .faults
             .inject(Operation::Get, &key, ALWAYS, Fault::Unavailable);
@@ -365,7 +363,8 @@ async fn a_position_that_is_not_saved_in_time_stays_with_its_incarnation() {
         &["deleted a 1", "created a 0", "record a 0"],
     ] {
         let cluster = ticking();
-        let (process, slow) = (writer(&cluster).await, cluster.process());
+        let process = writer(&cluster).await;
+        let slow = cluster.process();
         sleep(QUIET).await;
         let fault = if later.is_empty() {
             Fault::Unavailable
@@ -400,7 +399,8 @@ async fn a_late_commit_is_collected_or_prevented() {
         [("a", 30, 3), ("a", 100, 2), ("new", 30, 4), ("new", 100, 2)]
     {
         let cluster = Cluster::timed();
-        let (process, reader) = (writer(&cluster).await, cluster.process());
+        let process = writer(&cluster).await;
+        let reader = cluster.process();
         sweep_after(&cluster, 1).await;
         process.tail("a").await.unwrap();
         for operation in [Operation::Create, Operation::Replace] {
@@ -433,7 +433,8 @@ async fn a_late_commit_is_collected_or_prevented() {
 #[apply(simulated_test!)]
 async fn a_slow_sweep_does_not_restore_an_old_checkpoint() {
     let cluster = Cluster::timed();
-    let (process, slow) = (with_feed(&cluster, &for_a_day()).await, cluster.process());
+    let process = with_feed(&cluster, &for_a_day()).await;
+    let slow = cluster.process();
     append(&process, "a").await;
     slow.faults.hold(Operation::Get, "feeds/");
     let meanwhile = async {
@@ -448,7 +449,8 @@ async fn a_slow_sweep_does_not_restore_an_old_checkpoint() {
 #[apply(simulated_test!)]
 async fn the_checkpoint_has_the_unsaved_positions_of_expired_events() {
     let cluster = Cluster::timed();
-    let (process, sweeper) = (with_feed(&cluster, &for_a_day()).await, cluster.process());
+    let process = with_feed(&cluster, &for_a_day()).await;
+    let sweeper = cluster.process();
     append(&process, "a").await;
     collect(&process).await;
     sleep(MOMENT).await;
@@ -482,10 +484,8 @@ async fn records_that_were_trimmed_before_any_collection_are_events() {
 async fn a_history_of_more_streams_than_one_step_takes_is_in_the_order_of_arrival() {
     let mut cluster = ticking();
     cluster.options.manifest_limits = SMALL;
-    let (process, streams) = (
-        cluster.process_with_basin().await,
-        ["e", "a", "d", "g", "b", "f", "c"],
-    );
+    let process = cluster.process_with_basin().await;
+    let streams = ["e", "a", "d", "g", "b", "f", "c"];
     for stream in streams {
         append(&process, stream).await;
         sleep(MOMENT).await;
@@ -506,7 +506,8 @@ async fn a_history_of_more_streams_than_one_step_takes_is_in_the_order_of_arriva
 #[apply(simulated_test!)]
 async fn a_sweep_that_cannot_collect_keeps_expired_and_deleted_records() {
     let cluster = Cluster::timed();
-    let (process, sweeper) = (writer(&cluster).await, cluster.process());
+    let process = writer(&cluster).await;
+    let sweeper = cluster.process();
     process.append("b", &[&"x".repeat(100_000)]).await.unwrap();
     delete(&process, "b").await;
     cluster.clock.advance_ms(12 * DAY_MS);
@@ -534,7 +535,8 @@ async fn a_sweep_that_cannot_collect_keeps_expired_and_deleted_records() {
 #[apply(simulated_test!)]
 async fn expired_events_stay_until_a_checkpoint_has_their_positions() {
     let cluster = Cluster::timed();
-    let (process, sweeper) = (with_feed(&cluster, &for_a_day()).await, cluster.process());
+    let process = with_feed(&cluster, &for_a_day()).await;
+    let sweeper = cluster.process();
     process.append("a", &[&"x".repeat(100_000)]).await.unwrap();
     collect(&process).await;
     cluster.clock.advance_ms(400 * DAY_MS);
@@ -561,7 +563,8 @@ async fn a_reader_does_not_rely_on_a_collection_that_began_before_it() {
 #[apply(simulated_test!)]
 async fn a_reader_gets_the_events_whose_marker_another_process_has_just_removed() {
     let cluster = ticking();
-    let (process, slow) = (writer(&cluster).await, cluster.process());
+    let process = writer(&cluster).await;
+    let slow = cluster.process();
     sleep(QUIET).await;
     slow.faults.hold(Operation::List, MARKERS);
     assert_eq!(during(&slow, collect(&slow), collect(&process)).await, 2);
@@ -570,10 +573,8 @@ async fn a_reader_gets_the_events_whose_marker_another_process_has_just_removed(
 #[apply(simulated_test!)]
 async fn enabling_reaches_a_stream_in_a_journal_and_a_creation_that_is_under_way() {
     let cluster = ticking();
-    let (server, slow) = (
-        with_journal(&servers(&cluster), &["a".to_owned()]).await,
-        cluster.process(),
-    );
+    let server = with_journal(&servers(&cluster), &["a".to_owned()]).await;
+    let slow = cluster.process();
     slow.faults.hold(Operation::Create, "manifest/");
     during(
         &slow,
@@ -591,7 +592,8 @@ async fn enabling_reaches_a_stream_in_a_journal_and_a_creation_that_is_under_way
 #[apply(simulated_test!)]
 async fn while_a_feed_is_being_enabled_new_streams_join_and_nothing_is_collected() {
     let cluster = ticking();
-    let (process, slow) = (cluster.process_with_basin().await, cluster.process());
+    let process = cluster.process_with_basin().await;
+    let slow = cluster.process();
     append(&process, "a").await;
     slow.faults.hold(Operation::Replace, "manifest/");
     let meanwhile = async {
@@ -617,8 +619,10 @@ async fn while_a_feed_is_being_enabled_new_streams_join_and_nothing_is_collected
 
 #[apply(simulated_test!)]
 async fn a_slow_enabling_does_not_take_a_stream_from_a_later_feed() {
-    let (cluster, config) = (ticking(), FeedConfig::default());
-    let (process, slow) = (cluster.process_with_basin().await, cluster.process());
+    let cluster = ticking();
+    let config = FeedConfig::default();
+    let process = cluster.process_with_basin().await;
+    let slow = cluster.process();
     append(&process, "a").await;
     slow.faults.hold(Operation::Replace, "manifest/");
     let meanwhile = async {
@@ -639,7 +643,8 @@ async fn a_slow_enabling_does_not_take_a_stream_from_a_later_feed() {
 #[apply(simulated_test!)]
 async fn a_feed_that_is_being_removed_ends_before_it_misses_a_change() {
     let cluster = ticking();
-    let (process, slow) = (writer(&cluster).await, cluster.process());
+    let process = writer(&cluster).await;
+    let slow = cluster.process();
     collect(&process).await;
     slow.faults.hold(Operation::Replace, "manifest/");
     let meanwhile = async {

@@ -75,10 +75,8 @@ pub(crate) fn command(name: &'static str, body: &[u8]) -> Record {
 #[apply(simulated_test!)]
 async fn changes_of_several_processes_appear_once_in_the_order_of_their_calls() {
     let cluster = Cluster::new();
-    let (one, other) = (
-        with_feed(&cluster, &FeedConfig::default()).await,
-        cluster.process(),
-    );
+    let one = with_feed(&cluster, &FeedConfig::default()).await;
+    let other = cluster.process();
     one.append("b", &["0", "1"]).await.unwrap();
     other.append("a", &["0"]).await.unwrap();
     other
@@ -196,10 +194,8 @@ async fn history_begins_with_the_first_readable_record() {
 async fn a_backlog_of_interleaved_streams_is_collected_in_order() {
     let mut cluster = Cluster::new();
     cluster.options.manifest_limits = SMALL;
-    let (process, mut expected) = (
-        with_feed(&cluster, &FeedConfig::default()).await,
-        Vec::new(),
-    );
+    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let mut expected = Vec::new();
     for seq_num in 0..12 {
         for stream in ["e", "a", "d", "g", "b", "f", "c"] {
             process.append(stream, &[&"x".repeat(300)]).await.unwrap();
@@ -207,7 +203,8 @@ async fn a_backlog_of_interleaved_streams_is_collected_in_order() {
             expected.push(format!("record {stream} {seq_num}"));
         }
     }
-    let (one, other) = (cluster.process(), cluster.process());
+    let one = cluster.process();
+    let other = cluster.process();
     assert_eq!(
         tokio::join!(events(&one), events(&other)),
         (expected.clone(), expected)
@@ -218,10 +215,8 @@ async fn a_backlog_of_interleaved_streams_is_collected_in_order() {
 #[apply(simulated_test!)]
 async fn a_backlog_of_interleaved_batches_is_collected_in_order() {
     let cluster = Cluster::new();
-    let (process, mut expected) = (
-        with_feed(&cluster, &FeedConfig::default()).await,
-        Vec::new(),
-    );
+    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let mut expected = Vec::new();
     for first in [0, 900, 1_800] {
         for stream in ["c", "a", "b"] {
             process.append(stream, &["x"; 900]).await.unwrap();
@@ -461,7 +456,8 @@ async fn the_sweeper_finishes_enabling_and_removing_after_a_crash_at_any_request
             options: impatient(),
             ..Cluster::timed()
         };
-        let (writer, dying) = (cluster.process_with_basin().await, cluster.process());
+        let writer = cluster.process_with_basin().await;
+        let dying = cluster.process();
         writer.append("a", &["0"]).await.unwrap();
         dying.faults.die_after(requests, Fault::DropAfterApply);
         let both = async {
@@ -581,10 +577,8 @@ async fn only_the_first_of_several_appends_writes_a_marker_and_an_idle_read_list
 async fn a_basin_without_a_feed_keeps_its_requests_and_formats_beside_one_with_a_feed() {
     let mut counts = Vec::new();
     for other_has_feed in [false, true] {
-        let (cluster, other) = (
-            Cluster::timed(),
-            BasinName::try_from("other-basin").unwrap(),
-        );
+        let cluster = Cluster::timed();
+        let other = BasinName::try_from("other-basin").unwrap();
         let first = cluster.process_with_basin().await;
         first
             .service
@@ -649,7 +643,8 @@ async fn a_damaged_checkpoint_is_rebuilt() {
 #[apply(simulated_test!)]
 async fn a_stream_that_joins_after_the_removal_leaves_again() {
     let cluster = Cluster::timed();
-    let (process, slow) = (cluster.process_with_basin().await, cluster.process());
+    let process = cluster.process_with_basin().await;
+    let slow = cluster.process();
     process.append("a", &["x"]).await.unwrap();
     slow.faults.hold(Operation::Replace, "manifest/");
     let remove = async {
@@ -661,7 +656,8 @@ async fn a_stream_that_joins_after_the_removal_leaves_again() {
         }
         slow.faults.release();
     };
-    let (container, config) = (container(), FeedConfig::default());
+    let container = container();
+    let config = FeedConfig::default();
     let enabled = tokio::join!(slow.service.enable_feed(&container, &config), remove).0;
     assert!(
         matches!(

@@ -395,7 +395,8 @@ fn manifest_with_durable_state() -> Manifest {
         durable: Some(Box::new(durable)),
         ..manifest().log
     };
-    let (hash, identity) = (durable_identity().hash(), Some(durable_identity()));
+    let hash = durable_identity().hash();
+    let identity = Some(durable_identity());
     Manifest {
         hash,
         identity,

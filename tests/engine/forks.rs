@@ -301,7 +301,8 @@ async fn a_source_that_is_trimmed_during_a_fork_is_copied_from_its_new_start() {
     // A part that is read, and a part that the store copies.
     for bytes in [20_000, LARGE] {
         let cluster = Cluster::timed();
-        let (process, other) = (cluster.process(), cluster.process());
+        let process = cluster.process();
+        let other = cluster.process();
         other.create("source", &new("")).await.expect("created");
         for n in 0..20 {
             other
@@ -455,7 +456,8 @@ async fn references_of_failed_forks_are_removed_from_their_source() {
 #[tokio::test]
 async fn compaction_of_the_source_does_not_disturb_a_fork() {
     let cluster = Cluster::timed();
-    let (process, other) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let other = cluster.process();
     process.create("source", &new("")).await.expect("created");
     let mut all = String::new();
     for n in 0..40 {
@@ -484,7 +486,8 @@ async fn compaction_of_the_source_does_not_disturb_a_fork() {
 #[tokio::test]
 async fn a_fork_succeeds_although_a_sweep_removed_its_copies() {
     let cluster = Cluster::timed();
-    let (process, other) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let other = cluster.process();
     let all = long(&process, "source", 3).await;
     // Days pass between the copies and their commit, so a sweeper removes the copies as orphans.
     process.faults.inject_after(
@@ -515,7 +518,8 @@ async fn a_fork_succeeds_although_a_sweep_removed_its_copies() {
 #[tokio::test]
 async fn a_source_that_is_deleted_during_a_fork_leaves_no_fork() {
     let cluster = Cluster::timed();
-    let (process, other) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let other = cluster.process();
     long(&process, "source", 3).await;
     process.faults.hold(Operation::Create, "catalog/");
     let deleted = async {
@@ -616,7 +620,8 @@ async fn the_deletion_of_a_fork_succeeds_although_its_source_cannot_be_loaded() 
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_fork_leaves_no_catalog_entry_after_the_deletion_of_its_source() {
     let cluster = Cluster::timed();
-    let (process, dying) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let dying = cluster.process();
     process.create("source", &new("a")).await.expect("created");
     dying.faults.hold(Operation::Create, "manifest/");
     let fork = fork_of("source", None);
@@ -636,7 +641,9 @@ async fn an_interrupted_fork_leaves_no_catalog_entry_after_the_deletion_of_its_s
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_of_a_source_that_is_deleted_meanwhile_is_refused_like_later_ones() {
     let cluster = Cluster::timed();
-    let (process, slow, source) = (cluster.process(), cluster.process(), at("source"));
+    let process = cluster.process();
+    let slow = cluster.process();
+    let source = at("source");
     process.create("source", &new("a")).await.expect("created");
     process
         .create("fork", &fork_of("source", None))

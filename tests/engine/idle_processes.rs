@@ -45,8 +45,11 @@ async fn frozen_after_marker<T>(
 #[apply(simulated_test!)]
 async fn no_commit_names_a_due_marker_that_was_removed_during_a_freeze() {
     let cluster = Cluster::timed();
-    let (process, basin, name) = (cluster.process_with_basin().await, basin(), name("s"));
-    let (service, large) = (&process.service, "x".repeat(100_000));
+    let process = cluster.process_with_basin().await;
+    let basin = basin();
+    let name = name("s");
+    let service = &process.service;
+    let large = "x".repeat(100_000);
     process.append("s", &[&large]).await.expect("appended");
 
     let retention_policy = Patch::Set(RetentionPolicy::Infinite);
@@ -145,7 +148,8 @@ async fn an_append_starts_no_upload_after_a_freeze() {
         .append("s", &["small"])
         .await
         .expect("appended");
-    let (frozen, large) = (cluster.process(), "x".repeat(100_000));
+    let frozen = cluster.process();
+    let large = "x".repeat(100_000);
     frozen.faults.inject(
         Operation::Get,
         "manifest/",
@@ -166,7 +170,9 @@ async fn an_append_starts_no_upload_after_a_freeze() {
 async fn no_catalog_entry_or_deletion_of_a_basin_follows_a_marker_that_was_removed_during_a_freeze()
 {
     let cluster = Cluster::timed();
-    let (process, basin, name) = (cluster.process_with_basin().await, basin(), name("s"));
+    let process = cluster.process_with_basin().await;
+    let basin = basin();
+    let name = name("s");
     let create = process
         .service
         .create_stream(&basin, &name, Default::default(), None);
@@ -190,7 +196,9 @@ async fn no_catalog_entry_or_deletion_of_a_basin_follows_a_marker_that_was_remov
 #[apply(simulated_test!)]
 async fn no_snapshot_is_uploaded_for_a_stream_that_was_deleted_and_swept_during_a_freeze() {
     let cluster = Cluster::timed();
-    let (frozen, other, target) = (cluster.process(), cluster.process(), at("s"));
+    let frozen = cluster.process();
+    let other = cluster.process();
+    let target = at("s");
     other.create("s", &new("a")).await.expect("created");
     frozen.faults.inject_after(
         (1, 1),

@@ -25,7 +25,8 @@ fn cluster() -> Cluster {
 /// Two such processes, and a stream with one record.
 async fn two_processes() -> (Process, Process) {
     let cluster = cluster();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.append("s", &["first"]).await.expect("created");
     (a, b)
 }
@@ -186,11 +187,9 @@ async fn a_crash_while_submissions_are_committed_loses_nothing() {
             Fault::ApplyLate(Duration::from_millis(80)),
         ] {
             let cluster = cluster();
-            let (dying, b, c) = (
-                cluster.process_with_basin().await,
-                cluster.process(),
-                cluster.process(),
-            );
+            let dying = cluster.process_with_basin().await;
+            let b = cluster.process();
+            let c = cluster.process();
             for process in [&dying, &b, &c] {
                 process.append("s", &["warm"]).await.expect("appended");
             }
@@ -202,7 +201,8 @@ async fn a_crash_while_submissions_are_committed_loses_nothing() {
                 c.append("s", &["c"]),
             );
             let case = format!("{fault:?} after {skip}: {mine:?}");
-            let (b_ack, c_ack) = (b_ack.expect(&case), c_ack.expect(&case));
+            let b_ack = b_ack.expect(&case);
+            let c_ack = c_ack.expect(&case);
             assert_ne!(b_ack.start, c_ack.start, "{case}");
             crashes += usize::from(mine.is_err());
             // Late requests have arrived by then.
@@ -239,7 +239,8 @@ async fn a_suspended_process_does_not_commit_submissions_again() {
         frozen.faults.release();
         theirs
     });
-    let (mine, theirs) = (mine.expect("appended"), theirs.expect("appended"));
+    let mine = mine.expect("appended");
+    let theirs = theirs.expect("appended");
     assert_eq!(
         (mine.start.seq_num, theirs.start.seq_num),
         (2, 3),
@@ -300,7 +301,8 @@ async fn a_stream_that_is_deleted_while_an_append_waits_does_not_get_it_later() 
         },
         ..Cluster::new()
     };
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.append("s", &["first"]).await.expect("created");
     let lists = a.faults.count(Operation::List, "inbox/");
     a.faults.hold(Operation::List, "inbox/");

@@ -38,7 +38,8 @@ async fn sweep_for_a_weekend(cluster: &Cluster) {
 #[apply(simulated_test!)]
 async fn a_server_that_was_idle_while_its_journal_was_removed_loses_nothing() {
     for reads_first in [false, true] {
-        let (cluster, streams) = (cluster(), streams(4));
+        let cluster = cluster();
+        let streams = streams(4);
         let owner = with_journal(&cluster, &streams).await;
         append_to_all(&owner, &streams, "a").await;
         for stream in ["s0", "s1"] {
@@ -92,7 +93,8 @@ async fn a_server_recognizes_its_last_entry_after_the_journal_was_removed() {
 async fn entries_that_the_sweeper_has_removed_are_no_damage() {
     let cluster = cluster();
     let owner = with_journal(&cluster, &streams(2)).await;
-    let (reader, writer) = (function(&cluster), function(&cluster));
+    let reader = function(&cluster);
+    let writer = function(&cluster);
     for process in [&reader, &writer] {
         process.tail("s0").await.expect("known");
     }
@@ -185,7 +187,8 @@ async fn a_missing_entry_is_reported_and_no_sequence_number_is_used_again() {
 
 #[apply(simulated_test!)]
 async fn a_process_that_is_far_behind_reads_little_more_than_a_new_one() {
-    let (cluster, streams) = (cluster(), streams(10));
+    let cluster = cluster();
+    let streams = streams(10);
     let owner = with_journal(&cluster, &streams).await;
     let warm = function(&cluster);
     warm.tail("s0").await.expect("known");

@@ -44,7 +44,8 @@ impl Server {
 
     /// Appends at this rate for a second. Yields the number of journals that have got entries, and of replaced manifests.
     async fn second(&mut self, appends: usize) -> (usize, usize) {
-        let (before, rounds) = (self.process.faults.log().len(), appends / STREAMS);
+        let before = self.process.faults.log().len();
+        let rounds = appends / STREAMS;
         for _ in 0..rounds {
             let body = self.bodies.len().to_string();
             append_to_all(&self.process, &streams(STREAMS), &body).await;
@@ -130,7 +131,8 @@ async fn streams_of_both_journals_can_be_taken_and_are_settled_however_the_serve
         assert_eq!(server.second(400).await.0, 2);
         if is_orderly {
             server.process.service.close_journal().await;
-            let (store, clock) = (server.cluster.store.clone(), server.cluster.clock.clone());
+            let store = server.cluster.store.clone();
+            let clock = server.cluster.clock.clone();
             let function = Cluster {
                 options: Default::default(),
                 store,
@@ -176,7 +178,8 @@ async fn a_burst_after_a_pause_goes_into_the_journal_within_its_first_second() {
         },
         ..Cluster::timed()
     };
-    let (process, streams) = (cluster.process_with_basin().await, streams(20));
+    let process = cluster.process_with_basin().await;
+    let streams = streams(20);
     for _ in 0..3 {
         let before = process.meter.counts();
         for _ in 0..50 {

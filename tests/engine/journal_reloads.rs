@@ -93,10 +93,8 @@ async fn a_manifest_is_not_joined_with_later_records_of_a_journal_that_has_ended
     let large = "x".repeat(5_000);
     for recreates in [false, true] {
         let cluster = cluster();
-        let (owner, reader) = (
-            with_journal(&cluster, &streams(1)).await,
-            function(&cluster),
-        );
+        let owner = with_journal(&cluster, &streams(1)).await;
+        let reader = function(&cluster);
         reader.faults.hold(Operation::Get, "journal/");
         let (read, ()) = tokio::join!(reader.bodies("s0"), async {
             reader.faults.seen(1, Operation::Get, "journal/").await;

@@ -205,7 +205,8 @@ async fn a_writer_that_needs_the_store_goes_on_without_delaying_the_entry() {
         1,
         Fault::Delay(Duration::from_millis(100)),
     );
-    let (began, large) = (monotonic(), "x".repeat(8_000));
+    let began = monotonic();
+    let large = "x".repeat(8_000);
     let ends_ms = async |millis, stream: usize, body| {
         append_after(millis, &process, &streams[stream..=stream], body).await;
         (monotonic() - began).as_millis()
@@ -228,7 +229,8 @@ async fn a_large_append_behind_a_small_one_does_not_wait_for_an_entry_that_hangs
     let streams = streams(2);
     let (_cluster, process) = before_entry(0, &streams, Fault::Held).await;
     process.faults.hold(Operation::Create, "journal/");
-    let (began, large) = (monotonic(), "x".repeat(8_000));
+    let began = monotonic();
+    let large = "x".repeat(8_000);
     let others = async {
         tokio::join!(
             append_after(10, &process, &streams[1..], "3"),
@@ -454,10 +456,8 @@ fn bill(streams: usize, appends_per_second: u64, seconds: u64) -> (f64, u128) {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let before = process.meter.counts();
         let appends = (0..appends_per_second * seconds).map(|n| {
-            let (process, stream) = (
-                process.clone(),
-                streams[random_below(streams.len() as u64) as usize].clone(),
-            );
+            let process = process.clone();
+            let stream = streams[random_below(streams.len() as u64) as usize].clone();
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_micros(n * 1_000_000 / appends_per_second)).await;
                 let sent = monotonic();
@@ -833,10 +833,8 @@ fn servers_that_take_streams_from_each_other_answer_in_time() {
         latencies.sort_unstable();
         latencies
     });
-    let (median, slowest) = (
-        latencies[latencies.len() / 2],
-        latencies[latencies.len() - 1],
-    );
+    let median = latencies[latencies.len() / 2];
+    let slowest = latencies[latencies.len() - 1];
     assert!(
         median <= 150 && slowest <= 2_000,
         "median {median} ms, slowest {slowest} ms"

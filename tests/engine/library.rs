@@ -60,10 +60,8 @@ async fn programs_share_a_folder_and_follow_each_other_until_they_close() {
     let (next, _) = tokio::join!(follower.next(), writer.append_at(1, [Record::new("paid")]));
     assert_eq!(next.expect("read").expect("a record").body, "paid");
 
-    let (follower, unread) = (
-        tokio::spawn(follower.collect()),
-        reader.read(0).await.expect("reading"),
-    );
+    let follower = tokio::spawn(follower.collect());
+    let unread = reader.read(0).await.expect("reading");
     leat.close().await;
     assert_eq!(follower.await.expect("ended").expect("no error"), []);
     assert!(
@@ -138,10 +136,8 @@ async fn a_stream_uses_its_key_and_its_fencing_token() {
 async fn routers_check_tokens_and_origins_and_stop_with_the_store() {
     let (leat, ..) = open("memory:").await;
     assert!(leat.router("").is_err());
-    let (router, local) = (
-        leat.router("0123456789abcdef").expect("valid"),
-        leat.local_router(),
-    );
+    let router = leat.router("0123456789abcdef").expect("valid");
+    let local = leat.local_router();
     let list = || Request::get("/v1/basins").header("host", "localhost");
     assert_eq!(send(&router, list(), "").await.0, 401);
     let listed = send(
@@ -256,10 +252,8 @@ async fn a_reader_of_the_feed_continues_at_its_position_but_not_across_a_restore
             store::open(&url.parse().expect("valid"), &S3Options::default()).expect("opened");
         Service::new(store, Clock::system(), Options::default())
     });
-    let (backup, leat) = (
-        Backup::new(store::memory()),
-        Leat::open(&urls[1]).await.expect("opened"),
-    );
+    let backup = Backup::new(store::memory());
+    let leat = Leat::open(&urls[1]).await.expect("opened");
     backup
         .save(&old, None, Copies::Changes)
         .await

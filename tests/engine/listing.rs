@@ -69,7 +69,8 @@ async fn pages_are_in_byte_order_and_report_their_end() {
         (names.iter().map(ToString::to_string).collect(), false)
     );
     for limit in 1..=names.len() + 1 {
-        let (mut seen, mut after) = (Vec::new(), String::new());
+        let mut seen = Vec::new();
+        let mut after = String::new();
         loop {
             let (items, has_more) = page(&process, "", &after, limit).await;
             assert!(items.len() == limit || !has_more);
@@ -233,7 +234,8 @@ async fn basins(process: &Process) -> Result<Vec<String>, leat::service::Error> 
 
 /// Creates a basin as the first release does.
 async fn create_without_entry(cluster: &Cluster, name: &str) {
-    let (process, name) = (cluster.process(), BasinName::try_from(name).expect("valid"));
+    let process = cluster.process();
+    let name = BasinName::try_from(name).expect("valid");
     process
         .service
         .ensure_basin(&name, BasinConfig::default())
@@ -300,7 +302,8 @@ async fn a_later_basin_without_an_entry_is_reported_until_a_sweep_lists_it() {
 async fn a_basin_that_is_deleted_while_it_gets_its_entry_leaves_none() {
     let cluster = Cluster::timed();
     create_without_entry(&cluster, "test-basin").await;
-    let (lister, other) = (cluster.process(), cluster.process());
+    let lister = cluster.process();
+    let other = cluster.process();
     lister.faults.hold(Operation::Put, key::BASIN_ENTRIES);
     let delete = async {
         lister

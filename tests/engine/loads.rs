@@ -51,18 +51,14 @@ async fn order(process: Arc<Process>, number: u64, retention: RetentionPolicy) -
         retention_policy: Some(retention),
         ..StreamConfigLayer::default()
     };
-    let (service, stream) = (
-        &process.service,
-        StreamRef {
-            config,
-            ..target(&format!("order-{number}"))
-        },
-    );
+    let service = &process.service;
+    let stream = StreamRef {
+        config,
+        ..target(&format!("order-{number}"))
+    };
     let event = |at| AppendInput::new(vec![record(&[b'x'; 300])], Some(at), None).expect("valid");
-    let (creation, mut reads) = (
-        duration_ms(service.append(&stream, event(0))).await,
-        Vec::new(),
-    );
+    let creation = duration_ms(service.append(&stream, event(0))).await;
+    let mut reads = Vec::new();
     for at in 1..5 {
         sleep(Duration::from_millis(500)).await;
         reads.push(duration_ms(service.read(&stream, from_seq(0))).await);
@@ -115,7 +111,8 @@ fn orders(host: Host, count: u64, retention: RetentionPolicy) -> Orders {
             Host::Function => Arc::new(cluster.process_with_basin().await),
         };
         let idle = sweep_for_a_year(&cluster).await;
-        let (before, mut running) = (process.meter.counts(), Vec::new());
+        let before = process.meter.counts();
+        let mut running = Vec::new();
         let mut ticks = tokio::time::interval(Duration::from_millis(match host {
             Host::Server => 10,
             Host::Function => 3_000,
@@ -159,9 +156,11 @@ fn full_load(clients: usize, first_secs: u64) -> u64 {
         let start = monotonic() + Duration::from_secs(first_secs);
         let end = start + Duration::from_secs(3);
         let client = |seed| {
-            let (process, streams) = (process.clone(), streams.clone());
+            let process = process.clone();
+            let streams = streams.clone();
             tokio::spawn(async move {
-                let (mut random, mut appends) = (fastrand::Rng::with_seed(seed), 0);
+                let mut random = fastrand::Rng::with_seed(seed);
+                let mut appends = 0;
                 while monotonic() < end {
                     let stream = &streams[random.usize(..streams.len())];
                     process
@@ -194,17 +193,16 @@ fn cold_reads(readers: u64) -> (Vec<u64>, Vec<u64>) {
             let mut ticks = tokio::time::interval(Duration::from_millis(5));
             loop {
                 ticks.tick().await;
-                let (process, stream) = (
-                    process.clone(),
-                    streams[random.usize(..streams.len())].clone(),
-                );
+                let process = process.clone();
+                let stream = streams[random.usize(..streams.len())].clone();
                 tokio::spawn(async move { process.append(&stream, &["x"]).await });
             }
         });
         let cluster = &cluster;
         let reader = |number| async move {
             sleep(Duration::from_millis(3_000 + number * 170)).await;
-            let (process, stream) = (cluster.process(), target(&format!("s{number}")));
+            let process = cluster.process();
+            let stream = target(&format!("s{number}"));
             process
                 .service
                 .read(&stream, from_seq(0))

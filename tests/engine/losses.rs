@@ -47,7 +47,8 @@ async fn save_and_prune(cluster: &Cluster) -> Saved {
 
 /// The stream `s` in each generation that has it.
 async fn saved_states(cluster: &Cluster) -> Vec<Vec<String>> {
-    let (process, mut states) = (cluster.process(), Vec::new());
+    let process = cluster.process();
+    let mut states = Vec::new();
     for generation in process.backup().list().await.expect("listed").generations {
         let copy = Cluster {
             clock: cluster.clock.clone(),
@@ -411,7 +412,8 @@ async fn an_accepted_loss_does_not_return_while_other_damage_keeps_its_generatio
 #[apply(simulated_test!)]
 async fn chunks_that_were_merged_are_not_read_from_the_backup_again() {
     let cluster = Cluster::timed();
-    let (writer, process) = (keeping(&cluster).await, cluster.process());
+    let writer = keeping(&cluster).await;
+    let process = cluster.process();
     for _ in 0..33 {
         writer
             .append("s", &[&"x".repeat(33_000)])
@@ -432,7 +434,8 @@ async fn chunks_that_were_merged_are_not_read_from_the_backup_again() {
 #[apply(simulated_test!)]
 async fn a_wrong_clock_prunes_no_scope_down_to_its_newest_generation() {
     let cluster = small();
-    let (process, scope) = (keeping(&cluster).await, (&basin()).into());
+    let process = keeping(&cluster).await;
+    let scope = (&basin()).into();
     for days in [1, 1, 400] {
         cluster.clock.advance_ms(days * DAY);
         for scope in [None, Some(&scope)] {
@@ -523,7 +526,8 @@ async fn nothing_is_pruned_while_the_later_generation_lacks_an_object() {
         let cluster = small();
         let process = keeping(&cluster).await;
         process.append_chunks("s", 1).await;
-        let (first, objects) = (process.save().await, process.service_list("objects/").await);
+        let first = process.save().await;
+        let objects = process.service_list("objects/").await;
         let full = async || {
             cluster.clock.advance_ms(1);
             process
@@ -594,7 +598,8 @@ async fn a_backup_that_keeps_a_lost_stream_is_read_by_every_later_version() {
 #[apply(simulated_test!)]
 async fn a_journal_without_any_object_is_not_taken_for_an_empty_one() {
     for is_swept in [false, true] {
-        let (cluster, streams) = (journals::cluster(), streams(2));
+        let cluster = journals::cluster();
+        let streams = streams(2);
         let owner = with_journal(&cluster, &streams).await;
         append_to_all(&owner, &streams, "3").await;
         lose(&cluster, "journal/").await;
@@ -650,7 +655,8 @@ async fn interrupt(cluster: &Cluster, copies: Copies) {
     cluster.clock.advance_ms(1);
     process.faults.hold(Operation::Put, "objects/");
     process.faults.hold(Operation::Get, "manifest/");
-    let (backup, time) = (process.backup(), Duration::from_secs(1));
+    let backup = process.backup();
+    let time = Duration::from_secs(1);
     tokio::time::timeout(time, backup.save(&process.service, None, copies))
         .await
         .expect_err("it waits");
@@ -758,20 +764,22 @@ async fn dates_and_generations_survive_a_run_with_a_wrong_clock() {
         }
         .process()
     };
-    let (start_ms, kept) = (cluster.clock.now_ms(), async |process: &Process| {
+    let start_ms = cluster.clock.now_ms();
+    let kept = async |process: &Process| {
         let pruned = process
             .backup()
             .prune_older_than(7 * DAY, process.clock.now_ms(), Mode::Apply)
             .await;
         pruned.expect("pruned").kept
-    });
+    };
     for day in 0..12 {
         process
             .append(&format!("s{day}"), &["a"])
             .await
             .expect("appended");
         if day == 3 {
-            let (early, late) = (at(start_ms - 3_000 * DAY), at(start_ms + 3_000 * DAY));
+            let early = at(start_ms - 3_000 * DAY);
+            let late = at(start_ms + 3_000 * DAY);
             let refused = early
                 .backup()
                 .save(&early.service, None, Copies::Changes)

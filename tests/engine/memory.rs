@@ -63,7 +63,8 @@ async fn streams_that_were_read_once_stay_within_the_limit() {
 
 #[apply(simulated_test!)]
 async fn a_stream_does_not_keep_the_objects_in_memory_that_it_was_loaded_from() {
-    let (cluster, streams) = (cluster(), streams(20));
+    let cluster = cluster();
+    let streams = streams(20);
     append_to_all(&with_journal(&cluster, &streams).await, &streams, "a").await;
     let engine = Engine::new(
         cluster.store.clone(),

@@ -73,10 +73,8 @@ impl Store for Folder {
         if key != key::STORE {
             return self.inner.get(key).await;
         }
-        let (bytes, etag) = (
-            StoreRecord::new(ID, 0, None).encode(),
-            ETag::new("record".to_owned()),
-        );
+        let bytes = StoreRecord::new(ID, 0, None).encode();
+        let etag = ETag::new("record".to_owned());
         Ok(Some(Object {
             bytes,
             etag,

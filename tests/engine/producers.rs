@@ -142,7 +142,8 @@ async fn an_append_whose_producer_page_cannot_be_written_stores_nothing() {
 #[tokio::test]
 async fn replaced_producer_pages_are_removed() {
     let cluster = Cluster::timed();
-    let (process, late) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let late = cluster.process();
     process.create("s", &new("")).await.expect("created");
     begin(&process, 0..300).await;
     // The process has cached a manifest whose producer page will be removed.
@@ -177,7 +178,8 @@ async fn a_producer_page_that_is_replaced_during_a_read_is_read_again() {
     let mut cluster = Cluster::timed();
     // The append waits for hundreds of others.
     cluster.options.write_timeout = Duration::from_secs(60);
-    let (process, cold) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let cold = cluster.process();
     process.create("s", &new("")).await.expect("created");
     begin(&process, 0..300).await;
     cold.faults.hold(Operation::GetRange, "data/");

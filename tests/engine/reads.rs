@@ -178,7 +178,8 @@ async fn a_batch_has_at_most_1000_records_and_1_mib() {
 #[apply(simulated_test!)]
 async fn a_read_at_the_tail_waits_for_the_given_time() {
     let cluster = Cluster::new();
-    let (process, other) = (cluster.process_with_basin().await, cluster.process());
+    let process = cluster.process_with_basin().await;
+    let other = cluster.process();
     process.append("s", &["a"]).await.expect("created");
     let waiting = ReadRequest {
         wait_secs: Some(1),
@@ -271,7 +272,8 @@ async fn expired_records_are_not_returned_and_the_tail_stays() {
 #[apply(simulated_test!)]
 async fn a_tail_check_does_not_reuse_a_read_that_started_before_it() {
     let cluster = Cluster::new();
-    let (reader, writer) = (cluster.process_with_basin().await, cluster.process());
+    let reader = cluster.process_with_basin().await;
+    let writer = cluster.process();
     writer.append("s", &["a"]).await.expect("created");
     assert_eq!(reader.tail("s").await.expect("there"), 1);
     // This read returns its early result late.
@@ -298,7 +300,8 @@ async fn a_tail_check_does_not_reuse_a_read_that_started_before_it() {
 #[apply(simulated_test!)]
 async fn a_tail_check_does_not_reuse_a_commit_that_was_sent_before_it() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.append("s", &["seed"]).await.expect("created");
     b.tail("s").await.expect("there");
     let commits = a.faults.count(Operation::Replace, "");
@@ -377,10 +380,8 @@ async fn a_late_response_does_not_replace_a_newer_cached_state() {
 /// Somebody corrects the clock of a machine under a running server.
 #[tokio::test]
 async fn a_stepped_clock_does_not_change_the_times_of_records() {
-    let (store_clock, clock) = (
-        Clock::manual(1_790_000_000_000),
-        Clock::manual(1_790_000_000_000),
-    );
+    let store_clock = Clock::manual(1_790_000_000_000);
+    let clock = Clock::manual(1_790_000_000_000);
     let cluster = Cluster {
         store: Timed::observed_by(&store_clock, &clock),
         clock,

@@ -33,7 +33,8 @@ async fn each_append_writes_the_manifest_once_and_few_chunks() {
     let process = Cluster::new().process_with_basin().await;
     process.append("s", &["first"]).await.expect("created");
     let before = process.meter.counts();
-    let (appends, size) = (600u64, 700usize);
+    let appends = 600u64;
+    let size = 700usize;
     for _ in 0..appends {
         process
             .append_input("s", batch(vec![record(&vec![7; size])]))
@@ -133,7 +134,8 @@ async fn the_requests_per_append_do_not_grow_with_the_stream() {
         old.get + old.get_range <= young.get + young.get_range + 2,
         "{old:?} against {young:?}"
     );
-    let (mut largest, mut manifests) = (0, 0);
+    let mut largest = 0;
+    let mut manifests = 0;
     for listed in process.service_list("manifest/").await {
         largest = largest.max(listed.size);
         manifests += 1;
@@ -285,7 +287,8 @@ async fn all_visits_to_a_short_stream_cost_17_dollars_per_million_streams() {
             cluster.clock.advance_ms(2 * 3_600_000);
         }
         let appended = process.meter.counts();
-        let (mut visits, mut deletions) = (0.0, 0.0);
+        let mut visits = 0.0;
+        let mut deletions = 0.0;
         let without_streams = Cluster::timed().process_with_basin().await;
         for day in 1..60 {
             cluster.clock.advance_ms(24 * 3_600_000);

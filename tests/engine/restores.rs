@@ -54,7 +54,8 @@ pub(crate) async fn sweep_all(cluster: &Cluster) {
 async fn a_restore_can_crash_at_any_store_call_and_the_sweeper_removes_only_remains() {
     for calls in 0.. {
         let cluster = small();
-        let (process, dying) = (keeping(&cluster).await, cluster.process());
+        let process = keeping(&cluster).await;
+        let dying = cluster.process();
         process.append_chunks("long", 4).await;
         process.append("short", &["a"]).await.expect("appended");
         let records = process.read_all("long", 0).await.expect("readable");
@@ -117,7 +118,8 @@ async fn a_restore_can_crash_at_any_store_call_and_the_sweeper_removes_only_rema
 #[apply(simulated_test!)]
 async fn a_commit_that_arrives_after_the_sweeper_has_removed_its_chunks_fails() {
     let cluster = small();
-    let (process, slow) = (keeping(&cluster).await, cluster.process());
+    let process = keeping(&cluster).await;
+    let slow = cluster.process();
     process.append_chunks("s", 3).await;
     process.save().await;
     process
@@ -145,7 +147,8 @@ async fn a_commit_that_arrives_after_the_sweeper_has_removed_its_chunks_fails() 
 #[apply(simulated_test!)]
 async fn live_streams_stay_as_they_are_even_if_they_are_created_during_the_restore() {
     let cluster = small();
-    let (client, process) = (keeping(&cluster).await, cluster.process());
+    let client = keeping(&cluster).await;
+    let process = cluster.process();
     for stream in ["kept", "raced", "replaced"] {
         client.append_chunks(stream, 1).await;
     }
@@ -188,7 +191,8 @@ async fn live_streams_stay_as_they_are_even_if_they_are_created_during_the_resto
 #[apply(simulated_test!)]
 async fn a_basin_comes_from_the_last_generation_that_has_all_of_it() {
     let cluster = small();
-    let (client, process) = (keeping(&cluster).await, cluster.process());
+    let client = keeping(&cluster).await;
+    let process = cluster.process();
     for stream in ["a", "ab"] {
         client.append(stream, &["x"]).await.expect("appended");
     }
@@ -363,7 +367,8 @@ async fn a_whole_store_continues_after_an_interruption_but_needs_an_empty_one() 
 #[apply(simulated_test!)]
 async fn a_deleted_source_that_was_swept_during_a_restore_returns_to_its_forks() {
     let cluster = small();
-    let (process, slow) = (cluster.process(), cluster.process());
+    let process = cluster.process();
+    let slow = cluster.process();
     process.create("source", &new("a")).await.expect("created");
     process
         .create("fork", &fork_of("source", None))

@@ -207,7 +207,8 @@ async fn a_restore_refuses_a_basin_that_has_lost_only_its_record() {
 
 #[apply(simulated_test!)]
 async fn a_repair_gives_up_nothing_of_an_express_store_that_is_not_mounted() {
-    let ((cluster, _server), express) = (busy_server(true).await, Mount::default());
+    let (cluster, _server) = busy_server(true).await;
+    let express = Mount::default();
     let store = mount::with_express(cluster.store.clone(), &express);
     let repairer = Repairer::new(
         Arc::clone(&store),
@@ -276,8 +277,10 @@ async fn a_repair_stops_a_server_whose_lost_stream_was_created_again() {
 
 #[apply(simulated_test!)]
 async fn a_restore_that_continues_brings_back_no_revoked_token() {
-    let (cluster, new) = (small(), small());
-    let (source, target) = (keeping(&cluster).await, new.process());
+    let cluster = small();
+    let new = small();
+    let source = keeping(&cluster).await;
+    let target = new.process();
     cluster
         .store
         .put("tokens/a", frozen("token-1.bin", &"".into()))
@@ -315,8 +318,10 @@ async fn restore_store(source: &Process, target: &Process) -> leat::backup::Resu
 #[apply(simulated_test!)]
 async fn no_old_marker_lets_a_restore_into_a_store_in_use() {
     for is_interrupted in [false, true] {
-        let (cluster, new) = (small(), small());
-        let (source, target) = (keeping(&cluster).await, new.process());
+        let cluster = small();
+        let new = small();
+        let source = keeping(&cluster).await;
+        let target = new.process();
         source.append("deleted", &["a"]).await.expect("appended");
         source.append_chunks("damaged", 1).await;
         lose(&cluster, "data/").await;

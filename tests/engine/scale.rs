@@ -65,7 +65,8 @@ async fn extend_retention(appends: usize, bytes: usize) -> usize {
         assert_eq!((report.failures, report.copies_late), (0, 0), "{report}");
     }
     let reader = cluster.process();
-    let (mut records, mut next) = (0, 0);
+    let mut records = 0;
+    let mut next = 0;
     while let Ok(batch) = reader.service.read(&target("s"), from_seq(next)).await {
         let Some(last) = batch.records.last() else {
             break;

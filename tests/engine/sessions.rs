@@ -100,7 +100,8 @@ async fn an_indefinite_commit_fails_all_later_inputs_of_the_session() {
 #[apply(simulated_test!)]
 async fn inputs_uploaded_in_advance_are_dropped_when_their_session_fails() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.append("s", &["first"]).await.expect("created");
     b.append("s", &["second"]).await.expect("appended");
     assert_eq!(a.tail("s").await.expect("there"), 2);

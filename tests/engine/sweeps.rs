@@ -420,7 +420,8 @@ async fn merged_records_keep_their_sequence_numbers_and_timestamps() {
         fill(&process, "s", 60, 400).await;
         cluster.clock.advance_ms(DAY);
     }
-    let (before, chunks) = (all(&process, "s").await, count(&cluster, "data/").await);
+    let before = all(&process, "s").await;
+    let chunks = count(&cluster, "data/").await;
     let report = swept(&process).await;
     assert!(report.chunks_merged > 60, "{report}");
     assert!(count(&cluster, "data/").await < chunks / 4, "{chunks}");
@@ -512,7 +513,8 @@ async fn an_empty_stream_is_deleted_after_its_minimum_age() {
 async fn an_append_during_automatic_deletion_keeps_the_stream() {
     for (operation, prefix) in [(Operation::Put, "due/"), (Operation::Replace, "manifest/")] {
         let cluster = small();
-        let (writer, other) = (cluster.process_with_basin().await, cluster.process());
+        let writer = cluster.process_with_basin().await;
+        let other = cluster.process();
         create(&writer, "s", deletes_itself_after(60)).await;
         cluster.clock.advance_ms(DAY);
         other.faults.hold(operation, prefix);
@@ -628,7 +630,8 @@ async fn the_sweeper_removes_an_interrupted_creation_from_the_catalog() {
     process
         .faults
         .inject(Operation::Create, "manifest/", 1, Fault::Hang);
-    let (basin, ghost) = (basin(), name("ghost"));
+    let basin = basin();
+    let ghost = name("ghost");
     let creation = process
         .service
         .create_stream(&basin, &ghost, kept_for(3_600), None);
@@ -653,8 +656,10 @@ async fn the_sweeper_removes_an_interrupted_creation_from_the_catalog() {
 async fn a_suspended_creation_never_leaves_an_unlisted_stream() {
     for (operation, existed_before) in [(Operation::Create, false), (Operation::Replace, true)] {
         let cluster = small();
-        let (slow, other) = (cluster.process_with_basin().await, cluster.process());
-        let (basin, stream) = (basin(), name("s"));
+        let slow = cluster.process_with_basin().await;
+        let other = cluster.process();
+        let basin = basin();
+        let stream = name("s");
         if existed_before {
             create(&other, "s", kept_for(3_600)).await;
             other
@@ -785,11 +790,9 @@ async fn a_sweep_can_be_interrupted_at_any_request() {
 #[tokio::test]
 async fn two_sweepers_and_a_writer_can_run_at_the_same_time() {
     let cluster = small();
-    let (writer, one, two) = (
-        cluster.process_with_basin().await,
-        cluster.process(),
-        cluster.process(),
-    );
+    let writer = cluster.process_with_basin().await;
+    let one = cluster.process();
+    let two = cluster.process();
     create(&writer, "s", kept_for(30 * DAY / 1_000)).await;
     for round in 0..6 {
         let (_, a, b) = tokio::join!(fill(&writer, "s", 40, 400), one.sweep(), two.sweep());
@@ -869,7 +872,8 @@ async fn a_dry_run_reports_what_a_sweep_would_do_and_writes_nothing() {
 #[apply(simulated_test!)]
 async fn orphans_of_a_busy_stream_are_removed() {
     let cluster = Cluster::timed();
-    let (writer, process) = (cluster.process_with_basin().await, cluster.process());
+    let writer = cluster.process_with_basin().await;
+    let process = cluster.process();
     create(&writer, "s", kept_for(300 * DAY / 1_000)).await;
     fill(&writer, "s", 30, 4_000).await;
     let manifest = manifests(&cluster).await.remove(0);
@@ -1053,7 +1057,8 @@ async fn a_retention_extended_during_a_sweep_keeps_the_records() {
     ] {
         for held in 1..4 {
             let cluster = small();
-            let (writer, sweeper) = (cluster.process_with_basin().await, cluster.process());
+            let writer = cluster.process_with_basin().await;
+            let sweeper = cluster.process();
             create(&writer, "s", kept_for(DAY / 1_000)).await;
             fill(&writer, "s", 40, 400).await;
             cluster.clock.advance_ms(DAY / 2);
@@ -1105,7 +1110,8 @@ async fn a_retention_extended_during_a_sweep_keeps_the_records() {
 #[tokio::test]
 async fn the_sweeper_keeps_uploads_that_are_not_committed_yet() {
     let cluster = small();
-    let (writer, other) = (cluster.process_with_basin().await, cluster.process());
+    let writer = cluster.process_with_basin().await;
+    let other = cluster.process();
     create(&writer, "s", kept_for(10 * DAY / 1_000)).await;
     let sooner = StreamConfigPatch {
         retention_policy: Patch::Set(RetentionPolicy::Age(9 * DAY / 1_000)),
@@ -1177,7 +1183,8 @@ async fn merged_records_expire_at_their_own_time() {
 #[tokio::test]
 async fn a_writer_that_was_fenced_while_frozen_is_refused() {
     let cluster = small();
-    let (frozen, other) = (cluster.process_with_basin().await, cluster.process());
+    let frozen = cluster.process_with_basin().await;
+    let other = cluster.process();
     create(&frozen, "s", kept_for(10 * DAY / 1_000)).await;
     fill(&frozen, "s", 5, 400).await;
     let commits = frozen.faults.count(Operation::Replace, "manifest/");
@@ -1227,10 +1234,12 @@ async fn a_writer_that_was_fenced_while_frozen_is_refused() {
 async fn a_commit_hours_after_its_due_marker_is_swept() {
     for deletes in [true, false] {
         let cluster = small();
-        let (slow, other) = (cluster.process_with_basin().await, cluster.process());
+        let slow = cluster.process_with_basin().await;
+        let other = cluster.process();
         create(&slow, "s", kept_for(10 * DAY / 1_000)).await;
         fill(&slow, "s", 40, 400).await;
-        let (basin, name) = (basin(), name("s"));
+        let basin = basin();
+        let name = name("s");
         let change: BoxFuture<'_, Result<(), Error>> = if deletes {
             Box::pin(slow.service.delete_stream(&basin, &name))
         } else {

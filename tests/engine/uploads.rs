@@ -36,7 +36,8 @@ async fn overlapped(
     cluster: &Cluster,
     batches: [AppendInput; 3],
 ) -> (Process, [Result<AppendAck, Error>; 3]) {
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     // Old timestamps do not increase the later ones.
     let small = || {
         batch(vec![Record {
@@ -46,10 +47,8 @@ async fn overlapped(
     };
     a.append_input("s", small()).await.expect("created");
     b.tail("s").await.expect("there");
-    let (commits, uploads) = (
-        a.faults.count(Operation::Replace, ""),
-        a.faults.count(Operation::Put, "data/"),
-    );
+    let commits = a.faults.count(Operation::Replace, "");
+    let uploads = a.faults.count(Operation::Put, "data/");
     a.faults.hold(Operation::Replace, "manifest/");
     let [x, y, z] = batches;
     let pipeline = async {
@@ -155,7 +154,8 @@ async fn an_upload_whose_timestamps_depended_on_a_refused_batch_is_repeated() {
 
 /// Lets a large batch lose a race. `meanwhile` runs during its commit.
 async fn upload_beside(cluster: &Cluster, meanwhile: impl AsyncFnOnce(&Process)) -> usize {
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     a.append("s", &["seed"]).await.expect("created");
     let commits = a.faults.count(Operation::Replace, "");
     a.faults.hold(Operation::Replace, "manifest/");
@@ -215,7 +215,8 @@ async fn an_upload_older_than_an_hour_is_repeated() {
 #[tokio::test]
 async fn a_tail_uploaded_beside_a_lost_commit_is_used() {
     let cluster = Cluster::new();
-    let (a, b) = (cluster.process_with_basin().await, cluster.process());
+    let a = cluster.process_with_basin().await;
+    let b = cluster.process();
     for n in 0..9u8 {
         a.append_input("s", batch(vec![record(&[n; 2_000])]))
             .await

@@ -95,7 +95,8 @@ async fn appends_to_a_journal_count_like_others() {
 #[tokio::test]
 async fn a_killed_process_loses_only_what_it_has_not_written() {
     let cluster = Cluster::timed();
-    let (one, other) = (cluster.process_with_basin().await, cluster.process());
+    let one = cluster.process_with_basin().await;
+    let other = cluster.process();
     append(&one, 3).await;
     append(&other, 5).await;
     assert_eq!(
@@ -113,7 +114,8 @@ async fn a_killed_process_loses_only_what_it_has_not_written() {
 
 /// Usage by hour that several processes have written, and that nobody has summed up.
 async fn busy_hours(cluster: &Cluster) -> Vec<(u64, i64)> {
-    let (one, other) = (cluster.process_with_basin().await, cluster.process());
+    let one = cluster.process_with_basin().await;
+    let other = cluster.process();
     let mut expected = Vec::new();
     for hour in 1..=3 {
         append(&one, hour).await;
@@ -476,7 +478,8 @@ async fn the_metrics_of_a_busy_server_cost_less_than_a_quarter_of_a_dollar_a_mon
     }
     let day = process.meter.counts() - before;
     // Without metrics, there would be an append a minute, and sweeps that find nothing to do.
-    let (appends, sweeps) = (24 * 60, 24 * 6);
+    let appends = 24 * 60;
+    let sweeps = 24 * 6;
     let writes = day.writes() - day.delete + day.list - appends - 2 * sweeps;
     let reads = day.get + day.get_range - sweeps;
     let dollars_a_month = (writes as f64 * 5.0 + reads as f64 * 0.4) / 1e6 * 365.0 / 12.0;

@@ -510,7 +510,8 @@ async fn bodies_with_too_many_tiny_parts_are_refused_with_little_memory() {
         body.extend(headers);
         body
     };
-    let (json, proto) = ("application/json", "application/protobuf");
+    let json = "application/json";
+    let proto = "application/protobuf";
     // Records beyond the limit need no memory; tiny headers need as much as in a valid batch.
     let cases = [
         (

@@ -12,7 +12,8 @@ const NEXT: &str = "stream-next-offset";
 
 /// A client of the shared server, and the path of a new bucket.
 async fn bucket() -> (Client, String) {
-    let (client, name) = (Client::bare(), unique("bucket"));
+    let client = Client::bare();
+    let name = unique("bucket");
     client
         .root("PUT", &format!("/ds/{name}"))
         .send()
@@ -687,7 +688,8 @@ async fn sse_on_another_server_delivers_every_message_once_before_the_close() {
     put.send().await.is(201);
     let follow = async |delay: u64| {
         tokio::time::sleep(Duration::from_millis(delay)).await;
-        let (mut seen, mut offset) = (Vec::new(), "-1".to_owned());
+        let mut seen = Vec::new();
+        let mut offset = "-1".to_owned();
         loop {
             let url = format!("{path}?offset={offset}&live=sse");
             let mut events = reader.root("GET", &url).events().await;
@@ -872,7 +874,8 @@ async fn producers_write_every_message_once_when_one_of_two_servers_is_killed() 
     const MESSAGES: u64 = 60;
     let folder = tempfile::tempdir().expect("a temporary folder");
     let patient = ServerOptions::on_folder(folder.path()).flag("--append-timeout-ms", "30000");
-    let (mut dying, staying) = (patient.start(), patient.start());
+    let mut dying = patient.start();
+    let staying = patient.start();
     let [first, second] = [&dying, &staying].map(|server| Client::on(server, "unused"));
     let path = "/v1/stream/produced";
     first
@@ -916,7 +919,8 @@ async fn producers_write_every_message_once_when_one_of_two_servers_is_killed() 
         tokio::time::sleep(Duration::from_millis(150)).await;
         tokio::task::block_in_place(|| dying.kill_9());
     };
-    let (f, s) = (&first, &second);
+    let f = &first;
+    let s = &second;
     tokio::join!(
         produce("p", [f, s]),
         produce("p", [s, f]),

@@ -141,10 +141,8 @@ async fn an_append_during_a_conditional_deletion_keeps_the_stream() {
 async fn an_offset_with_the_incarnation_of_a_deleted_stream_is_refused() {
     let client = Client::bare();
     let (path, created) = create(&client).await;
-    let (old, offset) = (
-        created.header(INCARNATION),
-        created.header("stream-next-offset"),
-    );
+    let old = created.header(INCARNATION);
+    let offset = created.header("stream-next-offset");
     client.root("DELETE", &path).send().await.is(204);
     client
         .root("PUT", &path)

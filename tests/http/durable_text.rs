@@ -9,7 +9,8 @@ struct TextStream {
 
 impl TextStream {
     async fn create(content_type: &str) -> Self {
-        let (client, path) = (Client::bare(), format!("/stream/texts/{}", unique("s")));
+        let client = Client::bare();
+        let path = format!("/stream/texts/{}", unique("s"));
         client
             .put(&path)
             .header("content-type", content_type)

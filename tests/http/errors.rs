@@ -393,7 +393,8 @@ async fn random_requests_cause_no_server_error() {
                     "GET", "GET", "GET", "POST", "POST", "POST", "POST", "PUT", "PATCH", "DELETE",
                     "HEAD",
                 ]);
-                let (path, body) = (dice.path(), dice.body());
+                let path = dice.path();
+                let body = dice.body();
                 let call = dice.call(&client, method, &path);
                 async move {
                     (

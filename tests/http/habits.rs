@@ -139,7 +139,8 @@ async fn what_asks_for_nothing_is_still_ignored() {
 
 #[tokio::test]
 async fn errors_name_the_way_out() {
-    let (client, bucket) = (Client::new().await, unique("chats"));
+    let client = Client::new().await;
+    let bucket = unique("chats");
     client
         .put(&format!("/stream/{bucket}/other"))
         .send()

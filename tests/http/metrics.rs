@@ -261,7 +261,8 @@ async fn unknown_names_and_times_without_data_have_no_values() {
 async fn invalid_parameters_are_refused_with_what_is_allowed() {
     let client = Client::bare();
     let now = now_secs();
-    let (hour, day) = (3_600, 86_400);
+    let hour = 3_600;
+    let day = 86_400;
     for of in ["", "/some-basin", &format!("/some-basin/{}", encode("a/b"))] {
         let set = if of.is_empty() {
             "active-basins"

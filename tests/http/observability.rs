@@ -95,10 +95,8 @@ async fn metrics_count_requests_commits_and_store_requests() {
 async fn an_append_at_position_0_counts_one_use_of_the_cached_basin() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = format!("file://{}", folder.path().display());
-    let (first, second) = (
-        ServerOptions::on(&store).start(),
-        ServerOptions::on(&store).start(),
-    );
+    let first = ServerOptions::on(&store).start();
+    let second = ServerOptions::on(&store).start();
     let creator = Client::with_basin_on(&first, "metrics-basin").await;
     let client = Client::on(&second, "metrics-basin");
     // The first append fills the cache. The second finds a stream that its server does not know.

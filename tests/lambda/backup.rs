@@ -11,7 +11,8 @@ use crate::support::fault_proxy::{ANY, Fault, FaultProxy};
 use crate::support::{s3, s3::S3, s3_server::Ignored};
 
 async fn start(function: &Function, server: &S3, proxy: &FaultProxy) -> (Runtime, Environment) {
-    let (backup, aws) = (server.store("backup"), s3::variables(&proxy.address));
+    let backup = server.store("backup");
+    let aws = s3::variables(&proxy.address);
     let mut variables = vec![
         ("LEAT_ROLE", "backup"),
         ("LEAT_BACKUP", &backup),

@@ -198,10 +198,8 @@ async fn every_gateway_requires_the_token() {
     }
     // An invalid event needs the token too. With the token, the client learns what is wrong.
     let with = format!("Bearer {token}");
-    let (without, with) = (
-        Call::new("GET", "/v1/basins"),
-        Call::new("GET", "/v1/basins").header("authorization", &with),
-    );
+    let without = Call::new("GET", "/v1/basins");
+    let with = Call::new("GET", "/v1/basins").header("authorization", &with);
     for (call, status, code, part) in [
         (without, 401, "authn", "`authorization`"),
         (with, 400, "bad_json", "base64"),

@@ -30,7 +30,8 @@ async fn large_streams_can_be_read_in_pages_through_every_gateway() {
     }
     for gateway in GATEWAYS {
         for count in ["", "&count=1000", "&bytes=1048576"] {
-            let (mut next, mut reads) = (0, 0);
+            let mut next = 0;
+            let mut reads = 0;
             while next < 36 {
                 let got = function
                     .call(gateway, read("worst", &format!("seq_num={next}{count}")))
@@ -67,7 +68,8 @@ async fn buffered_sse_responses_have_at_most_the_size_that_the_gateway_allows() 
             .is(200);
     }
     for gateway in GATEWAYS {
-        let (mut next, mut answers) = (0, 0);
+        let mut next = 0;
+        let mut answers = 0;
         while next < 80 {
             let events = function
                 .call(gateway, follow("quotes", &format!("seq_num={next}")))
@@ -179,7 +181,8 @@ async fn a_listing_of_long_names_is_split_into_pages() {
             .is(201);
     }
     for gateway in GATEWAYS {
-        let (mut listed, mut pages) = (Vec::<String>::new(), 0);
+        let mut listed = Vec::<String>::new();
+        let mut pages = 0;
         loop {
             let after = listed.last().map(|name| encode(name)).unwrap_or_default();
             let page = function

@@ -46,10 +46,8 @@ async fn run((script, steps): Script, responses: &str, gateway: Gateway) {
         node.output().expect("node can be run")
     });
     let output = output.await.unwrap();
-    let (stdout, stderr) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success(),
         "{gateway:?}, {responses}:\n{stdout}\n{stderr}"

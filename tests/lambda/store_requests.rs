@@ -238,7 +238,8 @@ async fn concurrent_appends_in_one_environment_share_commits() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_from_before_a_long_freeze_are_not_used() {
     let server = S3::shared().await;
-    let (relay, clock) = (Relay::before(&server.address), Clock::manual(0));
+    let relay = Relay::before(&server.address);
+    let clock = Clock::manual(0);
     let options = S3Options {
         clock: Some(clock.clone()),
         ..S3Options::at(&relay.url, "test", "test")

@@ -59,12 +59,10 @@ async fn a_name_is_the_same_stream_through_every_gateway_or_refused() {
         }
         for gateway in GATEWAYS {
             let path = format!("/streams/{}", encode(name));
-            let (got, tail) = (
-                function.call(gateway, read(name, "seq_num=0")).await,
-                function
-                    .call(gateway, call("GET", &format!("{}/tail", records(name))))
-                    .await,
-            );
+            let got = function.call(gateway, read(name, "seq_num=0")).await;
+            let tail = function
+                .call(gateway, call("GET", &format!("{}/tail", records(name))))
+                .await;
             let listed = function
                 .call(
                     gateway,

@@ -123,7 +123,8 @@ async fn a_failed_sweep_is_an_error_of_the_function() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sweeps_log_the_price_of_their_requests_when_it_reaches_a_tenth_of_a_cent() {
-    let (function, runtime) = (Function::with_basin(&[]).await, Runtime::start().await);
+    let function = Function::with_basin(&[]).await;
+    let runtime = Runtime::start().await;
     let mut sweeper = Environment::start(&runtime, &function.store(), &[("LEAT_ROLE", "sweep")]);
     // Each has at least two requests for $5 a million.
     for _ in 0..100 {

@@ -84,7 +84,8 @@ async fn concurrent_first_appends_create_the_stream_once() {
         let processes = start_with(config, [(); 4].map(|()| store.server())).await;
         for name in (0..streams).map(|n| format!("stream {n}")) {
             let appends = (0..APPENDS).map(|n| {
-                let (client, name) = (processes[n % 4].client.clone(), name.clone());
+                let client = processes[n % 4].client.clone();
+                let name = name.clone();
                 async move {
                     let first = client.append(&name, json!({"records": [{}]})).await;
                     if first.status != 200 {

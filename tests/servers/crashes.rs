@@ -70,7 +70,8 @@ async fn acknowledged_records_survive_repeated_kills() {
         let enough = Arc::new(tokio::sync::Semaphore::new(0));
         let appenders: Vec<_> = (0..6)
             .map(|n| {
-                let (client, enough) = (victim.client.clone(), enough.clone());
+                let client = victim.client.clone();
+                let enough = enough.clone();
                 tokio::spawn(async move {
                     let mut acked = Vec::new();
                     for m in 0.. {
@@ -163,11 +164,10 @@ async fn a_repeated_delete_finishes_a_basin_deletion_that_kills_interrupted() {
 async fn the_readme_shows_the_answer_that_the_second_booking_gets() {
     const README: &str = include_str!("../../README.md");
     let store = SharedStore::folder();
-    let (one, mut two) = (store.server().start(), store.server().start());
-    let (bob, ann) = (
-        Client::on(&one, "demo-basin"),
-        Client::on(&two, "demo-basin"),
-    );
+    let one = store.server().start();
+    let mut two = store.server().start();
+    let bob = Client::on(&one, "demo-basin");
+    let ann = Client::on(&two, "demo-basin");
     bob.create_basin(json!({"create_stream_on_append": true}))
         .await;
     let booking = |guest: &str| -> Value {

@@ -42,7 +42,8 @@ fn some(random: &mut fastrand::Rng, kind: &str, most: usize) -> Vec<String> {
 fn is_match(query: &Value, event: &Value) -> bool {
     let list = |value: &Value| value.as_array().unwrap().clone();
     let is_item_match = |item: &Value| {
-        let (types, tags) = (list(&item["types"]), list(&event["tags"]));
+        let types = list(&item["types"]);
+        let tags = list(&event["tags"]);
         (types.is_empty() || types.contains(&event["type"]))
             && list(&item["tags"]).iter().all(|tag| tags.contains(tag))
     };
@@ -51,7 +52,8 @@ fn is_match(query: &Value, event: &Value) -> bool {
 
 /// Appends events that say which query their writer has read, and its last match. Yields how many were stored.
 async fn decide(servers: &[Process; 2], seed: u64) -> usize {
-    let (mut random, mut stored) = (fastrand::Rng::with_seed(seed), 0);
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut stored = 0;
     for _ in 0..APPENDS {
         let query: Value = (0..random.usize(..=3))
             .map(|_| json!({"types": some(&mut random, "type", 2), "tags": some(&mut random, "tag", 2)}))
@@ -120,7 +122,8 @@ async fn unrelated_appends_do_not_fail_and_no_position_appears_late() {
             }
         };
         let follow = async {
-            let (mut seen, mut after) = (0, Value::Null);
+            let mut seen = 0;
+            let mut after = Value::Null;
             for server in servers.iter().cycle() {
                 let path = format!("{EVENTS}?type=a&after={after}&wait=5");
                 let mut page = server.get(&path).send().await.is(200).json();

@@ -226,10 +226,8 @@ async fn lose_one(end: impl FnOnce(&mut Server)) -> (usize, u64) {
     let load = Load::start(&clients).await;
     load.has_few_puts(&clients).await;
     end(&mut victim.server);
-    let (before, until) = (
-        load.acked.load(Ordering::SeqCst),
-        Instant::now() + WITHIN * 2,
-    );
+    let before = load.acked.load(Ordering::SeqCst);
+    let until = Instant::now() + WITHIN * 2;
     while load.acked.load(Ordering::SeqCst) < before + 20 * STREAMS as u64 {
         assert!(
             Instant::now() < until,
@@ -314,7 +312,8 @@ async fn measure_a_rolling_restart_with_a_thousand_streams() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_forward_over_tls() {
     let _alone = PROCESSORS.lock().await;
-    let (bucket, folder) = (SharedStore::bucket().await, tempfile::tempdir().unwrap());
+    let bucket = SharedStore::bucket().await;
+    let folder = tempfile::tempdir().unwrap();
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let [certificate, key] =
         ["cert.pem", "key.pem"].map(|name| folder.path().join(name).display().to_string());
@@ -390,7 +389,8 @@ async fn sessions_tail_checks_and_durable_streams_are_forwarded_once() {
     assert_eq!(load.end(&clients[1]).await, 0);
 
     for stream in ["s0", "s1", "s2", "s3"] {
-        let (tail, before) = (clients[0].tail(stream).await, forwarded(&clients).await);
+        let tail = clients[0].tail(stream).await;
+        let before = forwarded(&clients).await;
         for (client, from) in clients.iter().zip([tail, tail + 3]) {
             let mut session = client.over_2().append_session(stream).await;
             for n in from..from + 3 {

@@ -38,7 +38,8 @@ async fn place(prefix: &str) -> Place {
     );
     let url = server.store(prefix);
     let store = Arc::new(Metered::new(open(&url.parse().unwrap(), &options).unwrap()));
-    let (clock, basin) = (Clock::system(), BasinName::try_from("sweep-basin").unwrap());
+    let clock = Clock::system();
+    let basin = BasinName::try_from("sweep-basin").unwrap();
     let service = Service::new(store.clone(), clock.clone(), Options::default());
     service
         .create_basin(&basin, BasinConfig::default(), None)
@@ -84,7 +85,8 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
     const DUE: usize = 100;
     let place = place("sweep-many").await;
     let create = |n: usize| {
-        let (service, basin) = (place.service.clone(), place.basin.clone());
+        let service = place.service.clone();
+        let basin = place.basin.clone();
         async move {
             let name = StreamName::try_from(format!("s{n}").as_str()).unwrap();
             let config = StreamConfigLayer {
@@ -136,7 +138,8 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
     let before = place.store.counts();
     let started = Instant::now();
     let report = place.sweep().await;
-    let (took, after) = (started.elapsed(), place.store.counts());
+    let took = started.elapsed();
+    let after = place.store.counts();
     assert_eq!(
         report.streams_visited + report.streams_purged,
         DUE as u64,
@@ -159,10 +162,8 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
 #[ignore = "a measurement"]
 async fn measure_the_compaction_of_a_stream_of_small_chunks() {
     let place = place("sweep-compact").await;
-    let (name, target) = (
-        StreamName::try_from("small").unwrap(),
-        place.target("small"),
-    );
+    let name = StreamName::try_from("small").unwrap();
+    let target = place.target("small");
     let config = StreamConfigLayer {
         retention_policy: Some(RetentionPolicy::Age(30 * 86_400)),
         ..StreamConfigLayer::default()
@@ -190,7 +191,8 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
     let read = async |label: &str| {
         // A service without caches.
         let service = Service::new(place.store.clone(), place.clock.clone(), Options::default());
-        let (before, started) = (place.store.counts().total(), Instant::now());
+        let before = place.store.counts().total();
+        let started = Instant::now();
         let request = ReadRequest {
             start: ReadStart::SeqNum(0),
             beyond_tail: BeyondTail::Refuse,
@@ -210,7 +212,8 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
                 break;
             }
         }
-        let (took, requests) = (started.elapsed(), place.store.counts().total() - before);
+        let took = started.elapsed();
+        let requests = place.store.counts().total() - before;
         println!(
             "{label}: {} objects, catch-up {:.0} MiB/s, {requests} requests for {} MiB",
             place.count("data/").await + place.count("index/").await,
@@ -229,7 +232,8 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
         .reconfigure_stream(&place.basin, &name, patch)
         .await
         .unwrap();
-    let (before, started) = (place.store.counts(), Instant::now());
+    let before = place.store.counts();
+    let started = Instant::now();
     let mut passes = 0;
     loop {
         let report = place.sweep().await;
@@ -287,7 +291,8 @@ async fn measure_a_fork_of_a_long_stream() {
     }
     // A service without caches.
     let service = Service::new(place.store.clone(), place.clock.clone(), Options::default());
-    let (before, started) = (place.store.counts(), Instant::now());
+    let before = place.store.counts();
+    let started = Instant::now();
     let fork = ForkOf {
         source: at("source"),
         at: None,
@@ -303,13 +308,15 @@ async fn measure_a_fork_of_a_long_stream() {
         )
         .await
         .unwrap();
-    let (took, asked) = (started.elapsed(), place.store.counts() - before);
+    let took = started.elapsed();
+    let asked = place.store.counts() - before;
     println!(
         "fork of {} MiB in {APPENDS} chunks: {took:?}, {} requests, {asked:?}",
         4 * APPENDS,
         asked.total()
     );
-    let (before, started) = (place.store.counts(), Instant::now());
+    let before = place.store.counts();
+    let started = Instant::now();
     let mut reader = service
         .read_durable(&at("fork"), ReadFrom::Start)
         .await

@@ -68,7 +68,8 @@ async fn server_sent_events_continue_after_an_outage() {
             .get(&format!("{}?seq_num=0", records("s")))
             .header("accept", "text/event-stream");
         let (durable, s2) = tokio::join!(fresh.root("GET", &live).open(), follow.open());
-        let (mut durable, mut s2) = (durable.expect("an answer"), s2.expect("an answer"));
+        let mut durable = durable.expect("an answer");
+        let mut s2 = s2.expect("an answer");
         for response in [&mut durable, &mut s2] {
             assert_eq!((response.status().as_u16(), outage), (200, outage));
             assert_eq!(response.headers()["content-type"], "text/event-stream");
@@ -124,16 +125,15 @@ async fn server_sent_events_of_a_missing_stream_end_after_an_outage() {
         .header("accept", "text/event-stream");
     let (durable, s2) = tokio::join!(process.root("GET", live).open(), follow.open());
     proxy.heal();
-    let (durable, s2) = (durable.expect("an answer"), s2.expect("an answer"));
+    let durable = durable.expect("an answer");
+    let s2 = s2.expect("an answer");
     assert_eq!(
         (durable.status().as_u16(), s2.status().as_u16()),
         (200, 200)
     );
     // The client reconnects, and gets the reason then.
-    let (durable, s2) = (
-        durable.text().await.expect("a whole body"),
-        s2.text().await.expect("a whole body"),
-    );
+    let durable = durable.text().await.expect("a whole body");
+    let s2 = s2.text().await.expect("a whole body");
     assert!(
         durable.contains("event: control\ndata:{\"streamNextOffset\":\"0000000000000000\""),
         "{durable}"

@@ -116,7 +116,8 @@ async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
         a.append_bodies(&stream, &["old"]).await;
         let before = proxy.met();
         proxy.inject("PUT", MANIFESTS, usize::MAX, Fault::Hold);
-        let (client, name) = (a.client.clone(), stream.clone());
+        let client = a.client.clone();
+        let name = stream.clone();
         let input = json!({"records": [{"body": "late"}], "match_seq_num": match_seq_num});
         let late = tokio::spawn(async move { client.append(&name, input).await });
         proxy.has_met(before + 1).await;
@@ -173,7 +174,8 @@ fn append_until(process: &Process, stop: Arc<AtomicBool>) -> tokio::task::JoinHa
 /// Deletes a stream while both servers append to it, several times.
 async fn delete_while_appending(processes: &[Process; 2], proxies: &[FaultProxy]) {
     for round in 0..5 {
-        let (deleting, other) = (&processes[round % 2], &processes[(round + 1) % 2]);
+        let deleting = &processes[round % 2];
+        let other = &processes[(round + 1) % 2];
         deleting.stream("s").await;
         let stop = Arc::new(AtomicBool::new(false));
         let appenders: Vec<_> = (0..8)
@@ -194,7 +196,8 @@ async fn delete_while_appending(processes: &[Process; 2], proxies: &[FaultProxy]
         let after = other.append("s", json!({"records": [{}]})).await;
         after.refused(404, "stream_not_found", "`s`");
         stop.store(true, Ordering::SeqCst);
-        let (mut landed, mut unknown) = (0, 0);
+        let mut landed = 0;
+        let mut unknown = 0;
         for appender in appenders {
             let statuses = appender.await.unwrap();
             landed += statuses.iter().filter(|s| **s == 200).count();

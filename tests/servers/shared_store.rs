@@ -135,7 +135,8 @@ pub(crate) struct Follower {
 
 impl Follower {
     pub(crate) fn start(client: &Client) -> Self {
-        let (client, seen) = (client.clone(), Arc::<Mutex<Vec<String>>>::default());
+        let client = client.clone();
+        let seen = Arc::<Mutex<Vec<String>>>::default();
         let received = seen.clone();
         let task = tokio::spawn(async move {
             let mut events = client.follow("s", "seq_num=0").await;

@@ -27,10 +27,8 @@ async fn receiver() -> (u16, Arc<Mutex<Received>>) {
     let shared = Arc::new(Mutex::new(Received::default()));
     let received = shared.clone();
     let receive = async move |headers: HeaderMap, body: String| {
-        let (mut received, batch) = (
-            received.lock(),
-            serde_json::from_str::<Value>(&body).expect("JSON"),
-        );
+        let mut received = received.lock();
+        let batch = serde_json::from_str::<Value>(&body).expect("JSON");
         received.calls.push((
             headers["webhook-signature"]
                 .to_str()
@@ -98,7 +96,8 @@ fn assert_signed(received: &Received, keys: &Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_event_arrives_in_order_although_servers_are_killed_and_the_receiver_fails() {
-    let (store, (port, received)) = (SharedStore::folder(), receiver().await);
+    let store = SharedStore::folder();
+    let (port, received) = receiver().await;
     let [mut victim] = start([store.server()]).await;
     victim.stream("s").await;
     victim
@@ -138,7 +137,8 @@ async fn every_event_arrives_in_order_although_servers_are_killed_and_the_receiv
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_with_a_token_calls_loopback_only_if_it_is_named_and_follows_no_redirect() {
-    let (folder, (port, received)) = (tempfile::tempdir().unwrap(), receiver().await);
+    let folder = tempfile::tempdir().unwrap();
+    let (port, received) = receiver().await;
     let serve = |token: &str, hosts: &str| {
         let options = ServerOptions::on_folder(folder.path()).flag("--webhook-hosts", hosts);
         let server = options
@@ -214,14 +214,13 @@ async fn a_server_with_a_token_calls_loopback_only_if_it_is_named_and_follows_no
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sweeps_report_the_lag_unless_it_is_paused_and_no_error_shows_the_url() {
-    let (folder, (port, _received)) = (tempfile::tempdir().unwrap(), receiver().await);
+    let folder = tempfile::tempdir().unwrap();
+    let (port, _received) = receiver().await;
     let server = ServerOptions::on_folder(folder.path())
         .flag("--sweep-interval-ms", "1000")
         .start();
-    let (client, path) = (
-        Client::on(&server, BASIN),
-        format!("/basins/{BASIN}/subscriptions/s"),
-    );
+    let client = Client::on(&server, BASIN);
+    let path = format!("/basins/{BASIN}/subscriptions/s");
     client.create_basin(json!({})).await;
     client
         .put(&format!("/basins/{BASIN}/feed"))

@@ -235,7 +235,8 @@ async fn append_under_faults(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_append_that_is_reported_as_failed_is_not_stored() {
     let bucket = SharedStore::bucket().await;
-    let (manifests, chunks) = (bucket.proxy().await, bucket.proxy().await);
+    let manifests = bucket.proxy().await;
+    let chunks = bucket.proxy().await;
     let hurried = |proxy: &FaultProxy| bucket.server_at(Some(&proxy.address), "700");
     let [a, b, reader] = start([hurried(&manifests), hurried(&chunks), bucket.server()]).await;
     let (mut attempts, more) = tokio::join!(

@@ -198,7 +198,8 @@ pub(crate) async fn put_and_get_return_the_same_etag(store: &Backend) {
 
 pub(crate) async fn a_copy_is_independent_of_its_source(store: &Backend) {
     for (name, size) in [("small", 10), ("none", 0), ("large", 9 * 1024 * 1024)] {
-        let (from, to) = (format!("a/{name}"), format!("b/c/{name}"));
+        let from = format!("a/{name}");
+        let to = format!("b/c/{name}");
         let whole: Bytes = (0..size).map(|n: u32| (n % 251) as u8).collect();
         store.put(&from, whole.clone()).await.unwrap();
         assert!(store.copy(&from, &to).await.unwrap(), "{name}");
@@ -429,7 +430,8 @@ pub(crate) async fn one_of_several_concurrent_replaces_succeeds(backend: &Backen
     let mut current = backend.create("race", bytes("start")).await.unwrap();
     for round in 0..backend.rounds {
         let writers = (0..backend.writers).map(|writer| {
-            let (store, etag) = (Arc::clone(&backend.store), current.clone());
+            let store = Arc::clone(&backend.store);
+            let etag = current.clone();
             tokio::spawn(async move {
                 answered(|| store.replace("race", format!("{round} {writer}").into(), &etag)).await
             })
@@ -458,7 +460,8 @@ pub(crate) async fn one_of_several_concurrent_creates_succeeds(backend: &Backend
     for round in 0..backend.rounds {
         let key = format!("first/{round}");
         let writers = (0..backend.writers).map(|writer| {
-            let (store, key) = (Arc::clone(&backend.store), key.clone());
+            let store = Arc::clone(&backend.store);
+            let key = key.clone();
             tokio::spawn(
                 async move { answered(|| store.create(&key, writer.to_string().into())).await },
             )
@@ -503,7 +506,8 @@ pub(crate) async fn a_recorded_probe_is_not_repeated(backend: &Backend) {
     assert!(first.was_probed && first.was_recorded);
     // After this time, the record's own time is too old to set a clock.
     tokio::time::sleep(Duration::from_millis(2_100)).await;
-    let (before, begun) = (store.counts(), monotonic());
+    let before = store.counts();
+    let begun = monotonic();
     let wrong = Clock::manual(1_000_000);
     let second = startup::open(&store, "here", OpenMode::ReuseProbe, &wrong)
         .await

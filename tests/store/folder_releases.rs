@@ -26,7 +26,8 @@ async fn record(folder: &Path) -> (StoreRecord, u8) {
 #[tokio::test]
 async fn a_folder_with_a_journal_is_refused_only_by_releases_that_would_miss_its_entries() {
     let parent = tempfile::tempdir().unwrap();
-    let (folder, moved) = (parent.path().join("store"), parent.path().join("moved"));
+    let folder = parent.path().join("store");
+    let moved = parent.path().join("moved");
     let mut server = ServerOptions::on_folder(&folder).start();
     let client = Client::with_basin_on(&server, "busy-basin").await;
     let names: Vec<_> = (0..32).map(|number| format!("s{number}")).collect();

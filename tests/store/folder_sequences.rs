@@ -102,10 +102,8 @@ async fn objects_that_were_deleted_or_replaced_do_not_come_back() {
 async fn a_batch_is_removed_when_its_process_ends_or_one_of_its_objects_is_deleted() {
     for ends in [true, false] {
         let folder = tempfile::tempdir().unwrap();
-        let (writer, other) = (
-            LocalStore::new(folder.path()),
-            LocalStore::new(folder.path()),
-        );
+        let writer = LocalStore::new(folder.path());
+        let other = LocalStore::new(folder.path());
         let last = create_until_batch(&writer, folder.path()).await;
         other.put("other", "x".into()).await.unwrap();
         assert!(is_in_batch(folder.path(), last));
@@ -143,7 +141,8 @@ fn copy_with_hard_links(from: &Path, to: &Path) {
 #[tokio::test]
 async fn a_folder_and_its_copy_with_hard_links_do_not_change_each_other() {
     for changes_copy in [false, true] {
-        let (original, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let original = tempfile::tempdir().unwrap();
+        let copy = tempfile::tempdir().unwrap();
         let store = LocalStore::new(original.path());
         let last = create_until_batch(&store, original.path()).await;
         copy_with_hard_links(original.path(), copy.path());
@@ -178,10 +177,8 @@ async fn each_number_has_one_winner_while_other_processes_start() {
         Err(Error::Conflict { .. }) => None,
         Err(error) => panic!("{error}"),
     };
-    let (owner, other) = (
-        LocalStore::new(folder.path()),
-        LocalStore::new(folder.path()),
-    );
+    let owner = LocalStore::new(folder.path());
+    let other = LocalStore::new(folder.path());
     let mut won = Vec::new();
     for number in 0..NUMBERS {
         let started = LocalStore::new(folder.path());

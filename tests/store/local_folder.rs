@@ -35,7 +35,8 @@ fn child_folder() -> Option<LocalStore> {
 
 /// Increments the number at `key` this many times, and returns the number of conflicts.
 async fn count_up(store: &dyn Store, key: &str, times: usize) -> usize {
-    let (mut done, mut conflicts) = (0, 0);
+    let mut done = 0;
+    let mut conflicts = 0;
     while done < times {
         let object = content(store, key).await;
         let number: usize = std::str::from_utf8(&object.bytes).unwrap().parse().unwrap();
@@ -319,7 +320,8 @@ async fn old_temporary_files_are_removed_by_the_first_write() {
         .await
         .unwrap();
     let temporary = folder.path().join(".leat/tmp");
-    let (old, young) = (temporary.join("old"), temporary.join("young"));
+    let old = temporary.join("old");
+    let young = temporary.join("young");
     std::fs::write(&young, "x").unwrap();
     let file = std::fs::File::create(&old).unwrap();
     file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000))

@@ -452,7 +452,8 @@ impl Call {
     /// The same, or the response if it is an error.
     pub async fn try_events(self) -> reqwest::Result<Result<Events, Answer>> {
         let response = self.header("accept", "text/event-stream").open().await?;
-        let (status, version) = (response.status().as_u16(), response.version());
+        let status = response.status().as_u16();
+        let version = response.version();
         let headers = response.headers().clone();
         if status != 200 {
             return Ok(Err(Answer {

@@ -116,7 +116,8 @@ impl FaultProxy {
         if fault == Fault::Hold {
             state.released.send_replace(false);
         }
-        let (method, part) = (method.to_owned(), part.to_owned());
+        let method = method.to_owned();
+        let part = part.to_owned();
         state.rules.push(Rule {
             method,
             part,
@@ -191,7 +192,8 @@ impl FaultProxy {
         // One connection to the server for each connection of a client, as without the proxy.
         let backend = Arc::new(tokio::sync::Mutex::new(None));
         let service = service_fn(move |request| {
-            let (proxy, backend) = (self.clone(), backend.clone());
+            let proxy = self.clone();
+            let backend = backend.clone();
             // A task of its own: a request that was sent reaches the server even if the client has gone.
             let answered = tokio::spawn(async move {
                 proxy.state().open += 1;

@@ -82,11 +82,9 @@ impl Frame {
     #[track_caller]
     pub fn acked(&self) -> std::ops::Range<u64> {
         let ack = AppendAck::decode(&self.message()[..]).expect("an ack");
-        let (start, end, tail) = (
-            ack.start.expect("start"),
-            ack.end.expect("end"),
-            ack.tail.expect("tail"),
-        );
+        let start = ack.start.expect("start");
+        let end = ack.end.expect("end");
+        let tail = ack.tail.expect("tail");
         assert!(
             tail.seq_num >= end.seq_num && end.timestamp >= start.timestamp,
             "{ack:?}"

@@ -88,10 +88,8 @@ fn fixed_parts(template: &str, path: &str) -> Option<usize> {
     } else {
         usize::MAX
     };
-    let (template, path): (Vec<_>, Vec<_>) = (
-        template.split('/').collect(),
-        path.splitn(parts_max, '/').collect(),
-    );
+    let template: Vec<_> = template.split('/').collect();
+    let path: Vec<_> = path.splitn(parts_max, '/').collect();
     let is_name = |part: &str| part.starts_with('{');
     let is_match = template.len() == path.len()
         && template
@@ -219,7 +217,8 @@ fn check_response(operation: &Value, answer: &Answer, problems: &mut Vec<String>
 
 /// Checks that the tables of the introduction contain an error code.
 fn check_code(status: u16, code: &str, problems: &mut Vec<String>) {
-    let (row, code) = (format!("| {status} |"), format!("`{code}`"));
+    let row = format!("| {status} |");
+    let code = format!("`{code}`");
     let introduction = document()["info"]["description"]
         .as_str()
         .expect("an introduction");

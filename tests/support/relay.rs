@@ -87,7 +87,8 @@ fn join(client: TcpStream, server: TcpStream) -> io::Result<Weak<Open>> {
         server,
         is_dead: AtomicBool::default(),
     });
-    let (there, back) = (open.clone(), open.clone());
+    let there = open.clone();
+    let back = open.clone();
     thread::spawn(move || copy(&there.client, &there.server, &there.is_dead));
     thread::spawn(move || copy(&back.server, &back.client, &back.is_dead));
     Ok(Arc::downgrade(&open))

@@ -179,7 +179,8 @@ impl Bucket {
         let mut found = self.objects.iter().filter(|(key, _)| {
             key.starts_with(text("prefix")) && (after.is_empty() || key.as_str() > after)
         });
-        let (mut contents, mut last) = (String::new(), "");
+        let mut contents = String::new();
+        let mut last = "";
         for (
             key,
             Object {
@@ -189,10 +190,8 @@ impl Bucket {
             },
         ) in found.by_ref().take(keys_max)
         {
-            let (size, modified) = (
-                body.len(),
-                modified.format(&Rfc3339).expect("a date of this century"),
-            );
+            let size = body.len();
+            let modified = modified.format(&Rfc3339).expect("a date of this century");
             let etag = etag.trim_matches('"');
             write!(
                 contents,
@@ -264,7 +263,8 @@ impl Bucket {
             .modified
             .format(&Rfc3339)
             .expect("a date of this century");
-        let (etag, _) = (copy.etag.clone(), self.objects.insert(key.to_owned(), copy));
+        let etag = copy.etag.clone();
+        let _ = self.objects.insert(key.to_owned(), copy);
         format!(
             "<CopyObjectResult><ETag>{etag}</ETag><LastModified>{modified}</LastModified></CopyObjectResult>"
         )

@@ -47,7 +47,9 @@ impl Source {
         let module = module
             .filter(|part| !matches!(*part, "mod" | "lib" | "main"))
             .map(str::to_owned);
-        let (mut all, mut tokens, mut test_files) = (Vec::new(), Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut tokens = Vec::new();
+        let mut test_files = Vec::new();
         flatten(
             text.parse()
                 .unwrap_or_else(|error| panic!("{path}: {error}")),
@@ -121,7 +123,9 @@ impl Source {
 
     /// Expands a use tree: `a::{b, c::d}` is `a::b` and `a::c::d`. Returns the tokens after it.
     fn expand<'a>(&self, tree: &'a [Token], found: &mut Vec<Named>) -> &'a [Token] {
-        let (mut prefixes, mut path, mut line) = (vec![Vec::new()], Vec::new(), 0);
+        let mut prefixes = vec![Vec::new()];
+        let mut path = Vec::new();
+        let mut line = 0;
         for (index, token) in tree.iter().enumerate() {
             let prefix = prefixes.last().cloned().unwrap_or_default();
             match token.text.as_str() {

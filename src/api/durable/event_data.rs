@@ -209,7 +209,8 @@ mod tests {
             let data = |event: String| {
                 event.lines().filter_map(|line| line.strip_prefix("data:")).collect::<Vec<_>>().join("\n")
             };
-            let (mut encoder, mut text) = (encoder("text/plain"), String::new());
+            let mut encoder = encoder("text/plain");
+            let mut text = String::new();
             for body in &bodies {
                 text += &data(encoder.event("", &[message(body)], Then::More));
                 encoder.advance(body);

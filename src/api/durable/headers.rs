@@ -203,7 +203,8 @@ mod tests {
     #[test]
     fn a_producer_needs_all_three_headers() {
         let id = (&PRODUCER_ID, "p");
-        let (epoch, seq) = ((&PRODUCER_EPOCH, "1"), (&PRODUCER_SEQ, "9007199254740991"));
+        let epoch = (&PRODUCER_EPOCH, "1");
+        let seq = (&PRODUCER_SEQ, "9007199254740991");
         assert_eq!(producer(&of(&[])), Ok(None));
         let whole = Producer::new("p", 1, INTEGER_MAX).expect("valid");
         assert_eq!(producer(&of(&[id, epoch, seq])), Ok(Some(whole)));

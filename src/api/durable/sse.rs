@@ -130,9 +130,13 @@ impl EventsRequest {
             ReadFrom::At(next) => last(next),
             ReadFrom::Tail => COMMENT,
         };
-        let (api, gateway, end) = (self.api.clone(), self.gateway, last.clone());
+        let api = self.api.clone();
+        let gateway = self.gateway;
+        let end = last.clone();
         outage::respond(&api, gateway, last, move || {
-            let (request, stream, end) = (self.clone(), stream.clone(), end.clone());
+            let request = self.clone();
+            let stream = stream.clone();
+            let end = end.clone();
             let memory = self.memory.clone();
             async move {
                 match request
@@ -262,7 +266,8 @@ impl Connection {
 
     /// The `data` event. If it is large, all clients that read it at the same time share its memory.
     fn data(&mut self, messages: &[SequencedRecord]) -> Result<Bytes> {
-        let (next, is_end) = (self.reader.next(), self.is_at_end()?);
+        let next = self.reader.next();
+        let is_end = self.is_at_end()?;
         let then = if is_end { Then::End } else { Then::More };
         let encode = || {
             Bytes::from(

@@ -95,10 +95,8 @@ fn expected_state(headers: &HeaderMap) -> Expected {
 }
 
 fn fork(headers: &HeaderMap) -> Result<Option<ForkOf>> {
-    let (at, beyond) = (
-        headers::fork_offset(headers)?,
-        headers::strict_integer(headers, &header_names::FORK_SUB_OFFSET)?,
-    );
+    let at = headers::fork_offset(headers)?;
+    let beyond = headers::strict_integer(headers, &header_names::FORK_SUB_OFFSET)?;
     let Some(source) = headers::text(headers, &header_names::FORKED_FROM)? else {
         return match (at, beyond) {
             (None, None) => Ok(None),
@@ -133,10 +131,8 @@ pub(crate) async fn append(
     mut request: Request,
 ) -> Result<Response> {
     let transfer = Transfer::Complete(api.options.body_limits(DURABLE_APPEND_BYTES_MAX));
-    let (forwarder, names) = (
-        api.options.forwarder.as_ref(),
-        (&stream.bucket, &stream.name),
-    );
+    let forwarder = api.options.forwarder.as_ref();
+    let names = (&stream.bucket, &stream.name);
     if let Some(response) =
         forward::forward(forwarder, &access, names, transfer, &mut request).await
     {

@@ -280,7 +280,8 @@ impl Access {
         {
             let filter =
                 feed_filter::parse(query).map_err(|why| HttpError::new(Code::Invalid, why))?;
-            let (filter, hidden) = (filter.unwrap_or_default(), self.stream_prefix());
+            let filter = filter.unwrap_or_default();
+            let hidden = self.stream_prefix();
             let service =
                 self.check_feed(operation, &container, &format!("{hidden}{}", filter.prefix))?;
             let view = View::OnlyFeed(Selection::new(filter, hidden));

@@ -91,7 +91,8 @@ fn gunzip(mut sent: &[u8], bytes_max: usize) -> io::Result<Vec<u8>> {
 
 /// Decompresses all frames, but at most one byte more than `bytes_max`.
 fn unzstd(sent: &[u8], bytes_max: usize) -> io::Result<Vec<u8>> {
-    let (mut rest, mut frames) = (sent, 0);
+    let mut rest = sent;
+    let mut frames = 0;
     // An invalid frame ends the search; the decoder then says what is wrong.
     while let Ok(bytes) = zstd::zstd_safe::find_frame_compressed_size(rest) {
         rest = rest.get(bytes..).unwrap_or_default();

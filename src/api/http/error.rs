@@ -210,10 +210,8 @@ mod tests {
 
     #[test]
     fn every_code_has_its_name_and_status_and_is_documented() {
-        let (document, page) = (
-            include_str!("../../../docs/openapi.yaml"),
-            include_str!("../../../docs/s2-api.md"),
-        );
+        let document = include_str!("../../../docs/openapi.yaml");
+        let page = include_str!("../../../docs/s2-api.md");
         let table = [
             (Code::BadHeader, "bad_header", 400),
             (Code::BadPath, "bad_path", 400),

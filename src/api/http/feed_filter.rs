@@ -12,7 +12,8 @@ pub(crate) fn has_prefix(query: &Query) -> bool {
 /// The filter in a query, if it has one, or what is wrong with it.
 pub(crate) fn parse(query: &Query) -> Result<Option<FeedFilter>, String> {
     let text = |name| query.text(name).map_err(|why| why.to_string());
-    let (prefix, types) = (text("prefix")?, text("types")?);
+    let prefix = text("prefix")?;
+    let types = text("types")?;
     if prefix.is_none() && types.is_none() {
         return Ok(None);
     }

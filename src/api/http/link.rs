@@ -162,10 +162,8 @@ mod tests {
 
     #[test]
     fn only_the_holder_of_the_token_can_make_a_link() {
-        let (key, other) = (
-            SigningKey::of_token(b"secret"),
-            SigningKey::of_token(b"other"),
-        );
+        let key = SigningKey::of_token(b"secret");
+        let other = SigningKey::of_token(b"other");
         let id = TokenId::try_from("t").expect("valid");
         let claims = claims(Some("order/7"), None);
         let text = sign(&key, Some(&id), &claims);

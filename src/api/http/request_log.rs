@@ -116,7 +116,8 @@ impl RequestLog {
             .map(move |mut response| {
                 response.headers_mut().insert(REQUEST_ID, id);
 
-                let (route, elapsed) = (route_label(matched.as_ref()), started.elapsed());
+                let route = route_label(matched.as_ref());
+                let elapsed = started.elapsed();
                 let code = response.status().as_u16();
                 let duration_ms = milliseconds(elapsed);
                 traces::record_status(&trace, code);

@@ -245,7 +245,8 @@ mod tests {
     }
 
     async fn load(versions: &'static [&'static str]) -> (RootToken, Clock, Arc<AtomicUsize>) {
-        let (clock, reads) = (Clock::manual(0), Arc::<AtomicUsize>::default());
+        let clock = Clock::manual(0);
+        let reads = Arc::<AtomicUsize>::default();
         (
             RootToken::load(Versions(versions, reads.clone()), clock.clone())
                 .await

@@ -128,7 +128,8 @@ mod tests {
     #[test]
     fn an_event_is_encoded_once_and_counted_once() {
         let budget = Budget::new(1_000_000);
-        let (events, follower) = (SharedEvents::new(&budget), budget.share());
+        let events = SharedEvents::new(&budget);
+        let follower = budget.share();
         let key = EventKey {
             incarnation: Incarnation::fresh(),
             epoch: 0,
@@ -141,7 +142,8 @@ mod tests {
             let held = follower.try_take(100_000).expect("free");
             events.get_or_encode(key, held, || Bytes::from(vec![7; 100_000]))
         };
-        let (first, second) = (get(key), get(key));
+        let first = get(key);
+        let second = get(key);
         assert_eq!(first.as_ptr(), second.as_ptr());
         assert_eq!((events.memory.held(), follower.held()), (100_000, 0));
         let other = get(EventKey {

@@ -216,7 +216,9 @@ impl Exchange {
 
     /// Submits an input as soon as there is memory for it and, if the stream is encrypted, it is, too.
     fn admit(&mut self, input: AppendInput) {
-        let (session, memory, bytes) = (self.session.clone(), self.memory.clone(), cost(&input));
+        let session = self.session.clone();
+        let memory = self.memory.clone();
+        let bytes = cost(&input);
         let mut waiting: Waiting = Box::pin(async move {
             let held = memory.take(bytes).await;
             Prepared {

@@ -165,11 +165,9 @@ impl Request {
                 ))
             })
         });
-        let (start, end, interval) = (
-            query.u32("start")?,
-            query.u32("end")?,
-            interval.transpose()?,
-        );
+        let start = query.u32("start")?;
+        let end = query.u32("end")?;
+        let interval = interval.transpose()?;
         let (Some(start), Some(end)) = (start, end) else {
             return Err(Error::invalid(format!(
                 "query parameters `start` and `end` are required for the set `{name}`, in seconds since 1970"
@@ -212,7 +210,8 @@ fn check_period(period: Range<u64>, now_secs: u64) -> Result<Range<u64>> {
         )));
     }
     if end - start > PERIOD_SECS_MAX {
-        let (days, days_max) = ((end - start).div_ceil(86_400), PERIOD_SECS_MAX / 86_400);
+        let days = (end - start).div_ceil(86_400);
+        let days_max = PERIOD_SECS_MAX / 86_400;
         return Err(Error::invalid(format!(
             "`start` and `end` must be at most {days_max} days apart, got {days} days"
         )));

@@ -79,7 +79,8 @@ impl ReadParams {
 
     /// Returns a read with a streamed response. It continues after the records that `resumed` has delivered.
     pub(crate) fn session(self, resumed: Option<EventId>) -> Result<ReadRequest> {
-        let (mut start, mut limits) = (self.start()?, self.limits);
+        let mut start = self.start()?;
+        let mut limits = self.limits;
         if let Some(EventId {
             seq_num,
             count,

@@ -67,13 +67,15 @@ impl EventsRequest {
         stream: StreamRef,
         read: ReadRequest,
     ) -> Response {
-        let (api, gateway) = (self.api.clone(), self.gateway);
+        let api = self.api.clone();
+        let gateway = self.gateway;
         outage::respond(
             &api,
             gateway,
             EventWriter::error(&error.into()),
             move || {
-                let (request, stream) = (self.clone(), stream.clone());
+                let request = self.clone();
+                let stream = stream.clone();
                 async move {
                     match request.service.read_session(&stream, read).await {
                         Ok(session) => Opened::Body(request.body(session)),
@@ -221,7 +223,8 @@ impl Frames {
             Some(bytes_max) => session.in_batches_of(bytes_max),
             None => session,
         };
-        let (incarnation, is_encrypted) = (session.incarnation(), session.is_encrypted());
+        let incarnation = session.incarnation();
+        let is_encrypted = session.is_encrypted();
         let is_filtered = session.is_filtered();
         let events = stream::unfold(session, |mut session| async move {
             let event = session.next().await?;

@@ -209,7 +209,8 @@ async fn read_stream(
         ..
     }: &Parts,
 ) -> Result<Response> {
-    let (gateway, memory) = (GatewayLimits::of(extensions), extensions.get());
+    let gateway = GatewayLimits::of(extensions);
+    let memory = extensions.get();
     if headers::body_kind(headers) == BodyKind::Session {
         let session =
             service
@@ -227,7 +228,9 @@ async fn read_stream(
         ResponseKind::Events => {
             let format = headers::format(headers)?;
             let resumed = headers::last_event_id(headers)?;
-            let (api, service, memory) = (api.clone(), service.clone(), memory.cloned());
+            let api = api.clone();
+            let service = service.clone();
+            let memory = memory.cloned();
             let events = EventsRequest {
                 api,
                 service,

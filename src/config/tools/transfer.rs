@@ -228,7 +228,8 @@ impl ExportArgs {
 
 impl ImportArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
-        let (scope, input) = (self.scope.check(checker), file(self.input));
+        let scope = self.scope.check(checker);
+        let input = file(self.input);
         if let Some(name) = scope
             .stream
             .as_ref()

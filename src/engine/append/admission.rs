@@ -54,7 +54,8 @@ impl Admission {
         now_ms: u64,
     ) -> Self {
         log.settle_trims(now_ms);
-        let (outcomes, failed_sessions) = (Vec::new(), HashSet::new());
+        let outcomes = Vec::new();
+        let failed_sessions = HashSet::new();
         Self {
             log,
             outcomes,
@@ -166,7 +167,8 @@ impl Admission {
             (Some(state), Some(conditions)) => (state, conditions),
             (None, Some(_)) | (Some(_), None) => return Err(Rejection::OtherKind),
         };
-        let (incarnation, tail) = (self.incarnation, self.log.next_seq_num);
+        let incarnation = self.incarnation;
+        let tail = self.log.next_seq_num;
         let is_for_another =
             |tags: &Vec<StateTag>| tags.iter().all(|tag| tag.incarnation != incarnation);
         let checked = if conditions.expected.as_ref().is_some_and(is_for_another) {
@@ -487,7 +489,8 @@ mod tests {
             let log = LogState { last_timestamp: last, last_arrival_ms: 1_500, ..LogState::default() };
             let timestamping = Timestamping { mode: TimestampingMode::ClientPrefer, uncapped };
             let admission = admit_all(&log, timestamping, &inputs, now);
-            let (mut next, mut floor) = (0, last);
+            let mut next = 0;
+            let mut floor = last;
             for (input, outcome) in inputs.iter().zip(&admission.outcomes) {
                 match outcome {
                     Ok(a) => {

@@ -68,10 +68,8 @@ async fn load_newest(shared: &Shared, manifest: &Manifest, from: u64) -> Vec<Run
         ..RunLoader::new(shared, manifest, Direction::Backwards)
     };
     let deadline = Deadline::after(shared.options.write_timeout / 4);
-    let (mut rest, mut all) = (
-        from.max(manifest.first_held())..manifest.log.next_seq_num,
-        Vec::new(),
-    );
+    let mut rest = from.max(manifest.first_held())..manifest.log.next_seq_num;
+    let mut all = Vec::new();
     while !rest.is_empty() && all.len() < NEWEST_LOADS_MAX {
         let Ok(loaded) = in_time(deadline, loader.load(std::slice::from_ref(&rest))).await else {
             break;
@@ -87,10 +85,8 @@ async fn load_newest(shared: &Shared, manifest: &Manifest, from: u64) -> Vec<Run
 
 /// The events of these records, which end at the tail.
 fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> NewestEvents<'a> {
-    let (index, tail) = (
-        base.header.event_index().map(|index| index.id),
-        base.log.next_seq_num,
-    );
+    let index = base.header.event_index().map(|index| index.id);
+    let tail = base.log.next_seq_num;
     let runs = || newest.iter().flat_map(|loaded| &loaded.runs);
     let from = runs()
         .last()
@@ -166,7 +162,8 @@ pub(super) fn outcomes(
 ) -> Vec<Result<AppendAck>> {
     let outcome = |outcome| match (outcome, committed) {
         (Ok(Admitted { start, end, .. }), Some(manifest)) => {
-            let (tail, incarnation) = (manifest.tail_position(), manifest.header.incarnation);
+            let tail = manifest.tail_position();
+            let incarnation = manifest.header.incarnation;
             Ok(AppendAck {
                 start,
                 end,

@@ -42,7 +42,8 @@ impl Committer<'_> {
         group: &mut BatchGroup,
         route: &Route,
     ) -> Result<Attempt> {
-        let (versions, shared) = (self.versions, &self.versions.shared);
+        let versions = self.versions;
+        let shared = &self.versions.shared;
         let deadline = group.deadline();
         let lock = versions.lock(deadline).await?;
         let mut missing = None;

@@ -311,7 +311,8 @@ mod tests {
 
     #[test]
     fn an_expected_state_belongs_to_one_incarnation() {
-        let (incarnation, other) = (Incarnation::fresh(), Incarnation::fresh());
+        let incarnation = Incarnation::fresh();
+        let other = Incarnation::fresh();
         let context = Context { incarnation, ..AT };
         let tag = |incarnation: Incarnation, tail| StateTag {
             incarnation,

@@ -295,7 +295,8 @@ impl BatchGroup {
 
     /// Answers the callers whose batches another process has committed.
     pub(super) fn decide(&mut self, outcomes: Vec<BatchOutcome>, manifest: &Manifest) {
-        let (tail, incarnation) = (manifest.tail_position(), manifest.header.incarnation);
+        let tail = manifest.tail_position();
+        let incarnation = manifest.header.incarnation;
         let own = self.batches.split_off(self.taken_batches());
         for (batch, outcome) in own.into_iter().zip(outcomes) {
             match outcome {
@@ -354,7 +355,8 @@ mod tests {
     #[test]
     fn only_submissions_that_are_still_open_are_committed() {
         let engine = Engine::new(memory(), Clock::system(), Options::default());
-        let (container, incarnation) = (Incarnation::fresh(), Incarnation::fresh());
+        let container = Incarnation::fresh();
+        let incarnation = Incarnation::fresh();
         let name = StreamName::try_from("s").expect("valid");
         let identity = Identity {
             kind: StreamKind::S2,

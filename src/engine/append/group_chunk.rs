@@ -43,10 +43,12 @@ impl GroupChunk {
         batches: impl Iterator<Item = (&'a QueuedBatch, Option<&'a [u64]>)>,
     ) {
         self.discard(shared, None);
-        let (hash, context) = (base.hash, UploadContext::new(base, shared.clock.now_ms()));
+        let hash = base.hash;
+        let context = UploadContext::new(base, shared.clock.now_ms());
         let mut writer = ChunkWriter::new(context.incarnation);
         writer.begin_commit(arrival_ms);
-        let (mut all, mut first_records) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut first_records = Vec::new();
         for (batch, timestamps) in batches {
             first_records.push(timestamps.is_some().then_some(all.len()));
             for (record, timestamp) in batch
@@ -59,7 +61,8 @@ impl GroupChunk {
                 all.push(*timestamp);
             }
         }
-        let (own, encoded) = (shared.clone(), writer.finish());
+        let own = shared.clone();
+        let encoded = writer.finish();
         let uploading = start(shared, async move {
             let (id, target) = put_chunk(&own, &hash, context, &encoded).await?;
             Ok(Arc::new(Uploaded {
@@ -136,7 +139,8 @@ impl Uploaded {
         if !self.context.permits(base, now_ms) {
             return None;
         }
-        let (mut first, mut count) = (None, 0);
+        let mut first = None;
+        let mut count = 0;
         let timestamp_floor = base.log.last_timestamp;
         for (index, admitted) in admission.accepted() {
             let at = (*self.first_records.get(index)?)?;

@@ -25,7 +25,8 @@ pub(super) struct NextVersion<'a> {
 impl NextVersion<'_> {
     /// Builds it, and uploads every object that it names.
     pub(super) async fn build(mut self) -> Result<Draft> {
-        let (versions, shared) = (self.versions, &self.versions.shared);
+        let versions = self.versions;
+        let shared = &self.versions.shared;
         let mut next = versions.draft(self.base);
         // An earlier attempt may have failed before its commit.
         self.roller.keep_applied(shared, self.base);
@@ -67,7 +68,9 @@ impl NextVersion<'_> {
 
     /// Uploads the accepted batches as one chunk, and the inline tail before them at the same time.
     async fn upload_beside_tail(&mut self, next: &mut Manifest) -> Result<Ref> {
-        let (shared, base, admission) = (&self.versions.shared, self.base, self.admission);
+        let shared = &self.versions.shared;
+        let base = self.base;
+        let admission = self.admission;
         let BatchGroup {
             batches,
             chunk,

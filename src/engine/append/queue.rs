@@ -70,7 +70,8 @@ impl Session {
     pub fn begin(incarnation: Incarnation) -> Arc<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let id = SessionId(NEXT_ID.fetch_add(1, Ordering::Relaxed));
-        let (is_closed, has_ended) = (AtomicBool::new(false), AtomicBool::new(false));
+        let is_closed = AtomicBool::new(false);
+        let has_ended = AtomicBool::new(false);
         Arc::new(Self {
             id,
             incarnation,

@@ -95,10 +95,8 @@ impl Roller {
         let shared = &versions.shared;
         (self.is_tail_ahead, self.is_page_ahead) = (self.tail.is_none(), self.page.is_none());
         let limits = shared.options.manifest_limits;
-        let (bytes, commits) = (
-            versions.tail_bytes(&manifest.tail),
-            manifest.tail.0.len().max(1),
-        );
+        let bytes = versions.tail_bytes(&manifest.tail);
+        let commits = manifest.tail.0.len().max(1);
         let room = (bytes / commits * COMMITS_DURING_UPLOAD).max(limits.inline_bytes_max / 8);
         let fits = |room| bytes + room < limits.inline_bytes_max;
         let is_quick = || {
@@ -260,7 +258,8 @@ impl Roller {
 
     /// Removes uploads that are made of the version that was not committed. Nothing names them yet.
     fn discard_ahead(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
-        let (own, hash) = (shared.clone(), manifest.hash);
+        let own = shared.clone();
+        let hash = manifest.hash;
         let tail = self.tail.take_if(|_| self.is_tail_ahead);
         let page = self.page.take_if(|_| self.is_page_ahead);
         (self.is_tail_ahead, self.is_page_ahead) = (false, false);
@@ -350,9 +349,11 @@ struct TailRoll {
 
 impl TailRoll {
     fn start(shared: &Arc<Shared>, manifest: &Manifest) -> Uploading<Self> {
-        let (own, hash) = (shared.clone(), manifest.hash);
+        let own = shared.clone();
+        let hash = manifest.hash;
         let context = UploadContext::new(manifest, shared.clock.now_ms());
-        let (tail, base_seq) = (manifest.tail.clone(), manifest.tail_base());
+        let tail = manifest.tail.clone();
+        let base_seq = manifest.tail_base();
         start(shared, async move {
             let mut writer = ChunkWriter::new(context.incarnation);
             let mut timestamp_floor = None;
@@ -429,7 +430,8 @@ impl PageRoll {
         if moved.is_empty() {
             return None;
         }
-        let (own, hash) = (shared.clone(), manifest.hash);
+        let own = shared.clone();
+        let hash = manifest.hash;
         let context = UploadContext::new(manifest, shared.clock.now_ms());
         let mut replaced = open.map(|(page, _)| page);
         Some(start(shared, async move {

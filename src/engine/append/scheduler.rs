@@ -157,8 +157,9 @@ impl Scheduler {
 
     /// Writes the entries of a journal. Before each, it runs the writers that wait for it. Ends when none is left.
     async fn run_with_entries(self: Arc<Self>, journal: Arc<JournalWriter>, arrived: Arc<Notify>) {
-        let (id, entries, mut committing) =
-            (journal.log.id, journal.entries(), FuturesUnordered::new());
+        let id = journal.log.id;
+        let entries = journal.entries();
+        let mut committing = FuturesUnordered::new();
         let start = |committing: &mut FuturesUnordered<_>| {
             committing.extend(
                 self.take_waiting(id)
@@ -361,10 +362,8 @@ mod tests {
                 ..Options::default()
             },
         );
-        let (failing, other) = (
-            stream_in_journal(&engine, "a").await,
-            stream_in_journal(&engine, "b").await,
-        );
+        let failing = stream_in_journal(&engine, "a").await;
+        let other = stream_in_journal(&engine, "b").await;
         let journal = other.versions().own_journal().unwrap();
 
         let lost = failing

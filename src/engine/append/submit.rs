@@ -14,7 +14,8 @@ use crate::types::limits::COMBINED_BATCHES_MAX;
 /// Puts a group into the inbox, and waits until a commit has decided about it. Batches that were rejected remain in the group:
 /// the caller checks them again, on the version that rejected them or a newer one.
 pub(super) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup) -> Result<()> {
-    let (versions, shared) = (committer.versions, &committer.versions.shared);
+    let versions = committer.versions;
+    let shared = &committer.versions.shared;
     if group.deadline().has_passed() {
         return Err(Error::Overloaded(
             "other writers came first until the deadline",
@@ -135,10 +136,8 @@ async fn list(committer: &mut Committer<'_>, group: &BatchGroup) -> Vec<ListedSu
         return Vec::new();
     };
     // The tail is uploaded beside the listing if it will be too long. The submissions are about as large as the last commit.
-    let (tail, inline_max) = (
-        &known.doc.tail,
-        versions.shared.options.manifest_limits.inline_bytes_max,
-    );
+    let tail = &known.doc.tail;
+    let inline_max = versions.shared.options.manifest_limits.inline_bytes_max;
     let expected = tail
         .0
         .last()

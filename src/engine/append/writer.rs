@@ -81,7 +81,9 @@ impl Writer {
         let Some(mut group) = self.next_group().await else {
             return self.end_if_idle().map(Ready::Now);
         };
-        let (batches, bytes, began) = (group.len(), group.bytes(), monotonic());
+        let batches = group.len();
+        let bytes = group.bytes();
+        let began = monotonic();
         if let Err(error) = self.commit(&mut group).await {
             group.answer(std::iter::repeat(Err(error)));
         }
@@ -172,14 +174,16 @@ impl Writer {
             memory,
             prepared,
         } = self;
-        let (versions, queue) = (lease.stream.versions(), lease.stream.queue());
+        let versions = lease.stream.versions();
+        let queue = lease.stream.queue();
         let mut committer = Committer {
             versions,
             queue,
             memory,
             prepared,
         };
-        let (mut route, mut conflicts) = (yield_to_others(&mut committer, group).await, 0);
+        let mut route = yield_to_others(&mut committer, group).await;
+        let mut conflicts = 0;
         loop {
             if let Route::Combine(_) = route {
                 Box::pin(combine(&mut committer, group)).await;
@@ -200,11 +204,9 @@ impl Writer {
     /// Waits until as many batches are queued as the commit had that has just ended, at most the flush interval or the duration of
     /// that commit.
     async fn wait_for_more(&mut self, batches: usize, began: Instant) {
-        let (versions, queue, ended) = (
-            self.lease.stream.versions(),
-            self.lease.stream.queue(),
-            monotonic(),
-        );
+        let versions = self.lease.stream.versions();
+        let queue = self.lease.stream.queue();
+        let ended = monotonic();
         let class = versions
             .known()
             .map(|known| known.doc.config.storage_class)
@@ -227,7 +229,8 @@ async fn yield_to_others(committer: &mut Committer<'_>, group: &BatchGroup) -> R
         Some(Hint::Pause(time)) => tokio::time::sleep(time).await,
         None => {}
     }
-    let (versions, has_several) = (committer.versions, committer.has_several(group));
+    let versions = committer.versions;
+    let has_several = committer.has_several(group);
     let WriterMemory {
         contention,
         alternation,

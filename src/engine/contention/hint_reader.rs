@@ -68,7 +68,8 @@ impl HintReader {
         }
         if self.reading.is_none() && is_older(self.read_at, READ_EVERY) {
             self.read_at = Some(now);
-            let (own, last) = (shared.clone(), self.seen.clone());
+            let own = shared.clone();
+            let last = self.seen.clone();
             let key = key::hint(&shared.places.inbox(manifest));
             self.reading = Some(
                 shared

@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn a_process_that_continues_takes_the_submissions_of_all_others() {
-        let (mut leader, other) = (Contention::default(), Contention::default());
+        let mut leader = Contention::default();
+        let other = Contention::default();
         let after = inbox(1, true);
         leader.committed(&Inbox::default(), &after);
         let of =

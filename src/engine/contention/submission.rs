@@ -59,7 +59,8 @@ impl<'a> Submission<'a> {
             pending.epoch,
             pending.id,
         );
-        let (store, own_key) = (versions.shared.store.clone(), key.clone());
+        let store = versions.shared.store.clone();
+        let own_key = key.clone();
         let upload = start(&versions.shared, async move {
             in_time(deadline, async { Ok(store.put(&own_key, batches).await?) })
                 .await
@@ -87,7 +88,8 @@ impl<'a> Submission<'a> {
 
     /// Polls the manifest until it has the outcome, or until this process should commit. Every error is indefinite.
     pub(crate) async fn wait(&mut self, contention: &mut Contention) -> Result<Waited> {
-        let (versions, deadline) = (self.versions, self.deadline);
+        let versions = self.versions;
+        let deadline = self.deadline;
         loop {
             let known = versions.known_live().ok();
             let Some(version) =

@@ -34,7 +34,8 @@ impl JournalChanges {
         let log = engine.shared.journals.log(id);
         log.catch_up_for_read(from, Ticket::take()).await?;
         // Before the streams, because the journal may grow meanwhile.
-        let (has_ended, end) = (log.has_ended(), log.next());
+        let has_ended = log.has_ended();
+        let end = log.next();
         Ok(Self {
             id,
             streams: log.newest_from(from),
@@ -50,20 +51,17 @@ impl JournalChanges {
         engine: &Engine,
         mut from: u64,
     ) -> HashMap<StreamHash, u64> {
-        let (log, streams) = (
-            engine.shared.journals.log(self.id),
-            self.streams.len() as u64,
-        );
-        let (mut arrivals, mut at_once, mut bytes_left) = (
-            HashMap::new(),
-            *ENTRIES_AT_ONCE.start(),
-            streams * BYTES_PER_STREAM,
-        );
+        let log = engine.shared.journals.log(self.id);
+        let streams = self.streams.len() as u64;
+        let mut arrivals = HashMap::new();
+        let mut at_once = *ENTRIES_AT_ONCE.start();
+        let mut bytes_left = streams * BYTES_PER_STREAM;
         if self.end.saturating_sub(from) > (2 * streams).max(at_once) {
             return arrivals;
         }
         while from < self.end && bytes_left > 0 {
-            let (numbers, mut bytes) = (from..self.end.min(from + at_once), 0);
+            let numbers = from..self.end.min(from + at_once);
+            let mut bytes = 0;
             from = numbers.end;
             for entry in join_all(numbers.map(|number| log.entry(number))).await {
                 let Ok(Some(Entry { content, .. })) = entry else {

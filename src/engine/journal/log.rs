@@ -240,9 +240,11 @@ impl Log {
         if is_done() {
             return Ok(());
         }
-        let (sent, before_index) = (Ticket::take(), self.known().begin_reading(self.now_ms()));
+        let sent = Ticket::take();
+        let before_index = self.known().begin_reading(self.now_ms());
         // Usually there are none or few new entries.
-        let (mut found, mut at_once) = (0, 1);
+        let mut found = 0;
+        let mut at_once = 1;
         let mut has_loaded_index = false;
         while !self.has_ended() {
             if !has_loaded_index && found >= before_index {

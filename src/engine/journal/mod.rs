@@ -152,7 +152,8 @@ impl Journals {
             objects,
         };
         let logs = RecentLogs::new(options.cache_bytes_max / 4);
-        let (write_timeout, options) = (options.write_timeout, options.journal.clone());
+        let write_timeout = options.write_timeout;
+        let options = options.journal.clone();
         let (main, express, has_opened, writers) = Default::default();
         Self {
             shared,
@@ -263,7 +264,8 @@ impl Journals {
     /// The journal of a lane, for streams that are to be attached. Opens one in the background if there is none.
     pub(super) fn writer(self: &Arc<Self>, lane: Lane) -> Option<Arc<JournalWriter>> {
         let mut lanes = self.lanes(lane.place);
-        let (is_closed, slot) = (lanes.is_closed, lanes.slot(lane));
+        let is_closed = lanes.is_closed;
+        let slot = lanes.slot(lane);
         if let Some(writer) = &slot.writer {
             let (age, bytes) = writer.age_and_bytes();
             let is_long = lane.place == Place::Main && writer.log.next() >= ENTRIES_MAX;

@@ -101,7 +101,8 @@ impl Probes {
 
     /// Reads up to the first missing entry. One that is being written may be there already, so the next is requested with it.
     async fn probe(&self, sent: Ticket) -> Option<()> {
-        let (first, log) = (self.log.next(), self.log.clone());
+        let first = self.log.next();
+        let log = self.log.clone();
         let is_being_written = self.state.lock().entry == Some(first);
         let request =
             async move { timeout(log.latency().hedge_after(), log.request(first + 1)).await };

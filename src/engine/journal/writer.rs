@@ -575,7 +575,8 @@ mod tests {
         let deadline = Deadline::after(Duration::from_secs(60));
         for _ in 0..200 {
             let (writer, resources) = open(deadline).await;
-            let (id, log) = (writer.log.id, writer.log.clone());
+            let id = writer.log.id;
+            let log = writer.log.clone();
             // The check of many streams takes time, in which the release of the first one can arrive.
             let basin = Incarnation::fresh();
             let hashes: Vec<_> = (0..300)
@@ -599,7 +600,8 @@ mod tests {
                     log.catch_up().await.unwrap();
                 }
             };
-            let (append, read) = (tokio::spawn(append), tokio::spawn(read));
+            let append = tokio::spawn(append);
+            let read = tokio::spawn(read);
             Log::new(id, resources.clone())
                 .release(&hash, 0, deadline)
                 .await

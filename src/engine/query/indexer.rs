@@ -93,14 +93,16 @@ impl Indexer {
         let Some(index) = version.doc.header.event_index() else {
             return;
         };
-        let (mut completing, now_ms) = (shared.indexer.completing.lock(), shared.clock.local_ms());
+        let mut completing = shared.indexer.completing.lock();
+        let now_ms = shared.clock.local_ms();
         completing.retain(|_, next_ms| *next_ms > now_ms);
         let Entry::Vacant(idle) = completing.entry(index.id) else {
             return;
         };
         idle.insert(u64::MAX);
         drop(completing);
-        let (own, version) = (shared.clone(), version.clone());
+        let own = shared.clone();
+        let version = version.clone();
         shared.tasks.spawn(async move {
             let has_failed = run(&own, complete(&own, &version.doc, from))
                 .await
@@ -133,14 +135,12 @@ async fn build_newest(shared: Arc<Shared>, index: EventIndex) {
         age,
     }) = next_backlog(&shared.indexer, index, built)
     {
-        let (segments, tail) = (
-            Segments {
-                shared: &shared,
-                manifest: &version.doc,
-                index,
-            },
-            version.doc.log.next_seq_num,
-        );
+        let segments = Segments {
+            shared: &shared,
+            manifest: &version.doc,
+            index,
+        };
+        let tail = version.doc.log.next_seq_num;
         let mut builder = Builder::new(segments, SegmentSet::new(index), age, shared.deadline());
         run(&shared, builder.build_newest(built_to)).await;
         if index.span(index.whole_level + 1, built_to).end <= tail {
@@ -175,10 +175,8 @@ async fn complete(shared: &Arc<Shared>, manifest: &Manifest, from: u64) -> Resul
     else {
         return Ok(true);
     };
-    let (age, deadline) = (
-        Stopwatch::start(&shared.clock),
-        Deadline::after(shared.options.write_timeout / 2),
-    );
+    let age = Stopwatch::start(&shared.clock);
+    let deadline = Deadline::after(shared.options.write_timeout / 2);
     // The version may be old. Nothing would remove the segments of a stream that was deleted and swept.
     let stored = load::<Manifest>(&*shared.store, identity).await?;
     if stored

@@ -322,7 +322,8 @@ impl Search<'_> {
         let spans = (LOOKUPS_PER_STEP / terms.max(1)).clamp(1, SPANS_AT_ONCE);
         let outcomes = join_all(parts.iter().take(spans).map(look_up)).await;
         let first: Vec<_> = parts.drain(..outcomes.len()).collect();
-        let (mut known, mut failure) = (Vec::new(), None);
+        let mut known = Vec::new();
+        let mut failure = None;
         for (part, outcome) in first.into_iter().zip(outcomes) {
             let (&Candidates::In { span, .. }, Some(outcome)) = (&part.candidates, outcome) else {
                 known.push(part);
@@ -388,7 +389,9 @@ impl Search<'_> {
         let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
             return Ok(());
         };
-        let (shared, manifest, within) = (&**self.shared, &self.version.doc, first.start..last.end);
+        let shared = &**self.shared;
+        let manifest = &self.version.doc;
+        let within = first.start..last.end;
         let loaded = RunLoader {
             missing: self.missing,
             ..RunLoader::new(shared, manifest, self.direction)
@@ -411,7 +414,8 @@ impl Search<'_> {
         found: &mut Found,
         limit: Limit,
     ) -> Result<()> {
-        let (manifest, mut matches) = (&self.version.doc, Vec::new());
+        let manifest = &self.version.doc;
+        let mut matches = Vec::new();
         let range = run.positions.start.max(within.start)..run.positions.end.min(within.end);
         let mut wanted = wanted
             .get(wanted.partition_point(|wanted| wanted.end <= range.start)..)
@@ -508,7 +512,8 @@ async fn candidates_in(
         Ok::<_, NotLoaded>((of_term, always))
     };
     let of_item = async |Hashes { all, any }: &Hashes| {
-        let (mut common, mut always) = (None::<RoaringBitmap>, RoaringBitmap::new());
+        let mut common = None::<RoaringBitmap>;
+        let mut always = RoaringBitmap::new();
         for hash in all {
             let found;
             (found, always) = positions(*hash).await?;
@@ -522,10 +527,8 @@ async fn candidates_in(
             }
             common = Some(found);
         }
-        let (mut united, lookups) = (
-            RoaringBitmap::new(),
-            any.iter().copied().map(positions).collect::<Vec<_>>(),
-        );
+        let mut united = RoaringBitmap::new();
+        let lookups = any.iter().copied().map(positions).collect::<Vec<_>>();
         let mut lookups = stream::iter(lookups).buffer_unordered(TERMS_AT_ONCE);
         while let Some((found, of_segment)) = lookups.try_next().await? {
             (united, always) = (united | found, of_segment);

@@ -233,7 +233,8 @@ impl<'a> Segments<'a> {
 
     /// Loads a segment, from memory or from the store.
     async fn load(&self, id: SegmentId) -> std::result::Result<StoredSegment, NotLoaded> {
-        let (cache, object_id) = (&self.shared.objects, self.object_id(id));
+        let cache = &self.shared.objects;
+        let object_id = self.object_id(id);
         let load = async {
             let absent_ms = cache.absent_ms(object_id);
             if absent_ms
@@ -280,7 +281,8 @@ impl<'a> Segments<'a> {
         &self,
         id: SegmentId,
     ) -> std::result::Result<(StoredSegment, Option<Filter>), NotLoaded> {
-        let (key, index) = (self.keys().key(id), self.index);
+        let key = self.keys().key(id);
+        let index = self.index;
         let Some(bytes) = self.get(&key).await? else {
             counter!(INDEX_SEGMENTS, "outcome" => "absent").increment(1);
             return Err(NotLoaded::Absent);
@@ -340,7 +342,8 @@ impl<'a> Segments<'a> {
 
     /// Writes a whole segment or a directory. This process uses it at once, unless it is a shard.
     async fn put_under_key(&self, id: SegmentId, bytes: Bytes) -> Result<StoredSegment> {
-        let (index, stored) = (self.index, bytes.clone());
+        let index = self.index;
+        let stored = bytes.clone();
         let decoded = cpu::run(bytes.len(), move || {
             StoredSegment::decode(&bytes, index, id)
         })
@@ -368,7 +371,8 @@ impl<'a> Segments<'a> {
 
     /// Lists all segments.
     pub(crate) async fn list_all(&self) -> Result<(SegmentSet, Vec<Listed>)> {
-        let (mut set, mut listed) = (SegmentSet::new(self.index), Vec::new());
+        let mut set = SegmentSet::new(self.index);
+        let mut listed = Vec::new();
         self.list_into(&mut set, (self.keys().prefix, None), |page| {
             listed.extend(page)
         })
@@ -378,7 +382,9 @@ impl<'a> Segments<'a> {
 
     /// Lists the segments that can be part of the cover from `first` to the tail, or that are needed to build it.
     pub(super) async fn list_from(&self, first: Span) -> Result<SegmentSet> {
-        let (mut set, keys, index) = (SegmentSet::new(self.index), self.keys(), self.index);
+        let mut set = SegmentSet::new(self.index);
+        let keys = self.keys();
+        let index = self.index;
         let large = index.span(index.whole_level, first.start);
         let small = index.span(
             0,
@@ -399,14 +405,12 @@ impl<'a> Segments<'a> {
         (prefix, start_after): (String, Option<String>),
         mut each: impl FnMut(Vec<Listed>),
     ) -> Result<()> {
-        let (keys, mut pages) = (
-            self.keys(),
-            Pages::new(ListQuery {
-                prefix,
-                start_after,
-                limit: LIST_PAGE_NAMES_MAX,
-            }),
-        );
+        let keys = self.keys();
+        let mut pages = Pages::new(ListQuery {
+            prefix,
+            start_after,
+            limit: LIST_PAGE_NAMES_MAX,
+        });
         while let Some(page) = pages.next(&*self.shared.store).await? {
             for listed in &page {
                 let Some(id) = keys.parse(&listed.key) else {

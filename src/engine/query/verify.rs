@@ -44,7 +44,8 @@ impl Sum {
 
 /// Reads all segments and all records.
 pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> {
-    let (keys, manifest) = (segments.keys(), segments.manifest);
+    let keys = segments.keys();
+    let manifest = segments.manifest;
     let held = manifest.first_held()..manifest.log.next_seq_num;
     let listed = segments
         .list_all()
@@ -57,7 +58,8 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
     let mut expected: BTreeMap<_, _> = listed.map(|id| (id, Sum::default())).collect();
     add_records(segments, &mut expected).await?;
     let check = |(id, expected): (SegmentId, Sum)| {
-        let (key, first_held) = (keys.key(id), held.start);
+        let key = keys.key(id);
+        let first_held = held.start;
         async move {
             // The sweeper may have removed it.
             let Some(bytes) = segments.get(&key).await? else {

@@ -28,7 +28,8 @@ pub(super) struct Bounds {
 
 impl Default for Bounds {
     fn default() -> Self {
-        let (metered_bytes_max, amount) = (BATCH_METERED_BYTES_MAX, Amount::BATCH);
+        let metered_bytes_max = BATCH_METERED_BYTES_MAX;
+        let amount = Amount::BATCH;
         Self {
             seq_num: 0,
             arrival_ms: 0,

@@ -28,7 +28,8 @@ pub(crate) fn wanted_blocks(
     amount: Amount,
 ) -> Vec<(usize, Block)> {
     // The first block does not count, because the range may begin at its end.
-    let (mut wanted, mut counted) = (Vec::new(), Amount::default());
+    let mut wanted = Vec::new();
+    let mut counted = Amount::default();
     for (index, block) in footer.blocks_of(records) {
         if block.last_timestamp < timestamp {
             continue;
@@ -166,7 +167,8 @@ impl<'a> ChunkReader<'a> {
         let (Some((index, first)), Some((_, last))) = (missing.first(), missing.last()) else {
             return runs.into_iter().flatten().collect();
         };
-        let (from, end) = (first.at, last.at + last.len);
+        let from = first.at;
+        let end = last.at + last.len;
         let mut fetched = None;
         let load = async {
             let object = fetched.insert(self.get(from..end).await).clone()?;

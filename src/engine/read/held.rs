@@ -43,11 +43,11 @@ pub(crate) async fn read_held(
     }: Wanted,
     missing: Option<ObjectId>,
 ) -> Result<Vec<Arrived>> {
-    let (records, bounds) = (
-        Records::of(versions),
-        Bounds::from_seq_num(from, until_ms, missing).loading(amount),
-    );
-    let (mut held, mut next, mut planned) = (Vec::new(), from, Amount::default());
+    let records = Records::of(versions);
+    let bounds = Bounds::from_seq_num(from, until_ms, missing).loading(amount);
+    let mut held = Vec::new();
+    let mut next = from;
+    let mut planned = Amount::default();
     let mut refs = records.locate(manifest, &bounds, 1).await?;
     refs.truncate(refs.partition_point(|r| r.last_arrival_ms <= until_ms) + 1);
     let mut fetches = Vec::new();

@@ -414,7 +414,8 @@ impl<'v> Records<'v> {
         let blocks = wanted_blocks(&footer, from..end.min(last + 1), timestamp, bounds.amount);
         let runs = chunk.blocks(&blocks).await;
         let seq_num_of = |index: u64| r.base_seq + (index.clamp(first, end) - first);
-        let (mut records, mut read_to) = (Vec::new(), end);
+        let mut records = Vec::new();
+        let mut read_to = end;
         for ((_, block), run) in blocks.iter().zip(runs) {
             let decoded = run.and_then(|run| {
                 decode_block(&run, block).map_err(|e| storage::Error::damaged(&chunk.key, e).into())

@@ -51,7 +51,8 @@ impl Run {
         range: &Range<u64>,
         mut each: impl FnMut(u64, RawRecord<'a>),
     ) -> Result<()> {
-        let (mut rest, mut timestamp) = (&*self.bytes, 0);
+        let mut rest = &*self.bytes;
+        let mut timestamp = 0;
         let damaged = || {
             storage::Error::damaged(
                 key::manifest(&manifest.hash),
@@ -183,7 +184,8 @@ impl<'a> RunLoader<'a> {
         &self,
         wanted: &[Range<u64>],
     ) -> Result<(Vec<SequencedRecord>, u64)> {
-        let (loaded, mut records) = (self.load(wanted).await?, Vec::new());
+        let loaded = self.load(wanted).await?;
+        let mut records = Vec::new();
         for run in &loaded.runs {
             run.for_each(self.manifest, &run.positions, |at, record| {
                 records.extend((count_within(wanted, at..at + 1) > 0).then(|| record.copy(at)));
@@ -232,10 +234,8 @@ impl<'a> RunLoader<'a> {
                     .collect(),
             )
         };
-        let (mut refs, mut is_all) = (
-            select(&mut self.manifest.levels.iter().rev().flatten()),
-            true,
-        );
+        let mut refs = select(&mut self.manifest.levels.iter().rev().flatten());
+        let mut is_all = true;
         loop {
             is_all &= refs.len() <= FETCHES_AT_ONCE;
             refs.truncate(FETCHES_AT_ONCE);
@@ -296,7 +296,9 @@ impl<'a> RunLoader<'a> {
             footer.map_err(|error| self.error(r.base_seq..r.end_seq(), error))
         }))?;
 
-        let (mut fetches, mut bytes, mut has_all_blocks) = (Vec::<Fetch<'_>>::new(), 0, true);
+        let mut fetches = Vec::<Fetch<'_>>::new();
+        let mut bytes = 0;
+        let mut has_all_blocks = true;
         'chunks: for ((chunk, r), footer) in chunks.iter().zip(&refs).zip(&footers) {
             let blocks = footer.blocks_of(chunk.first..chunk.first + r.count);
             let blocks =
@@ -345,7 +347,8 @@ impl<'a> RunLoader<'a> {
         };
         let bytes = usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX))
             .unwrap_or(usize::MAX);
-        let (memory, longest) = (self.shared.options.memory.share(), self.memory_wait);
+        let memory = self.shared.options.memory.share();
+        let longest = self.memory_wait;
         let held = match memory.try_take(bytes) {
             Some(held) => Ok(held),
             None => memory.take_within(bytes, longest).await,

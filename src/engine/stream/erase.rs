@@ -80,7 +80,8 @@ impl<'a> Eraser<'a> {
 
     /// Advances the part to its end, or by at least one step if the deadline comes first.
     pub(crate) async fn run(mut self, deadline: Deadline) -> Result<()> {
-        let (began_at, mut attempts) = (self.part.next, 0);
+        let began_at = self.part.next;
+        let mut attempts = 0;
         let mut loaded = None::<Stopwatch>;
         while self.part.next < self.part.end
             && (self.part.next == began_at || !deadline.has_passed())
@@ -171,13 +172,15 @@ impl<'a> Eraser<'a> {
         if range.is_empty() {
             return Ok(u64::MAX);
         }
-        let (manifest, loader) = (&version.doc, self.loader(&version.doc));
+        let manifest = &version.doc;
+        let loader = self.loader(&version.doc);
         let (records, reached) = match (&self.task, self.rule.candidates(manifest, range.clone())) {
             (Task::DropRefused, _) => return self.search_refused(manifest, range).await,
             (_, Candidates::At(wanted)) if wanted.is_empty() => return Ok(u64::MAX),
             (_, Candidates::At(wanted)) => loader.records(&wanted).await?,
             (_, Candidates::Matching(query)) => {
-                let (shared, pattern) = (&self.stream.versions.shared, Pattern::Query(&query));
+                let shared = &self.stream.versions.shared;
+                let pattern = Pattern::Query(&query);
                 let search = Search {
                     shared,
                     version,
@@ -219,7 +222,8 @@ impl<'a> Eraser<'a> {
 
     /// Finds the chunks at the start of a range that have more records than their refs.
     async fn search_refused(&mut self, version: &Manifest, range: Range<u64>) -> Result<u64> {
-        let (loader, mut reached) = (self.loader(version), None);
+        let loader = self.loader(version);
+        let mut reached = None;
         let (refs, _) = loader.locate(std::slice::from_ref(&range)).await?;
         let chunks = refs
             .iter()
@@ -246,10 +250,8 @@ impl<'a> Eraser<'a> {
 
     /// Tries to replace the chunks of the first positions that were found.
     async fn rewrite_chunks(&mut self, base: &Manifest) -> Result<()> {
-        let (wanted, loader): (Vec<_>, _) = (
-            self.found.iter().map(|at| *at..at + 1).collect(),
-            self.loader(base),
-        );
+        let wanted: Vec<_> = self.found.iter().map(|at| *at..at + 1).collect();
+        let loader: _ = self.loader(base);
         let (mut refs, _) = loader.locate(&wanted).await?;
         while refs.len() > 1 && refs.iter().map(Ref::chunk_bytes).sum::<u64>() > COMMIT_BYTES_MAX {
             refs.pop();
@@ -330,10 +332,8 @@ async fn upload_erased(
         memory_wait,
         ..
     } = loader;
-    let (incarnation, size) = (
-        header.incarnation,
-        usize::try_from(old.chunk_bytes()).unwrap_or(usize::MAX),
-    );
+    let incarnation = header.incarnation;
+    let size = usize::try_from(old.chunk_bytes()).unwrap_or(usize::MAX);
     let held = shared
         .options
         .memory
@@ -343,9 +343,8 @@ async fn upload_erased(
     let _held = held.map_err(|_out_of_memory| {
         Error::Overloaded("the server has no memory left for this erasure")
     })?;
-    let (key, unreadable) = (old.key(hash, incarnation), |error| {
-        loader.error(old.base_seq..old.end_seq(), error)
-    });
+    let key = old.key(hash, incarnation);
+    let unreadable = |error| loader.error(old.base_seq..old.end_seq(), error);
     let object = shared
         .store
         .get(&key)

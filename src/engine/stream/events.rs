@@ -52,12 +52,11 @@ impl Events<'_> {
         range: Range<u64>,
         limit: Limit,
     ) -> Result<Page> {
-        let (versions, history) = (&self.0.versions, version.doc.header.history());
-        let (end, mut version, mut missing) = (
-            range.end.min(version.doc.log.next_seq_num),
-            version.clone(),
-            None,
-        );
+        let versions = &self.0.versions;
+        let history = version.doc.header.history();
+        let end = range.end.min(version.doc.log.next_seq_num);
+        let mut version = version.clone();
+        let mut missing = None;
         for _ in 0..VERSIONS_MAX {
             let read = async {
                 let oldest = Records::of(versions).oldest(&version.doc, missing).await?;
@@ -191,7 +190,8 @@ struct Check<'a> {
 
 impl Check<'_> {
     async fn run(&self) -> Result<Checked> {
-        let (manifest, declined) = (&self.version.doc, |why| Ok(Checked::Decided(Err(why))));
+        let manifest = &self.version.doc;
+        let declined = |why| Ok(Checked::Decided(Err(why)));
         if manifest.is_feed() {
             return Err(Rejection::OtherKind.into());
         }

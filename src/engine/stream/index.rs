@@ -96,7 +96,8 @@ impl StreamIndex<'_> {
                 .get(&keys.owner(&listed.key)?)
                 .map(|since_ms| (listed, *since_ms))
         });
-        let (unused, indexed_to) = (unused.collect(), builder.existing.covered_to(held));
+        let unused = unused.collect();
+        let indexed_to = builder.existing.covered_to(held);
         Ok(Some(Completed {
             version,
             outcome,

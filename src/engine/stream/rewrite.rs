@@ -62,7 +62,8 @@ impl<'a> Rewrite<'a> {
 
     /// Tries to move the inline tail of the base into a chunk.
     pub(super) async fn roll_tail(self) -> Result<()> {
-        let (base, mut rolled) = (self.base, self.base.clone());
+        let base = self.base;
+        let mut rolled = self.base.clone();
         Roller::default()
             .roll_tail(&self.stream.versions.shared, &mut rolled)
             .await?;
@@ -90,7 +91,8 @@ impl<'a> Rewrite<'a> {
             {
                 break;
             }
-            let (mut top, mut replaced) = (HashMap::new(), Vec::new());
+            let mut top = HashMap::new();
+            let mut replaced = Vec::new();
             for r in newest.doc.levels.concat() {
                 let new = self.replace_below(r, chunks, &mut replaced).await?;
                 top.extend((new != r).then_some((r.id, Some(new))));
@@ -123,7 +125,8 @@ impl<'a> Rewrite<'a> {
         replaced: &'b mut Vec<Ref>,
     ) -> BoxFuture<'b, Result<Ref>> {
         Box::pin(async move {
-            let (shared, hash) = (self.stream.shared(), &self.base.hash);
+            let shared = self.stream.shared();
+            let hash = &self.base.hash;
             let new = match chunks
                 .iter()
                 .find(|chunk| (r.base_seq..r.end_seq()).contains(&chunk.old.base_seq))
@@ -149,7 +152,8 @@ impl<'a> Rewrite<'a> {
         &self,
         change: impl Fn(&Manifest) -> Option<Manifest>,
     ) -> Result<Option<Box<Manifest>>> {
-        let (shared, mut former_due) = (self.stream.shared(), None);
+        let shared = self.stream.shared();
+        let mut former_due = None;
         let change = |now: &Manifest| {
             // A sweeper that finds the new marker may have given it to the stream.
             let is_valid = self.context.permits(now, shared.clock.now_ms()) && now.due != self.due;

@@ -139,8 +139,10 @@ mod tests {
     #[test]
     fn what_leat_does_for_itself_is_no_reason_to_write() {
         let clock = Clock::manual(1_790_000_000_000);
-        let (meter, basin) = (Meter::new(clock.clone()), Incarnation::fresh());
-        let (now_secs, earlier_secs) = (clock.now_ms() / 1_000, clock.now_ms() / 1_000 - 3_600);
+        let meter = Meter::new(clock.clone());
+        let basin = Incarnation::fresh();
+        let now_secs = clock.now_ms() / 1_000;
+        let earlier_secs = clock.now_ms() / 1_000 - 3_600;
         meter.count(
             INTERNAL,
             &[(Counter::StoreReads, 1), (Counter::StandardBytes, 9)],

@@ -66,7 +66,8 @@ impl ArrivalClock {
     /// The arrival time of a change, for callers that have found the clock not in doubt. It is later than that of all
     /// acknowledged changes, except those of its own `stream`, whose order needs no time.
     pub(crate) fn take(&self, stream: Option<&StreamHash>) -> u64 {
-        let (latest_ms, mut times) = (self.clock.corrected().latest_ms, self.times.lock());
+        let latest_ms = self.clock.corrected().latest_ms;
+        let mut times = self.times.lock();
         times.floor_ms = times.floor_ms.max(latest_ms);
         let follows_other = stream.is_none() || times.acknowledged_in.as_ref() != stream;
         if times.floor_ms == times.acknowledged_ms && follows_other {
@@ -117,7 +118,8 @@ impl ArrivalClock {
         if seen_ms == self.clock.corrected().earliest_ms {
             sleep(Duration::from_millis(1)).await;
         }
-        let (earliest_ms, mut times) = (self.clock.corrected().earliest_ms, self.times.lock());
+        let earliest_ms = self.clock.corrected().earliest_ms;
+        let mut times = self.times.lock();
         times.floor_ms = times.floor_ms.max(earliest_ms);
         // After the clock was set back, the floor does not move by itself.
         if times.floor_ms == seen_ms {

@@ -85,7 +85,8 @@ impl<'a> CommitLock<'a> {
             Box::pin(versions.in_time(deadline, destination.mark(shared, next, at_ms))).await?;
         }
 
-        let (sent, age) = (Ticket::take(), Stopwatch::start(&shared.clock));
+        let sent = Ticket::take();
+        let age = Stopwatch::start(&shared.clock);
         let written = self.write(&destination, base, next, deadline).await;
         count(&destination, &written);
         let Written { attempt, current } = written.inspect_err(|_| newest.doubt())?;
@@ -192,7 +193,8 @@ impl<'a> CommitLock<'a> {
             options,
             ..
         } = &*versions.shared;
-        let (latency, sent) = (places.latency(next.place), Ticket::take());
+        let latency = places.latency(next.place);
+        let sent = Ticket::take();
         let commit = Commit {
             id: identity,
             base,

@@ -82,10 +82,8 @@ pub(crate) struct Versions {
 impl Versions {
     pub(crate) fn new(shared: Arc<Shared>, identity: Identity, on_resize: OnResize) -> Self {
         let hash = identity.hash();
-        let (newest, journal) = (
-            Newest::new(on_resize),
-            StreamJournal::new(shared.clone(), hash),
-        );
+        let newest = Newest::new(on_resize);
+        let journal = StreamJournal::new(shared.clone(), hash);
         let (copies, spare, loading, committing) = Default::default();
         Self {
             shared,
@@ -259,7 +257,8 @@ impl Versions {
 
     /// Reads the journal that a version names, *and then* the manifest (I-21), until both belong together.
     async fn load_from(&self, mut version: Option<Arc<ManifestVersion>>) -> StorageResult<()> {
-        let (sent, age) = (Ticket::take(), Stopwatch::start(&self.shared.clock));
+        let sent = Ticket::take();
+        let age = Stopwatch::start(&self.shared.clock);
         for _ in 0..VERSIONS_MAX {
             let read = self.journal.read(version.as_deref()).await?;
             let requested = Ticket::take();

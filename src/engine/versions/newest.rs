@@ -78,7 +78,8 @@ impl Newest {
     ///
     /// Returns `false` if the two do not fit together. Then the stream must be loaded again.
     pub(super) fn offer(&self, version: Arc<ManifestVersion>) -> bool {
-        let (mut fits, mut is_resized) = (false, false);
+        let mut fits = false;
+        let mut is_resized = false;
         self.version.send_if_modified(|known| {
             let newest = match known {
                 Some(known) => newest_of(known, &version),
@@ -172,7 +173,8 @@ fn newest_of(
     known: &Arc<ManifestVersion>,
     offered: &Arc<ManifestVersion>,
 ) -> Option<Arc<ManifestVersion>> {
-    let (old, new) = (known.doc.revision(), offered.doc.revision());
+    let old = known.doc.revision();
+    let new = offered.doc.revision();
     let is_later = old < new || old == new && known.etag != offered.etag;
     let (earlier, later) = if is_later {
         (&known.doc, offered)
@@ -188,7 +190,8 @@ fn newest_of(
     let read = earlier
         .journal
         .filter(|at| (at.journal, at.from) == (attached.journal, attached.from))?;
-    let (log, commits) = (earlier.log.clone(), earlier.tail.clone());
+    let log = earlier.log.clone();
+    let commits = earlier.tail.clone();
     let portion = Portion {
         hash: earlier.hash,
         log,

@@ -90,7 +90,8 @@ struct Client {
 #[async_trait]
 impl HttpClient for Client {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let (http, request) = (self.http.current()?, request.try_into()?);
+        let http = self.http.current()?;
+        let request = request.try_into()?;
         let sent = self.runtime.spawn(async move {
             let response = http.execute(request).await?;
             let mut answer = Response::new(Bytes::new());

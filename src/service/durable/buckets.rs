@@ -321,7 +321,8 @@ impl Buckets<'_> {
             .buffered(LOADS_AT_ONCE)
             .try_collect()
             .await?;
-        let (mut items, mut damaged) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut damaged = Vec::new();
         for listed in loaded.into_iter().flatten() {
             match listed {
                 Listed::Usable(stream) => items.push(stream),

@@ -203,7 +203,8 @@ impl Creator<'_> {
                 )
             }
         };
-        let (of, body) = (content.durable.content_type.clone(), creation.body.clone());
+        let of = content.durable.content_type.clone();
+        let body = creation.body.clone();
         let own = cpu::run(body.len(), move || messages(&of, &body)).await;
         content.own = own.map_err(|why| refused(Refusal::Malformed(why)))?;
         if let Some(Producer {
@@ -233,13 +234,12 @@ impl Creator<'_> {
         tombstone: Option<&ManifestVersion>,
         content: Content,
     ) -> Result<Option<StreamProperties>> {
-        let (identity, now_ms) = (
-            &stream.identity,
-            self.context
-                .engine
-                .arrival_ms(&stream.identity.hash())
-                .await?,
-        );
+        let identity = &stream.identity;
+        let now_ms = self
+            .context
+            .engine
+            .arrival_ms(&stream.identity.hash())
+            .await?;
         let id = StreamId {
             bucket: identity.container,
             name: identity.name.clone(),
@@ -257,11 +257,10 @@ impl Creator<'_> {
             .options()
             .manifest_limits
             .inline_bytes_max;
-        let (mut durable, start) = (content.durable.clone(), content.start);
-        let (fork_source, inline) = (
-            durable.fork_source.clone(),
-            content.inline(now_ms, inline_max),
-        );
+        let mut durable = content.durable.clone();
+        let start = content.start;
+        let fork_source = durable.fork_source.clone();
+        let inline = content.inline(now_ms, inline_max);
         let is_complete = inline.is_some();
         if is_complete {
             let refused = |why| Error::Refused {

@@ -59,7 +59,8 @@ impl Forks<'_> {
                 state.content_type.as_str().to_owned(),
             ));
         }
-        let (start, tail) = (version.doc.log.trim_point, version.doc.log.next_seq_num);
+        let start = version.doc.log.trim_point;
+        let tail = version.doc.log.next_seq_num;
         let at = at.unwrap_or(tail);
         if at > tail || (*beyond > 0 && at == tail) {
             return Err(Error::BeyondTail { tail });
@@ -277,7 +278,8 @@ impl Forks<'_> {
 
     /// Removes a fork from its source. A deleted source ends with its last fork, and so on upward.
     pub(crate) async fn remove_fork(self, fork_source: &ForkSource, fork: &StreamId) -> Result<()> {
-        let (mut source, mut fork) = (fork_source.stream.clone(), fork.clone());
+        let mut source = fork_source.stream.clone();
+        let mut fork = fork.clone();
         loop {
             let stream = self
                 .containers

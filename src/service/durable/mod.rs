@@ -155,7 +155,8 @@ pub(crate) struct DurableStreams {
 
 impl DurableStreams {
     pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
-        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        let context = lifecycle.context.clone();
+        let containers = lifecycle.containers.clone();
         Self {
             context,
             containers,

@@ -56,7 +56,8 @@ pub(crate) async fn read_durable_if(
     };
     let (version, feed) = FeedReading::begin(&durable.feeds, version, wanted).await?;
     condition.check(&state_tag(&version.doc))?;
-    let (start, tail) = (version.doc.log.trim_point, version.doc.log.next_seq_num);
+    let start = version.doc.log.trim_point;
+    let tail = version.doc.log.next_seq_num;
     if from == ReadFrom::Start && feed.is_some() {
         // No snapshot stands for expired events, so the feed begins after them.
         let mut reader = new_reader(durable, Reader::new(stream, version, start), feed).await;
@@ -255,7 +256,8 @@ impl StreamReader {
     /// Reads up to `count` bytes before the next message, as far as they still exist. If the future is dropped, the reader is at
     /// an earlier offset: see [`StreamReader::return_to`].
     pub(crate) async fn preceding_bytes(&mut self, count: usize) -> Result<Vec<u8>> {
-        let (next, mut bytes) = (self.next(), Vec::new());
+        let next = self.next();
+        let mut bytes = Vec::new();
         for offset in (0..next).rev().take(count) {
             self.return_to(offset);
             let read = self.next_messages(1).await;

@@ -62,8 +62,9 @@ impl Snapshots<'_> {
         if version.doc.is_feed() {
             return Err(ServiceError::read_only(&target.name).into());
         }
-        let (at, now_ms, incarnation) =
-            (*at, self.context.now_ms(), version.doc.header.incarnation);
+        let at = *at;
+        let now_ms = self.context.now_ms();
+        let incarnation = version.doc.header.incarnation;
         let check = |manifest: &Manifest| {
             condition
                 .check(&state_tag(manifest))

@@ -121,7 +121,8 @@ impl<'a> Erasures<'a> {
 
     /// Deletes a stream unless it is deleted already, and erases the copies of its records.
     pub async fn delete_and_erase(self, basin: &BasinName, name: &StreamName) -> Result<Erased> {
-        let (container, request) = (basin.into(), Erase::everything());
+        let container = basin.into();
+        let request = Erase::everything();
         self.check_no_restore(&container).await?;
         let deleted = Box::pin(self.streams.delete_stream(basin, name)).await;
         let (has_deleted, refusal) = match deleted {
@@ -254,14 +255,10 @@ impl<'a> Erasures<'a> {
 
     /// Continues the unfinished erasure of the same request, or else begins this one.
     async fn run(self, mut erasure: Erasure) -> Result<Erased> {
-        let (store, deadline) = (
-            self.context.store(),
-            Deadline::after(self.context.deadline().remaining() / 2),
-        );
-        let (stages, earlier) = (
-            self.stages(Mode::Erase),
-            StoredErasure::list(store, erasure.key_prefix()).await?,
-        );
+        let store = self.context.store();
+        let deadline = Deadline::after(self.context.deadline().remaining() / 2);
+        let stages = self.stages(Mode::Erase);
+        let earlier = StoredErasure::list(store, erasure.key_prefix()).await?;
         let unfinished = earlier
             .erasures
             .into_iter()
@@ -335,7 +332,8 @@ impl<'a> Erasures<'a> {
         if erasure.positions.is_empty() {
             return Ok(());
         }
-        let (mut own, mut found) = (erasure.own().clone(), Fingerprints::default());
+        let mut own = erasure.own().clone();
+        let mut found = Fingerprints::default();
         self.read(
             erasure,
             Task::Fingerprint(&mut found),
@@ -364,10 +362,8 @@ impl<'a> Erasures<'a> {
         own: &mut Part,
         deadline: Deadline,
     ) -> Result<()> {
-        let (stream, rule) = (
-            self.context.engine.stream(&own.identity()),
-            Rule::new(erasure, None),
-        );
+        let stream = self.context.engine.stream(&own.identity());
+        let rule = Rule::new(erasure, None);
         let done = Box::pin(Eraser::new(&stream, &rule, task, own).run(deadline)).await;
         done.map_err(|error| stream_error(&stream.identity.name, error))
     }

@@ -146,7 +146,8 @@ impl Stages<'_> {
         let Some(part) = erasure.parts.get_mut(index) else {
             return Ok(());
         };
-        let (stream, before) = (self.context.engine.stream(&part.identity()), part.erased);
+        let stream = self.context.engine.stream(&part.identity());
+        let before = part.erased;
         let done = Eraser::new(&stream, &rule, task, part).run(deadline).await;
         // The objects that had these records need their time to go.
         erasure.is_cleaning &= part.erased == before;
@@ -155,7 +156,8 @@ impl Stages<'_> {
 
     /// Adds the feed and the former feeds. A collection comes first, so that a collector with older records loses its race.
     async fn add_feeds(self, erasure: &mut Erasure) -> Result<()> {
-        let (origin, container) = (erasure.own().identity(), erasure.container());
+        let origin = erasure.own().identity();
+        let container = erasure.container();
         let request = ListRequest {
             prefix: former_feeds(),
             ..ListRequest::after(None)
@@ -212,7 +214,8 @@ impl Stages<'_> {
         let Some(copies) = copies.filter(|of| Form::of(&of.doc).has_copies()) else {
             return Ok(());
         };
-        let (mut part, own) = (Part::new(identity, &copies.doc), erasure.own());
+        let mut part = Part::new(identity, &copies.doc);
+        let own = erasure.own();
         // After a repair in this very moment, the erasure cannot tell the older records of the origin from the newer ones.
         let current = load(self.context, &own.identity())
             .await?

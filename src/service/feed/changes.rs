@@ -118,9 +118,12 @@ impl Backlog {
         amount: Amount,
         until_ms: &AtomicU64,
     ) -> ServiceResult<Changes> {
-        let (name, mut missing) = (self.stream.identity.name.clone(), None);
+        let name = self.stream.identity.name.clone();
+        let mut missing = None;
         for _ in 0..VERSIONS_MAX {
-            let (stream, manifest, member) = (&*self.stream, &self.version.doc, &self.member);
+            let stream = &*self.stream;
+            let manifest = &self.version.doc;
+            let member = &self.member;
             let reader = ChangeReader {
                 feed,
                 stream,
@@ -195,7 +198,8 @@ impl ChangeReader<'_> {
         missing: Option<ObjectId>,
     ) -> Result<Changes> {
         let log = &self.manifest.log;
-        let (tail, last_ms) = (log.next_seq_num, last_change_ms(self.manifest, self.member));
+        let tail = log.next_seq_num;
+        let last_ms = last_change_ms(self.manifest, self.member);
         if position == 0 {
             self.push(EventKind::Created, from..from, None);
         }

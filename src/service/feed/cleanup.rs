@@ -215,7 +215,8 @@ impl Cleanup {
 
     /// Saves the position of a stream. If that was all, it loses its marker, or gets its tombstone.
     pub(super) async fn save(&self, stream: &Stream) -> Result<()> {
-        let (feed, name) = (&*self.feed, &stream.identity.name);
+        let feed = &*self.feed;
+        let name = &stream.identity.name;
         let failed = |error| stream_error(name, error);
         let Some(position) = feed.ledger.position(name) else {
             return Ok(());

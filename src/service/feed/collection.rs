@@ -103,7 +103,8 @@ impl Collection {
             held: _held,
             ..
         } = self.read(feed, &streams).await?;
-        let ((changes, left), mut pending) = (merge.finish(), PendingCleanup::default());
+        let (changes, left) = merge.finish();
+        let mut pending = PendingCleanup::default();
         pending.listed = self.listed.clone();
         let has_changes = !changes.is_empty();
         let load_ahead = bulk.load_after(&changes).then(|()| std::future::pending());
@@ -165,7 +166,8 @@ impl Collection {
         let page = pages.next(&*feed.store()).await?.unwrap_or_default();
         self.listed
             .add(page.iter().filter(|marker| !is_of_feed(marker)).count());
-        let (is_last, mut reads) = (pages.has_ended(), Vec::new());
+        let is_last = pages.has_ended();
+        let mut reads = Vec::new();
         for Listed {
             key,
             last_modified_ms,

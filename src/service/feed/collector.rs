@@ -136,10 +136,8 @@ async fn run_step(
         .await
         .map_err(|error| Obstacle::of_step(&feed, error))?;
     feed.obstacles.unblock();
-    let (permit, cleanup) = (
-        collector.cleanups.clone().acquire_owned().await,
-        Cleanup::new(&feeds, &feed),
-    );
+    let permit = collector.cleanups.clone().acquire_owned().await;
+    let cleanup = Cleanup::new(&feeds, &feed);
     feeds.context.tasks.spawn(async move {
         cleanup.run(pending).boxed().await;
         drop(permit);
@@ -170,8 +168,10 @@ async fn follow(feeds: Feeds, feed: Arc<Feed>) {
             .known()
             .map_or(0, |known| known.doc.log.next_seq_num)
     };
-    let (mut changes, mut every) = (feed.engine.feed_changes(), FOLLOW_EVERY);
-    let (mut earliest, mut latest) = (Deadline::after(every), Deadline::after(every));
+    let mut changes = feed.engine.feed_changes();
+    let mut every = FOLLOW_EVERY;
+    let mut earliest = Deadline::after(every);
+    let mut latest = Deadline::after(every);
     loop {
         let before = tail();
         tokio::time::sleep(earliest.remaining()).await;

@@ -71,7 +71,9 @@ impl FeedSetup<'_> {
         container: &ContainerName,
         config: &FeedConfig,
     ) -> Result<FeedInfo> {
-        let (deadline, mut marker, mut has_begun) = (self.context.deadline(), None, false);
+        let deadline = self.context.deadline();
+        let mut marker = None;
+        let mut has_begun = false;
         while !deadline.has_passed() {
             let (header, default_retention) = self.open_header(container).await?;
             let Some(linked) = Linked::of(&header) else {
@@ -143,7 +145,8 @@ impl FeedSetup<'_> {
     }
 
     async fn end_feed(self, container: &ContainerName) -> Result<bool> {
-        let (deadline, (header, _)) = (self.context.deadline(), self.open_header(container).await?);
+        let deadline = self.context.deadline();
+        let (header, _) = self.open_header(container).await?;
         let Some(FeedLink { feed, .. }) = header.feed_link() else {
             return Ok(false);
         };
@@ -378,10 +381,8 @@ impl FeedSetup<'_> {
             cipher: None,
         };
         let fill = |first: &mut Manifest| {
-            let (retention_policy, timestamping_mode) = (
-                link.config.retention_policy,
-                Some(TimestampingMode::Arrival),
-            );
+            let retention_policy = link.config.retention_policy;
+            let timestamping_mode = Some(TimestampingMode::Arrival);
             first.config = StreamConfigLayer {
                 retention_policy,
                 timestamping_mode,
@@ -500,10 +501,8 @@ impl FeedSetup<'_> {
         linked: &Linked,
         retention_policy: RetentionPolicy,
     ) -> ServiceResult<()> {
-        let (stream, feed) = (
-            self.context.engine.stream(&linked.identity),
-            &linked.link.feed,
-        );
+        let stream = self.context.engine.stream(&linked.identity);
+        let feed = &linked.link.feed;
         let found = live_version(&stream)
             .await?
             .filter(|found| has_events_of(&found.doc, feed));

@@ -65,7 +65,8 @@ pub(super) fn advance(
     journals: &[JournalChanges],
     unfinished: &BTreeSet<StreamHash>,
 ) -> Vec<Incarnation> {
-    let (mut collected, mut finished) = (feed.ledger.collected(), Vec::new());
+    let mut collected = feed.ledger.collected();
+    let mut finished = Vec::new();
     collected.journals.clear();
     collected.journal_ends.clear();
     for JournalChanges {

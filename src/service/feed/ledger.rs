@@ -84,7 +84,8 @@ impl Ledger {
         feed: &Feed,
         mut version: Arc<ManifestVersion>,
     ) -> Result<Arc<ManifestVersion>> {
-        let (mut missing, mut has_met_damage) = (None, false);
+        let mut missing = None;
+        let mut has_met_damage = false;
         for _ in 0..ATTEMPTS_MAX {
             let end = self.collected().end;
             let behind = version.doc.log.next_seq_num.saturating_sub(end);
@@ -184,7 +185,9 @@ impl Ledger {
 
     /// Writes the checkpoint, unless a later one is stored. Returns the end of the stored one.
     pub(super) async fn write_checkpoint(&self, feed: &Feed) -> Result<u64> {
-        let (store, id, collected) = (feed.store(), feed.id(), self.collected().clone());
+        let store = feed.store();
+        let id = feed.id();
+        let collected = self.collected().clone();
         self.checkpointed.store(collected.end, Ordering::Relaxed);
         self.appended_bytes.store(0, Ordering::Relaxed);
         self.is_checkpoint_wanted.store(false, Ordering::Relaxed);

@@ -44,10 +44,8 @@ impl Markers<'_> {
 
     /// Leads the sweeper to a feed that is about to be enabled or removed. Returns the key of the marker.
     pub(crate) async fn mark_feed(self, feed: &FeedRef) -> Result<String> {
-        let (key, deadline) = (
-            Marked::Feed(ObjectId::fresh()).key(feed.id),
-            self.context.deadline(),
-        );
+        let key = Marked::Feed(ObjectId::fresh()).key(feed.id);
+        let deadline = self.context.deadline();
         self.context
             .store()
             .put(key::ANY_FEED, bytes::Bytes::new())

@@ -69,7 +69,8 @@ impl Members<'_> {
     /// Adds an existing stream to a feed. This releases it from its journal, whose server knows nothing of the feed.
     pub(super) async fn join(self, stream: &Stream, link: &FeedLink) -> engine::Result<()> {
         let found = stream.known_live()?;
-        let (has_history, mut unexpired) = (link.has_history_of(&stream.identity.name), 0);
+        let has_history = link.has_history_of(&stream.identity.name);
+        let mut unexpired = 0;
         if has_history && found.doc.config.retention_policy.age_secs().is_some() {
             unexpired = match stream
                 .read_batch(

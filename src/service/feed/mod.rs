@@ -229,11 +229,10 @@ pub(crate) struct Feeds {
 
 impl Feeds {
     pub(crate) fn new(lifecycle: Arc<Lifecycle>) -> Self {
-        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
-        let (open, memory) = (
-            Arc::new(Cache::new(FEEDS_CACHED_MAX)),
-            context.engine.options().memory.share(),
-        );
+        let context = lifecycle.context.clone();
+        let containers = lifecycle.containers.clone();
+        let open = Arc::new(Cache::new(FEEDS_CACHED_MAX));
+        let memory = context.engine.options().memory.share();
         Self {
             context,
             containers,
@@ -403,12 +402,10 @@ impl Feeds {
     fn handle_of(&self, Linked { link, identity }: Linked) -> Arc<Feed> {
         let id = link.feed.id;
         let Ok(feed) = self.open.get_or_insert_with(&id, || {
-            let (engine, stream) = (
-                self.context.engine.clone(),
-                self.context.engine.stream(&identity),
-            );
-            let ((ledger, collector, obstacles), memory) =
-                (Default::default(), self.memory.clone());
+            let engine = self.context.engine.clone();
+            let stream = self.context.engine.stream(&identity);
+            let (ledger, collector, obstacles) = Default::default();
+            let memory = self.memory.clone();
             Ok::<_, std::convert::Infallible>(Arc::new(Feed {
                 engine,
                 link,

@@ -152,7 +152,8 @@ impl Obstacle {
 
     /// The error of a collection. Its message names no stream.
     pub(super) fn error(self: &Arc<Self>) -> Error {
-        let (message, source) = (self.message(Naming::Anonymous), self.clone());
+        let message = self.message(Naming::Anonymous);
+        let source = self.clone();
         match self.cause.is_outage() {
             true => Error::Unavailable { message, source },
             false => Error::Storage { message, source },
@@ -218,7 +219,8 @@ impl Drop for Noted {
 impl Obstacles {
     /// Remembers an obstacle. One that blocks replaces any other that does.
     pub(super) fn note(&self, feed: &Feed, obstacle: &Arc<Obstacle>, hint: NewestHint) {
-        let (mut all, container) = (self.0.lock(), feed.container().as_str());
+        let mut all = self.0.lock();
+        let container = feed.container().as_str();
         let earlier = all
             .remove(&obstacle.subject)
             .filter(|earlier| earlier.obstacle.remedy == obstacle.remedy);

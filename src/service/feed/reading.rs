@@ -148,7 +148,8 @@ impl FeedReading {
         from: u64,
         limits: ReadLimits,
     ) -> Result<Arc<ManifestVersion>> {
-        let (deadline, batch) = (self.feeds.context.deadline(), self.batch_size(limits));
+        let deadline = self.feeds.context.deadline();
+        let batch = self.batch_size(limits);
         let Self {
             feeds,
             feed,
@@ -164,10 +165,8 @@ impl FeedReading {
             } else {
                 END_WAIT_MAX
             };
-            let (short, has_events) = (
-                *wait_until.get_or_insert(Deadline::after(wait)),
-                stored_from(feed, from).count > 0,
-            );
+            let short = *wait_until.get_or_insert(Deadline::after(wait));
+            let has_events = stored_from(feed, from).count > 0;
             if has_events && short.has_passed() {
                 break;
             }

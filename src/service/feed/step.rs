@@ -107,7 +107,8 @@ impl Step {
         streams: Vec<StreamHash>,
         hints: &BTreeMap<StreamHash, ChangeHints>,
     ) {
-        let (until_ms, mut in_chunks) = (&AtomicU64::new(self.merge.until_ms()), Vec::new());
+        let until_ms = &AtomicU64::new(self.merge.until_ms());
+        let mut in_chunks = Vec::new();
         let load = |hash| async move { (hash, Backlog::load(feed, hash, hints.get(&hash)).await) };
         let mut loads = futures::stream::iter(streams)
             .map(load)
@@ -137,13 +138,11 @@ impl Step {
             .map(|(_, backlog)| backlog.in_chunks(first_until_ms))
             .sum();
         self.grow(feed, total);
-        let (size, extra) = (
-            self.merge.size(),
-            Amount {
-                count: feed.limit(EXTRA_RECORDS) as u64,
-                bytes: EXTRA_BYTES,
-            },
-        );
+        let size = self.merge.size();
+        let extra = Amount {
+            count: feed.limit(EXTRA_RECORDS) as u64,
+            bytes: EXTRA_BYTES,
+        };
         let amount_of =
             |backlog: &Backlog| backlog.in_chunks(first_until_ms).share(total, size) + extra;
         if self.held.is_some() {

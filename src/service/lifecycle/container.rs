@@ -140,7 +140,8 @@ impl Containers {
         name: &C::Id,
         mut change: impl FnMut(Option<&C>) -> Result<Option<C>, C::Error> + Send,
     ) -> Result<C, C::Error> {
-        let (deadline, latency) = (self.context.deadline(), self.context.engine.latency());
+        let deadline = self.context.deadline();
+        let latency = self.context.engine.latency();
         let mut base = load::<C>(self.context.store(), name).await?;
         loop {
             let Some(next) = change(base.as_ref().map(|base| &base.doc))? else {

@@ -90,19 +90,15 @@ impl<'a> PendingStream<'a> {
         new: &NewStream<'a>,
         fill: impl FnOnce(&mut Manifest) + Send,
     ) -> Result<Option<Self>, storage::Error> {
-        let (
-            NewStream {
-                stream,
-                tombstone,
-                incarnation,
-                cipher,
-            },
-            engine,
-        ) = (*new, &lifecycle.context.engine);
-        let (identity, now_ms) = (
-            &stream.identity,
-            engine.arrival_ms(&stream.identity.hash()).await?,
-        );
+        let NewStream {
+            stream,
+            tombstone,
+            incarnation,
+            cipher,
+        } = *new;
+        let engine = &lifecycle.context.engine;
+        let identity = &stream.identity;
+        let now_ms = engine.arrival_ms(&stream.identity.hash()).await?;
         let entry = CatalogEntry {
             name: identity.name.clone(),
             created_at_ms: now_ms,
@@ -129,7 +125,8 @@ impl<'a> PendingStream<'a> {
 
     /// Makes sure that a marker leads the sweeper to a new stream (I-13). Returns what its manifest must name.
     async fn mark_creation(&self) -> store::Result<String> {
-        let (stream, manifest) = (self.stream, &self.manifest);
+        let stream = self.stream;
+        let manifest = &self.manifest;
         let now_ms = manifest.created_at_ms;
         if manifest.needs_marker() {
             let at_ms = match next_visit_ms(manifest, now_ms) {
@@ -143,10 +140,8 @@ impl<'a> PendingStream<'a> {
         let marker = CatalogMarker::of(stream.identity.container, now_ms);
         // Creations do not wait for each other: in an outage, each would wait for all before it.
         if self.lifecycle.catalog_markers.get(&marker).is_none() {
-            let (store, key) = (
-                self.lifecycle.context.engine.store_of(marker.basin),
-                marker.key(),
-            );
+            let store = self.lifecycle.context.engine.store_of(marker.basin);
+            let key = marker.key();
             if store.get(&key).await?.is_none() {
                 store.put(&key, Bytes::new()).await?;
             }

@@ -105,10 +105,8 @@ impl Lifecycle {
 
     /// Ends a stream that cannot be loaded, because its manifest or its journal is damaged. Returns whether it was such a stream.
     pub(crate) async fn end_if_damaged(&self, stream: &Stream) -> Result<bool> {
-        let (store, now_ms) = (
-            self.context.engine.store_of(stream.identity.container),
-            self.context.now_ms(),
-        );
+        let store = self.context.engine.store_of(stream.identity.container);
+        let now_ms = self.context.now_ms();
         let Ok(found) = UnusableManifest::load(&*store, &stream.identity).await else {
             return Ok(false);
         };

@@ -48,7 +48,8 @@ pub(crate) struct BasinDeletion {
 
 impl BasinDeletion {
     pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
-        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        let context = lifecycle.context.clone();
+        let containers = lifecycle.containers.clone();
         Self {
             context,
             containers,
@@ -62,7 +63,8 @@ impl BasinDeletion {
         let incarnation = Purpose::Reclaim
             .scope(self.begin_basin_deletion(name))
             .await?;
-        let (deletion, name) = (self.clone(), name.clone());
+        let deletion = self.clone();
+        let name = name.clone();
         self.context
             .tasks
             .spawn(async move { deletion.try_finish_basin_deletion(&name, incarnation).await });
@@ -106,10 +108,8 @@ impl BasinDeletion {
                     name: name.clone(),
                     incarnation,
                 };
-                let (key, step) = (
-                    marker.key(self.context.now_ms()),
-                    Stopwatch::start(self.context.engine.clock()),
-                );
+                let key = marker.key(self.context.now_ms());
+                let step = Stopwatch::start(self.context.engine.clock());
                 self.context.store().put(&key, marker.encode()).await?;
                 if step.is_overdue() {
                     return Err(crate::storage::Error::Expired { key }.into());

@@ -99,7 +99,8 @@ impl RecordCipher {
                 })
             }
         };
-        let (match_seq_num, token) = (batch.match_seq_num, batch.fencing_token.clone());
+        let match_seq_num = batch.match_seq_num;
+        let token = batch.fencing_token.clone();
         AppendInput::encrypted(records, batch.metered_bytes(), match_seq_num, token)
     }
 
@@ -126,7 +127,8 @@ impl RecordCipher {
                 }
                 Self::Aes256Gcm(cipher) => {
                     decrypt_record::<GCM_NONCE_BYTES>(&record, |nonce, associated, text, tag| {
-                        let (nonce, tag) = (Nonce::from(*nonce), Tag::from(*tag));
+                        let nonce = Nonce::from(*nonce);
+                        let tag = Tag::from(*tag);
                         cipher
                             .decrypt_inout_detached(&nonce, associated, text.into(), &tag)
                             .is_ok()
@@ -375,10 +377,8 @@ mod tests {
     #[test]
     fn equal_records_have_different_ciphertexts() {
         for cipher in CIPHERS.map(cipher) {
-            let (first, second) = (
-                cipher.encrypt(&batch(&["a", "a"], None)),
-                cipher.encrypt(&batch(&["a"], None)),
-            );
+            let first = cipher.encrypt(&batch(&["a", "a"], None));
+            let second = cipher.encrypt(&batch(&["a"], None));
             let bodies = || {
                 first
                     .records()
@@ -544,12 +544,14 @@ mod tests {
             let encrypted: Vec<_> = (0..BATCHES)
                 .map(|_| stored(&cipher.encrypt(&plain), 0))
                 .collect();
-            let (encryption, began) = (began.elapsed(), std::time::Instant::now());
+            let encryption = began.elapsed();
+            let began = std::time::Instant::now();
             for records in encrypted {
                 assert_eq!(failed(&cipher, records), None);
             }
             let ms = |time: std::time::Duration| time.as_secs_f64() * 1_000.0 / mib;
-            let (encryption, decryption) = (ms(encryption), ms(began.elapsed()));
+            let encryption = ms(encryption);
+            let decryption = ms(began.elapsed());
             println!(
                 "{of}, records of {bytes} bytes: {encryption:.2} ms/MiB, and {decryption:.2} ms/MiB to decrypt"
             );

@@ -255,11 +255,9 @@ impl Opened {
         range: &Range<u64>,
         limit: Limit,
     ) -> engine::Result<Page> {
-        let (events, version, all) = (
-            engine::Events(self.reader.stream()),
-            self.reader.version(),
-            Query::all(),
-        );
+        let events = engine::Events(self.reader.stream());
+        let version = self.reader.version();
+        let all = Query::all();
         let Some(selection) = self
             .feed
             .as_ref()
@@ -281,14 +279,12 @@ impl Opened {
         } else {
             &all
         };
-        let (mut page, mut bytes) = (
-            Page {
-                records: Vec::new(),
-                rest: range.clone(),
-                oldest: 0,
-            },
-            0,
-        );
+        let mut page = Page {
+            records: Vec::new(),
+            rest: range.clone(),
+            oldest: 0,
+        };
+        let mut bytes = 0;
         let deadline = Deadline::after(SELECT_TIME_MAX);
         for _ in 0..SELECT_PAGES_MAX {
             let whole = Limit {

@@ -275,7 +275,8 @@ impl Events {
                 }
                 outcome => outcome?,
             };
-            let (version, indexed_to) = (&completed.version, completed.indexed_to);
+            let version = &completed.version;
+            let indexed_to = completed.indexed_to;
             let has_references = is_complete && version.doc.is_feed();
             let last_bare_reference = if has_references {
                 last_bare_reference(&stream, version).await?

@@ -262,7 +262,8 @@ impl ReadSession {
         let Some(cipher) = self.cipher.clone() else {
             return Ok(batch);
         };
-        let (encrypted, last) = (std::mem::take(&mut batch.records), self.last_batch);
+        let encrypted = std::mem::take(&mut batch.records);
+        let last = self.last_batch;
         let bytes = encrypted
             .iter()
             .map(|record| record.body.len() as u64)

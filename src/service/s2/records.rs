@@ -142,7 +142,8 @@ pub(crate) struct Records {
 
 impl Records {
     pub(crate) fn new(streams: Streams, creations_by_reads: Arc<CreationRate>) -> Self {
-        let (context, containers) = (streams.context.clone(), streams.containers.clone());
+        let context = streams.context.clone();
+        let containers = streams.containers.clone();
         Self {
             context,
             containers,

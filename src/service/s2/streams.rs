@@ -33,7 +33,8 @@ pub(crate) struct Streams {
 
 impl Streams {
     pub(crate) fn new(lifecycle: &Arc<Lifecycle>, feeds: Feeds) -> Self {
-        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        let context = lifecycle.context.clone();
+        let containers = lifecycle.containers.clone();
         Self {
             context,
             containers,

@@ -84,7 +84,8 @@ impl<'a> Attempt<'a> {
     }
 
     async fn send(&mut self) -> std::result::Result<Sent, Refusal> {
-        let (doc, subscriptions) = (self.doc, &self.source.subscriptions);
+        let doc = self.doc;
+        let subscriptions = &self.source.subscriptions;
         if let Some(stream) = wake_stream(&doc.settings) {
             let failed =
                 |error| Error::invalid(format!("cannot append to the wake stream: {error}"));
@@ -116,8 +117,10 @@ impl<'a> Attempt<'a> {
 
     /// Signs and posts a body. Yields the body of a successful answer.
     async fn call(&mut self, body: Bytes) -> std::result::Result<Bytes, Refusal> {
-        let (settings, subscriptions) = (&self.doc.settings, &self.source.subscriptions);
-        let (secrets, mut headers) = (subscriptions.secrets().await?, Vec::new());
+        let settings = &self.doc.settings;
+        let subscriptions = &self.source.subscriptions;
+        let secrets = subscriptions.secrets().await?;
+        let mut headers = Vec::new();
         let open = |field, sealed| {
             secrets.open(sealed).ok_or_else(|| {
                 Error::invalid(format!(
@@ -175,7 +178,8 @@ impl<'a> Attempt<'a> {
 
     /// The next body for which the process has memory, and the permit to hold during its call.
     async fn fitting_body(&self) -> Result<(Bytes, Span, Option<SemaphorePermit<'a>>)> {
-        let (shared, (large, bytes_max)) = (&self.source.subscriptions.shared, self.reserve());
+        let shared = &self.source.subscriptions.shared;
+        let (large, bytes_max) = self.reserve();
         let (body, span) = self.body(bytes_max).await?;
         let bytes = body.len() as u64;
         if large.is_some() || bytes <= SMALL_BODY_BYTES {

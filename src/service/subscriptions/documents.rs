@@ -136,7 +136,8 @@ impl Documents<'_> {
 
     /// Ends an incarnation, even if its document is damaged.
     pub(super) async fn end(self, entry: &Entry) -> Result<()> {
-        let (store, id) = (self.0.context.store(), entry.document());
+        let store = self.0.context.store();
+        let id = entry.document();
         let key = Subscription::key(&id);
         for _ in 0..ATTEMPTS_MAX {
             let found = store.get(&key).await?.map(|object| {
@@ -179,7 +180,8 @@ impl Documents<'_> {
 
     /// The entries of a container as of its last announcement. One GET, unless there was another announcement.
     pub(super) async fn listing(self, container: &ContainerName) -> Result<Arc<Listing>> {
-        let (store, key) = (self.0.context.store(), changed_key(container));
+        let store = self.0.context.store();
+        let key = changed_key(container);
         let changed = store.get(&key).await?.map(|object| object.etag);
         if changed.is_none() {
             return Ok(Arc::default());

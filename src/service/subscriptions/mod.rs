@@ -156,7 +156,8 @@ pub(crate) struct Subscriptions {
 
 impl Subscriptions {
     pub(crate) fn new(lifecycle: &Lifecycle, feeds: Feeds, durable: DurableStreams) -> Self {
-        let (context, containers) = (lifecycle.context.clone(), lifecycle.containers.clone());
+        let context = lifecycle.context.clone();
+        let containers = lifecycle.containers.clone();
         Self {
             shared: Arc::new(Shared::new(&context)),
             context,
@@ -330,7 +331,8 @@ pub(crate) fn wake_stream(settings: &Settings) -> Option<DurableRef> {
 }
 
 fn durable_ref(bucket: &str, name: &str) -> Option<DurableRef> {
-    let (bucket, name) = (bucket.try_into().ok()?, name.try_into().ok()?);
+    let bucket = bucket.try_into().ok()?;
+    let name = name.try_into().ok()?;
     Some(DurableRef {
         bucket,
         name,

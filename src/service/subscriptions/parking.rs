@@ -188,7 +188,8 @@ impl Parking<'_> {
             .await?
             .ok_or_else(|| Error::NotFound(doc.name.clone()))?;
         let stream = self.0.parked_streams(&doc.container).await?.pop();
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         for (position, copy) in doc.progress.batches.parked.range(from..) {
             let item = read(stream.as_deref(), *position, *copy).await?;
             if let Event::Change(_, record) = &item.event {

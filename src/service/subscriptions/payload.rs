@@ -183,7 +183,9 @@ impl Batch {
             ""
         };
         // These names need no escapes.
-        let (name, basin, feed) = (&doc.name, doc.container.as_str(), doc.feed);
+        let name = &doc.name;
+        let basin = doc.container.as_str();
+        let feed = doc.feed;
         let body = |next: u64, events: &str| {
             format!(
                 r#"{{"subscription_id":"{name}","basin":"{basin}","feed":"{feed}",{resent}"next_position":{next},"events":[{events}]}}"#
@@ -192,7 +194,8 @@ impl Batch {
         let room = usize::try_from(bytes_max)
             .unwrap_or(usize::MAX)
             .saturating_sub(body(self.next, "").len());
-        let (mut events, mut count) = (String::new(), 0);
+        let mut events = String::new();
+        let mut count = 0;
         for event in self.events.iter().take(range.end).skip(range.start) {
             let json = event.to_json();
             if count == 0 {

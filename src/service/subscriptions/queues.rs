@@ -17,15 +17,13 @@ const GROUP_BYTES_MAX: usize = 128;
 
 /// The URL of an allowed queue that a client has given by its name, URL or ARN.
 pub(super) fn resolve<'a>(subscriptions: &'a Subscriptions, queue: &str) -> Result<&'a str> {
-    let (allowed, url) = (
-        subscriptions
-            .shared
-            .allowed_queues
-            .get()
-            .into_iter()
-            .flatten(),
-        queue_url(queue),
-    );
+    let allowed = subscriptions
+        .shared
+        .allowed_queues
+        .get()
+        .into_iter()
+        .flatten();
+    let url = queue_url(queue);
     let mut found = allowed.filter(|allowed| {
         url.as_ref() == Some(allowed) || allowed.rsplit('/').next() == Some(queue)
     });
@@ -82,11 +80,10 @@ pub(super) async fn send(
 
 /// The messages for the events from an index on. SQS can fail a message and take the next, so no two have the same group.
 fn next_request(doc: &Subscription, batch: &Batch, from: usize) -> Vec<QueueMessage> {
-    let (is_fifo, bytes_max) = (
-        is_fifo(doc.settings.queue()),
-        doc.settings.batch_bytes.unwrap_or(BYTES_MAX).min(BYTES_MAX),
-    );
-    let (mut messages, mut bytes) = (Vec::<QueueMessage>::new(), 0);
+    let is_fifo = is_fifo(doc.settings.queue());
+    let bytes_max = doc.settings.batch_bytes.unwrap_or(BYTES_MAX).min(BYTES_MAX);
+    let mut messages = Vec::<QueueMessage>::new();
+    let mut bytes = 0;
     for (index, event) in batch
         .events
         .iter()

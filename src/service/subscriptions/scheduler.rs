@@ -159,7 +159,8 @@ impl Scheduler {
 
     /// Makes a round now and after each signal, until the channel is closed.
     pub(super) async fn serve(mut self, mut signals: mpsc::Receiver<()>) {
-        let (mut earliest_round, mut errors) = (monotonic(), 0_u32);
+        let mut earliest_round = monotonic();
+        let mut errors = 0_u32;
         loop {
             if self.next_round.take_if(|due| *due <= monotonic()).is_some() {
                 earliest_round = monotonic() + ROUND_INTERVAL;
@@ -325,8 +326,8 @@ impl Scheduler {
             if !slot.is_running && slot.due.take_if(|due| *due <= now).is_some() {
                 (slot.is_running, slot.next) = (true, Next::OnEvent);
                 let new = || Box::new(Sender::new(source.clone(), slot.entry.clone()));
-                let (mut sender, listed) =
-                    (slot.sender.take().unwrap_or_else(new), self.listed.clone());
+                let mut sender = slot.sender.take().unwrap_or_else(new);
+                let listed = self.listed.clone();
                 let revised = self.revised.clone();
                 self.running.spawn(async move {
                     Ran {

@@ -99,8 +99,8 @@ impl Sender {
 
     /// Makes at most one attempt.
     async fn step(&mut self) -> Result<Next> {
-        let (mut idle, had_reached_tail) =
-            (self.idle.take(), std::mem::take(&mut self.has_reached_tail));
+        let mut idle = self.idle.take();
+        let had_reached_tail = std::mem::take(&mut self.has_reached_tail);
         if let Some((base, scanned)) = &mut idle
             && self.source.scan(scanned).await?.is_none()
             && self.can_stay_idle(base, scanned)?
@@ -197,7 +197,8 @@ impl Sender {
 
     /// Whether a subscription without work needs neither a commit nor another scan.
     fn can_stay_idle(&self, base: &Stored, scanned: &Subscription) -> Result<bool> {
-        let (stored, position) = (&base.doc.progress, scanned.progress.position);
+        let stored = &base.doc.progress;
+        let position = scanned.progress.position;
         let expires_soon = self
             .source
             .retention_secs()?

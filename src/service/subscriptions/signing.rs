@@ -87,7 +87,8 @@ struct KeyList {
 
 impl FormerKeys {
     pub(super) async fn add_to(&self, keys: &mut Keys, context: &Context) {
-        let (mut list, now_ms) = (self.0.lock().await, context.now_ms());
+        let mut list = self.0.lock().await;
+        let now_ms = context.now_ms();
         let own: Vec<_> = keys.all().map(public).collect();
         if list.own != own || list.loaded_ms.abs_diff(now_ms) > LIST_AGE_MS_MAX {
             let updated = list.update(&own, context).await;
@@ -117,7 +118,8 @@ impl KeyList {
         self.until_ms = object
             .and_then(|object| serde_json::from_slice(&object.bytes).ok())
             .unwrap_or_default();
-        let (stored, now_ms) = (self.until_ms.clone(), context.now_ms());
+        let stored = self.until_ms.clone();
+        let now_ms = context.now_ms();
         self.until_ms
             .retain(|_, until_ms| *until_ms.get_or_insert(now_ms + FORMER_KEY_MS) > now_ms);
         self.until_ms
@@ -151,7 +153,8 @@ pub(super) fn sign_standard(
         doc.progress.moves,
         short_id(body)
     );
-    let (id, seconds) = (format!("msg_{}", short_id(call.as_bytes())), now_ms / 1_000);
+    let id = format!("msg_{}", short_id(call.as_bytes()));
+    let seconds = now_ms / 1_000;
     let mut signer = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
     signer.update(format!("{id}.{seconds}.").as_bytes());
     signer.update(body);
@@ -233,7 +236,8 @@ impl Keys {
 
     /// Token of the current wake.
     pub(super) fn token(&self, doc: &Subscription) -> String {
-        let (incarnation, generation) = (doc.header.incarnation, doc.progress.generation);
+        let incarnation = doc.header.incarnation;
+        let generation = doc.progress.generation;
         let message = Ticket {
             name: doc.name.clone(),
             incarnation,
@@ -250,16 +254,15 @@ impl Keys {
     pub(crate) fn verify(&self, name: &SubscriptionName, token: &[u8]) -> Result<Ticket> {
         let verify = || {
             let mut parts = std::str::from_utf8(token).ok()?.splitn(3, '.');
-            let (incarnation, generation) = (
-                Incarnation::parse(parts.next()?)?,
-                parts.next()?.parse().ok()?,
-            );
+            let incarnation = Incarnation::parse(parts.next()?)?;
+            let generation = parts.next()?.parse().ok()?;
             let ticket = Ticket {
                 name: name.clone(),
                 incarnation,
                 generation,
             };
-            let (message, signature) = (ticket.message(), BASE64.decode(parts.next()?).ok()?);
+            let message = ticket.message();
+            let signature = BASE64.decode(parts.next()?).ok()?;
             self.all()
                 .any(|key| key.public_key().has_signed(message.as_bytes(), &signature))
                 .then_some(ticket)

@@ -197,10 +197,8 @@ impl Source {
         if self.feed.is_none() {
             return Box::pin(self.read_stream(settings, from, bytes_max)).await;
         }
-        let (mut page, selects) = (
-            Box::pin(self.read_feed(from, bytes_max)).await?,
-            settings.selector(),
-        );
+        let mut page = Box::pin(self.read_feed(from, bytes_max)).await?;
+        let selects = settings.selector();
         // An earlier release may have added the parked events to the feed.
         page.events
             .retain(|event| selects(event) && !is_parked(&self.topic.container, &event.0.stream));
@@ -221,14 +219,13 @@ impl Source {
     }
 
     async fn read_stream(&self, settings: &Settings, from: u64, bytes: u64) -> Result<Page> {
-        let (version, query) = (self.version()?, settings.to_query());
-        let (tail, limit) = (
-            version.doc.log.next_seq_num,
-            Limit {
-                count: BATCH_RECORDS_MAX,
-                bytes,
-            },
-        );
+        let version = self.version()?;
+        let query = settings.to_query();
+        let tail = version.doc.log.next_seq_num;
+        let limit = Limit {
+            count: BATCH_RECORDS_MAX,
+            bytes,
+        };
         let read = engine::Events(&self.stream).read(
             &version,
             (Pattern::Query(&query), Direction::Forwards),
@@ -246,12 +243,10 @@ impl Source {
             EventKind::Record
         };
         let to_event = |record: SequencedRecord| {
-            let (
-                SequencedRecord {
-                    seq_num, timestamp, ..
-                },
-                stream,
-            ) = (&record, self.stream.identity.name.clone());
+            let SequencedRecord {
+                seq_num, timestamp, ..
+            } = &record;
+            let stream = self.stream.identity.name.clone();
             let event = FeedEvent {
                 kind,
                 stream,
@@ -392,10 +387,8 @@ impl Source {
         &self,
         streams: BTreeMap<Incarnation, StreamName>,
     ) -> Result<BTreeSet<Incarnation>> {
-        let (store, bucket) = (
-            self.subscriptions.context.store(),
-            self.topic.container.as_str(),
-        );
+        let store = self.subscriptions.context.store();
+        let bucket = self.topic.container.as_str();
         let lookups = futures::stream::iter(streams).map(|(stream, name)| async move {
             Ok(wake_streams::find_sender(store, bucket, &name, stream)
                 .await?

@@ -49,7 +49,8 @@ impl Status {
         doc.progress
             .batches
             .forget_answer_before(source.collection_epoch());
-        let (now_ms, mut scanned) = (source.subscriptions.context.now_ms(), doc.clone());
+        let now_ms = source.subscriptions.context.now_ms();
+        let mut scanned = doc.clone();
         // A feed that only needs more time has not failed.
         let blocked = source
             .failure

@@ -110,7 +110,8 @@ async fn visit_topic(
     entries: &[(Entry, u64)],
 ) -> Result<Found> {
     // An entry is written while its feed is active. So a feed that is missing after the listing has ended.
-    let (source, container) = (subscriptions.source(topic).await?, &topic.container);
+    let source = subscriptions.source(topic).await?;
+    let container = &topic.container;
     let source = source.as_ref();
     let mut failures = 0;
     if let Some(source) = source {

@@ -43,7 +43,8 @@ impl Report {
     /// Stores the offsets. `tail` is that of the feed after the request arrived.
     fn acknowledge(&self, doc: &mut Subscription, tail: u64) -> Result<()> {
         for (DurableRef { bucket, name, .. }, offset) in &self.acks {
-            let (path, name) = (stream_path(bucket.as_str(), name.as_str()), name.as_str());
+            let path = stream_path(bucket.as_str(), name.as_str());
+            let name = name.as_str();
             let link = doc.progress.links.get(name);
             if bucket.as_str() != doc.container.as_str()
                 || (link.is_none() && !doc.settings.matches(name))
@@ -84,10 +85,8 @@ impl Workers<'_> {
                 "only a subscription of type `pull-wake` can be claimed",
             ));
         }
-        let (source, keys) = (
-            &self.subscriptions.collected_source(doc).await?,
-            self.subscriptions.webhook_keys().await?,
-        );
+        let source = &self.subscriptions.collected_source(doc).await?;
+        let keys = self.subscriptions.webhook_keys().await?;
         let claim = |mut doc: Subscription| async move {
             doc.progress.expire_lease(self.context.now_ms());
             if let Some(wake) = doc
@@ -127,7 +126,8 @@ impl Workers<'_> {
 
     /// Applies the report of a worker in one commit. Yields the subscription.
     pub(crate) async fn report_wake(self, report: &Report) -> Result<Subscription> {
-        let (name, arrived_ms) = (&report.ticket.name, self.context.now_ms());
+        let name = &report.ticket.name;
+        let arrived_ms = self.context.now_ms();
         let found = Documents(self.subscriptions)
             .load(&SubscriptionKey::durable(name))
             .await?;

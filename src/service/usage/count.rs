@@ -47,7 +47,8 @@ async fn count_streams(
     let mut sample = Sample::new(STREAMS_LOADED_MAX);
     scan_catalog(context, container, |entry| sample.add(entry.name)).await?;
     let Sample { items, added, .. } = sample;
-    let (loaded, at_ms) = (items.len().max(1) as i128, at_secs * 1_000);
+    let loaded = items.len().max(1) as i128;
+    let at_ms = at_secs * 1_000;
     let loads = futures::stream::iter(items).map(|name| async move {
         let identity = Identity {
             kind,
@@ -62,7 +63,8 @@ async fn count_streams(
         let bytes = existed.map(|found| Arrivals::of_held(&found.doc).arrived_before(at_ms));
         Ok::<_, ServiceError>(bytes)
     });
-    let (mut bytes, mut existing) = (0, 0);
+    let mut bytes = 0;
+    let mut existing = 0;
     let mut loads = std::pin::pin!(loads.buffer_unordered(LOADS_AT_ONCE));
     while let Some(found) = loads.next().await {
         match found {

@@ -109,7 +109,8 @@ mod tests {
     #[test]
     fn the_prices_are_those_of_the_list_of_costs() {
         let list = include_str!("../../../infra/COSTS.md");
-        let (standard, express) = (Prices::S3_STANDARD, Prices::S3_EXPRESS);
+        let standard = Prices::S3_STANDARD;
+        let express = Prices::S3_EXPRESS;
         for row in [
             format!(
                 "LIST, per million | ${:.2} | ${:.2} (PUT)",

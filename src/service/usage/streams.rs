@@ -74,7 +74,8 @@ async fn create_usage_stream(
         .refresh()
         .await?
         .filter(|found| !found.doc.header.is_live());
-    let (name, created_at_ms) = (stream.identity.name.clone(), context.now_ms());
+    let name = stream.identity.name.clone();
+    let created_at_ms = context.now_ms();
     let entry = CatalogEntry {
         name,
         created_at_ms,

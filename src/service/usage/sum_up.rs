@@ -169,7 +169,8 @@ impl Sums {
                 .iter()
                 .filter(|(_, (_, of))| of.streams > 0 || of.bytes > 0);
             for (incarnation, (name, contents)) in with_streams {
-                let (name, contents) = (name.clone(), Some(*contents));
+                let name = name.clone();
+                let contents = Some(*contents);
                 usage.0.insert(
                     *incarnation,
                     ContainerUsage {

@@ -91,7 +91,8 @@ impl UsageWriter {
     /// Writes the usage of this process, if there is any. If that fails, it is written later.
     pub(crate) async fn write_usage(&self) {
         let _writing = self.writing.write().await;
-        let (meter, began_ms) = (self.context.engine.meter(), self.context.now_ms());
+        let meter = self.context.engine.meter();
+        let began_ms = self.context.now_ms();
         if !meter.is_worth_writing(began_ms / 1_000) {
             return;
         }

@@ -102,16 +102,14 @@ mod tests {
 
     #[test]
     fn shares_shrink_until_the_tighter_limit_holds() {
-        let (part, total) = (
-            Amount {
-                count: 10,
-                bytes: 9_000,
-            },
-            Amount {
-                count: 1_000,
-                bytes: 10_000,
-            },
-        );
+        let part = Amount {
+            count: 10,
+            bytes: 9_000,
+        };
+        let total = Amount {
+            count: 1_000,
+            bytes: 10_000,
+        };
         assert_eq!(
             part.share(
                 total,

@@ -68,7 +68,9 @@ impl Arrivals {
         });
         let inline = manifest.tail.0.iter();
         let inline = inline.map(|of| (of.count, of.arrival_ms, of.arrival_ms, of.metered_bytes));
-        let (mut parts, mut before, mut end_seq) = (Vec::new(), 0, manifest.first_held());
+        let mut parts = Vec::new();
+        let mut before = 0;
+        let mut end_seq = manifest.first_held();
         for (count, first_ms, last_ms, metered_bytes) in refs.chain(inline) {
             end_seq += count;
             let bytes = share(
@@ -170,7 +172,9 @@ mod tests {
         };
         let mut manifest = Manifest::new(&identity, None, &entry, "due".to_owned());
         manifest.config.retention_policy = retention_policy;
-        let (class, footer_crc, writer) = (DataClass::Infinite, None, None);
+        let class = DataClass::Infinite;
+        let footer_crc = None;
+        let writer = None;
         manifest.push_chunk(Ref {
             id: ObjectId::fresh(),
             target: Target::Chunk {

@@ -96,7 +96,8 @@ impl Encoded {
     #[must_use]
     pub fn target(&self, class: DataClass) -> Target {
         let bytes = self.bytes.len() as u64;
-        let (footer_at, footer_crc) = (self.footer_at, Some(self.footer_crc));
+        let footer_at = self.footer_at;
+        let footer_crc = Some(self.footer_crc);
         Target::Chunk {
             class,
             first: 0,
@@ -182,7 +183,8 @@ impl ChunkWriter {
             return;
         }
         let run = std::mem::take(&mut self.run);
-        let (count, at) = (run.count(), self.out.len() as u64);
+        let count = run.count();
+        let at = self.out.len() as u64;
         let run = run.finish();
         self.out.put_slice(&run);
         let crc = crc32c::crc32c(&run).to_le_bytes();
@@ -209,7 +211,8 @@ impl ChunkWriter {
             .out
             .get(footer_at..)
             .expect("the footer was just written");
-        let (len, crc) = (footer.len(), crc32c::crc32c(footer));
+        let len = footer.len();
+        let crc = crc32c::crc32c(footer);
         self.out
             .put_u32_le(u32::try_from(len).expect("a footer is far below 4 GiB"));
         self.out.put_u32_le(crc);
@@ -237,7 +240,8 @@ impl Footer {
             timestamp = block.last_timestamp;
         }
         encode_varint(self.commits.len() as u64, out);
-        let (mut first, mut arrival) = (0u64, 0u64);
+        let mut first = 0u64;
+        let mut arrival = 0u64;
         for (commit_first, commit_arrival) in &self.commits {
             encode_varint(commit_first - first, out);
             encode_varint(commit_arrival.saturating_sub(arrival), out);
@@ -276,7 +280,8 @@ impl Footer {
         }
         let blocks = Self::decode_blocks(&mut rest)?;
         let mut commits = Vec::new();
-        let (mut first, mut arrival) = (0u64, 0u64);
+        let mut first = 0u64;
+        let mut arrival = 0u64;
         for _ in 0..get_varint(&mut rest)? {
             first = first
                 .checked_add(get_varint(&mut rest)?)
@@ -300,9 +305,12 @@ impl Footer {
     fn decode_blocks(rest: &mut Bytes) -> Result<Vec<Block>, Damaged> {
         let damaged = |why: &str| Damaged::new("chunk footer", why);
         let mut blocks = Vec::new();
-        let (mut first, mut at, mut timestamp) = (0u64, HEAD.len() as u64, 0u64);
+        let mut first = 0u64;
+        let mut at = HEAD.len() as u64;
+        let mut timestamp = 0u64;
         for _ in 0..get_varint(rest)? {
-            let (count, len) = (get_varint(rest)?, get_varint(rest)?);
+            let count = get_varint(rest)?;
+            let len = get_varint(rest)?;
             let first_timestamp = timestamp.checked_add(get_varint(rest)?);
             let first_timestamp = first_timestamp.ok_or_else(|| damaged("timestamp overflow"))?;
             let last_timestamp = first_timestamp.checked_add(get_varint(rest)?);
@@ -403,7 +411,8 @@ pub fn read_records(
         return Err(damaged("the reference names an index page".to_owned()));
     };
     let part = |from: u64, to: u64| {
-        let (from, to) = (usize::try_from(from).ok()?, usize::try_from(to).ok()?);
+        let from = usize::try_from(from).ok()?;
+        let to = usize::try_from(to).ok()?;
         (from <= to && to <= object.len()).then(|| object.slice(from..to))
     };
     let too_short = || damaged("it is shorter than the index says".to_owned());
@@ -562,7 +571,8 @@ mod tests {
                 incarnation,
             )
         };
-        let (one, other) = (chunk("one"), chunk("two"));
+        let one = chunk("one");
+        let other = chunk("two");
         assert_eq!(
             (one.footer_at, one.bytes.len()),
             (other.footer_at, other.bytes.len())

@@ -89,7 +89,8 @@ impl Draft {
     /// the inline tail of the draft.
     pub(crate) fn take_journaled(&mut self, base: &Manifest, journal: Attachment) -> Manifest {
         self.next.journal = Some(journal);
-        let (header, tail) = (base.header.clone(), std::mem::take(&mut self.next.tail));
+        let header = base.header.clone();
+        let tail = std::mem::take(&mut self.next.tail);
         let version = self.next.with_header_and_tail(header, tail);
         Manifest {
             journal: Some(journal),

@@ -30,7 +30,8 @@ impl Prefix {
     #[must_use]
     pub fn encode(self) -> [u8; Self::BYTES] {
         let [m0, m1, m2, m3] = self.metered_bytes.to_be_bytes();
-        let ([i0, i1], [c0, c1]) = (self.index.to_be_bytes(), self.count.to_be_bytes());
+        let [i0, i1] = self.index.to_be_bytes();
+        let [c0, c1] = self.count.to_be_bytes();
         [1 + u8::from(self.is_fixed), m0, m1, m2, m3, i0, i1, c0, c1]
     }
 

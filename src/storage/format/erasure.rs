@@ -203,11 +203,10 @@ pub(crate) fn shown_as(stream: &Manifest) -> String {
 impl Part {
     /// The work on all records that a version holds.
     pub(crate) fn new(identity: &Identity, version: &Manifest) -> Self {
-        let (start, end) = (version.first_held(), version.log.next_seq_num);
-        let (identity, incarnation) = (
-            identity.into(),
-            version.header.incarnation.as_bytes().to_vec(),
-        );
+        let start = version.first_held();
+        let end = version.log.next_seq_num;
+        let identity = identity.into();
+        let incarnation = version.header.incarnation.as_bytes().to_vec();
         Self {
             identity,
             incarnation,
@@ -238,7 +237,8 @@ impl Erasure {
         query: Option<&Query>,
     ) -> Self {
         let query = query.map(|query| serde_json::to_string(query).expect("a query is JSON"));
-        let (container, query) = (container.as_str().to_owned(), query.unwrap_or_default());
+        let container = container.as_str().to_owned();
+        let query = query.unwrap_or_default();
         Self {
             container,
             origin,

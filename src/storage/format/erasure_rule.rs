@@ -285,8 +285,11 @@ impl ChunkEraser {
         r: &Ref,
         of: Incarnation,
     ) -> Result<Rewritten, Damaged> {
-        let (mut writer, mut seq_num) = (ChunkWriter::new(self.into.0), r.base_seq);
-        let (mut erased, mut had_placeholder, mut metered_bytes) = (0, false, 0);
+        let mut writer = ChunkWriter::new(self.into.0);
+        let mut seq_num = r.base_seq;
+        let mut erased = 0;
+        let mut had_placeholder = false;
+        let mut metered_bytes = 0;
         read_records(
             object,
             r,

@@ -86,7 +86,8 @@ pub(crate) fn kept_from(manifest: &Manifest) -> u64 {
 
 /// Membership of a stream whose creation, at `created_ms`, and records are still to be collected.
 pub(crate) fn new_member(manifest: &Manifest, feed: FeedRef, created_ms: u64) -> Membership {
-    let (shown_as, first_seq_num) = (manifest.header.incarnation, manifest.log.trim_point);
+    let shown_as = manifest.header.incarnation;
+    let first_seq_num = manifest.log.trim_point;
     Membership {
         feed,
         shown_as,
@@ -105,10 +106,8 @@ pub(crate) fn returning_member(manifest: &Manifest, feed: FeedRef, created_ms: u
             .identity
             .as_ref()
             .is_some_and(|of| is_former_feed(&of.name));
-    let (saved, first_seq_num) = (
-        if is_hidden { end(manifest) } else { 0 },
-        manifest.log.last_trim(),
-    );
+    let saved = if is_hidden { end(manifest) } else { 0 };
+    let first_seq_num = manifest.log.last_trim();
     Membership {
         saved,
         first_seq_num,

@@ -210,8 +210,10 @@ impl ClosedEpoch {
     }
 
     fn decode(rest: &mut Bytes) -> Result<Self, Damaged> {
-        let (epoch, closed_at_ms) = (get_varint(rest)?, get_varint(rest)?);
-        let (continues, writers) = (get_varint(rest)? > 0, get_varint(rest)?);
+        let epoch = get_varint(rest)?;
+        let closed_at_ms = get_varint(rest)?;
+        let continues = get_varint(rest)? > 0;
+        let writers = get_varint(rest)?;
         let mut last = StreamPosition {
             seq_num: 0,
             timestamp: closed_at_ms,
@@ -355,7 +357,9 @@ mod tests {
         fn a_submission_is_decided_exactly_once(steps in prop::collection::vec(0u8..6, 1..40)) {
             let mut inbox = Inbox { epoch: 7, closed: Vec::new() };
             let mut pending = PendingSubmission::new(Incarnation::from_bytes([1; 16]), &inbox);
-            let (mut commits, mut now_ms, mut seen) = (0, 0, SubmissionState::Open);
+            let mut commits = 0;
+            let mut now_ms = 0;
+            let mut seen = SubmissionState::Open;
             for step in steps {
                 let before = inbox.clone();
                 match step {

@@ -116,7 +116,8 @@ impl Ref {
     /// A ref to a page that holds these refs.
     #[must_use]
     pub fn over(id: ObjectId, level: u8, refs: &[Ref]) -> Option<Ref> {
-        let (first, last) = (refs.first()?, refs.last()?);
+        let first = refs.first()?;
+        let last = refs.last()?;
         Some(Ref {
             id,
             target: Target::Page {
@@ -139,7 +140,9 @@ pub fn encode_refs(refs: &[Ref], out: &mut BytesMut) {
     encode_varint(refs.len() as u64, out);
     let Some(first) = refs.first() else { return };
     encode_varint(first.base_seq, out);
-    let (mut seq, mut timestamp, mut arrival) = (first.base_seq, 0, 0);
+    let mut seq = first.base_seq;
+    let mut timestamp = 0;
+    let mut arrival = 0;
     for r in refs {
         debug_assert_eq!(r.base_seq, seq, "a list of refs is contiguous");
         out.put_slice(r.id.as_bytes());
@@ -193,7 +196,9 @@ pub fn decode_refs(rest: &mut Bytes) -> Result<Vec<Ref>, Damaged> {
     if count == 0 {
         return Ok(refs);
     }
-    let (mut seq, mut timestamp, mut arrival) = (get_varint(rest)?, 0u64, 0u64);
+    let mut seq = get_varint(rest)?;
+    let mut timestamp = 0u64;
+    let mut arrival = 0u64;
     for _ in 0..count {
         let id = get_id(rest, ObjectId::from_slice)?;
         let target = decode_target(rest)?;
@@ -246,7 +251,9 @@ fn decode_target(rest: &mut Bytes) -> Result<Target, Damaged> {
             0 => None,
             _ => Some(get_id(rest, Incarnation::from_slice)?),
         };
-        let (first, footer_at, bytes) = (get_varint(rest)?, get_varint(rest)?, get_varint(rest)?);
+        let first = get_varint(rest)?;
+        let footer_at = get_varint(rest)?;
+        let bytes = get_varint(rest)?;
         let footer_crc = match kind & CHECKED_KIND {
             0 => None,
             _ => Some(rest.try_get_u32_le().map_err(|_short| cut_off())?),

@@ -296,7 +296,8 @@ impl Manifest {
     /// The next version with another configuration and, if given, another due marker.
     #[must_use]
     pub fn reconfigured(&self, config: StreamConfig, due: Option<String>, now_ms: u64) -> Self {
-        let (old_class, new_class) = (self.data_class(), self.data_class_under(&config));
+        let old_class = self.data_class();
+        let new_class = self.data_class_under(&config);
         let copy = (new_class > old_class).then(|| PendingCopy {
             from: self.first_held(),
             to: self.log.next_seq_num,
@@ -578,7 +579,8 @@ impl Document for Manifest {
         if needs_new_marker && next.due == self.due {
             return Err("a change of retention needs another due marker".to_owned());
         }
-        let (old, new) = (&self.log, &next.log);
+        let old = &self.log;
+        let new = &next.log;
         if new.next_seq_num < old.next_seq_num
             || new.last_timestamp < old.last_timestamp
             || new.last_arrival_ms < old.last_arrival_ms

@@ -79,9 +79,11 @@ pub(crate) fn add_range(ranges: &mut Vec<Range<u64>>, more: Range<u64>) {
 
 /// Makes a chunk of a stream with the numbers and times of `span`. Records beyond the slots are lost.
 pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt {
-    let (mut chunk, mut lost) = (ChunkWriter::new(stream.header.incarnation), Vec::new());
-    let (mut timestamp, mut arrival_ms, mut metered) =
-        (span.timestamp_floor, span.first_arrival_ms, 0);
+    let mut chunk = ChunkWriter::new(stream.header.incarnation);
+    let mut lost = Vec::new();
+    let mut timestamp = span.timestamp_floor;
+    let mut arrival_ms = span.first_arrival_ms;
+    let mut metered = 0;
     let mut slots = slots.into_iter();
     for seq_num in span.base_seq..span.end_seq() {
         let (at_ms, record) = slots.next().flatten().unwrap_or_else(|| {
@@ -120,12 +122,10 @@ pub(crate) fn rebuild(stream: &Manifest, span: Ref, slots: Vec<Slot>) -> Rebuilt
 
 /// Moves the inline tail, which must have records, into a new chunk. The caller must upload that.
 pub(crate) fn move_tail(manifest: &mut Manifest) -> Result<(Ref, Bytes), Damaged> {
-    let (
-        Manifest {
-            levels, tail, log, ..
-        },
-        mut writer,
-    ) = (&*manifest, ChunkWriter::new(manifest.header.incarnation));
+    let Manifest {
+        levels, tail, log, ..
+    } = &*manifest;
+    let mut writer = ChunkWriter::new(manifest.header.incarnation);
     tail.0
         .iter()
         .try_for_each(|commit| writer.push_commit(commit).map(drop))?;
@@ -133,10 +133,8 @@ pub(crate) fn move_tail(manifest: &mut Manifest) -> Result<(Ref, Bytes), Damaged
         .iter()
         .find_map(|refs| refs.last())
         .map_or(0, |r| r.last_timestamp);
-    let (first_arrival_ms, encoded) = (
-        tail.0.first().map_or(0, |first| first.arrival_ms),
-        writer.finish(),
-    );
+    let first_arrival_ms = tail.0.first().map_or(0, |first| first.arrival_ms);
+    let encoded = writer.finish();
     let chunk = Ref {
         id: ObjectId::fresh(),
         target: encoded.target(manifest.data_class()),

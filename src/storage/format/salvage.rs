@@ -122,10 +122,8 @@ pub(crate) fn ref_to(
     incarnation: Incarnation,
 ) -> Option<Ref> {
     let (footer, footer_at, crc) = find_footer(object)?;
-    let (bytes, writer) = (
-        object.len() as u64,
-        Some(footer.incarnation).filter(|by| *by != incarnation),
-    );
+    let bytes = object.len() as u64;
+    let writer = Some(footer.incarnation).filter(|by| *by != incarnation);
     Some(Ref {
         id,
         target: Target::Chunk {
@@ -213,7 +211,9 @@ fn without_footer(object: &Bytes) -> Vec<StampedRecord> {
 
 /// Reads records until their checksum follows.
 fn next_block(rest: &mut Bytes) -> Result<Vec<StampedRecord>, Damaged> {
-    let (block, mut crc, mut count) = (rest.clone(), 0, 0);
+    let block = rest.clone();
+    let mut crc = 0;
+    let mut count = 0;
     loop {
         let start = block.len() - rest.len();
         get_varint(rest)?;

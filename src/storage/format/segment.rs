@@ -110,7 +110,8 @@ impl Entries {
     /// Adds the terms of a segment of a smaller span, or of one of its blocks.
     pub(crate) fn add_segment(&mut self, segment: &Segment) {
         let shift = self.offset(segment.id.span.start);
-        let (mut last_hash, mut count) = (0, 0);
+        let mut last_hash = 0;
+        let mut count = 0;
         segment.for_each(|hash, offset| {
             if !self.hashes.contains(&hash) {
                 return;
@@ -140,7 +141,8 @@ impl Entries {
             .peekable();
         let hash_of = |term: &[u64]| term.first().map_or(0, |packed| packed >> POSITION_BITS);
         let encode = |id: SegmentId| {
-            let (mut out, mut last) = (head(index, id), 0);
+            let mut out = head(index, id);
+            let mut last = 0;
             put_positions(&mut out, self.always.iter());
             while let Some(term) =
                 terms.next_if(|term| index.segment_of(id.span, hash_of(term)) == id)
@@ -320,7 +322,9 @@ impl Segment {
     pub(super) fn parse(id: SegmentId, mut hash: u64, mut rest: &[u8]) -> Option<(Self, Filter)> {
         // A copy, because a slice may keep a larger response in memory.
         let terms = Bytes::copy_from_slice(rest);
-        let (mut marks, mut hashes, mut highest) = (Vec::new(), Vec::new(), 0);
+        let mut marks = Vec::new();
+        let mut hashes = Vec::new();
+        let mut highest = 0;
         while !rest.is_empty() {
             if hashes.len() % TERMS_PER_MARK == 0 {
                 marks.push((hash, terms.len() - rest.len()));
@@ -421,14 +425,12 @@ mod tests {
         let span = index.span(1, 2_048);
         let mut entries = Entries::new(span);
         for position in span.start..span.end {
-            let (id, tags) = (
-                position.to_string(),
-                if position % 3 == 0 {
-                    vec![&b"third"[..]; 2]
-                } else {
-                    Vec::new()
-                },
-            );
+            let id = position.to_string();
+            let tags = if position % 3 == 0 {
+                vec![&b"third"[..]; 2]
+            } else {
+                Vec::new()
+            };
             entries.add_event(
                 position,
                 &Terms {

@@ -183,7 +183,8 @@ mod tests {
     #[test]
     fn a_segment_is_unused_once_all_shards_of_a_larger_span_exist() {
         let index = EventIndex::tiny(0);
-        let (mut set, parent) = (SegmentSet::new(index), index.span(2, 0));
+        let mut set = SegmentSet::new(index);
+        let parent = index.span(2, 0);
         let children: Vec<_> = parent
             .children()
             .map(|span| SegmentId { span, shard: 0 })

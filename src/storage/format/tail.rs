@@ -149,7 +149,8 @@ impl Tail {
 
     /// Writes the stored form.
     pub fn encode(&self, out: &mut BytesMut) {
-        let (mut arrival, mut timestamp) = (0u64, 0u64);
+        let mut arrival = 0u64;
+        let mut timestamp = 0u64;
         for commit in &self.0 {
             // Deltas wrap, so that any order of values survives the round trip.
             encode_varint(commit.arrival_ms.wrapping_sub(arrival), out);
@@ -165,11 +166,13 @@ impl Tail {
     /// Reads the stored form.
     pub fn decode(mut rest: Bytes) -> Result<Self, Damaged> {
         let mut commits = Vec::new();
-        let (mut arrival, mut timestamp) = (0u64, 0u64);
+        let mut arrival = 0u64;
+        let mut timestamp = 0u64;
         while rest.has_remaining() {
             arrival = arrival.wrapping_add(get_varint(&mut rest)?);
             timestamp = timestamp.wrapping_add(get_varint(&mut rest)?);
-            let (count, metered_bytes) = (get_varint(&mut rest)?, get_varint(&mut rest)?);
+            let count = get_varint(&mut rest)?;
+            let metered_bytes = get_varint(&mut rest)?;
             let length = usize::try_from(get_varint(&mut rest)?).unwrap_or(usize::MAX);
             if count == 0 || length > rest.remaining() {
                 return Err(Damaged::new(

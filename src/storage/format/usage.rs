@@ -438,7 +438,8 @@ pub(crate) mod tests {
             for container in by_hour.0.values() {
                 prop_assert!(container.counted.keys().all(|start| start % 3_600 == 0));
             }
-            let (mut moved, mut limited) = (by_minute.clone(), by_minute.clone());
+            let mut moved = by_minute.clone();
+            let mut limited = by_minute.clone();
             moved.move_late(late);
             prop_assert_eq!(totals(&moved), totals(&by_minute));
             prop_assert!(moved.0.values().all(|c| c.counted.keys().all(|start| start + 60 > late)));

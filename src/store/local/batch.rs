@@ -166,7 +166,8 @@ impl Batch {
     /// Creates the objects whose files are whole, but have no link. Changes nothing if there are none.
     pub(super) fn restore(&self) -> Result<()> {
         for name in self.names()? {
-            let (own, path) = (self.path.join(&name), self.objects.join(&name));
+            let own = self.path.join(&name);
+            let path = self.objects.join(&name);
             let lost =
                 || unless_absent(self.open_if_lost(&name)).map_err(Failure::before("read", &own));
             if lost()?.is_none() {

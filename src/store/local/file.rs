@@ -134,7 +134,8 @@ pub(crate) fn fill(file: &mut File, version: Version, content: &[u8]) -> io::Res
 
 /// Whether an opened file or folder is still the one at this path.
 pub(crate) fn is_at(opened: &File, path: &Path) -> io::Result<bool> {
-    let (opened, current) = (opened.metadata()?, std::fs::metadata(path)?);
+    let opened = opened.metadata()?;
+    let current = std::fs::metadata(path)?;
     Ok((opened.dev(), opened.ino()) == (current.dev(), current.ino()))
 }
 

@@ -71,7 +71,8 @@ mod tests {
         let create = || std::fs::create_dir(&folder).expect("it does not exist");
         let open = || File::open(&folder).expect("it exists");
         create();
-        let (first, second) = (open(), open());
+        let first = open();
+        let second = open();
         std::fs::remove_dir(&folder).expect("it is empty");
         assert!(matches!(lock(&folder), Err(Failure::Missing(_))));
         assert!(try_lock(first, &folder).is_err());

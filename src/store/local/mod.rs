@@ -144,7 +144,8 @@ impl LocalStore {
     /// Creates an object that may be part of a sequence.
     async fn create_numbered(&self, key: &str, numbered: Numbered, bytes: Bytes) -> Result<ETag> {
         check(Operation::Create, key)?;
-        let (own, purpose) = (numbered.clone(), Purpose::of_task());
+        let own = numbered.clone();
+        let purpose = Purpose::of_task();
         let create = move |root: &Root, key: &str| {
             root.admit(purpose, key, &bytes, || {
                 match root.sequence.try_create(&own, &bytes)? {

@@ -245,7 +245,8 @@ mod tests {
     #[tokio::test]
     async fn files_that_a_copy_shares_or_that_are_cut_off_are_replaced() {
         let (disk, store) = store().await;
-        let (reserve, copy) = (Reserve::new(disk.path()), disk.path().join("copy"));
+        let reserve = Reserve::new(disk.path());
+        let copy = disk.path().join("copy");
         std::fs::hard_link(reserve.path(FILES - 1), &copy).unwrap();
         std::fs::write(reserve.path(0), "").unwrap();
         let before = std::fs::read(&copy).unwrap();

@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn only_keys_that_follow_an_own_one_use_the_batch_and_each_file_once() {
-        let (root, sequence) = (tempfile::tempdir().unwrap(), Sequence::default());
+        let root = tempfile::tempdir().unwrap();
+        let sequence = Sequence::default();
         std::fs::create_dir(root.path().join("a")).unwrap();
         let uses_batch = |number| {
             let key = Numbered::parse(&format!("a/{}", name_of(number))).unwrap();

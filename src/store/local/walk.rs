@@ -108,7 +108,8 @@ fn file(root: &Path, key: &str) -> io::Result<Option<Listed>> {
         Err(absent) if means_absent(&absent) => return Ok(None),
         Err(failed) => return Err(failed),
     };
-    let (size, last_modified_ms) = (content_bytes(&metadata), modified_ms(&metadata));
+    let size = content_bytes(&metadata);
+    let last_modified_ms = modified_ms(&metadata);
     Ok(Some(Listed {
         key: key.to_owned(),
         size,

@@ -131,7 +131,9 @@ impl Archive {
         generation: &Generation,
         base: Option<&ETag>,
     ) -> Result<ETag> {
-        let (key, bytes, mut last) = (generation.key(), generation.encode(), None);
+        let key = generation.key();
+        let bytes = generation.encode();
+        let mut last = None;
         for _ in 0..SENDS_MAX {
             let sent = match base {
                 None => self.store.create(&key, bytes.clone()).await,

@@ -64,10 +64,8 @@ impl Copier {
             version,
         } = found;
         let mut version = version?;
-        let (store, current) = (
-            &**self.source.store(),
-            version.as_ref().map(|version| &version.doc),
-        );
+        let store = &**self.source.store();
+        let current = version.as_ref().map(|version| &version.doc);
         let former = LostStream::find_among(store, &identity, &entries, current).await?;
         if former.is_some() && version.is_none() {
             return Err(missing(&Manifest::key(&identity)));
@@ -119,7 +117,8 @@ impl Copier {
                 loaded => loaded?,
             };
         }
-        let (header, now_ms) = (&saved.manifest.header, self.source.clock().now_ms());
+        let header = &saved.manifest.header;
+        let now_ms = self.source.clock().now_ms();
         let is_deleted = version.is_some_and(|now| {
             let has_ended = now.doc.header.incarnation != header.incarnation
                 || !now.doc.header.is_live()
@@ -163,7 +162,8 @@ impl Copier {
             );
         }
         // A time before the version was loaded. Later, its retention may have been extended.
-        let (mut at_ms, mut last_damage) = (self.started_ms, String::new());
+        let mut at_ms = self.started_ms;
+        let mut last_damage = String::new();
         for _ in 0..VERSIONS_MAX {
             let Some(current) = version.as_ref().filter(|version| exists(version, at_ms)) else {
                 return Ok(None);
@@ -201,10 +201,8 @@ impl Copier {
         copied: &mut Copied,
     ) -> Result<Row> {
         if version.header.min_writer > version.header.writer() {
-            let (key, min_writer) = (
-                storage::key::manifest(&version.hash),
-                version.header.min_writer,
-            );
+            let key = storage::key::manifest(&version.hash);
+            let min_writer = version.header.min_writer;
             return Err(storage::Error::NewerFormat { key, min_writer }.into());
         }
         let saved = flatten(&**self.source.store(), version, at_ms).await?;
@@ -230,10 +228,8 @@ impl Copier {
     }
 
     async fn copy_chunk(&self, version: &Manifest, r: Ref) -> Result<ObjectId> {
-        let (incarnation, to) = (
-            version.header.incarnation,
-            backup::object_key(&self.run, r.id),
-        );
+        let incarnation = version.header.incarnation;
+        let to = backup::object_key(&self.run, r.id);
         if self.is_resumed && self.archive.has_chunk(&to).await? {
             return Ok(r.id);
         }

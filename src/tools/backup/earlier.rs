@@ -33,7 +33,8 @@ impl Earlier {
     /// Loads the predecessors of a generation.
     pub(super) async fn of(archive: &Archive, generation: &Generation) -> Result<Self> {
         let (tables, requested, sections_of_parent) = Default::default();
-        let (archive, parent) = (archive.clone(), generation.parent.clone());
+        let archive = archive.clone();
+        let parent = generation.parent.clone();
         let mut earlier = Self {
             archive,
             parent,
@@ -105,10 +106,12 @@ impl Earlier {
 
     /// The row with this key in each of them.
     pub(super) async fn all_rows(&mut self, key: &str) -> Result<Vec<EarlierRow>> {
-        let (mut rows, mut index) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut index = 0;
         while let Some((generation, table)) = self.tables.get_mut(index) {
             if let Some(row) = table.row(key).await? {
-                let (began_ms, generation) = (generation.began_ms(), generation.key());
+                let began_ms = generation.began_ms();
+                let generation = generation.key();
                 let is_of_parent = self.parent.as_ref() == Some(&generation);
                 let keeps = |(of, _): &(Generation, _)| {
                     of.kept.contains(&generation) && of.may_have_damage(key)
@@ -130,7 +133,8 @@ impl Earlier {
 
     /// The first key after this one that any of them has.
     pub(super) async fn key_after(&mut self, key: &str) -> Result<Option<String>> {
-        let (mut first, mut index) = (None, 0);
+        let mut first = None;
+        let mut index = 0;
         while let Some((_, table)) = self.tables.get_mut(index) {
             first = table.key_after(key).await?.into_iter().chain(first).min();
             self.replace_if_damaged(index).await?;

@@ -89,7 +89,8 @@ impl SavedFeed {
 
     /// Builds the feed, unless the store has one, and then its subscriptions.
     pub(super) async fn restore(&self, restorer: &Restorer, report: &mut Restored) -> Result<()> {
-        let (container, mut current) = (&self.link.feed.container, self.current.clone());
+        let container = &self.link.feed.container;
+        let mut current = self.current.clone();
         if !self.is_wanted {
             if current.is_none() {
                 let name = &self.link.config.name;

@@ -192,7 +192,8 @@ impl<'a> StreamState<'a> {
 
     /// Whether the records in the place of a chunk have its size and its last arrival time, and none is a placeholder.
     async fn has_merged(&mut self, chunk: &Ref, placeholder: u64) -> Result<bool> {
-        let (mut metered_bytes, mut arrival_ms) = (0, 0);
+        let mut metered_bytes = 0;
+        let mut arrival_ms = 0;
         for seq_num in chunk.base_seq..chunk.end_seq() {
             let Some(record) = self
                 .record(seq_num)
@@ -265,7 +266,8 @@ impl<'a> StreamState<'a> {
 
 /// A version as a backup keeps it: without index pages, and without what is trimmed or expired at this time.
 pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -> Result<Manifest> {
-    let (incarnation, removable) = (version.header.incarnation, Removable::new(version, at_ms));
+    let incarnation = version.header.incarnation;
+    let removable = Removable::new(version, at_ms);
     let mut newest_first: Vec<_> = version
         .levels
         .iter()

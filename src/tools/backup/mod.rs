@@ -154,7 +154,8 @@ impl Backup {
     /// Runs the consistency probe on the object store, and adds the workarounds that writes need.
     pub(crate) async fn probed(&self) -> std::result::Result<Self, ProbeError> {
         let mut probed = self.clone();
-        let (store, deadline) = (probed.archive.store, Deadline::after(PROBE_TIMEOUT));
+        let store = probed.archive.store;
+        let deadline = Deadline::after(PROBE_TIMEOUT);
         let (_, quirks) = probe_with_workarounds(&*store, &random_hex(), deadline).await?;
         probed.archive.store = quirks.work_around(store);
         Ok(probed)

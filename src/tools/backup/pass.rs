@@ -228,12 +228,10 @@ impl Pass {
             mode,
             ..
         } = &*self.restorer;
-        let (store, saved) = (
-            &**target.engine().store(),
-            Erasures::new(row)
-                .with_later(archive, name, generation)
-                .await?,
-        );
+        let store = &**target.engine().store();
+        let saved = Erasures::new(row)
+            .with_later(archive, name, generation)
+            .await?;
         self.erasures = saved.with_stored(store, name).await?;
         for key in &self.erasures.damaged {
             self.report.problems.add(format!(

@@ -27,7 +27,8 @@ pub(super) async fn prune_older_than(
     now_ms: u64,
     mode: Mode,
 ) -> Result<Pruned> {
-    let (all, before_ms) = (load_all(archive).await?, now_ms.saturating_sub(age_ms));
+    let all = load_all(archive).await?;
+    let before_ms = now_ms.saturating_sub(age_ms);
     let previous_ms = |of: &Generation| {
         let mut complete = all
             .iter()
@@ -84,7 +85,8 @@ async fn remove(
     if kept.last() < newest.as_ref() {
         return Err(overlaps());
     }
-    let (mut packs, mut lost) = (HashSet::new(), None);
+    let mut packs = HashSet::new();
+    let mut lost = None;
     for key in kept.iter().rev() {
         let absent = keep_used(archive, key, &kept, &mut packs, &mut unused)
             .await
@@ -96,7 +98,8 @@ async fn remove(
     drop(progress);
     unused.retain(|_, size| size.is_some());
 
-    let (objects, bytes) = (unused.len() as u64, unused.values().flatten().sum());
+    let objects = unused.len() as u64;
+    let bytes = unused.values().flatten().sum();
     if mode == Mode::Apply {
         let progress = &archive.progress(|| Progress::show_of("Removing", objects, "objects"));
         let remove = |(run, id): (ObjectId, ObjectId)| async move {
@@ -116,7 +119,8 @@ async fn remove(
             "the newest generation needs `{key}`, which is missing: run `leat backup --full`"
         )));
     }
-    let (generations, kept) = (old.len() as u64, kept.len() as u64);
+    let generations = old.len() as u64;
+    let kept = kept.len() as u64;
     Ok(Pruned {
         generations,
         kept,
@@ -163,8 +167,11 @@ async fn load_all(archive: &Archive) -> Result<Vec<Generation>> {
 /// The generations that began before their cutoff and may be removed, oldest first.
 fn old_generations(all: &[Generation], cutoff_ms: impl Fn(&Generation) -> u64) -> Vec<&Generation> {
     // Scopes that have a newer generation which is complete, or complete and without damage.
-    let (mut complete, mut intact) = (HashSet::new(), HashSet::new());
-    let (mut needed, mut old, mut dates_ms) = (backup::needed(all), Vec::new(), HashMap::new());
+    let mut complete = HashSet::new();
+    let mut intact = HashSet::new();
+    let mut needed = backup::needed(all);
+    let mut old = Vec::new();
+    let mut dates_ms = HashMap::new();
     for generation in all.iter().rev() {
         // One with a date in the future is at least as old as those after it.
         let date_ms = dates_ms.entry(&generation.scope).or_insert(u64::MAX);

@@ -125,11 +125,9 @@ impl fmt::Display for Saved {
             damage,
             ..
         } = &self.generation;
-        let (streams, bytes, written) = (
-            count(*streams, "stream"),
-            size(*bytes),
-            size(self.written_bytes),
-        );
+        let streams = count(*streams, "stream");
+        let bytes = size(*bytes);
+        let written = size(self.written_bytes);
         writeln!(
             f,
             "Saved generation {started_at}: {streams} with {bytes}. Wrote {written}."
@@ -200,10 +198,8 @@ pub struct Verified {
 
 impl fmt::Display for Verified {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (generations, objects) = (
-            count(self.generations, "generation"),
-            count(self.objects, "object"),
-        );
+        let generations = count(self.generations, "generation");
+        let objects = count(self.objects, "object");
         let found = match self.problems.count {
             0 => "no problems".to_owned(),
             problems => count(problems, "problem"),
@@ -245,11 +241,10 @@ impl fmt::Display for Pruned {
         } else {
             ("Removed", "kept")
         };
-        let (generations, objects) = (
-            count(self.generations, "generation"),
-            count(self.objects, "object"),
-        );
-        let (bytes, rest) = (size(self.bytes), count(self.kept, "generation"));
+        let generations = count(self.generations, "generation");
+        let objects = count(self.objects, "object");
+        let bytes = size(self.bytes);
+        let rest = count(self.kept, "generation");
         writeln!(
             f,
             "{removed} {generations} and {objects} with {bytes}, and {kept} {rest}."

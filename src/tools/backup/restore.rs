@@ -50,10 +50,8 @@ impl Restore {
             && selection != Selection::Store
             && let Some(earlier) = archive.load_readable(&key).await?
         {
-            let (earlier, newest) = (
-                rfc3339(earlier.doc.began_ms()),
-                rfc3339(generation.began_ms()),
-            );
+            let earlier = rfc3339(earlier.doc.began_ms());
+            let newest = rfc3339(generation.began_ms());
             return Err(Error::Refused(format!(
                 "a restore was interrupted more than a day ago or before a deletion, so later generations may lack streams: \
                  add --at {earlier} to complete it, or --at {newest} for the newest generation"
@@ -93,7 +91,8 @@ impl Restore {
             && Container::names(&**self.target.engine().store())
                 .await?
                 .is_empty();
-        let (begun, generations) = (marker.load().await?, self.archive.generations().await?);
+        let begun = marker.load().await?;
+        let generations = self.archive.generations().await?;
         let is_begun = begun
             .is_some_and(|begun| begun.may_continue && generations.contains(&begun.generation));
         if self.selection == Selection::Store && !is_new && !is_begun {
@@ -160,7 +159,8 @@ impl Restore {
             takeover: Default::default(),
             progress: archive.progress(|| Progress::show(activity, "streams")),
         };
-        let (mut pass, mut marker) = (Pass::new(restorer, report), Marker::of(target, selection));
+        let mut pass = Pass::new(restorer, report);
+        let mut marker = Marker::of(target, selection);
         for damage in generation
             .damage
             .iter()
@@ -232,7 +232,8 @@ impl Restore {
         tokens: Tokens,
         report: &mut Restored,
     ) -> Result<()> {
-        let (store, sections) = (self.target.engine().store(), &self.generation.sections);
+        let store = self.target.engine().store();
+        let sections = &self.generation.sections;
         for section in sections.iter().skip(section_of(sections, key::TOKENS)) {
             let rows = match load_section(&self.archive, section).await {
                 // The pass over all rows reports it.
@@ -302,7 +303,8 @@ async fn newest(
             Err(error) if !error.is_damage() => return Err(error),
             Err(_) if at_ms.is_some_and(|at_ms| at_ms < began_ms) => {}
             Err(error) => {
-                let (error, before) = (describe(&error), rfc3339(began_ms.saturating_sub(1)));
+                let error = describe(&error);
+                let before = rfc3339(began_ms.saturating_sub(1));
                 return Err(Error::Refused(format!(
                     "{error}; for the generation before it, add --at {before}"
                 )));

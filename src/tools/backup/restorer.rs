@@ -247,7 +247,8 @@ impl Restorer {
         identity: &Identity,
         current: Option<&Manifest>,
     ) -> Result<Vacancy> {
-        let (target, mut vacancy) = (self.target.engine(), Vacancy::Free { has_remains: false });
+        let target = self.target.engine();
+        let mut vacancy = Vacancy::Free { has_remains: false };
         if let Some(former) = &job.former {
             vacancy = self
                 .takeover
@@ -281,10 +282,8 @@ impl Restorer {
         if let Some(why) = why_blocked(&job.saved, live) {
             return Ok(Some(Outcome::Blocked(why)));
         }
-        let (engine, mut saved) = (
-            self.target.engine(),
-            StreamState::saved(&self.archive, job.saved.clone(), &job.chunks),
-        );
+        let engine = self.target.engine();
+        let mut saved = StreamState::saved(&self.archive, job.saved.clone(), &job.chunks);
         let now_ms = engine.clock().now_ms();
         let lost = async {
             let later =
@@ -354,18 +353,17 @@ impl Restorer {
         (mut chunk, mut bytes): (Ref, Bytes),
         of: &Manifest,
     ) -> Result<Ref> {
-        let ((rules, form), new, of) =
-            (&job.erasures, restoration.manifest(), of.header.incarnation);
+        let (rules, form) = &job.erasures;
+        let new = restoration.manifest();
+        let of = of.header.incarnation;
         // A refused repeat can have the content of a record that was erased before the generation.
         if self.erases_in(job) || has_unnamed_records(&bytes, &chunk, of) {
-            let (rules, form) = (
-                if self.undoes_erasures {
-                    Vec::new()
-                } else {
-                    rules.clone()
-                },
-                *form,
-            );
+            let rules = if self.undoes_erasures {
+                Vec::new()
+            } else {
+                rules.clone()
+            };
+            let form = *form;
             let eraser = ChunkEraser {
                 rules,
                 form,
@@ -504,7 +502,8 @@ impl Restorer {
 /// Why a live stream is no substitute for the saved one.
 fn why_blocked(saved: &Manifest, live: &Manifest) -> Option<String> {
     let stage = |manifest: &Manifest| manifest.log.durable.as_deref().map(|durable| durable.stage);
-    let (saved_end, end) = (saved.log.next_seq_num, live.log.next_seq_num);
+    let saved_end = saved.log.next_seq_num;
+    let end = live.log.next_seq_num;
     if live.created_at_ms != saved.created_at_ms {
         Some("another stream has its name".to_owned())
     } else if stage(live) > stage(saved) {
@@ -539,7 +538,9 @@ fn describe_expired(saved: &Manifest, now_ms: u64) -> Option<String> {
         .0
         .iter()
         .map(|commit| (commit.count, commit.arrival_ms, commit.arrival_ms));
-    let (first, mut end, mut to) = (saved.log.last_trim(), saved.first_held(), "to");
+    let first = saved.log.last_trim();
+    let mut end = saved.first_held();
+    let mut to = "to";
     for (count, _, last_ms) in chunks
         .chain(inline)
         .take_while(|(_, first_ms, _)| *first_ms < before_ms)

@@ -49,7 +49,8 @@ impl Run {
         table: TableWriter,
         given_up: Option<Findings>,
     ) -> Self {
-        let (source, copier) = (copier.source.clone(), Arc::new(copier));
+        let source = copier.source.clone();
+        let copier = Arc::new(copier);
         Self {
             source,
             copier,
@@ -152,10 +153,8 @@ impl Run {
 
     /// Keeps the generations with a basin or bucket that is deleted, if it had lost records before, or was another one of that name.
     async fn check_deleted(&mut self, key: &str, deleted: &Container) -> Result<()> {
-        let (store, earlier) = (
-            self.source.store().clone(),
-            self.earlier.all_rows(key).await?,
-        );
+        let store = self.source.store().clone();
+        let earlier = self.earlier.all_rows(key).await?;
         let mut has_losses = self.earlier.has_damage_in(key);
         for EarlierRow { row, .. } in &earlier {
             let saved = Container::decode(&row.document(), &deleted.name())
@@ -222,7 +221,8 @@ impl Run {
 
     /// Saves the streams after the last row that the catalog or an earlier generation has. So a stream leaves the backup only by its deletion.
     async fn save_streams(&mut self, container: &Container) -> Result<()> {
-        let (name, last) = (container.name(), self.table.last_key().to_owned());
+        let name = container.name();
+        let last = self.table.last_key().to_owned();
         let prefix = container_key(&name);
         let name_in = |key: &str| StreamName::try_from(key.strip_prefix(&prefix)?).ok();
         let source = self.source.clone();
@@ -231,10 +231,8 @@ impl Run {
             container,
             name_in(&last).map_or(Names::All, Names::After),
         );
-        let (mut listed, mut known) = (
-            streams.try_next().await?,
-            self.earlier.key_after(&last).await?,
-        );
+        let mut listed = streams.try_next().await?;
+        let mut known = self.earlier.key_after(&last).await?;
         loop {
             let unlisted = known
                 .as_deref()
@@ -263,7 +261,8 @@ impl Run {
                 }
                 (None, None) => break,
             };
-            let (key, mut earlier) = (format!("{prefix}{}", found.identity.name), Vec::new());
+            let key = format!("{prefix}{}", found.identity.name);
+            let mut earlier = Vec::new();
             if known.as_ref() == Some(&key) {
                 (earlier, known) = (
                     self.earlier.rows(&key).await?,
@@ -374,7 +373,8 @@ impl Run {
 
     /// Names something that cannot be read in the store, and keeps its earlier states. Returns its row of the parent.
     fn keep_earlier(&mut self, key: &str, error: &Error, earlier: Vec<EarlierRow>) -> Option<Row> {
-        let (mut row, mut kept) = (None, Vec::new());
+        let mut row = None;
+        let mut kept = Vec::new();
         for earlier in earlier {
             if earlier.is_of_parent {
                 row = Some(earlier.row);

@@ -151,10 +151,12 @@ impl<'a> Series<'a> {
         let mut complete = self.backup.archive.load_all().await?;
         complete
             .retain(|generation| generation.is_complete() && generation.scope == self.scope_key());
-        let (now_ms, last) = (self.source.clock().now_ms(), complete.last());
+        let now_ms = self.source.clock().now_ms();
+        let last = complete.last();
         self.check_clock(now_ms, &complete)?;
         let started_ms = now_ms.max(last.map_or(0, |last| last.started_ms + 1));
-        let (parent, needed) = (last.map(Generation::key), backup::needed(&complete));
+        let parent = last.map(Generation::key);
+        let needed = backup::needed(&complete);
         let doc = Generation {
             run: ObjectId::fresh().to_string(),
             started_ms,
@@ -177,10 +179,8 @@ impl<'a> Series<'a> {
             ..Generation::default()
         };
         drop(complete);
-        let (etag, copier) = (
-            self.backup.archive.commit(&doc, None).await?,
-            self.copier(&doc),
-        );
+        let etag = self.backup.archive.commit(&doc, None).await?;
+        let copier = self.copier(&doc);
         self.run(
             Versioned { doc, etag },
             copier,

@@ -66,8 +66,10 @@ impl SavedSubscriptions {
         if self.documents.is_empty() {
             return Ok(());
         }
-        let (container, store) = (&self.container, &**restorer.target.engine().store());
-        let (manage, mut existing) = (restorer.target.subscriptions().manage(), BTreeSet::new());
+        let container = &self.container;
+        let store = &**restorer.target.engine().store();
+        let manage = restorer.target.subscriptions().manage();
+        let mut existing = BTreeSet::new();
         let failed = |error: SubscriptionError| Error::Creation(error.into());
         for entry in entries(store, container).await? {
             let name = entry.name.to_string();

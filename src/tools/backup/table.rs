@@ -31,7 +31,8 @@ pub(super) async fn load_section(archive: &Archive, section: &Section) -> Result
 /// Also yields the keys of the rows of which its packs still contain an earlier state.
 async fn load_with_replaced(archive: &Archive, section: &Section) -> Result<(Rows, Vec<String>)> {
     let packs = try_join_all(section.packs.iter().map(|pack| archive.load_pack(pack))).await?;
-    let (mut rows, mut replaced) = (Rows::new(), Vec::new());
+    let mut rows = Rows::new();
+    let mut replaced = Vec::new();
     for row in packs.into_iter().flatten() {
         let earlier = if row.document.is_empty() {
             rows.remove(&row.key)
@@ -169,10 +170,8 @@ impl TableWriter {
         }: Versioned<Generation>,
         parent: Parent,
     ) -> Self {
-        let (checkpoint, section_end) = (
-            Deadline::after(CHECKPOINT_EVERY),
-            Deadline::after(SECTION_TIME_MAX),
-        );
+        let checkpoint = Deadline::after(CHECKPOINT_EVERY);
+        let section_end = Deadline::after(SECTION_TIME_MAX);
         Self {
             generation,
             written_bytes: 0,
@@ -210,7 +209,8 @@ impl TableWriter {
             }
             .into());
         }
-        let (sections, target) = (&self.parent.sections, self.parent.archive.pack_bytes);
+        let sections = &self.parent.sections;
+        let target = self.parent.archive.pack_bytes;
         // Sections end where those of the parent do, unless they have become too small or too large.
         if section_of(sections, &row.key) != section_of(sections, self.last_key())
             && self.row_bytes > target / 4
@@ -277,7 +277,8 @@ impl TableWriter {
             .parent
             .section(section_of(&self.parent.sections, &last_key))
             .await?;
-        let (packs, changes) = (packs.to_vec(), changes(old, &rows));
+        let packs = packs.to_vec();
+        let changes = changes(old, &rows);
         let has_erased = changes
             .iter()
             .map(|row| &row.key)
@@ -303,7 +304,8 @@ impl TableWriter {
             self.written_bytes += pack.bytes;
             packs.push(pack);
         }
-        let (streams, metered_bytes) = (sizes.len() as u64, sizes.iter().sum());
+        let streams = sizes.len() as u64;
+        let metered_bytes = sizes.iter().sum();
         self.generation.sections.push(Section {
             last_key,
             packs,

@@ -61,7 +61,8 @@ impl Takeover {
         saved: &Container,
         current: Option<&Container>,
     ) -> Result<()> {
-        let (store, id) = (&**target.store(), saved.header().incarnation);
+        let store = &**target.store();
+        let id = saved.header().incarnation;
         if current.is_some_and(|current| current.header().incarnation == id) {
             return Ok(());
         }
@@ -92,7 +93,8 @@ impl Takeover {
         saved: &Manifest,
         mode: Mode,
     ) -> Result<Vacancy> {
-        let (store, free) = (&**target.store(), Ok(Vacancy::Free { has_remains: false }));
+        let store = &**target.store();
+        let free = Ok(Vacancy::Free { has_remains: false });
         let found = UnusableManifest::load(store, former).await?;
         let is_tombstone = found.intact.as_ref().is_some_and(|of| !of.header.is_live());
         if found.object.is_some() && !is_tombstone {
@@ -132,7 +134,8 @@ impl Takeover {
         (saved, has_damage): (&Manifest, bool),
         mode: Mode,
     ) -> Result<Vacancy> {
-        let (store, hash) = (&**target.store(), identity.hash());
+        let store = &**target.store();
+        let hash = identity.hash();
         let may_be_lost = match current {
             // The saved stream may itself have taken the place of a lost one.
             _ if has_damage => true,
@@ -185,7 +188,8 @@ impl Takeover {
 
     /// Ends the journals that exist at the time of this call. Calls that wait for each other share one search.
     async fn end_journals(&self, target: &Engine, mode: Mode) -> Result<()> {
-        let (store, begun) = (&**target.store(), self.searches.load(Ordering::SeqCst));
+        let store = &**target.store();
+        let begun = self.searches.load(Ordering::SeqCst);
         let (completed, ended) = &mut *self.journals.lock().await;
         if *completed > begun {
             return Ok(());

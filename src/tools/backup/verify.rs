@@ -126,7 +126,8 @@ impl Check {
             Err(error) => return Ok(vec![problem(error)?]),
         };
         self.count(pack.bytes);
-        let (mut chunks, mut problems) = (Vec::new(), Vec::new());
+        let mut chunks = Vec::new();
+        let mut problems = Vec::new();
         for row in rows.iter().filter(|row| row.metered_bytes.is_some()) {
             let manifest = row
                 .manifest()

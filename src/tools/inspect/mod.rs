@@ -170,7 +170,9 @@ impl Inspector {
     }
 
     async fn inspect_store(&self) -> Result<Overview> {
-        let (mut basins, mut buckets, mut settings) = (Vec::new(), Vec::new(), Vec::new());
+        let mut basins = Vec::new();
+        let mut buckets = Vec::new();
+        let mut settings = Vec::new();
         for name in Container::names(&*self.store).await? {
             let summary = match Container::load(&*self.store, &name).await {
                 Ok(Some(found)) => {
@@ -213,8 +215,9 @@ impl Inspector {
         let catalog: Vec<_> = walk::objects(&*self.store, &key::catalog(id), None)
             .try_collect()
             .await?;
-        let (mut streams, mut damaged_streams, mut event_indexes) =
-            (Vec::new(), Vec::new(), Vec::new());
+        let mut streams = Vec::new();
+        let mut damaged_streams = Vec::new();
+        let mut event_indexes = Vec::new();
         for entry in catalog
             .iter()
             .filter_map(|listed| key::parse_catalog_entry(id, &listed.key))

@@ -349,7 +349,8 @@ impl StoreReport {
         }
         let row = |journal: &JournalReport| {
             let address = journal.address.clone().unwrap_or_default();
-            let (state, entries) = (journal.state.to_owned(), journal.entries.to_string());
+            let state = journal.state.to_owned();
+            let entries = journal.entries.to_string();
             vec![
                 journal.id.clone(),
                 state,
@@ -485,10 +486,8 @@ impl StreamReport {
         }
         writeln!(f, "\nStorage")?;
         write_property(f, "incarnation", &self.incarnation)?;
-        let (manifest, inline) = (
-            size(self.manifest_bytes as u64),
-            count(self.inline_records, "record"),
-        );
+        let manifest = size(self.manifest_bytes as u64);
+        let inline = count(self.inline_records, "record");
         let version = self.version;
         write_property(
             f,

@@ -77,10 +77,8 @@ pub(super) async fn add_container(
     kind: StreamKind,
     id: Incarnation,
 ) -> Result<()> {
-    let (text, valid) = (
-        format!("lost-{id}"),
-        "37 letters, digits and hyphens are a valid name",
-    );
+    let text = format!("lost-{id}");
+    let valid = "37 letters, digits and hyphens are a valid name";
     let mut name = match kind {
         StreamKind::S2 => ContainerName::Basin(BasinName::try_from(text.as_str()).expect(valid)),
         StreamKind::Durable => {
@@ -113,10 +111,8 @@ async fn write_record(
     id: Incarnation,
     base: Option<&Object>,
 ) -> Result<()> {
-    let (header, created_at_ms) = (
-        DocumentHeader::first(id, State::Live).restored(),
-        work.now_ms(),
-    );
+    let header = DocumentHeader::first(id, State::Live).restored();
+    let created_at_ms = work.now_ms();
     let name = match name {
         ContainerName::Basin(name) => name,
         ContainerName::Bucket(name) => {
@@ -235,7 +231,8 @@ pub(super) async fn find_by_marker(
     work: &Work<'_>,
     hash: &StreamHash,
 ) -> Result<Option<(Identity, Incarnation)>> {
-    let (store, text) = (work.store(), hash.to_string());
+    let store = work.store();
+    let text = hash.to_string();
     let mut markers = walk::objects(store, key::DUE, None);
     while let Some(listed) = markers.try_next().await? {
         let object = if listed.key.contains(&text) {

@@ -21,7 +21,8 @@ use crate::types::{error::describe, limits::BATCH_METERED_BYTES_MAX, record::Rea
 
 /// Builds a feed again whose events are gone.
 pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> {
-    let (container, mut documents) = (&lost.feed.container, Vec::new());
+    let container = &lost.feed.container;
+    let mut documents = Vec::new();
     work.does("build the feed again from the streams");
     work.loses("the positions of its readers, which must start over, and changes of its retention");
     for entry in subscriptions::entries(work.store(), container)
@@ -80,7 +81,8 @@ pub(super) async fn replace_checkpoint(
     events: &Identity,
     link: &FeedLink,
 ) -> Result<()> {
-    let (id, key) = (link.feed.id, Checkpoint::key(&link.feed.id));
+    let id = link.feed.id;
+    let key = Checkpoint::key(&link.feed.id);
     let end = work
         .engine
         .stream(events)
@@ -169,10 +171,8 @@ pub(super) async fn header_with_feed(
     work: &mut Work<'_>,
     record: &Container,
 ) -> Result<DocumentHeader> {
-    let (mut header, mut streams) = (
-        record.header().clone(),
-        walk::streams(work.engine, record, Names::All),
-    );
+    let mut header = record.header().clone();
+    let mut streams = walk::streams(work.engine, record, Names::All);
     while let Some(found) = streams.try_next().await? {
         let Found::Stream(found) = found else {
             continue;

@@ -80,7 +80,8 @@ impl Pending {
 
     /// Adds the records to a manifest, with placeholders for those between them.
     pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) {
-        let (mut end, mut timestamp) = (next.log.next_seq_num, next.log.last_timestamp);
+        let mut end = next.log.next_seq_num;
+        let mut timestamp = next.log.last_timestamp;
         for (seq_num, commit) in self
             .commits
             .range(end..)
@@ -139,7 +140,8 @@ impl Journals {
     }
 
     async fn search_all(&self, work: &Work<'_>) -> Result<ByStream> {
-        let (store, mut found) = (work.store(), ByStream::new());
+        let store = work.store();
+        let mut found = ByStream::new();
         if work.accepted.is_some() {
             journal_survey::end_all(store, work.now_ms()).await?;
         }
@@ -253,7 +255,8 @@ pub(super) async fn detach(
         .ok_or(Error::Changed)?;
     check_writer(&base.doc, identity)?;
     let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
-    let (mut next, mut writer) = (base.doc.next(), Writer::new(work, &base.doc));
+    let mut next = base.doc.next();
+    let mut writer = Writer::new(work, &base.doc);
     pending.append_to(&mut next, &mut writer);
     writer.shrink(&mut next).await?;
     let saved = next.log.next_seq_num - base.doc.log.next_seq_num - writer.finish();
@@ -304,10 +307,8 @@ pub(super) async fn detach(
         mark_repaired(work.store(), &mut next).await?;
     }
     let options = work.engine.options();
-    let (limits, deadline) = (
-        &options.manifest_limits,
-        Deadline::after(options.write_timeout),
-    );
+    let limits = &options.manifest_limits;
+    let deadline = Deadline::after(options.write_timeout);
     let commit = Commit {
         id: identity,
         base: Some(&base),

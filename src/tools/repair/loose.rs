@@ -71,7 +71,8 @@ impl Chunk {
 
     /// Whether a chunk that does not begin later has its records, too.
     fn is_part_of(&self, other: &Self) -> bool {
-        let (own, outer) = (self.r, other.r);
+        let own = self.r;
+        let outer = other.r;
         let shares_end = self
             .ends
             .iter()
@@ -144,8 +145,9 @@ impl Loose {
         stream: &Manifest,
         used: &HashSet<ObjectId>,
     ) -> Result<Self> {
-        let (hash, incarnation, mut loose) =
-            (&stream.hash, stream.header.incarnation, Self::default());
+        let hash = &stream.hash;
+        let incarnation = stream.header.incarnation;
+        let mut loose = Self::default();
         // Segments of an event index lie among the index pages, but have no object id.
         let unused = async |prefix| -> Result<Vec<(ObjectId, String)>> {
             let listed = list_all(store, prefix).await?.into_iter();
@@ -325,7 +327,8 @@ impl Loose {
         let first = self.numbered.first().map_or(first, |r| r.base_seq);
         let mut rest = span(first..u64::MAX, (0, u64::MAX), (0, u64::MAX));
         let mut refs = self.cover_numbered(writer, &mut rest).await?;
-        let (estimated, chunks) = (rest.base_seq, self.within(&rest));
+        let estimated = rest.base_seq;
+        let chunks = self.within(&rest);
         refs.extend(self.take(writer, chunks, &mut rest).await?);
         note_estimate(writer.work, &(estimated..rest.base_seq));
         let readable: HashSet<_> = self.chunks.iter().map(|chunk| chunk.r.id).collect();
@@ -349,10 +352,8 @@ impl Loose {
         let mut refs = Vec::new();
         for r in self.numbered.clone() {
             if r.base_seq >= rest.base_seq && r.end_seq() <= rest.end_seq() {
-                let (timestamps, arrivals_ms) = (
-                    (rest.timestamp_floor, r.timestamp_floor),
-                    (rest.first_arrival_ms, r.first_arrival_ms),
-                );
+                let timestamps = (rest.timestamp_floor, r.timestamp_floor);
+                let arrivals_ms = (rest.first_arrival_ms, r.first_arrival_ms);
                 refs.extend(
                     self.fill(
                         writer,

@@ -211,9 +211,13 @@ impl Repairer {
         steps: &[(&Finding, Option<&Effect>)],
         progress: Progress,
     ) -> Vec<Result<Effect, String>> {
-        let (engine, large) = (self.engine(), Semaphore::new(LARGE_STEPS_AT_ONCE));
+        let engine = self.engine();
+        let large = Semaphore::new(LARGE_STEPS_AT_ONCE);
         let journals = Journals::new(steps.iter().map(|(finding, _)| &finding.damage));
-        let (engine, journals, large, progress) = (&engine, &journals, &large, &progress);
+        let engine = &engine;
+        let journals = &journals;
+        let large = &large;
+        let progress = &progress;
         let runs = stream::iter(steps).map(|&(Finding { damage, .. }, accepted)| async move {
             let is_large = matches!(
                 damage,

@@ -144,7 +144,8 @@ struct Rewrite<'a, 'w> {
 
 impl<'a, 'w> Rewrite<'a, 'w> {
     async fn load(writer: Writer<'a, 'w>, damaged: HashSet<ObjectId>) -> Result<Self> {
-        let (store, stream) = (writer.work.store(), writer.stream);
+        let store = writer.work.store();
+        let stream = writer.stream;
         let mut open = stream.levels.concat();
         open.extend(
             stream
@@ -153,7 +154,8 @@ impl<'a, 'w> Rewrite<'a, 'w> {
                 .iter()
                 .flat_map(|durable| durable.objects()),
         );
-        let (mut used, mut pages) = (HashSet::new(), HashMap::new());
+        let mut used = HashSet::new();
+        let mut pages = HashMap::new();
         while let Some(r) = open.pop() {
             // An intact object may lie under the key of another one.
             used.extend(Some(r.id).filter(|id| !damaged.contains(id)));
@@ -232,7 +234,8 @@ impl<'a, 'w> Rewrite<'a, 'w> {
 
     /// Sets a chunk aside, and reads what is left of it.
     async fn salvage(&self, r: &Ref) -> Result<Vec<Slot>> {
-        let (work, key) = (&self.writer.work, self.writer.key(r));
+        let work = &self.writer.work;
+        let key = self.writer.key(r);
         work.set_aside(&key).await?;
         let object = work
             .store()

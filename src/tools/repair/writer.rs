@@ -108,15 +108,11 @@ impl<'a, 'w> Writer<'a, 'w> {
         arrival_ms: u64,
     ) -> InlineCommit {
         add_range(&mut self.lost, lost.clone());
-        let (record, mut run) = (
-            placeholder(self.stream, last_timestamp),
-            RunWriter::default(),
-        );
+        let record = placeholder(self.stream, last_timestamp);
+        let mut run = RunWriter::default();
         lost.for_each(|_| run.push(last_timestamp, &record.headers, &record.body));
-        let (count, metered_bytes) = (
-            run.count(),
-            run.count() * metered_bytes(self.stream, &record),
-        );
+        let count = run.count();
+        let metered_bytes = run.count() * metered_bytes(self.stream, &record);
         InlineCommit {
             arrival_ms,
             last_timestamp,

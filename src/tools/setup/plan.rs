@@ -129,7 +129,8 @@ impl Target {
 
     /// Describes what a rule does to objects in these folders before the `own` rules of Leat would delete them.
     pub(crate) fn harm(&self, rule: &Rule, own: &[Rule], folders: &[&str]) -> Option<String> {
-        let (Loss { verb, days }, prefix) = (rule.first_loss()?, rule.prefix());
+        let Loss { verb, days } = rule.first_loss()?;
+        let prefix = rule.prefix();
         let mut folders = folders
             .iter()
             .map(|folder| format!("{}{folder}", self.prefix));

@@ -143,7 +143,8 @@ impl<'a> Export<'a> {
         service: &'a Service,
         config: &'a ExportConfig,
     ) -> Result<Self, BoxError> {
-        let (engine, name) = (service.engine(), &config.scope.container);
+        let engine = service.engine();
+        let name = &config.scope.container;
         let container = Container::load(&**engine.store(), name)
             .await?
             .filter(Container::is_open);
@@ -187,7 +188,9 @@ impl<'a> Export<'a> {
             .map(Names::Only)
             .or(prefix.clone().map(Names::WithPrefix));
         let read_ahead = |found| {
-            let (service, key, query) = (self.service.clone(), scope.key.clone(), query.clone());
+            let service = self.service.clone();
+            let key = scope.key.clone();
+            let query = query.clone();
             walk::spawned(async move {
                 Ok(match found {
                     Found::Stream(found) => Ok(Listed::load(&service, found, key, query).await),
@@ -231,7 +234,8 @@ impl<'a> Export<'a> {
             };
             let written = match begun {
                 Ok(Some(begun)) => {
-                    let (sorter, summary) = (sorter.as_mut(), &mut summary);
+                    let sorter = sorter.as_mut();
+                    let summary = &mut summary;
                     begun
                         .write(
                             self,
@@ -306,8 +310,8 @@ impl<'a> Export<'a> {
 
     /// Ends without an error only at the end of a Durable Stream that is closed.
     async fn write_all_and_new(&self, lines: &mut Lines<'_>) -> Result<(), Failure> {
-        let (ExportConfig { scope, query, .. }, identity) =
-            (self.config, self.container.identity(lines.name));
+        let ExportConfig { scope, query, .. } = self.config;
+        let identity = self.container.identity(lines.name);
         let deleted = || Failure::Stream("it was deleted or restored during the export".to_owned());
         let version = walk::load_stream(self.service.engine(), &identity).await;
         let version = version.map_err(|error| service::stream_error(&identity.name, error))?;
@@ -320,10 +324,8 @@ impl<'a> Export<'a> {
         )
         .await?;
         let begun = begun.ok_or_else(deleted)?;
-        let (history, mut next) = (
-            begun.version.doc.header.history(),
-            begun.version.doc.log.next_seq_num,
-        );
+        let history = begun.version.doc.header.history();
+        let mut next = begun.version.doc.log.next_seq_num;
         begun.write(self, lines).await?;
         let mut session = Box::pin(self.open_session(&identity.name, next)).await?;
         loop {
@@ -369,8 +371,10 @@ impl<'a> Export<'a> {
 
     /// Begins a read that waits for new records. In a feed, it also collects them.
     async fn open_session(&self, name: &StreamName, from: u64) -> service::Result<ReadSession> {
-        let (scope, name) = (&self.config.scope, name.clone());
-        let (start, limits) = (ReadStart::SeqNum(from), ReadLimits::default());
+        let scope = &self.config.scope;
+        let name = name.clone();
+        let start = ReadStart::SeqNum(from);
+        let limits = ReadLimits::default();
         let request = ReadRequest {
             start,
             beyond_tail: BeyondTail::Refuse,
@@ -430,13 +434,12 @@ impl Listed {
             entries,
             version,
         } = found;
-        let (has_manifest, mut lost) = (!matches!(version, Ok(None)), None);
+        let has_manifest = !matches!(version, Ok(None));
+        let mut lost = None;
         let begun = async {
             let version = version.map_err(|error| service::stream_error(&identity.name, error))?;
-            let (store, current) = (
-                &**service.engine().store(),
-                version.as_ref().map(|of| &of.doc),
-            );
+            let store = &**service.engine().store();
+            let current = version.as_ref().map(|of| &of.doc);
             let found = LostStream::find_among(store, &identity, &entries, current).await;
             lost = found.map_err(service::Error::from)?;
             begin(service, &identity, version, key, query).await
@@ -505,10 +508,8 @@ impl Begun {
         while let Some(next) = self.records.last().map(|last| last.seq_num + 1) {
             let mut times = Vec::new();
             if lines.sorter.is_some() {
-                let (transfer, identity) = (
-                    export.service.transfer(),
-                    export.container.identity(lines.name),
-                );
+                let transfer = export.service.transfer();
+                let identity = export.container.identity(lines.name);
                 times = Box::pin(transfer.arrival_times(
                     &identity,
                     self.version.clone(),
@@ -563,10 +564,8 @@ impl Lines<'_> {
         records: &mut [SequencedRecord],
         times: &[u64],
     ) -> Result<(), Failure> {
-        let (content_type, mut text) = (
-            log.durable.as_ref().map(|durable| &durable.content_type),
-            Vec::new(),
-        );
+        let content_type = log.durable.as_ref().map(|durable| &durable.content_type);
+        let mut text = Vec::new();
         for (index, record) in records.iter_mut().enumerate() {
             line::cancel_lost_trim(record, log.last_trim());
             let start = text.len();

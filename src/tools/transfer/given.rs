@@ -294,7 +294,8 @@ fn invalid_field(json: &[u8]) -> Option<String> {
         &mut serde_json::Deserializer::from_slice(json),
     )
     .err()?;
-    let (path, why) = (error.path().to_string(), error.inner());
+    let path = error.path().to_string();
+    let why = error.inner();
     let is_useless =
         why.is_eof() || path.ends_with(['.', '?']) || why.to_string().starts_with("unknown field");
     (!is_useless).then(|| format!("`{path}`: "))

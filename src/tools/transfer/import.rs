@@ -215,7 +215,8 @@ impl Import<'_> {
         first: &Entry,
         entries: &mut &'e [Entry],
     ) -> Result<&'e [Entry], Failure> {
-        let (seq_num, tail) = (first.seq_num, target.tail.seq_num);
+        let seq_num = first.seq_num;
+        let tail = target.tail.seq_num;
         if seq_num > tail {
             let why = format!(
                 "`seq_num` is {seq_num}, but the next one must be {tail}{}",
@@ -413,10 +414,8 @@ impl Import<'_> {
 
     /// Moves the tail past appended records. Counts them, and what the stream has made of their timestamps.
     fn advance(&self, target: &mut Target, batch: &[Entry], end: StreamPosition) {
-        let (config, now_ms) = (
-            target.version.doc.config,
-            self.service.engine().clock().now_ms(),
-        );
+        let config = target.version.doc.config;
+        let now_ms = self.service.engine().clock().now_ms();
         let mut last = std::mem::replace(&mut target.tail, end).timestamp;
         self.progress.add(batch.len() as u64);
         let mut summary = self.summary.lock();

@@ -77,7 +77,9 @@ impl<'a> Input<'a> {
 
     /// The next part, which is empty at the end.
     pub(super) fn next_part(&mut self) -> Result<Part, Invalid> {
-        let (mut part, mut bytes, mut text) = (Part::new(), 0, Vec::new());
+        let mut part = Part::new();
+        let mut bytes = 0;
+        let mut text = Vec::new();
         while bytes < PART_BYTES && !self.has_ended {
             let parsed = self
                 .next_line(&mut text)

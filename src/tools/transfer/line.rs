@@ -85,10 +85,8 @@ pub(super) fn write(
             .iter()
             .map(|header| [&header.name, &header.value])
     };
-    let (headers_encoding, body_encoding) = (
-        Encoding::of(headers().flatten()),
-        Encoding::of([&record.body]),
-    );
+    let headers_encoding = Encoding::of(headers().flatten());
+    let body_encoding = Encoding::of([&record.body]);
     let line = Written {
         stream: stream.as_str(),
         seq_num: record.seq_num,

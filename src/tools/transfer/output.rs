@@ -119,7 +119,8 @@ mod tests {
     #[test]
     fn the_file_is_synced_before_it_gets_its_name_and_the_folder_afterwards() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, mut syncs) = (folder.path().join("out"), Vec::new());
+        let path = folder.path().join("out");
+        let mut syncs = Vec::new();
         for text in ["first", "second"] {
             let note = |file: &File| {
                 let kind = if file.metadata()?.is_dir() {
@@ -149,7 +150,8 @@ mod tests {
     fn an_export_does_not_finish_the_file_of_a_later_one() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out");
-        let (first, second) = (written(&path, "complete"), written(&path, "half"));
+        let first = written(&path, "complete");
+        let second = written(&path, "half");
         assert!(
             first
                 .finish()

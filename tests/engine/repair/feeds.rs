@@ -200,10 +200,8 @@ async fn streams_of_a_damaged_journal_agree_with_their_feed() {
 
 #[apply(simulated_test!)]
 async fn subscriptions_wait_at_the_start_of_a_feed_that_was_built_again() {
-    let ((cluster, _), path) = (
-        with_feed().await,
-        "/v1/basins/test-basin/subscriptions/mailer",
-    );
+    let (cluster, _) = with_feed().await;
+    let path = "/v1/basins/test-basin/subscriptions/mailer";
     call(&cluster.process(), "PUT", path, r#"{"url":"receiver"}"#).await;
     harm(
         &cluster,

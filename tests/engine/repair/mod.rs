@@ -96,7 +96,8 @@ fn repairer(cluster: &Cluster, store: Arc<dyn Store>) -> Repairer {
 
 /// Repairs until a verification finds nothing. Returns what the operator has seen.
 async fn repair_through(cluster: &Cluster, store: Arc<dyn Store>) -> String {
-    let (repairer, mut shown) = (repairer(cluster, store), String::new());
+    let repairer = repairer(cluster, store);
+    let mut shown = String::new();
     for _ in 0..8 {
         let Ok(plan) = repairer.plan(None, None).await else {
             continue;

@@ -160,11 +160,9 @@ async fn records_are_taken_from_the_chunks_before_or_after_a_merge() {
 #[apply(simulated_test!)]
 async fn a_repair_keeps_later_appends_and_loses_no_more_than_its_plan_says() {
     let cluster = with_chunks(2).await;
-    let (key, repairer, server) = (
-        chunk_of(&cluster, 0).await,
-        repairer(&cluster, cluster.store.clone()),
-        cluster.process(),
-    );
+    let key = chunk_of(&cluster, 0).await;
+    let repairer = repairer(&cluster, cluster.store.clone());
+    let server = cluster.process();
     harm(&cluster, &key, Harm::FlippedBit).await;
     let plan = repairer.plan(None, None).await.expect("planned");
     harm(&cluster, &key, Harm::Overwritten).await;
@@ -178,7 +176,8 @@ async fn a_repair_keeps_later_appends_and_loses_no_more_than_its_plan_says() {
 #[apply(simulated_test!)]
 async fn an_encrypted_stream_and_its_basin_are_repaired_without_the_key() {
     let cluster = small();
-    let (service, stream_cipher) = (cluster.process().service, Some(Cipher::Aegis256));
+    let service = cluster.process().service;
+    let stream_cipher = Some(Cipher::Aegis256);
     let config = BasinConfig {
         stream_cipher,
         create_stream_on_append: true,
@@ -224,7 +223,8 @@ async fn a_lost_message_of_a_durable_stream_keeps_its_offset() {
         ("application/json", r#"{"leat-lost":true}1"#),
         ("text/plain", "1"),
     ] {
-        let (cluster, content_type) = (small(), ContentType::new(content_type).ok());
+        let cluster = small();
+        let content_type = ContentType::new(content_type).ok();
         cluster
             .process()
             .create(

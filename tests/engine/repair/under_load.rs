@@ -38,9 +38,11 @@ async fn append_round(server: &Process, streams: &[String], seq_num: u64) {
 #[apply(simulated_test!)]
 async fn a_store_that_was_copied_key_by_key_during_writes_becomes_readable() {
     for run in 0..4 {
-        let (source, streams) = (with_journals(), streams(4));
-        let (server, target, mut count) =
-            (source.process_with_basin().await, empty_like(&source), 0);
+        let source = with_journals();
+        let streams = streams(4);
+        let server = source.process_with_basin().await;
+        let target = empty_like(&source);
+        let mut count = 0;
         while count < 30 {
             append_round(&server, &streams, count).await;
             count += 1;
@@ -91,7 +93,8 @@ async fn a_store_that_was_copied_key_by_key_during_writes_becomes_readable() {
 
 #[apply(simulated_test!)]
 async fn a_verification_beside_writers_and_sweepers_finds_nothing() {
-    let (cluster, streams) = (with_journals(), streams(3));
+    let cluster = with_journals();
+    let streams = streams(3);
     let far = |ms| Simulated::over(cluster.store.clone(), STANDARD, Duration::from_millis(ms));
     let server = cluster.process_with_basin().await;
     let slow = Cluster {

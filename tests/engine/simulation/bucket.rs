@@ -94,7 +94,8 @@ pub(super) fn check_sizes(store: &Arc<dyn Store>, plan: &Plan) {
         hash, tail, levels, ..
     } in stored_manifests(store)
     {
-        let (bytes, refs) = (tail.bytes(), levels.iter().map(Vec::len).max().unwrap_or(0));
+        let bytes = tail.bytes();
+        let refs = levels.iter().map(Vec::len).max().unwrap_or(0);
         let fits = bytes <= limits.inline_bytes_max && refs <= limits.refs_max;
         assert!(
             fits,
@@ -184,7 +185,8 @@ pub(super) fn check_feeds(store: &Arc<dyn Store>) {
 
 /// Incarnation of the stream with the events of a feed, if that exists.
 pub(super) fn stream_of_feed(store: &Arc<dyn Store>, feed: Incarnation) -> Option<Incarnation> {
-    let (id, name) = (feed.as_bytes(), FeedConfig::default().name);
+    let id = feed.as_bytes();
+    let name = FeedConfig::default().name;
     list(store, key::MANIFESTS).iter().find_map(|listed| {
         let bytes = get(store, &listed.key);
         let Manifest {

@@ -118,9 +118,8 @@ impl From<Appended> for Response {
 
 impl From<Error> for Response {
     fn from(error: Error) -> Self {
-        let (any, position) = (Status::default(), |status| {
-            Self::Refused(Refusal::Position, status)
-        });
+        let any = Status::default();
+        let position = |status| Self::Refused(Refusal::Position, status);
         match error {
             Error::BucketNotFound(_) | Error::StreamNotFound(_) => Self::Absent,
             Error::DeletedWithForks(_) | Error::SourceDeleted(_) => Self::DeletedWithForks,
@@ -171,11 +170,9 @@ impl From<Error> for Response {
 }
 
 pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Response {
-    let (service, target, kind) = (
-        &client.service,
-        target(&client.plan, stream),
-        client.plan.streams[stream],
-    );
+    let service = &client.service;
+    let target = target(&client.plan, stream);
+    let kind = client.plan.streams[stream];
     let call = client.begin(stream, request.clone());
     let outcome = match request {
         Request::Create(batch, fork) => create(client, (call, stream), &batch, fork).await,
@@ -299,7 +296,8 @@ async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -
         );
         reader
     };
-    let (incarnation, until_ms) = (reader.incarnation(), client.host.now_ms() + follow_ms);
+    let incarnation = reader.incarnation();
+    let until_ms = client.host.now_ms() + follow_ms;
     loop {
         let properties = reader.properties()?;
         assert_eq!(

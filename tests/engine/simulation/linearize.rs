@@ -62,10 +62,8 @@ fn linearize(model: &Model<'_>, stream: usize) -> Result<(), String> {
         )
     });
     answered.sort_by_key(|call| call.ended_ms);
-    let (left, start): (Vec<_>, _) = (
-        (0..answered.len()).collect(),
-        State::Absent { reserved_ms: 0 },
-    );
+    let left: Vec<_> = (0..answered.len()).collect();
+    let start: _ = State::Absent { reserved_ms: 0 };
     let furthest = (left.clone(), start.clone());
     let mut search = Search {
         model,
@@ -130,10 +128,8 @@ impl Search<'_> {
             if call.began_ms > outlook.now_ms {
                 continue;
             }
-            let (next, rest) = (
-                self.model.step(state, call, &outlook),
-                [&left[..at], &left[at + 1..]].concat(),
-            );
+            let next = self.model.step(state, call, &outlook);
+            let rest = [&left[..at], &left[at + 1..]].concat();
             // Nothing is gained by postponing a call that never changes anything.
             let is_s2_read = matches!(call.request, Request::Read { .. }) && !self.model.is_durable;
             let is_passive = call.request == Request::CheckTail

@@ -42,8 +42,8 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(plan: Arc<Plan>, trace: Trace) -> Self {
         let clock = Clock::manual(START_MS);
-        let ((requests, has_faults), skews_ms) =
-            (Default::default(), Mutex::new((plan.skew_ms, plan.skew_ms)));
+        let (requests, has_faults) = Default::default();
+        let skews_ms = Mutex::new((plan.skew_ms, plan.skew_ms));
         Self {
             store: Timed::by(&clock),
             clock,
@@ -161,7 +161,8 @@ impl Connection {
         describe: fn(&T) -> &str,
         request: impl FnOnce(Arc<dyn Store>, String) -> F + Send + 'static,
     ) -> Result<T> {
-        let (sent_ms, observe) = (self.host.now_ms(), self.clock.expect_date());
+        let sent_ms = self.host.now_ms();
+        let observe = self.clock.expect_date();
         let fault = self.choose_fault(operation, key, sent_ms);
         let (arrival_ms, response_ms) = delays_ms(operation, key, fault);
         let is_weak = key.contains(self.network.plan.weak_keys);
@@ -170,13 +171,12 @@ impl Connection {
         } else {
             0
         };
-        let (arrival_ms, response_ms) = (waits_ms + arrival_ms, waits_ms + response_ms);
+        let arrival_ms = waits_ms + arrival_ms;
+        let response_ms = waits_ms + response_ms;
         let (respond, response) = oneshot::channel();
-        let (store, host, own_key) = (
-            self.network.store.clone(),
-            self.host.clone(),
-            key.to_owned(),
-        );
+        let store = self.network.store.clone();
+        let host = self.host.clone();
+        let own_key = key.to_owned();
         let execute = move |trace: &Trace| {
             let is_executed = !matches!(fault, Some(Fault::RequestLost | Fault::Conflict));
             let outcome = is_executed.then(|| {
@@ -205,7 +205,8 @@ impl Connection {
             .or_default()
             .push(Box::new(execute));
         tokio::time::sleep(millis(response_ms)).await;
-        let (now_ms, held_ms) = (self.host.now_ms(), self.host.state.lock().held_ms);
+        let now_ms = self.host.now_ms();
+        let held_ms = self.host.state.lock().held_ms;
         if is_weak && now_ms < held_ms {
             tokio::time::sleep(millis(held_ms - now_ms + fastrand::u64(..20))).await;
         }
@@ -258,7 +259,8 @@ impl Store for Connection {
             Fetched::Unchanged => "304",
             Fetched::Absent => "404",
         };
-        let (what, etag) = ((Operation::Get, key), etag.clone());
+        let what = (Operation::Get, key);
+        let etag = etag.clone();
         self.send(what, describe, |store, key| async move {
             store.get_if_changed(&key, &etag).await
         })
@@ -293,7 +295,8 @@ impl Store for Connection {
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        let (what, etag) = ((Operation::Replace, key), etag.clone());
+        let what = (Operation::Replace, key);
+        let etag = etag.clone();
         self.send(what, ETag::as_str, |store, key| async move {
             store.replace(&key, bytes, &etag).await
         })
@@ -303,7 +306,8 @@ impl Store for Connection {
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
         crate::bucket_policy::assert_allows_put(to);
         let describe: fn(&bool) -> &str = |is_found| if *is_found { "ok" } else { "404" };
-        let (what, from) = ((Operation::Copy, to), from.to_owned());
+        let what = (Operation::Copy, to);
+        let from = from.to_owned();
         self.send(what, describe, |store, to| async move {
             store.copy(&from, &to).await
         })

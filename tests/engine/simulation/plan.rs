@@ -229,7 +229,8 @@ impl Plan {
         } else {
             RetentionPolicy::Infinite
         });
-        let (bodies, history) = (!one_in(6), one_in(2));
+        let bodies = !one_in(6);
+        let history = one_in(2);
         self.feed = Some(FeedConfig {
             bodies,
             history,
@@ -317,7 +318,8 @@ impl Plan {
 
     pub(super) fn mixed() -> Self {
         use {Action::*, Fault::*, Incident::*};
-        let (durable_percent, is_json) = (pick(&[0, 0, 50, 100]), !one_in(3));
+        let durable_percent = pick(&[0, 0, 50, 100]);
+        let is_json = !one_in(3);
         let kind = |_| match fastrand::u32(..100) < durable_percent {
             true => Kind::Durable {
                 is_json,
@@ -363,10 +365,8 @@ impl Plan {
             streams_min: 0,
             ..usual.clone()
         };
-        let (cut_off, delay) = (
-            pick(&[CutOff, CutOff, PartlyCutOff]),
-            pick(&[Congestion, HeldResponses]),
-        );
+        let cut_off = pick(&[CutOff, CutOff, PartlyCutOff]);
+        let delay = pick(&[Congestion, HeldResponses]);
         let faults = [
             RequestLost,
             ResponseLost,

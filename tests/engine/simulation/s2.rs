@@ -62,7 +62,8 @@ fn input(client: &Client, batch: &Batch) -> AppendInput {
         .filter(|mark| **mark != COMMAND)
         .map(record)
         .collect();
-    let (mut tail, mut token) = (None, None);
+    let mut tail = None;
+    let mut token = None;
     for clause in &batch.clauses {
         match *clause {
             Clause::AtTail(expected) => tail = Some(expected),
@@ -85,7 +86,8 @@ fn acknowledged(client: &Client, ack: AppendAck) -> Response {
 }
 
 pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Response {
-    let (service, target) = (&client.service, target(&client.plan, stream));
+    let service = &client.service;
+    let target = target(&client.plan, stream);
     let StreamRef {
         basin,
         name,
@@ -113,7 +115,8 @@ pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Re
                 acknowledged(client, ack)
             }),
         Request::Configure(class, retention) => {
-            let (storage_class, retention_policy) = (Patch::Set(class), Patch::Set(retention));
+            let storage_class = Patch::Set(class);
+            let retention_policy = Patch::Set(retention);
             let patch = StreamConfigPatch {
                 storage_class,
                 retention_policy,
@@ -147,10 +150,8 @@ async fn read(
     from: u64,
     follow_ms: u64,
 ) -> Result<Response> {
-    let (start, limits) = (
-        record::ReadStart::SeqNum(from),
-        record::ReadLimits::default(),
-    );
+    let start = record::ReadStart::SeqNum(from);
+    let limits = record::ReadLimits::default();
     let request = ReadRequest {
         start,
         beyond_tail: BeyondTail::Clamp,
@@ -162,7 +163,8 @@ async fn read(
         .read_session(&target(&client.plan, stream), request)
         .await?;
     let mut session = session.in_batches_of(pick(&[2_000, u64::MAX]));
-    let (incarnation, mut next) = (session.incarnation(), None);
+    let incarnation = session.incarnation();
+    let mut next = None;
     let mut note = |event| {
         let (first, records, tail) = match event {
             ReadEvent::Batch(batch) => (batch.records[0].seq_num, batch.records, batch.tail),
@@ -216,7 +218,8 @@ pub(super) async fn session(client: &Client, stream: usize, batches: Vec<Batch>)
     let mut responses = Vec::new();
     for batch in batches {
         let prepared = session.prepare(input(client, &batch)).await;
-        let (call, client) = (client.begin(stream, Request::Append(batch)), client.clone());
+        let call = client.begin(stream, Request::Append(batch));
+        let client = client.clone();
         let outcome = session.append(prepared, None);
         responses.push(tokio::spawn(async move {
             let response = match outcome.await {

@@ -47,7 +47,9 @@ impl Trace {
 }
 
 pub(super) fn time(ms: u64) -> String {
-    let (hours, minutes, seconds) = (ms % DAY / HOUR, ms % HOUR / MINUTE, ms % MINUTE / SECOND);
+    let hours = ms % DAY / HOUR;
+    let minutes = ms % HOUR / MINUTE;
+    let seconds = ms % MINUTE / SECOND;
     format!(
         "{}d{hours:02}:{minutes:02}:{seconds:02}.{:03}",
         ms / DAY,
@@ -132,7 +134,8 @@ impl Process {
 
     /// Runs until this time, or until it must wait for the others.
     fn run(&mut self, until_ms: u64) {
-        let (host, jump_ms) = (&self.host, std::mem::take(&mut self.jump_ms));
+        let host = &self.host;
+        let jump_ms = std::mem::take(&mut self.jump_ms);
         let run = async {
             if jump_ms > 0 {
                 tokio::time::advance(millis(jump_ms)).await;

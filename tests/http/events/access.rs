@@ -59,10 +59,8 @@ async fn a_link_reads_its_stream_only() {
         .send()
         .await
         .json();
-    let (client, query) = (
-        root.without_token(),
-        format!("basin=test-basin&link={}", link["link"].as_str().unwrap()),
-    );
+    let client = root.without_token();
+    let query = format!("basin=test-basin&link={}", link["link"].as_str().unwrap());
     let read = client
         .root("GET", &format!("/v1{EVENTS}?type=a&{query}"))
         .send()

@@ -43,7 +43,8 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
     for (id, tag) in [("1", "a"), ("2", "b"), ("3", "a")] {
         post(&other, moved(id, tag)).await.is(200);
     }
-    let (mut expected, query) = (page(&other, "").await, json!([{"tags": ["a"]}]));
+    let mut expected = page(&other, "").await;
+    let query = json!([{"tags": ["a"]}]);
     for (dry_run, erased) in [(true, 2), (false, 2), (false, 0)] {
         assert_eq!(
             counts(erase(&client, "s", json!({"query": query, "dry_run": dry_run})).await),
@@ -244,7 +245,8 @@ async fn erasing_needs_its_own_permission_and_that_of_the_protection() {
     root.put(FEED).json(&json!({})).send().await.is(200);
     root.append_bodies("s", &["a"]).await;
     let issue = async |by: &Client, prefix: &str, may_erase: bool| {
-        let (all, both) = (json!({"prefix": ""}), json!({"read": true, "write": true}));
+        let all = json!({"prefix": ""});
+        let both = json!({"read": true, "write": true});
         let groups = json!({"account": both, "basin": both, "stream": both});
         let scope = json!({"basins": all, "streams": {"prefix": prefix}, "access_tokens": all, "op_groups": groups, "erase": may_erase});
         by.post("/access-tokens")
@@ -259,11 +261,9 @@ async fn erasing_needs_its_own_permission_and_that_of_the_protection() {
                 .unwrap(),
         )
     };
-    let (first, admin, eraser) = (
-        json!({"positions": [0]}),
-        token("", false).await,
-        token("s", true).await,
-    );
+    let first = json!({"positions": [0]});
+    let admin = token("", false).await;
+    let eraser = token("s", true).await;
     erase(&admin, "s", first.clone())
         .await
         .refused(403, "permission_denied", r#""erase":true"#);

@@ -72,7 +72,8 @@ async fn a_query_of_the_largest_size_is_read_from_the_body() {
         .send()
         .await
         .refused(422, "invalid", "cannot be combined");
-    let (bounded, empty) = (json!({"query": [], "after": 0}), json!({}));
+    let bounded = json!({"query": [], "after": 0});
+    let empty = json!({});
     read("", &bounded)
         .send()
         .await

@@ -163,7 +163,8 @@ async fn clients_cannot_change_or_fork_a_feed() {
                 .header("stream-forked-from", DURABLE),
             client.root("DELETE", DURABLE),
         ] {
-            let (request, answer) = (format!("{call:?}"), call.send().await);
+            let request = format!("{call:?}");
+            let answer = call.send().await;
             assert_eq!(answer.status, 403, "{request:.600}: {}", answer.text());
             answer.refused(403, "permission_denied", "feed");
         }
@@ -216,7 +217,8 @@ async fn a_protection_keeps_the_events_and_changes_are_logged() {
     let lines: Vec<_> = lines
         .map(|line: Value| super::words([&line["action"], &line["outcome"], &Value::Null]))
         .collect();
-    let (done, refused) = ("configure-feed done", "configure-feed refused");
+    let done = "configure-feed done";
+    let refused = "configure-feed refused";
     assert_eq!(
         lines,
         [

@@ -120,10 +120,8 @@ async fn concurrent_appends_get_consecutive_sequence_numbers() {
     });
     let mut ranges = Vec::new();
     for (n, ack) in futures::future::join_all(appends).await {
-        let (start, end) = (
-            ack["start"]["seq_num"].as_u64().unwrap(),
-            ack["end"]["seq_num"].as_u64().unwrap(),
-        );
+        let start = ack["start"]["seq_num"].as_u64().unwrap();
+        let end = ack["end"]["seq_num"].as_u64().unwrap();
         assert_eq!(end - start, 2);
         assert!(ack["tail"]["seq_num"].as_u64().unwrap() >= end);
         ranges.push((start, n));

@@ -183,10 +183,8 @@ async fn a_read_with_another_key_fails_in_every_format() {
                 .refused(400, "decryption_failed", "`seq_num` 0");
         }
         // Both read the same large event.
-        let (mut right, mut other) = (
-            events(&client, &key(7)).await,
-            events(&client, &key(8)).await,
-        );
+        let mut right = events(&client, &key(7)).await;
+        let mut other = events(&client, &key(8)).await;
         assert_eq!(right.next().await.unwrap().name, "batch");
         let event = other.next().await.unwrap();
         assert_eq!(
@@ -260,7 +258,8 @@ async fn limits_count_the_plain_records() {
             "seq_num=1002&count=7",
             "tail_offset=1003&count=1000&bytes=10999",
         ] {
-            let (read, wanted) = (read(&client, query).await, plain.read("s", query).await);
+            let read = read(&client, query).await;
+            let wanted = plain.read("s", query).await;
             assert_eq!(
                 (read.status, read.seq_nums()),
                 (wanted.status, wanted.seq_nums()),
@@ -376,7 +375,8 @@ async fn commands_are_not_encrypted_and_take_effect() {
 
 /// All files of the store and the log of a server.
 fn traces(folder: &std::path::Path, server: &Server) -> Vec<Vec<u8>> {
-    let (mut folders, mut files) = (vec![folder.to_owned()], vec![server.log().into_bytes()]);
+    let mut folders = vec![folder.to_owned()];
+    let mut files = vec![server.log().into_bytes()];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("a folder") {
             let path = entry.expect("an entry").path();
@@ -404,10 +404,8 @@ async fn neither_the_log_nor_the_store_has_the_key_or_the_plain_records() {
     // Bytes that cannot be in the store by chance.
     let raw: [u8; 32] = std::array::from_fn(|index| (index * 37 + 11) as u8);
     let key = STANDARD.encode(raw);
-    let (small, large) = (
-        "plain-text-of-a-record",
-        "plain-text-of-a-record ".repeat(5_000),
-    );
+    let small = "plain-text-of-a-record";
+    let large = "plain-text-of-a-record ".repeat(5_000);
     for client in [one.clone(), one.over_2()] {
         for body in [small, &large] {
             let input =

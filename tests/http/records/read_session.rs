@@ -115,7 +115,8 @@ async fn a_read_session_that_cannot_start_gets_an_http_error() {
 #[tokio::test]
 async fn a_reader_that_reconnects_after_each_batch_misses_nothing() {
     let client = filled(0).await;
-    let (mut next, mut left) = (0, 20_u64);
+    let mut next = 0;
+    let mut left = 20_u64;
     while left > 0 {
         let mut session = client
             .read_session("s", &format!("seq_num={next}&count={left}&wait=60"))
@@ -287,10 +288,8 @@ async fn a_server_that_shuts_down_ends_its_read_sessions() {
 async fn sessions_on_another_server_deliver_every_record_once() {
     const INPUTS: u64 = 400;
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let (a, b) = (
-        ServerOptions::on_folder(folder.path()).start(),
-        ServerOptions::on_folder(folder.path()).start(),
-    );
+    let a = ServerOptions::on_folder(folder.path()).start();
+    let b = ServerOptions::on_folder(folder.path()).start();
     let writer = Client::with_basin_on(&a, &unique("follow")).await.over_2();
     writer.stream("s").await;
     let reader = Client::on(&b, &writer.basin).over_2();

@@ -404,10 +404,8 @@ async fn many_sse_reads_share_one_http_2_connection() {
 #[tokio::test]
 async fn sse_on_another_server_delivers_every_record_once() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let (a, b) = (
-        ServerOptions::on_folder(folder.path()).start(),
-        ServerOptions::on_folder(folder.path()).start(),
-    );
+    let a = ServerOptions::on_folder(folder.path()).start();
+    let b = ServerOptions::on_folder(folder.path()).start();
     let writer = Client::with_basin_on(&a, &unique("follow")).await;
     writer.stream("s").await;
     let reader = Client::on(&b, &writer.basin);

@@ -240,10 +240,8 @@ async fn a_server_delivers_its_last_commit_and_a_function_continues_until_nothin
     leat.client.append_bodies("a", &["2"]).await;
     assert_eq!(leat.positions("ok").await, json!([[0, 1]]));
 
-    let (basin, end) = (
-        "test-basin".try_into().unwrap(),
-        Deadline::after(Duration::from_secs(10)),
-    );
+    let basin = "test-basin".try_into().unwrap();
+    let end = Deadline::after(Duration::from_secs(10));
     while let Some(pause) = leat
         .service
         .deliver(&basin, end)
@@ -266,10 +264,8 @@ async fn slow_polls_of_a_function_do_not_postpone_a_retry() {
     leat.stop.send_replace(true);
     leat.stop.closed().await;
     leat.client.append_bodies("a", &["1"]).await;
-    let (basin, end) = (
-        "test-basin".try_into().unwrap(),
-        Deadline::after(Duration::from_secs(10)),
-    );
+    let basin = "test-basin".try_into().unwrap();
+    let end = Deadline::after(Duration::from_secs(10));
     let remaining = leat.service.deliver(&basin, end).await.unwrap();
     assert!(remaining.needs_poll, "the stream has a marker");
     let pause = remaining.pause(Duration::from_secs(32)).unwrap();

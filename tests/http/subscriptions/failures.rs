@@ -34,7 +34,8 @@ async fn a_batch_that_is_too_large_is_halved_at_once_and_grows_back_slowly() {
 #[apply(simulated_test!)]
 async fn batch_bytes_limits_the_body_with_its_escapes() {
     // Each of these bytes takes six in JSON.
-    let (escaped, large) = ("\u{1}".repeat(250), "x".repeat(5_000));
+    let escaped = "\u{1}".repeat(250);
+    let large = "x".repeat(5_000);
     let leat = Setup::following(
         &[&escaped, &escaped, &escaped, &large],
         json!({"url": "ok", "batch_bytes": 4_096}),

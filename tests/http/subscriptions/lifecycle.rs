@@ -342,13 +342,11 @@ async fn thaw(leat: &Setup, index: usize, container: &str, frozen: &[u8]) {
         .json();
     let feed = Incarnation::parse(feed["incarnation"].as_str().expect("an id")).expect("an id");
     let key = leat.keys("documents").await.remove(index);
-    let (mut bytes, at) = (
-        frozen.to_vec(),
-        frozen
-            .windows(16)
-            .position(|id| id == [0xfe; 16])
-            .expect("a feed"),
-    );
+    let mut bytes = frozen.to_vec();
+    let at = frozen
+        .windows(16)
+        .position(|id| id == [0xfe; 16])
+        .expect("a feed");
     bytes[at..at + 16].copy_from_slice(feed.as_bytes());
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..8]), &bytes[12..]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
@@ -410,7 +408,8 @@ async fn the_feed_that_a_subscription_creates_keeps_its_events_for_seven_days() 
 
 #[apply(simulated_test!)]
 async fn a_subscription_does_not_bring_back_the_settings_of_a_feed_that_is_being_removed() {
-    let (leat, feed) = (Setup::new().await, "/v1/buckets/chats/feed");
+    let leat = Setup::new().await;
+    let feed = "/v1/buckets/chats/feed";
     leat.send("PUT", "/v1/stream/chats/a", json!([1]))
         .await
         .is(201);
@@ -447,12 +446,11 @@ async fn a_token_does_not_learn_the_bucket_of_a_subscription_that_it_may_not_see
         .await
         .is(201)
         .json();
-    let (client, path, failing) = (
-        leat.client
-            .with_token(token["access_token"].as_str().unwrap()),
-        format!("{DURABLE}/p"),
-        "/v1/subscriptions/failing",
-    );
+    let client = leat
+        .client
+        .with_token(token["access_token"].as_str().unwrap());
+    let path = format!("{DURABLE}/p");
+    let failing = "/v1/subscriptions/failing";
     assert!(
         leat.send("GET", failing, Value::Null)
             .await
@@ -496,10 +494,8 @@ async fn a_former_signing_key_stays_published_for_ten_minutes() {
             "kid",
         )
     };
-    let (first, both) = (
-        keys("the-first-root-token").await,
-        keys("the-second-root-token").await,
-    );
+    let first = keys("the-first-root-token").await;
+    let both = keys("the-second-root-token").await;
     assert_eq!(both[1], first[0]);
     wait(590).await;
     assert_eq!(keys("the-second-root-token").await, both);

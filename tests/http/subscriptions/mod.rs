@@ -117,10 +117,8 @@ async fn wait(seconds: u64) {
 impl Setup {
     async fn new() -> Self {
         let faults = Faulty::over(Timed::by(&Clock::system()));
-        let (store, receivers) = (
-            Arc::new(Metered::new(Arc::new(faults.clone()))),
-            Arc::new(Receivers::default()),
-        );
+        let store = Arc::new(Metered::new(Arc::new(faults.clone())));
+        let receivers = Arc::new(Receivers::default());
         let service = Service::new(store.clone(), Clock::system(), Options::default());
         service.set_webhooks(receivers.clone());
         let (stop, stopped) = watch::channel(false);

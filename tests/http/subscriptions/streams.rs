@@ -177,10 +177,8 @@ async fn a_warm_function_lists_nothing_for_a_stream_and_once_for_each_poll_of_a_
         leat.of_basin("PUT", "s", settings).await.is(201);
         let append = async || {
             leat.client.append_bodies("a", &["1"]).await;
-            let (basin, end) = (
-                "test-basin".try_into().unwrap(),
-                Deadline::after(Duration::from_secs(10)),
-            );
+            let basin = "test-basin".try_into().unwrap();
+            let end = Deadline::after(Duration::from_secs(10));
             while leat.service.deliver(&basin, end).await.unwrap().needs_poll && !end.has_passed() {
                 wait(2).await;
             }
@@ -189,14 +187,16 @@ async fn a_warm_function_lists_nothing_for_a_stream_and_once_for_each_poll_of_a_
                 leat.faults.count(Operation::Replace, "subscriptions/"),
             )
         };
-        let (before, after) = (append().await, append().await);
+        let before = append().await;
+        let after = append().await;
         assert_eq!((after.0 - before.0, after.1 - before.1), (lists, commits));
     }
 }
 
 #[apply(simulated_test!)]
 async fn records_of_an_encrypted_stream_are_sent_and_parked_as_references() {
-    let (leat, key) = (Setup::new().await, "A".repeat(43) + "=");
+    let leat = Setup::new().await;
+    let key = "A".repeat(43) + "=";
     leat.send(
         "PATCH",
         "/v1/basins/test-basin",

@@ -269,7 +269,8 @@ async fn done_acknowledges_the_tails_of_its_wake_and_named_streams_begin_at_thei
 
 #[apply(simulated_test!)]
 async fn a_move_acknowledges_the_messages_before_it_also_in_named_streams() {
-    let (leat, path) = (with_work().await, "/v1/buckets/chats/subscriptions/p");
+    let leat = with_work().await;
+    let path = "/v1/buckets/chats/subscriptions/p";
     leat.durable("POST", "p/streams", json!({"streams": ["chats/b"]}))
         .await
         .is(204);

@@ -100,7 +100,8 @@ fn authorize_found<'a>(
     doc: &Subscription,
 ) -> Result<&'a Service> {
     authorize(access, operation, &doc.container).map_err(|_names_the_bucket| {
-        let (name, operation) = (&doc.name, operation.as_str());
+        let name = &doc.name;
+        let operation = operation.as_str();
         let why = format!("this request needs `{operation}` for the bucket of subscription `{name}`, and the right to read all its streams");
         HttpError::new(Code::PermissionDenied, why).into()
     })
@@ -137,10 +138,8 @@ async fn keys(State(api): State<Api>) -> Result<Response> {
 }
 
 async fn create(State(api): State<Api>, access: Access, request: Request) -> Result<Response> {
-    let (name, origin) = (
-        name(request.uri())?,
-        origin(request.uri(), request.headers(), api.options.scheme),
-    );
+    let name = name(request.uri())?;
+    let origin = origin(request.uri(), request.headers(), api.options.scheme);
     let body: Create = json_body(&api, request).await?;
     let (bucket, settings) = body.check(format!("{origin}{SUBSCRIPTIONS}{name}/callback"))?;
     let service = authorize(&access, Operation::ReconfigureBasin, &bucket)?;
@@ -170,14 +169,12 @@ async fn show(
     headers: HeaderMap,
 ) -> Result<Response> {
     let (service, doc) = find(&api, &access, Operation::GetBasinConfig, &uri).await?;
-    let (status, keys) = (
-        service
-            .subscriptions()
-            .manage()
-            .subscription_status(doc)
-            .await?,
-        service.subscriptions().webhook_keys().await?,
-    );
+    let status = service
+        .subscriptions()
+        .manage()
+        .subscription_status(doc)
+        .await?;
+    let keys = service.subscriptions().webhook_keys().await?;
     Ok(present(
         StatusCode::OK,
         &status,

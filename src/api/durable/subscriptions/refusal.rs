@@ -21,7 +21,8 @@ pub(super) struct Refusal {
 impl From<subscriptions::Error> for Refusal {
     fn from(error: subscriptions::Error) -> Self {
         use subscriptions::Error as E;
-        let (message, mut holder) = (error.to_string(), None);
+        let message = error.to_string();
+        let mut holder = None;
         let (status, code) = match error {
             E::Other(error) => return Error::from(error).into(),
             E::NotFound(_) | E::NoFeed(_) => (StatusCode::NOT_FOUND, "subscription_not_found"),

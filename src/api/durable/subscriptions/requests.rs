@@ -114,10 +114,8 @@ impl Create {
             self.description.as_ref().map_or(0, String::len),
             0..=1_024,
         )?;
-        let (pattern, paths) = (
-            self.pattern.as_deref().map(pattern).transpose()?,
-            self.streams.unwrap_or_default(),
-        );
+        let pattern = self.pattern.as_deref().map(pattern).transpose()?;
+        let paths = self.streams.unwrap_or_default();
         let bucket = ContainerName::Bucket(match (&pattern, paths.first()) {
             (Some(pattern), _) => pattern.bucket.clone(),
             (None, Some(path)) => stream(path)?.bucket,

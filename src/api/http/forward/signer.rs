@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn a_health_check_introduces_the_server_that_asks() {
-        let (asking, asked) = (signer(FIRST), signer(SECOND));
+        let asking = signer(FIRST);
+        let asked = signer(SECOND);
         let mut request = asking.ask("random");
         assert_eq!(asked.sender(&request), Some(FIRST));
         assert!(asking.is_proven(SECOND, "random", &asked.answer(&request)));
@@ -130,7 +131,8 @@ mod tests {
 
     #[test]
     fn a_challenge_leads_to_no_signature_for_another_url_or_a_probe() {
-        let (asking, asked) = (signer(FIRST), signer(SECOND));
+        let asking = signer(FIRST);
+        let asked = signer(SECOND);
         let answer = asked.answer(&asking.ask("@127.0.0.9 random"));
         assert!(!asking.is_proven(&format!("{SECOND} @127.0.0.9"), "random", &answer));
         assert!(!asking.is_probe(&[(PROBE, answer[PROOF].clone())].into_iter().collect()));

@@ -159,7 +159,8 @@ impl Webhooks for HttpWebhooks {
             .send()
             .await
             .map_err(failed)?;
-        let (status, mut body) = (response.status(), Vec::new());
+        let status = response.status();
+        let mut body = Vec::new();
         let read = read_start(&mut response, &mut body);
         if needs_answer && status.is_success() {
             read.await.map_err(failed)?;

@@ -66,13 +66,15 @@ impl Follow {
             Err(error) if error.is_outage() => error,
             Err(error) => return Err(error.into()),
         };
-        let (own, gateway) = (api.clone(), request.gateway);
+        let own = api.clone();
+        let gateway = request.gateway;
         Ok(outage::respond(
             &api,
             gateway,
             EventWriter::error(&error.into()),
             move || {
-                let (api, request) = (own.clone(), request.clone());
+                let api = own.clone();
+                let request = request.clone();
                 async move {
                     match request.open().await {
                         Ok(pages) => Opened::Body(Self::new(&api, &request, pages)),

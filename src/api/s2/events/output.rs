@@ -81,7 +81,8 @@ impl<'a> From<&'a EventPage> for Page<'a> {
 
 impl<'a> From<&'a StoredEvent> for Event<'a> {
     fn from(event: &'a StoredEvent) -> Self {
-        let (mut metadata, mut metadata_base64) = (BTreeMap::new(), Vec::new());
+        let mut metadata = BTreeMap::new();
+        let mut metadata_base64 = Vec::new();
         for Header { name, value } in &event.metadata {
             match (str::from_utf8(name), str::from_utf8(value)) {
                 (Ok(name), Ok(value)) if !metadata.contains_key(name) => {

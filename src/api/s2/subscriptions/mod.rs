@@ -122,7 +122,8 @@ async fn list(access: Access, uri: Uri, Query(query): Query) -> Result<Response>
 async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Response> {
     let (container, name) = names(&uri)?;
     let service = authorize(&access, Operation::ReconfigureBasin, &container)?;
-    let (position, (mut settings, tuning)) = (body.position, body.check()?);
+    let position = body.position;
+    let (mut settings, tuning) = body.check()?;
     tuning.apply(service.subscriptions(), &mut settings).await?;
     let create = Box::pin(
         service

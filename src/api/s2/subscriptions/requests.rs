@@ -60,10 +60,8 @@ impl Create {
         if self.url.is_none() && self.queue.is_none() {
             return Err(Error::new(Code::BadJson, "missing field `url` or `queue`"));
         }
-        let (prefix, types) = (
-            self.prefix.unwrap_or_default(),
-            self.types.unwrap_or_default(),
-        );
+        let prefix = self.prefix.unwrap_or_default();
+        let types = self.types.unwrap_or_default();
         StreamNamePart::parse(&prefix, "prefix").map_err(invalid)?;
         for name in &types {
             name.parse::<EventKind>()
@@ -202,10 +200,8 @@ impl Update {
             headers,
             secret,
         };
-        let (resend, discard) = (
-            chosen("resend", self.resend)?,
-            chosen("discard", self.discard)?,
-        );
+        let resend = chosen("resend", self.resend)?;
+        let discard = chosen("discard", self.discard)?;
         Ok(Change {
             paused,
             position,
@@ -243,7 +239,8 @@ fn check_headers(given: BTreeMap<String, String>) -> Result<BTreeMap<String, Str
     check_length("`headers`", bytes, 0..=HEADERS_BYTES_MAX).map_err(invalid)?;
     let mut headers = BTreeMap::new();
     for (name, value) in given {
-        let (name, value) = (name.to_ascii_lowercase(), value.trim());
+        let name = name.to_ascii_lowercase();
+        let value = value.trim();
         let why = if HeaderName::try_from(&name).is_err() {
             "is not the name of a header"
         } else if OWN_HEADERS.contains(&&*name)

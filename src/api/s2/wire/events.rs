@@ -36,7 +36,9 @@ impl EventId {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.trim().split(',').map(decimal);
         let mut next = || numbers.next().flatten().filter(|number| *number < u64::MAX);
-        let (seq_num, count, bytes) = (next()?, next()?, next()?);
+        let seq_num = next()?;
+        let count = next()?;
+        let bytes = next()?;
         numbers.next().is_none().then_some(Self {
             seq_num,
             count,

@@ -407,10 +407,8 @@ fn official_clients_decode_basins_streams_and_locations() {
     );
     assert!(read.basins[0].deleted_at.unwrap() > read.basins[0].created_at);
 
-    let (name, cipher) = (
-        StreamName::try_from("a/é").unwrap(),
-        Some(Cipher::Aes256Gcm),
-    );
+    let name = StreamName::try_from("a/é").unwrap();
+    let cipher = Some(Cipher::Aes256Gcm);
     let one = stream::StreamInfo {
         name,
         created_at_ms: 5_000,

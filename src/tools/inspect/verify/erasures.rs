@@ -29,7 +29,8 @@ pub(super) async fn check_all(store: &dyn Store) -> Result<Verification, Error> 
             let message = format!(
                 "the erasure `{key}` has no due marker, so no sweep removes its last bytes"
             );
-            let (container, stream) = (doc.container(), doc.own().identity().name);
+            let container = doc.container();
+            let stream = doc.own().identity().name;
             checked.report(
                 (Some(&container), Some(&stream)),
                 Damage::Erasure(key),

@@ -37,7 +37,8 @@ pub(super) async fn check_all(
         .map(read)
         .buffered(READS_AT_ONCE)
         .boxed();
-    let (mut done, mut unknown) = (Verification::default(), BTreeSet::new());
+    let mut done = Verification::default();
+    let mut unknown = BTreeSet::new();
     let mut with_streams = Vec::new();
     while let Some((id, survey)) = surveys.next().await {
         match survey {

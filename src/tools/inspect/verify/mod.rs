@@ -102,10 +102,8 @@ pub(crate) fn verify<'a>(
             }
             markers.sort();
         }
-        let (journals, memory) = (
-            Journals::default(),
-            Semaphore::new(objects::READ_BYTES_MAX as usize),
-        );
+        let journals = Journals::default();
+        let memory = Semaphore::new(objects::READ_BYTES_MAX as usize);
         let shared = Arc::new(Shared {
             engine: engine.clone(),
             journals,
@@ -227,7 +225,8 @@ impl Run {
         let Container::Basin(basin) = container else {
             return Ok(());
         };
-        let (store, name) = (self.shared.store(), container.name());
+        let store = self.shared.store();
+        let name = container.name();
         if walk::objects(store, &key::basin_entries(&basin.name), None)
             .try_next()
             .await?
@@ -244,14 +243,12 @@ impl Run {
     }
 
     async fn check_streams(&mut self, container: &Container, names: Names) -> Result<()> {
-        let (
-            Self {
-                shared,
-                manifests,
-                done,
-            },
-            name,
-        ) = (self, container.name());
+        let Self {
+            shared,
+            manifests,
+            done,
+        } = self;
+        let name = container.name();
         let check = |found: Found| match found {
             Found::Stream(found) => {
                 manifests.push(&key::manifest(&found.identity.hash()));

@@ -155,7 +155,8 @@ fn check_chunk(object: &Bytes, r: &Ref, incarnation: Incarnation) -> Result<(), 
             r.chunk_bytes()
         ));
     }
-    let (mut last, mut is_sorted) = (r.timestamp_floor, true);
+    let mut last = r.timestamp_floor;
+    let mut is_sorted = true;
     let read = read_records(object, r, incarnation, |_, record| {
         is_sorted &= record.timestamp >= last;
         last = record.timestamp;

@@ -104,7 +104,8 @@ impl StreamCheck<'_> {
         version: Option<Arc<ManifestVersion>>,
         entries: &[CatalogEntry],
     ) -> Result<()> {
-        let (store, identity) = (self.shared.store(), self.identity);
+        let store = self.shared.store();
+        let identity = self.identity;
         let live = version.filter(|version| version.doc.header.is_live());
         let incarnation = live.as_ref().map(|live| live.doc.header.incarnation);
         for entry in entries {
@@ -219,7 +220,8 @@ impl StreamCheck<'_> {
         let Some(index) = manifest.header.event_index() else {
             return Ok(Some(()));
         };
-        let (shared, identity) = (self.shared, self.identity);
+        let shared = self.shared;
+        let identity = self.identity;
         let _memory = shared.memory.acquire_many(INDEX_BYTES).await;
         let faults =
             match Box::pin(StreamIndex(&shared.engine.stream(identity)).verify(manifest)).await {

@@ -26,7 +26,8 @@ enum Unchecked {
 /// Reads the manifests that are not among the `checked` ones, and adds them: one request for each deleted stream.
 pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verification> {
     checked.sort();
-    let (mut others, mut done) = (Keys(checked.0.clone(), Vec::new()), Verification::default());
+    let mut others = Keys(checked.0.clone(), Vec::new());
+    let mut done = Verification::default();
     let hashes = walk::objects(store, key::MANIFESTS, None).try_filter_map(|listed| {
         let hash = listed.key.rsplit('/').next().and_then(StreamHash::parse);
         ready(Ok(hash.filter(|_| !checked.contains(&listed.key))))

@@ -180,7 +180,8 @@ impl Operator {
 
 /// Like `leat repair --yes`. The text has the plans that were carried out.
 async fn repair(repairer: &Repairer) -> leat::inspect::Result<Report> {
-    let (mut text, mut last) = (String::new(), String::new());
+    let mut text = String::new();
+    let mut last = String::new();
     for _ in 0..12 {
         let plan = repairer.plan(None, None).await?;
         let shown = plan.to_string();

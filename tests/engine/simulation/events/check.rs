@@ -245,7 +245,8 @@ fn explains_answer(
     answer: &Result<Appended, Declined>,
     data: Data,
 ) -> bool {
-    let (condition, tail) = (append.condition.as_ref(), era.tail_max(received_ms));
+    let condition = append.condition.as_ref();
+    let tail = era.tail_max(received_ms);
     let from = condition
         .and_then(|condition| condition.after)
         .map_or(0, |after| after + 1);
@@ -338,11 +339,10 @@ fn explains_page(
     page: &EventPage,
     since_ms: u64,
 ) -> bool {
-    let (after, before) = (
-        read.after.map_or(0, |after| after + 1),
-        read.before.unwrap_or(u64::MAX),
-    );
-    let (from, end) = (after.max(page.oldest), page.head.map_or(0, |head| head + 1));
+    let after = read.after.map_or(0, |after| after + 1);
+    let before = read.before.unwrap_or(u64::MAX);
+    let from = after.max(page.oldest);
+    let end = page.head.map_or(0, |head| head + 1);
     let is_forwards = read.direction == Direction::Forwards;
     let looked = if is_forwards || !page.has_more {
         from..end
@@ -409,7 +409,8 @@ pub(in crate::simulation) fn check_segments(observer: &Observer, world: &World) 
         manifest.header.min_writer > EARLIER_WRITER,
         "an earlier release could append without checking conditions"
     );
-    let (mut indexes, mut shards) = (BTreeSet::new(), BTreeMap::<(u64, u32), u64>::new());
+    let mut indexes = BTreeSet::new();
+    let mut shards = BTreeMap::<(u64, u32), u64>::new();
     // Fine segments and blocks exist or not, depending on the sizes of the events.
     let depends_on_sizes = |key: &str| key.contains("-m") || key.ends_with(".blocks");
     for key in keys(
@@ -442,7 +443,8 @@ pub(in crate::simulation) fn check_segments(observer: &Observer, world: &World) 
     } else {
         (256, 3)
     };
-    let (mut expected, mut start) = (BTreeMap::new(), 0);
+    let mut expected = BTreeMap::new();
+    let mut start = 0;
     for level in (0..8u32).rev() {
         while start + (span_min << (2 * level)) <= observer.tail() {
             let end = start + (span_min << (2 * level));

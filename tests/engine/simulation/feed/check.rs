@@ -113,7 +113,8 @@ impl Check<'_> {
 
     /// The events of a name have no repetition and no gap, also across incarnations.
     fn order_of_each_stream(&self) {
-        let (mut last_of_name, mut last_step) = (BTreeMap::new(), BTreeMap::new());
+        let mut last_of_name = BTreeMap::new();
+        let mut last_step = BTreeMap::new();
         for (&at, event) in &self.feed.events {
             let Change {
                 stream,

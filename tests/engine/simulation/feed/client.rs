@@ -39,10 +39,8 @@ impl FeedJob {
         let Some(config) = &client.plan.feed else {
             return Response::done();
         };
-        let (is_durable, began_ms) = (
-            client.plan.streams[stream].is_durable(),
-            client.host.now_ms(),
-        );
+        let is_durable = client.plan.streams[stream].is_durable();
+        let began_ms = client.host.now_ms();
         let container = client.plan.streams[stream].container();
         let call = FeedCall {
             client,
@@ -137,11 +135,10 @@ impl FeedCall<'_> {
     }
 
     async fn read_s2(&self, follow_ms: u64) -> Result<()> {
-        let (mut next, target) = (
-            self.start(),
-            StreamRef::new(basin(), self.config.name.clone()),
-        );
-        let (start, limits) = (ReadStart::SeqNum(next), ReadLimits::default());
+        let mut next = self.start();
+        let target = StreamRef::new(basin(), self.config.name.clone());
+        let start = ReadStart::SeqNum(next);
+        let limits = ReadLimits::default();
         let request = ReadRequest {
             start,
             beyond_tail: BeyondTail::Clamp,
@@ -193,7 +190,8 @@ impl FeedCall<'_> {
                 opened => break opened?,
             }
         };
-        let (id, mut until_ms) = (reader.incarnation(), None);
+        let id = reader.incarnation();
+        let mut until_ms = None;
         self.check_skipped(id, from, first);
         loop {
             while !reader.is_at_tail() {

@@ -437,10 +437,8 @@ impl Webhooks for Receiver {
     }
 
     async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
-        let (node, body) = (
-            self.0.upgrade().expect("the process runs"),
-            serde_json::from_slice(&body).expect("JSON"),
-        );
+        let node = self.0.upgrade().expect("the process runs");
+        let body = serde_json::from_slice(&body).expect("JSON");
         let answer = if url == "hook" {
             node.receive_wake(body).await
         } else {
@@ -456,10 +454,8 @@ impl Webhooks for Receiver {
                 self.post(call.url, &call.signature, call.body).await?,
             ));
         }
-        let (node, batch) = (
-            self.0.upgrade().expect("the process runs"),
-            serde_json::from_slice(&call.body).expect("JSON"),
-        );
+        let node = self.0.upgrade().expect("the process runs");
+        let batch = serde_json::from_slice(&call.body).expect("JSON");
         Ok(Answer::new(
             single::receive(&node, &batch).await,
             Bytes::new(),

@@ -107,7 +107,8 @@ pub(super) async fn park_or_resend(node: &Node) -> Option<Value> {
 
 /// Yields the status of the answer.
 pub(super) async fn receive(node: &Node, batch: &Value) -> u16 {
-    let (events, is_calm) = (items(&batch["events"]), node.seen().is_calm);
+    let events = items(&batch["events"]);
+    let is_calm = node.seen().is_calm;
     if node.fails(6) {
         return 503;
     }
