@@ -481,12 +481,12 @@ fn missing_headlines_long_files_and_unfinished_work_are_violations() {
     breaks(&rules::check_shape(&bare), "src/types/x.rs:1", "//!");
     let long = source(
         "src/types/x.rs",
-        &"const A: u8 = 0;\n// Why.\n\n".repeat(401),
+        &"const A: u8 = 0;\n// Why.\n\n".repeat(601),
     );
     breaks(
         &rules::check_shape(&long),
         "src/types/x.rs:1",
-        "has 401 lines",
+        "has 601 lines",
     );
     let tested = source(
         "src/types/x.rs",

@@ -61,16 +61,13 @@ impl Edit {
                     .find("fn ")
                     .map_or(text.len(), |length| start + length);
         }
-        // Without white space, so that the list does not depend on the formatting.
+        // Without white space and commas, so that the list does not depend on the formatting.
+        let is_significant = |byte: &u8| !byte.is_ascii_whitespace() && *byte != b',';
         let (places, code): (Vec<_>, Vec<_>) = scope
             .map(|at| (at, text.as_bytes()[at]))
-            .filter(|(_, byte)| !byte.is_ascii_whitespace())
+            .filter(|(_, byte)| is_significant(byte))
             .unzip();
-        let old: Vec<_> = self
-            .old
-            .bytes()
-            .filter(|byte| !byte.is_ascii_whitespace())
-            .collect();
+        let old: Vec<_> = self.old.bytes().filter(is_significant).collect();
         let starts = code
             .windows(old.len())
             .enumerate()

@@ -6,7 +6,7 @@
 # test         the subset that must catch it, if that is not `simulation::seeds_pass_with::streams`
 # survives     why no seed can catch it, if that is so
 # edits        each replaces the expression `old` in a `file` by the expression `new`, which has the same type. `old` must occur
-#              once in the file, or once in the `function` if that is given. White space does not count.
+#              once in the file, or once in the `function` if that is given. White space and commas do not count.
 #
 # A break also removes the run-time checks that would report it, so that the simulation must find its consequences.
 

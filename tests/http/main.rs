@@ -3,7 +3,6 @@
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::cast_possible_truncation,
-    clippy::too_many_lines,
     clippy::disallowed_methods,
     unreachable_pub,
     reason = "a test may fail loudly, waits on the real clock, and may be one long table"

@@ -6,7 +6,6 @@
     clippy::indexing_slicing,
     clippy::cast_possible_truncation,
     clippy::disallowed_methods,
-    clippy::too_many_lines,
     reason = "a test may fail loudly, waits on the real clock, and may be one long story"
 )]
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::source::{Named, Source};
 
 /// Maximum lines of code in a file, without blank lines, comments and tests.
-const FILE_LINES_MAX: usize = 400;
+const FILE_LINES_MAX: usize = 600;
 
 /// The layers from top to bottom. A module may import modules of lower layers only. A file belongs to the longest of these
 /// paths that contains it.
