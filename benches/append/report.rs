@@ -163,7 +163,7 @@ impl Report {
     pub(crate) fn table(&self) -> String {
         let mut out = format!("{}\n", self.store);
         let mut line = |text: std::fmt::Arguments<'_>| {
-            writeln!(out, "  {text}").expect("a String accepts all text")
+            writeln!(out, "  {text}").expect("a String accepts all text");
         };
         let pair = |name, l: &Latencies| {
             format!(

@@ -102,7 +102,7 @@ pub(crate) fn whole(gateway: Gateway, parts: &Parts, body: &[u8]) -> Result<Answ
     let base64_bytes = head + body.len().div_ceil(3) * 4;
     match text {
         Some(text) if fits(text, bytes_max.saturating_sub(head)) => {
-            text.clone_into(&mut answer.body)
+            text.clone_into(&mut answer.body);
         }
         // Text with many escaped characters can be longer than base64.
         _ if base64_bytes <= bytes_max => {

@@ -151,7 +151,7 @@ pub fn format_for(cipher: Option<Cipher>) -> u8 {
 #[must_use]
 pub fn seal(kind: Kind, payload: &[u8]) -> Bytes {
     build((kind, 1, Place::Main), payload.len(), |out| {
-        out.put_slice(payload)
+        out.put_slice(payload);
     })
 }
 

@@ -414,7 +414,7 @@ mod tests {
 
     fn version(place: Place, text: &str) -> Bytes {
         frame::build((Kind::Manifest, 4, place), text.len(), |out| {
-            out.put_slice(text.as_bytes())
+            out.put_slice(text.as_bytes());
         })
     }
 

@@ -62,7 +62,7 @@ where
         match tokio::time::timeout(longest.remaining(), send()).await {
             Err(_elapsed) => return Err(last.unwrap_or_else(|| Error::unanswered(operation, key))),
             Ok(Err(error @ Error::Indefinite { .. })) if outage.remaining() > pause => {
-                last = Some(error)
+                last = Some(error);
             }
             Ok(answer) => return answer,
         }

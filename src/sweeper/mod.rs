@@ -333,7 +333,7 @@ impl Sweeper {
                 // The sign of feeds and the catalog markers follow those that are not due yet.
                 Some(last) if last < AFTER_SLOTS => pages.skip_past(AFTER_SLOTS.to_owned()),
                 Some(last) if last < key::DUE_CATALOGS => {
-                    pages.skip_past(format!("{}0", key::DUE_CATALOGS))
+                    pages.skip_past(format!("{}0", key::DUE_CATALOGS));
                 }
                 Some(_) => break,
             }

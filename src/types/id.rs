@@ -109,7 +109,7 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
     match machine::simulated() {
         Some(machine) => machine.fill(&mut bytes),
         None => {
-            getrandom::fill(&mut bytes).expect("the operating system has a source of randomness")
+            getrandom::fill(&mut bytes).expect("the operating system has a source of randomness");
         }
     }
     bytes

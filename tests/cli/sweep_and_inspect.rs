@@ -34,9 +34,9 @@ pub(crate) fn files(folder: &Path, part: &str) -> Vec<PathBuf> {
         for entry in entries {
             let path = entry.expect("readable").path();
             if path.is_dir() {
-                open.push(path)
+                open.push(path);
             } else {
-                found.push(path)
+                found.push(path);
             }
         }
     }

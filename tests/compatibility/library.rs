@@ -235,7 +235,7 @@ async fn use_router(service: Service) -> Result {
 #[tokio::test]
 async fn a_program_embeds_leat_with_a_store_of_its_own() -> Result {
     let url: StoreUrl = "memory:".parse()?;
-    let clock: _ = Clock::system();
+    let clock = Clock::system();
     let store: Arc<dyn Store> = Arc::new(OwnStore(store::open(&url, &S3Options::default())?));
     let OpenedStore {
         record,

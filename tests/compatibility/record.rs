@@ -76,7 +76,7 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
                 .status()
                 .unwrap()
                 .success()
-        )
+        );
     };
     let address = format!("127.0.0.1:{}", free_port());
     let mut command = leat(&[

@@ -98,7 +98,7 @@ async fn client(
         }
         match outcome {
             Ok(_) if (start..end).contains(&sent) => {
-                latencies.push((monotonic() - sent).as_millis())
+                latencies.push((monotonic() - sent).as_millis());
             }
             Ok(_) => {}
             Err(error) => failures.push(format!("{error:?}")),

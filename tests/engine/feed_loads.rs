@@ -101,7 +101,7 @@ fn the_first_read_of_a_long_backlog_collects_only_a_part() {
             .await
             .unwrap();
         let create = |number| async move {
-            assert!(writer.append(&format!("s{number}"), &["x"]).await.is_ok())
+            assert!(writer.append(&format!("s{number}"), &["x"]).await.is_ok());
         };
         futures::stream::iter(0..1_500)
             .for_each_concurrent(64, create)

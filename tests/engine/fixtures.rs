@@ -845,7 +845,7 @@ fn the_record_of_a_folder_with_a_journal_is_read() {
         .expect("intact")
         .payload;
     let current = frame::build((Kind::Store, 5, Place::Main), payload.len(), |out| {
-        out.extend_from_slice(&payload)
+        out.extend_from_slice(&payload);
     });
     let read = StoreRecord::decode(&frozen("store-5.bin", &current)).expect("readable");
     assert_eq!(

@@ -326,7 +326,7 @@ async fn a_write_that_a_proxy_sends_twice_is_one_commit() {
     let twice = |process: &Process, operation, prefix| {
         process
             .faults
-            .inject(operation, prefix, 1, Fault::SentTwice)
+            .inject(operation, prefix, 1, Fault::SentTwice);
     };
     let process = Cluster::new().process_with_basin().await;
     twice(&process, Operation::Create, "manifest/");

@@ -118,7 +118,7 @@ async fn lost_records_stay_in_the_backup_until_the_loss_is_accepted() {
             "swept" => sweep_all(&cluster).await,
             "old manifest" => drop(cluster.store.put(&key, old).await.expect("written")),
             "removed by a repair" | "rebuilt and longer" | "placeholders" => {
-                drop(repair(&cluster).await)
+                drop(repair(&cluster).await);
             }
             _ => {}
         }

@@ -105,7 +105,7 @@ pub(crate) async fn get_if_changed_distinguishes_unchanged_changed_and_absent(st
     let second = store.replace("k", bytes("two"), &first).await.unwrap();
     match store.get_if_changed("k", &first).await.unwrap() {
         Fetched::Changed(object) => {
-            assert_eq!((object.bytes, object.etag), (bytes("two"), second.clone()))
+            assert_eq!((object.bytes, object.etag), (bytes("two"), second.clone()));
         }
         other => panic!("{other:?}"),
     }

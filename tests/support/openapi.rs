@@ -326,10 +326,10 @@ fn check_value(
         for (name, value) in fields {
             match known.get(name) {
                 Some(schema) => {
-                    check_value(schema, value, &format!("{at}.{name}"), unknown, problems)
+                    check_value(schema, value, &format!("{at}.{name}"), unknown, problems);
                 }
                 None if unknown == Unknown::Refuse => {
-                    problems.push(format!("{at}.{name} is missing"))
+                    problems.push(format!("{at}.{name} is missing"));
                 }
                 None => {}
             }

@@ -56,10 +56,10 @@ impl Process {
         let (sender, stdout) = mpsc::channel();
         let kept = stderr.clone();
         let log = follow(child.stderr.take().expect("stderr is piped"), move |line| {
-            kept.push(line)
+            kept.push(line);
         });
         follow(child.stdout.take().expect("stdout is piped"), move |line| {
-            drop(sender.send(line))
+            drop(sender.send(line));
         });
         Self {
             name: name.to_owned(),

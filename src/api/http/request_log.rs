@@ -124,10 +124,10 @@ impl RequestLog {
                 span.in_scope(|| {
                     match is_public || response.status() == StatusCode::UNAUTHORIZED {
                         true => {
-                            tracing::debug!(method, route, code, duration_ms, "request finished")
+                            tracing::debug!(method, route, code, duration_ms, "request finished");
                         }
                         false => {
-                            tracing::info!(method, route, code, duration_ms, "request finished")
+                            tracing::info!(method, route, code, duration_ms, "request finished");
                         }
                     }
                 });

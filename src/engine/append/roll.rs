@@ -282,7 +282,7 @@ impl Roller {
         for roll in std::mem::take(&mut self.applied) {
             match roll {
                 Roll::Tail(roll) if self.tail.is_none() => {
-                    self.tail = Some(Prepared::Uploaded(roll))
+                    self.tail = Some(Prepared::Uploaded(roll));
                 }
                 Roll::Page(roll) if self.page.is_none() => {
                     self.page = Some((roll.level, Prepared::Uploaded(roll)));

@@ -294,7 +294,7 @@ impl Journals {
                         journals.has_opened.notify_one();
                     }
                     Err(error) => {
-                        tracing::warn!(error = describe(&error), "opening a journal failed")
+                        tracing::warn!(error = describe(&error), "opening a journal failed");
                     }
                 }
             }));

@@ -374,7 +374,7 @@ impl<'a> Segments<'a> {
         let mut set = SegmentSet::new(self.index);
         let mut listed = Vec::new();
         self.list_into(&mut set, (self.keys().prefix, None), |page| {
-            listed.extend(page)
+            listed.extend(page);
         })
         .await?;
         Ok((set, listed))

@@ -145,7 +145,7 @@ async fn add_records(
                 let mut add = |id, hash| {
                     sums.get_mut(&id)
                         .into_iter()
-                        .for_each(|sum| sum.add(hash, position))
+                        .for_each(|sum| sum.add(hash, position));
                 };
                 let Some(mut hashes) = hashes(&terms).map(Vec::from_iter) else {
                     return spans

@@ -214,7 +214,7 @@ impl<'a> Eraser<'a> {
                     .count() as u64;
             }
             Task::Erase | Task::DropRefused => {
-                self.found = selected.map(|record| record.seq_num).collect()
+                self.found = selected.map(|record| record.seq_num).collect();
             }
         }
         Ok(reached)
@@ -251,7 +251,7 @@ impl<'a> Eraser<'a> {
     /// Tries to replace the chunks of the first positions that were found.
     async fn rewrite_chunks(&mut self, base: &Manifest) -> Result<()> {
         let wanted: Vec<_> = self.found.iter().map(|at| *at..at + 1).collect();
-        let loader: _ = self.loader(base);
+        let loader = self.loader(base);
         let (mut refs, _) = loader.locate(&wanted).await?;
         while refs.len() > 1 && refs.iter().map(Ref::chunk_bytes).sum::<u64>() > COMMIT_BYTES_MAX {
             refs.pop();

@@ -104,8 +104,10 @@ impl Collection {
             ..
         } = self.read(feed, &streams).await?;
         let (changes, left) = merge.finish();
-        let mut pending = PendingCleanup::default();
-        pending.listed = self.listed.clone();
+        let mut pending = PendingCleanup {
+            listed: self.listed.clone(),
+            ..PendingCleanup::default()
+        };
         let has_changes = !changes.is_empty();
         let load_ahead = bulk.load_after(&changes).then(|()| std::future::pending());
         let is_appended = tokio::select! {
@@ -121,11 +123,11 @@ impl Collection {
         for hash in streams {
             match left.get(&hash) {
                 Some(&from_ms) if from_ms < self.cutoff_ms => {
-                    drop(self.queue.insert((from_ms, hash)))
+                    self.queue.insert((from_ms, hash));
                 }
                 // Its markers stay, so that it follows after its repair.
                 _ if self.damaged.contains(&Subject::Stream(hash)) => {
-                    drop(self.unfinished.insert(hash))
+                    self.unfinished.insert(hash);
                 }
                 left => {
                     self.unfinished.extend(left.map(|_| hash));

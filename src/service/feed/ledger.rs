@@ -103,7 +103,7 @@ impl Ledger {
                     Err(engine::Error::Missing(id)) => missing = Some(id),
                     // The checkpoint may lie beyond the damage.
                     Err(engine::Error::Unreadable { .. }) if !has_met_damage => {
-                        has_met_damage = true
+                        has_met_damage = true;
                     }
                     // To go on after these events would collect their changes a second time.
                     Err(engine::Error::Unreadable { source, .. }) => return Err(source.into()),

@@ -105,7 +105,7 @@ impl Members<'_> {
             let mut member = new_member(now, link.feed.clone(), now.created_at_ms);
             match has_history && !is_unreadable(now, self.context.now_ms()) {
                 true => {
-                    member.first_seq_num = now.log.trimmed_to(self.context.now_ms()).max(unexpired)
+                    member.first_seq_num = now.log.trimmed_to(self.context.now_ms()).max(unexpired);
                 }
                 false => member.saved = end(now),
             }

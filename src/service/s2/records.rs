@@ -237,7 +237,7 @@ impl Records {
         };
         let mut ack = None;
         let fill = |first: &mut Manifest| {
-            ack = batch.and_then(|batch| stream.add_first_batch(first, batch))
+            ack = batch.and_then(|batch| stream.add_first_batch(first, batch));
         };
         let created = self
             .streams

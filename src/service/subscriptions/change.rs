@@ -54,7 +54,7 @@ impl Tuning {
             Patch::Keep => {}
             Patch::Clear => settings.secret = None,
             Patch::Set(secret) => {
-                settings.secret = Some(subscriptions.secrets().await?.seal(secret))
+                settings.secret = Some(subscriptions.secrets().await?.seal(secret));
             }
         }
         if settings.url.is_some() == settings.queue.is_some() {

@@ -96,7 +96,7 @@ impl UsageQuery<'_> {
         };
         minutes
             .scan(from, limits, |at, record| {
-                history.add(at.secs, record.usage)
+                history.add(at.secs, record.usage);
             })
             .await?;
         Ok(())

@@ -104,7 +104,7 @@ async fn next_hour(
     let first = loop {
         match minutes.record(from).await {
             Err(engine::Error::Unreadable { resume_at, .. }) if resume_at > from => {
-                from = resume_at
+                from = resume_at;
             }
             first => break first?,
         }

@@ -212,7 +212,7 @@ pub(super) fn put_positions(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<I
     if offsets.len() <= LISTED_MAX {
         let mut last = 0;
         return offsets.for_each(|offset| {
-            encode_varint((offset - std::mem::replace(&mut last, offset)).into(), out)
+            encode_varint((offset - std::mem::replace(&mut last, offset)).into(), out);
         });
     }
     let bitmap = RoaringBitmap::from_sorted_iter(offsets).expect("the positions ascend");

@@ -117,7 +117,7 @@ impl StoreRecord {
         };
         let payload = proto.encode_to_vec();
         frame::build((Kind::Store, format, Place::Main), payload.len(), |out| {
-            out.put_slice(&payload)
+            out.put_slice(&payload);
         })
     }
 

@@ -316,7 +316,7 @@ impl Pass {
                     self.report.existing += 1;
                 }
                 Ok(Outcome::Blocked(why)) => {
-                    self.problem(&key, &format!("not restored, because {why}"))
+                    self.problem(&key, &format!("not restored, because {why}"));
                 }
                 Err(error) if error.is_damage() => {
                     self.problem(&key, &format!("not restored: {}", describe(&error)));

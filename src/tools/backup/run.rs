@@ -192,7 +192,7 @@ impl Run {
             .with_stored(&**self.source.store(), &container.name())
             .await?;
         erasures.damaged.iter().for_each(|damaged| {
-            self.note_damage(key, format!("the erasure `{damaged}` is damaged"))
+            self.note_damage(key, format!("the erasure `{damaged}` is damaged"));
         });
         row.erasures = erasures.to_saved();
         let feed = container.header().feed_link().map(|link| link.feed.id);

@@ -54,10 +54,10 @@ impl Schedule {
                 late.map(rfc3339),
             ) {
                 (Ok(saved), _) => {
-                    saved.map(|saved| tracing::info!("{}", saved.to_string().trim_end()))?
+                    saved.map(|saved| tracing::info!("{}", saved.to_string().trim_end()))?;
                 }
                 (Err(_elapsed), None) => {
-                    tracing::info!("the time is over; the next invocation continues")
+                    tracing::info!("the time is over; the next invocation continues");
                 }
                 (Err(_elapsed), Some(begun)) => {
                     return Err(Error::Refused(format!(

@@ -151,7 +151,7 @@ impl Check {
                     self.intact.insert(parse_object_key(&key));
                 }
                 Err(error) => {
-                    problems.push(format!("{}: {}", Subject::describe(&row), problem(error)?))
+                    problems.push(format!("{}: {}", Subject::describe(&row), problem(error)?));
                 }
             }
         }

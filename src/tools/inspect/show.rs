@@ -316,7 +316,7 @@ impl StoreReport {
         write_property(f, "created", &self.created_at)?;
         match (&self.probed_at, &self.probed_endpoint) {
             (Some(at), Some(endpoint)) => {
-                write_property(f, "probed", format_args!("{at} at {endpoint}"))?
+                write_property(f, "probed", format_args!("{at} at {endpoint}"))?;
             }
             _ => write_property(f, "probed", "never")?,
         }

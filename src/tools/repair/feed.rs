@@ -40,7 +40,7 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
             }
             Ok(None) => {}
             Err(error) if error.is_damaged() => {
-                work.loses(format!("the damaged subscription {name:?}"))
+                work.loses(format!("the damaged subscription {name:?}"));
             }
             Err(error) => return Err(error.into()),
         }

@@ -349,7 +349,7 @@ pub(super) async fn repair(work: &mut Work<'_>, id: Incarnation) -> Result<()> {
         .await?
         {
             Some((Salvaged::Corrected(_, original), object)) => {
-                work.correct(&key, original, &object).await?
+                work.correct(&key, original, &object).await?;
             }
             _ => work.set_aside(&key).await?,
         }

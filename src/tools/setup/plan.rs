@@ -421,7 +421,7 @@ mod tests {
             |rule| rule.expiration.as_mut().unwrap().days = Some(2),
             |rule| rule.filter.as_mut().unwrap().prefix = None,
             |rule| {
-                rule.filter.as_mut().unwrap().tag = Tag::builder().key("k").value("v").build().ok()
+                rule.filter.as_mut().unwrap().tag = Tag::builder().key("k").value("v").build().ok();
             },
             |rule| {
                 rule.transitions = Some(vec![

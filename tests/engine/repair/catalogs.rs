@@ -15,7 +15,7 @@ async fn a_basin_keeps_its_streams_without_its_record() {
         let cluster = with_chunks(1).await;
         harm(&cluster, "basins/test-basin", how).await;
         let shown = drill(&cluster, async |process| {
-            assert_stream(process, "s", 1, 0..0).await
+            assert_stream(process, "s", 1, 0..0).await;
         })
         .await;
         assert_loss(
@@ -87,7 +87,7 @@ async fn entries_and_markers_are_written_again() {
         }
         assert_loss(
             &drill(&cluster, async |process| {
-                assert_stream(process, "s", 1, 0..0).await
+                assert_stream(process, "s", 1, 0..0).await;
             })
             .await,
             None,
@@ -111,7 +111,7 @@ async fn an_interrupted_deletion_is_completed() {
         .expect_err("it is still listed");
     assert_loss(
         &drill(&cluster, async |process| {
-            assert_stream(process, "s", 0, 0..0).await
+            assert_stream(process, "s", 0, 0..0).await;
         })
         .await,
         None,

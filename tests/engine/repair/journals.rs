@@ -152,7 +152,7 @@ async fn a_journal_knows_the_end_of_a_stream_without_a_manifest() {
     let (cluster, owner, _) = journal().await;
     let lost = 0..harm_manifest_of_s0(&cluster).await.log.next_seq_num;
     drill(&cluster, async |process| {
-        assert_stream(process, "s0", 5, lost.clone()).await
+        assert_stream(process, "s0", 5, lost.clone()).await;
     })
     .await;
     repair(&cluster).await;
@@ -196,7 +196,7 @@ async fn a_stream_that_only_a_journal_names_is_given_up() {
         harm(&cluster, key, Harm::Removed).await;
     }
     let shown = drill(&cluster, async |process| {
-        assert_stream(process, "s0", 0, 0..0).await
+        assert_stream(process, "s0", 0, 0..0).await;
     })
     .await;
     assert_loss(&shown, Some("the stream, unless"));

@@ -40,7 +40,7 @@ async fn a_manifest_is_rebuilt_from_chunks_and_index_pages() {
         let cluster = with_chunks(6).await;
         harm_manifest(&cluster, how).await;
         let shown = drill(&cluster, async |process| {
-            assert_stream(process, "s", 6, 0..0).await
+            assert_stream(process, "s", 6, 0..0).await;
         })
         .await;
         assert_loss(
@@ -144,7 +144,7 @@ async fn the_name_of_a_stream_of_which_nothing_is_left_becomes_free() {
         }
         harm_manifest(&cluster, how).await;
         let shown = drill(&cluster, async |process| {
-            assert_stream(process, "s", 0, 0..0).await
+            assert_stream(process, "s", 0, 0..0).await;
         })
         .await;
         assert_loss(
@@ -218,7 +218,7 @@ async fn an_express_stream_continues_from_its_pointer_or_from_its_version() {
                 copied
             };
             let shown = drill(&cluster, async |process| {
-                assert_stream(process, "s", count, 0..0).await
+                assert_stream(process, "s", count, 0..0).await;
             })
             .await;
             assert_loss(

@@ -95,7 +95,7 @@ async fn an_index_page_is_rebuilt_without_loss() {
         harm(&cluster, &oldest(&cluster, 1).await.1, how).await;
         assert_loss(
             &drill(&cluster, async |process| {
-                assert_stream(process, "s", 6, 0..0).await
+                assert_stream(process, "s", 6, 0..0).await;
             })
             .await,
             None,

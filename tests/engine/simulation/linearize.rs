@@ -63,7 +63,7 @@ fn linearize(model: &Model<'_>, stream: usize) -> Result<(), String> {
     });
     answered.sort_by_key(|call| call.ended_ms);
     let left: Vec<_> = (0..answered.len()).collect();
-    let start: _ = State::Absent { reserved_ms: 0 };
+    let start = State::Absent { reserved_ms: 0 };
     let furthest = (left.clone(), start.clone());
     let mut search = Search {
         model,

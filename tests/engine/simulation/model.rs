@@ -107,7 +107,7 @@ impl Stream {
             match *clause {
                 Clause::Fence(token) => self.token = token,
                 Clause::Producer { id, epoch, seq } => {
-                    self.producers[id] = Some((epoch, seq, at_ms))
+                    self.producers[id] = Some((epoch, seq, at_ms));
                 }
                 Clause::WriterSeq(seq) => self.writer_seq = Some(seq),
                 Clause::Close => self.is_closed = true,
@@ -250,7 +250,7 @@ impl Model<'_> {
                 stream.used_ms = stream.used_ms.max(call.began_ms);
             }
             Request::Read { .. } if self.reads_renew => {
-                stream.used_ms = stream.used_ms.max(call.began_ms)
+                stream.used_ms = stream.used_ms.max(call.began_ms);
             }
             Request::CopyTo { fork, end } => {
                 if end > stream.tail()

@@ -68,7 +68,7 @@ fn input(client: &Client, batch: &Batch) -> AppendInput {
         match *clause {
             Clause::AtTail(expected) => tail = Some(expected),
             Clause::Token(length) => {
-                token = Some(FencingToken::new("a".repeat(length)).expect("short"))
+                token = Some(FencingToken::new("a".repeat(length)).expect("short"));
             }
             Clause::Fence(length) => records.push(command("fence", &b"a".repeat(length))),
             Clause::Trim(to) => records.push(command("trim", &to.to_be_bytes())),

@@ -225,7 +225,7 @@ impl Scenario {
             Incident::Backup => operations.command(site, process, Command::any_backup()),
             Incident::Prune => operations.command(site, process, Command::any_pruning()),
             Incident::Verify => {
-                operations.command(site, process, pick(&[Command::Verify, Command::Sweep]))
+                operations.command(site, process, pick(&[Command::Verify, Command::Sweep]));
             }
             Incident::Repair => operations.command(site, process, Command::Repair),
             Incident::Restore => operations.restore(site, process),

@@ -219,7 +219,7 @@ impl Site {
                 self.freeze(index, until_ms + longer_ms);
             }
             Incident::CutOff => {
-                host.state.lock().cut_off = (pick(&["", "", key::EXPRESS]), until_ms)
+                host.state.lock().cut_off = (pick(&["", "", key::EXPRESS]), until_ms);
             }
             Incident::PartlyCutOff => host.state.lock().cut_off = (self.plan.weak_keys, until_ms),
             Incident::HeldResponses => host.state.lock().held_ms = until_ms,

@@ -63,7 +63,7 @@ impl Job {
             Self::Protect => {
                 s2::protect(client, &client.plan.streams[stream].container())
                     .boxed()
-                    .await
+                    .await;
             }
             Self::Resend(first, other) => {
                 let again = Batch {

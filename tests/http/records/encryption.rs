@@ -382,9 +382,9 @@ fn traces(folder: &std::path::Path, server: &Server) -> Vec<Vec<u8>> {
             let path = entry.expect("an entry").path();
             files.push(path.display().to_string().into_bytes());
             if path.is_dir() {
-                folders.push(path)
+                folders.push(path);
             } else {
-                files.push(std::fs::read(path).expect("a file"))
+                files.push(std::fs::read(path).expect("a file"));
             }
         }
     }

@@ -123,7 +123,7 @@ impl Operations {
         if one_in(4) && site.world.frozen_ms(process) == 0 {
             let client = site.client(process);
             site.spawn(process, async move {
-                Job::Call(Request::Delete).run(&client, stream).await
+                Job::Call(Request::Delete).run(&client, stream).await;
             });
             site.advance(2 * SECOND);
         }

@@ -175,7 +175,7 @@ impl EventJob {
             Self::Guess => {
                 calls
                     .append(events(plan), (!one_in(5)).then(|| calls.guess(tail)))
-                    .await
+                    .await;
             }
             Self::Repeat => calls.repeat().await,
             Self::Large => calls.append(large_events(plan), None).await,
@@ -402,7 +402,7 @@ impl EventCalls<'_> {
             self.answers(|answers| {
                 answers
                     .unfinished
-                    .push(after_page(read, &page).in_history(history))
+                    .push(after_page(read, &page).in_history(history));
             });
         }
     }

@@ -306,9 +306,9 @@ impl Observer {
                 let at = fastrand::usize(..bytes.len());
                 bytes[at] ^= u8::from(!one_in(3));
                 if one_in(2) {
-                    delete(store, &key)
+                    delete(store, &key);
                 } else {
-                    put(store, &key, bytes.into())
+                    put(store, &key, bytes.into());
                 }
             }
             EventHarm::HideChunk => {

@@ -246,7 +246,7 @@ impl FeedCall<'_> {
                 tail,
                 began_ms,
                 ended_ms: self.client.host.now_ms(),
-            })
+            });
         });
     }
 

@@ -155,7 +155,7 @@ impl Node {
                 match remaining.map(|remaining| remaining.pause(millis(SECOND))) {
                     Ok(None) => return,
                     again => {
-                        sleep(again.ok().flatten().unwrap_or_default() + millis(5 * SECOND)).await
+                        sleep(again.ok().flatten().unwrap_or_default() + millis(5 * SECOND)).await;
                     }
                 }
             }
@@ -348,9 +348,9 @@ impl Node {
                 .iter()
                 .any(|(position, _)| *position == event.0);
             if is_repeat {
-                ledger.repeats += 1
+                ledger.repeats += 1;
             } else {
-                ledger.events.push(event)
+                ledger.events.push(event);
             }
         }
         Some(Bytes::new())
