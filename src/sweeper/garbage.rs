@@ -58,7 +58,13 @@ pub(crate) async fn list_incarnation(
     let mut prefixes: Vec<_> = classes
         .map(|class| key::chunks(class, hash, incarnation))
         .collect();
-    if is_unknown || manifest.may_have_chunks() || manifest.header.min_writer < INDEX_USED_SINCE {
+    // After the loss of a tombstone, a later incarnation does not know what the earlier one had.
+    let is_earlier = manifest.header.incarnation != incarnation;
+    if is_unknown
+        || is_earlier
+        || manifest.may_have_chunks()
+        || manifest.header.min_writer < INDEX_USED_SINCE
+    {
         prefixes.push(key::pages(hash, incarnation));
     }
     // A process that was interrupted leaves its submission. If it was the only one, a lifecycle rule removes it.

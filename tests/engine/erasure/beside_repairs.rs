@@ -335,3 +335,26 @@ async fn a_record_without_room_for_the_mark_is_erased_and_stays_readable() {
     }
     assert_eq!(process.bodies("s").await, ["", "next"]);
 }
+
+#[apply(simulated_test!)]
+async fn sweeps_remove_the_index_of_a_deleted_stream_whose_tombstone_was_lost() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100; 140]).await;
+    assert!(!process.service_list("index/").await.is_empty());
+    let key = manifest_key(&process, "s").await;
+    let deleted = process
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .boxed()
+        .await;
+    deleted.expect("deleted");
+    process.service.wait_until_idle().await;
+    cluster.store.delete(&key).await.expect("deleted");
+
+    // The next stream of the name has no chunks, and knows nothing of the first one.
+    let process = cluster.process();
+    append_later(&process, note(1, 0)).await;
+    clean_up(&cluster).await;
+    assert!(process.service_list("index/").await.is_empty());
+}

@@ -152,7 +152,8 @@ impl From<Error> for Response {
                         Refusal::ProducerGap { expected }
                     }
                     durable::Refusal::WriterSeqNotIncreasing { .. } => Refusal::WriterSeq,
-                    _ => panic!("no request explains this refusal: {why}"),
+                    // A repair may have guessed the content type.
+                    _ => return Self::Damage(why.to_string()),
                 };
                 Self::Refused(
                     refusal,

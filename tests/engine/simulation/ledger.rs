@@ -177,6 +177,21 @@ impl Ledger {
         }
     }
 
+    /// The positions that the erasures of a stream have listed.
+    pub(super) fn positions_to_erase(&self, stream: usize) -> Vec<u64> {
+        let mut all = Vec::new();
+        for erasure in self
+            .erasures
+            .iter()
+            .filter(|erasure| erasure.stream == stream)
+        {
+            if let Wanted::Positions(positions) = &erasure.wanted {
+                all.extend(positions);
+            }
+        }
+        all
+    }
+
     /// The records that are known to be erased.
     pub(super) fn erased(&self) -> Marks {
         self.erased_ms.keys().copied().collect()
@@ -212,8 +227,11 @@ impl Ledger {
                     has_type && tags == terms.tags,
                     "{record:?} has lost its terms {terms:?}"
                 );
-                // Its erasure may not have reached the copies yet.
-                self.erased_ms.entry(mark).or_insert(u64::MAX);
+                // After a repair, an erasure may select a record that overlaps its request, but not the copies of that record.
+                if self.is_intact() {
+                    // Its erasure may not have reached the copies yet.
+                    self.erased_ms.entry(mark).or_insert(u64::MAX);
+                }
             }
             return None;
         }

@@ -58,7 +58,7 @@ impl Scenario {
         }
         let observer = self.site.stop_observing();
         self.site.world.processes.clear();
-        if self.plan.erases() {
+        if self.plan.erases() && !self.operations.may_hide_a_stream() {
             self.finish_erasures();
         }
         self.clean_up();

@@ -172,7 +172,10 @@ impl Site {
     pub(super) fn stop_observing(&mut self) -> Option<Observer> {
         let mut observer = self.observer.take()?;
         observer.return_chunks(&self.world);
-        events::check(&self.plan, &observer, &self.history.lock());
+        // An erased placeholder no longer matches every query, and no scan shows since when.
+        if !observer.has_placeholder_at(&self.ledger.lock().positions_to_erase(events::STREAM)) {
+            events::check(&self.plan, &observer, &self.history.lock());
+        }
         Some(observer)
     }
 

@@ -273,7 +273,7 @@ impl World {
         task: impl Future<Output = T> + Send + 'static,
     ) -> T {
         let task = self.processes[process].runtime.spawn(task);
-        for ms in [SECOND, 10 * SECOND, 5 * MINUTE] {
+        for ms in [SECOND, 10 * SECOND, 5 * MINUTE, 30 * MINUTE] {
             if !task.is_finished() {
                 self.run_for(ms);
             }

@@ -36,8 +36,8 @@ pub(in crate::simulation) struct Operations {
     backup: Mount,
     /// Keys of the objects that were harmed.
     harmed: Vec<String>,
-    /// Whether the store has lost an object.
-    has_removals: bool,
+    /// Keys of the objects that the store has lost.
+    removed: Vec<String>,
     /// Whether a running server may still append to a stream whose manifest, basin or bucket was lost.
     has_stale_servers: bool,
     /// Time until which a request of a pruning may arrive.
@@ -54,7 +54,7 @@ impl Operations {
             express: Mount::default(),
             backup: Mount::default(),
             harmed: Vec::new(),
-            has_removals: false,
+            removed: Vec::new(),
             has_stale_servers: false,
             prunes_until_ms: 0,
             has_warned_of_erasures: false,
@@ -63,6 +63,12 @@ impl Operations {
 
     pub(in crate::simulation) fn is_busy(&self) -> bool {
         !self.running.is_empty()
+    }
+
+    /// Whether a stream may have lost both its manifest and its basin, so that no repair finds it.
+    pub(in crate::simulation) fn may_hide_a_stream(&self) -> bool {
+        let has_lost = |prefix| self.removed.iter().any(|key| key.starts_with(prefix));
+        has_lost("basins/") && has_lost("manifest/")
     }
 
     pub(in crate::simulation) fn unmount(&mut self, site: &mut Site) {
@@ -211,7 +217,7 @@ impl Operations {
                     running.command, report.is_success, report.text
                 ));
                 self.check_report(site, &running, &report);
-            } else if matches!(running.command, Command::Repair) && self.has_removals {
+            } else if matches!(running.command, Command::Repair) && !self.removed.is_empty() {
                 // The operator has read its plan, which may ask for a restart.
                 self.restart_all(site);
             }
@@ -253,7 +259,7 @@ impl Operations {
         };
         let lost = &records(before) - &records(self.audit.streams(site.world.now_ms));
         // An earlier removal may have taken the traces of this one.
-        if !lost.is_empty() && !leaves_no_trace && !self.has_removals {
+        if !lost.is_empty() && !leaves_no_trace && self.removed.is_empty() {
             let problems = self.audit.problems();
             let is_found = |mark: &u32| {
                 let stream = format!("s{}", site.ledger.lock().sent[mark].stream);
@@ -265,7 +271,9 @@ impl Operations {
                 "a verification misses the loss of {lost:?}"
             );
         }
-        self.has_removals |= matches!(harm, Harm::Removed(_));
+        if let Harm::Removed(keys) = &harm {
+            self.removed.extend_from_slice(keys);
+        }
         if one_in(3) && harm.removes("manifest/") {
             self.restore(site, site.any_process());
         }
@@ -355,6 +363,9 @@ impl Operations {
             "the effect of",
             "no erasure reaches",
             "send its request again",
+            // An erasure names a stream, and these get other names.
+            "move its records to the stream lost-",
+            "keep all its streams in basin `lost-",
         ];
         self.has_warned_of_erasures |= warnings.iter().any(|warning| report.text.contains(warning));
         if matches!(running.command, Command::Repair) && report.text.contains("restart the servers")

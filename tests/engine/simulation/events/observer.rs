@@ -172,6 +172,14 @@ impl Observer {
         self.era().records.len() as u64
     }
 
+    pub(in crate::simulation) fn has_placeholder_at(&self, positions: &[u64]) -> bool {
+        let mut scans = self.eras.iter().flat_map(|era| &era.records);
+        scans.any(|Scanned { record, .. }| {
+            positions.contains(&record.seq_num)
+                && history::header_values(record, "leat-lost").next().is_some()
+        })
+    }
+
     /// Whether the scans show everything that a call between these times can have met.
     pub(super) fn has_seen(&self, from_ms: u64, until_ms: u64) -> bool {
         !self

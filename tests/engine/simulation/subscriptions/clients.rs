@@ -260,6 +260,8 @@ impl Node {
                     .iter()
                     .take(to)
                     .skip(from)
+                    // A repair leaves placeholders.
+                    .filter(|message| message.is_u64() || self.client.is_intact())
                     .map(|message| (name, number(message))),
             );
             acks.push(json!({"stream": path, "offset": stream["tail_offset"]}));
