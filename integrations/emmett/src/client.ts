@@ -1,7 +1,8 @@
 // The connection to Leat: time limits, retries, and the creation of basins and feeds.
 
-import { setTimeout as sleep } from "node:timers/promises";
 import { S2, S2Error } from "@s2-dev/streamstore";
+import { attemptMs, DEFAULT_TIMEOUT_MS, isIndefiniteFailure, isTemporaryFailure, retry } from "../../typescript/src/retries.js";
+import type { Failure } from "../../typescript/src/retries.js";
 
 export const FOREVER = { retentionPolicy: { infinite: {} } };
 
@@ -22,7 +23,7 @@ export class Client {
   readonly #endpoint: string;
   readonly #accessToken: string;
 
-  constructor({ url, accessToken = "unused", timeoutMs = 30_000 }: ClientOptions) {
+  constructor({ url, accessToken = "unused", timeoutMs = DEFAULT_TIMEOUT_MS }: ClientOptions) {
     if (!/^https?:\/\/./.test(url)) throw new TypeError(`url must begin with http:// or https://, but is ${JSON.stringify(url)}.`);
     if (!Number.isInteger(timeoutMs) || timeoutMs < 1) throw new TypeError(`timeoutMs must be a positive integer, but is ${timeoutMs}.`);
     this.timeoutMs = timeoutMs;
@@ -34,24 +35,13 @@ export class Client {
   }
 
   /** The time limit of one attempt. */
-  timeout(extraMs = 0): AbortSignal {
-    return AbortSignal.timeout(Math.ceil(this.timeoutMs / 2) + extraMs);
+  timeout(waitMs = 0): AbortSignal {
+    return AbortSignal.timeout(attemptMs(this.timeoutMs, waitMs));
   }
 
   /** Repeats an operation while it fails with a temporary error. The first `waitMs` of its first attempt do not count as failing. */
-  async retry<Result>(operation: () => Promise<Result>, stop?: AbortSignal, waitMs = 0): Promise<Result> {
-    const waitEnd = performance.now() + waitMs;
-    let deadline: number | undefined;
-    for (let pauseMs = 20; ; pauseMs = Math.min(2 * pauseMs, 1_000)) {
-      try {
-        return await operation();
-      } catch (error) {
-        stop?.throwIfAborted();
-        deadline ??= Math.min(performance.now(), waitEnd) + this.timeoutMs;
-        if (!isTemporary(error) || performance.now() > deadline) throw error;
-        await sleep(pauseMs * (0.5 + Math.random()));
-      }
-    }
+  retry<Result>(operation: () => Promise<Result>, stop?: AbortSignal, waitMs = 0): Promise<Result> {
+    return retry(operation, { timeoutMs: this.timeoutMs, waitMs, mayRepeat: isTemporary, stop });
   }
 
   /** Creates a basin, unless it exists. */
@@ -95,12 +85,16 @@ export function ignore(code: string): (error: unknown) => undefined {
   };
 }
 
-/** Whether a request that failed with this error may have an effect. The SDK reports timeouts as status 0 or 499. */
+/** Whether a request that failed with this error may have an effect. The SDK also knows if no connection was made. */
 export function isIndefinite(error: unknown): boolean {
-  return !(error instanceof S2Error) || ((error.status < 400 || error.status >= 499) && !error.hasNoSideEffects());
+  return !(error instanceof S2Error) || (isIndefiniteFailure(failureOf(error)) && !error.hasNoSideEffects());
 }
 
 function isTemporary(error: unknown): boolean {
-  if (!(error instanceof S2Error)) return false;
-  return [0, 408, 429, 499, 500, 502, 503, 504].includes(error.status) || error.code === "transaction_conflict";
+  return error instanceof S2Error && isTemporaryFailure(failureOf(error));
+}
+
+/** The SDK reports timeouts as status 0 or 499. */
+function failureOf({ status, code }: S2Error): Failure {
+  return status === 0 || status === 499 ? { code } : { status, code };
 }

@@ -1,6 +1,7 @@
 // Sends requests to Leat, with time limits and retries.
 
 import { LeatError } from "./errors.js";
+import { attemptMs, DEFAULT_TIMEOUT_MS, isIndefiniteFailure, isTemporaryFailure, retry } from "./retries.js";
 import type { Options } from "./types.js";
 
 export type Request = {
@@ -26,7 +27,7 @@ export class Connection {
   readonly #timeoutMs: number;
   readonly #fetch: NonNullable<Options["fetch"]>;
 
-  constructor({ url, accessToken, timeoutMs = 30_000, fetch: ownFetch }: Options<"deliver">) {
+  constructor({ url, accessToken, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch }: Options<"deliver">) {
     if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url) || /\/v1\/*$/.test(url)) {
       throw new TypeError(`url must be an address such as http://127.0.0.1:4437, without /v1, but is ${JSON.stringify(url)}.`);
     }
@@ -51,18 +52,8 @@ export class Connection {
   }
 
   /** Repeats an operation after growing pauses. The time limit begins with its first failure. */
-  async retry<Result>(operation: () => Promise<Result>, mayRepeat: (error: unknown) => boolean): Promise<Result> {
-    let deadline: number | undefined;
-    for (let pauseMs = 20; ; pauseMs = Math.min(2 * pauseMs, 1_000)) {
-      try {
-        return await operation();
-      } catch (error) {
-        const now = performance.now();
-        deadline ??= now + this.#timeoutMs;
-        if (!mayRepeat(error) || now > deadline) throw error;
-      }
-      await new Promise((resolve) => setTimeout(resolve, pauseMs * (0.5 + Math.random())));
-    }
+  retry<Result>(operation: () => Promise<Result>, mayRepeat: (error: unknown) => boolean): Promise<Result> {
+    return retry(operation, { timeoutMs: this.#timeoutMs, mayRepeat });
   }
 
   async #send<Body>(request: Request): Promise<Answer<Body>> {
@@ -81,7 +72,7 @@ export class Connection {
     const url = `${this.#url}/v1/${path}${query.length > 0 ? "?" : ""}${query.join("&")}`;
     const attempt = new AbortController();
     const abort = () => attempt.abort(new Error("the time is over"));
-    const timer = setTimeout(abort, this.#timeoutMs / 2 + waitMs);
+    const timer = setTimeout(abort, attemptMs(this.#timeoutMs, waitMs));
     signal?.addEventListener("abort", abort);
     try {
       const response = await this.#fetch(url, { method: body ? "POST" : "GET", headers: this.#headers, body, signal: attempt.signal });
@@ -99,11 +90,11 @@ export class Connection {
 
 /** Whether a request that failed with this error may have an effect. */
 export function isIndefinite(error: unknown): boolean {
-  return !(error instanceof LeatError) || ((error.status ?? 500) >= 500 && error.code !== "server_draining");
+  return !(error instanceof LeatError) || isIndefiniteFailure(error);
 }
 
 function isTemporary(error: unknown): boolean {
-  return error instanceof LeatError && ([undefined, 408, 429, 500, 502, 503, 504].includes(error.status) || error.code === "transaction_conflict");
+  return error instanceof LeatError && isTemporaryFailure(error);
 }
 
 function parseObject(text: string): { code?: string; message?: string; position?: number; oldest?: number } | null {

@@ -1,0 +1,52 @@
+// The rules for retries. The package for Emmett compiles this file, too, so it imports nothing.
+
+export const DEFAULT_TIMEOUT_MS = 30_000;
+const FIRST_PAUSE_MS = 20;
+const PAUSE_MS_MAX = 1_000;
+const TEMPORARY_STATUSES = [408, 429, 500, 502, 503, 504];
+
+/** A failed request. It has no `status` if it got no answer. */
+export type Failure = { status?: number; code?: string };
+
+export type RetryOptions = {
+  /** Time for which a failing operation is repeated. */
+  timeoutMs: number;
+  /** Time that the first attempt may take before `timeoutMs` begins. By default, `timeoutMs` begins when that attempt fails. */
+  waitMs?: number;
+  mayRepeat: (error: unknown) => boolean;
+  stop?: AbortSignal;
+};
+
+/** Whether the same request may succeed later. */
+export function isTemporaryFailure({ status, code }: Failure): boolean {
+  return status === undefined || TEMPORARY_STATUSES.includes(status) || code === "transaction_conflict";
+}
+
+/** Whether the request may have an effect, although it has failed. */
+export function isIndefiniteFailure({ status, code }: Failure): boolean {
+  const isRefused = status !== undefined && status >= 400 && status < 500;
+  return !isRefused && code !== "server_draining";
+}
+
+/** The time limit of one attempt, which Leat may hold for `waitMs`. */
+export function attemptMs(timeoutMs: number, waitMs: number): number {
+  return Math.ceil(timeoutMs / 2) + waitMs;
+}
+
+/** Repeats a failing operation after growing pauses. */
+export async function retry<Result>(operation: () => Promise<Result>, options: RetryOptions): Promise<Result> {
+  const { timeoutMs, waitMs = Infinity, mayRepeat, stop } = options;
+  const waitEnd = performance.now() + waitMs;
+  let deadline: number | undefined;
+  for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
+    try {
+      return await operation();
+    } catch (error) {
+      stop?.throwIfAborted();
+      const now = performance.now();
+      deadline ??= Math.min(now, waitEnd) + timeoutMs;
+      if (!mayRepeat(error) || now > deadline) throw error;
+    }
+    await new Promise((resolve) => setTimeout(resolve, pauseMs * (0.5 + Math.random())));
+  }
+}
