@@ -57,6 +57,16 @@ jobs:
       - run: cargo install --locked --debug --path target/package/leat-server-*/
       - run: leat --version
 
+  packages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: '3.13'
+      - run: .github/release packages
+
   image:
     runs-on: ubuntu-24.04
     timeout-minutes: 60

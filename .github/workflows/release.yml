@@ -1,4 +1,4 @@
-# Builds a release for each tag such as v0.1.0. The steps are in .github/release, which also runs without GitHub.
+# Builds a release for each tag such as v0.1.4. The steps are in .github/release, which also runs without GitHub.
 name: Release
 
 on:
@@ -31,6 +31,22 @@ jobs:
           name: ${{ matrix.system }}
           path: target/release-files/
 
+  packages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: '3.13'
+      - run: .github/release packages
+      - uses: actions/upload-artifact@v6
+        with:
+          name: packages
+          path: target/release-files/
+
   dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
@@ -41,7 +57,7 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
 
   publish:
-    needs: [build, dependencies]
+    needs: [build, packages, dependencies]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
@@ -56,3 +72,44 @@ jobs:
       # Without the secret, there is no crate of this version.
       - if: env.CARGO_REGISTRY_TOKEN != ''
         run: cargo publish --locked
+
+  # A registry takes a version only once, so each package has a job that can be repeated alone.
+  # Without the secret of its registry, a package is only a file of the release.
+  npm:
+    needs: publish
+    strategy:
+      fail-fast: false
+      matrix:
+        package: [leat-events, leat-emmett]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions: {}
+    env:
+      NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
+    steps:
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 24
+      - uses: actions/download-artifact@v7
+        with:
+          name: packages
+      - if: env.NPM_TOKEN != ''
+        run: |
+          registry=$(npm config get registry)
+          npm config set "${registry#*:}:_authToken" "$NPM_TOKEN"
+          npm publish ./${{ matrix.package }}-*.tgz
+
+  pypi:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions: {}
+    env:
+      TWINE_USERNAME: __token__
+      TWINE_PASSWORD: ${{ secrets.PYPI_TOKEN }}
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: packages
+      - if: env.TWINE_PASSWORD != ''
+        run: pipx run twine==7.0.0 upload --non-interactive ./*.whl
