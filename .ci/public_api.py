@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares the public Rust items of the crate, also the hidden ones, with those of each release.
 
-    public_api.py check          fails if a released item is missing or has changed
+    public_api.py check          fails if a released item is missing or has changed, or a new one would freeze internals
     public_api.py freeze NAME    writes the listing of a release to tests/compatibility/api/NAME.txt
 
 A listing has one fact on each line. An item with several paths is described under one of them, and each other path has
@@ -10,11 +10,15 @@ path remains. `?Name` is a type that appears in a signature but has no public pa
 
 A line `exhaustive` names all variants, fields or required trait items where a further one would break programs.
 The values of constants are not compared, nor whether the future of an `async fn` is `Send`.
+
+A new public item must appear in the documentation, and a new public struct or enum must be able to grow. The file
+`additions` beside the listings has the exceptions from these two rules, with their reasons.
 """
 
 import argparse
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -25,7 +29,6 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 LISTINGS = ROOT / "tests/compatibility/api"
-EXCEPTIONS = LISTINGS / "exceptions"
 # Programs cannot name these traits on the stable toolchain.
 UNSTABLE_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone"}
 # Stands for a type that programs cannot use. Rustdoc shows a few impls with such types.
@@ -46,6 +49,11 @@ def enclosed(start: str, parts: Iterable[str], end: str) -> str:
     return f"{start}{text}{end}" if text else ""
 
 
+def is_hidden(item: Json) -> bool:
+    """Whether the item itself has `#[doc(hidden)]`."""
+    return {"other": "#[doc(hidden)]"} in item["attrs"]
+
+
 class Crate:
     """The items in rustdoc's JSON, and their public paths."""
 
@@ -54,6 +62,7 @@ class Crate:
         self.origins: dict[int, Json] = {int(key): origin for key, origin in document["paths"].items()}
         self.paths: dict[int, list[str]] = defaultdict(list)
         self.add_paths("", [document["root"]])
+        self.documented_paths = set(self.find_documented_paths("", [document["root"]]))
 
     def is_local(self, item_id: int) -> bool:
         return bool((self.origins.get(item_id) or self.items.get(item_id, {})).get("crate_id", 0) == 0)
@@ -67,21 +76,55 @@ class Crate:
             if self.kind(item_id) == "module" and item_id not in modules:
                 self.add_paths(f"{prefix}{name}::", [*modules, item_id])
 
-    def exports(self, parent: int) -> set[tuple[str, int]]:
+    def find_documented_paths(self, prefix: str, modules: list[int]) -> Iterator[str]:
+        """The paths that pass no hidden module, re-export or item."""
+        for name, item_id in self.exports(modules[-1], with_hidden=False):
+            yield prefix + name
+            if self.kind(item_id) == "module" and item_id not in modules:
+                yield from self.find_documented_paths(f"{prefix}{name}::", [*modules, item_id])
+
+    def exports(self, parent: int, *, with_hidden: bool = True) -> set[tuple[str, int]]:
         """The names in a module or an enum. An item hides one of the same name and kind that a glob imports."""
         _, content = tagged(self.items[parent]["inner"])
         named: set[tuple[str, int]] = set()
         globbed: set[tuple[str, int]] = set()
         for item_id in content.get("items", content.get("variants")):
             kind, inner = tagged(self.items[item_id]["inner"])
+            if not with_hidden and is_hidden(self.items[item_id]):
+                continue
             if kind == "use" and inner["is_glob"]:
-                globbed |= self.exports(inner["id"]) if inner["id"] in self.items else set()
+                globbed |= self.exports(inner["id"], with_hidden=with_hidden) if inner["id"] in self.items else set()
             elif kind == "use":
-                named.add((inner["name"], inner["id"]))
+                if with_hidden or inner["id"] not in self.items or not is_hidden(self.items[inner["id"]]):
+                    named.add((inner["name"], inner["id"]))
             elif kind != "impl" and not (kind == "module" and inner["is_stripped"]):
                 named.add((self.items[item_id]["name"], item_id))
         taken = {(name, self.kind(item_id)) for name, item_id in named}
         return named | {(name, item_id) for name, item_id in globbed if (name, self.kind(item_id)) not in taken}
+
+    def members(self, item: Json) -> Iterator[tuple[Json, bool]]:
+        """The public fields, variants, trait items and inherent items of an item, and whether each is hidden in it."""
+        kind, inner = tagged(item["inner"])
+        ids: list[int | None] = []
+        if kind in ("struct", "variant"):
+            shape, content = tagged(inner["kind"])
+            if content:
+                ids = content if shape == "tuple" else content["fields"]
+        elif kind == "enum":
+            ids = inner["variants"]
+        elif kind == "trait":
+            ids = inner["items"]
+        for member in self.find(ids):
+            yield member, is_hidden(member)
+        for block in self.find(inner.get("impls", [])):
+            impl = block["inner"]["impl"]
+            if impl["trait"] is None:
+                for member in self.find(impl["items"]):
+                    yield member, is_hidden(block) or is_hidden(member)
+
+    def find(self, ids: list[int | None]) -> list[Json]:
+        """The items with these ids, without the private ones."""
+        return [self.items[item_id] for item_id in ids if item_id in self.items]
 
 
 class Syntax:
@@ -323,10 +366,79 @@ def subject(line: str) -> str:
     return " ".join(line.split()[:2])
 
 
-def check(crate: Crate) -> bool:
+def name_in(line: str) -> str:
+    """The name of the item that a line describes, without generic arguments."""
+    line = line.replace("->", "")
+    while (shorter := re.sub("<[^<>]*>", "", line)) != line:
+        line = shorter
+    return line.split()[1]
+
+
+class Additions:
+    """Finds what no release has, and what the next one would freeze without need."""
+
+    def __init__(self, crate: Crate, released: set[str]) -> None:
+        self.crate = crate
+        self.released_names = set(map(name_in, released))
+        self.released_exhaustive = {name_in(line) for line in released if line.startswith("exhaustive ")}
+        self.listing = Listing(crate, set(map(subject, released)))
+        self.exhaustive = {name_in(line) for line in self.listing.lines() if line.startswith("exhaustive ")}
+
+    def lines(self) -> set[str]:
+        """One line `hidden NAME` or `exhaustive NAME` for each violation."""
+        all_paths = {path for paths in self.crate.paths.values() for path in paths}
+        hidden = all_paths - self.crate.documented_paths
+        exhaustive = set()
+        for item_id in list(self.listing.named):
+            name = self.listing.name(item_id)
+            is_documented = not self.crate.documented_paths.isdisjoint(self.crate.paths.get(item_id, []))
+            hidden.update(self.hidden_names(name, self.crate.items[item_id], is_documented=is_documented))
+            if self.crate.kind(item_id) in ("struct", "enum") and name in self.exhaustive:
+                exhaustive.add(name)
+        lines = {f"hidden {name}" for name in hidden - self.released_names}
+        return lines | {f"exhaustive {name}" for name in exhaustive - self.released_exhaustive}
+
+    def hidden_names(self, name: str, item: Json, *, is_documented: bool) -> Iterator[str]:
+        """The names of an item and its members, as far as the documentation lacks them."""
+        if not is_documented:
+            yield name
+        for member, is_member_hidden in self.crate.members(item):
+            separator = "." if "struct_field" in member["inner"] else "::"
+            is_member_documented = is_documented and not is_member_hidden
+            yield from self.hidden_names(name + separator + member["name"], member, is_documented=is_member_documented)
+
+
+def read_additions(path: Path) -> set[str]:
+    """Reads the lines that have a reason: a comment above them, in the same paragraph."""
+    lines: set[str] = set()
+    for paragraph in path.read_text().strip().split("\n\n"):
+        if paragraph.startswith("# "):
+            lines.update(line for line in paragraph.splitlines() if not line.startswith("#"))
+    return lines
+
+
+def check_additions(crate: Crate, listings: Path) -> bool:
+    """Prints each new item that is hidden or exhaustive. Returns whether all of them have a reason."""
+    released = {line for path in listings.glob("*.txt") for line in read_listing(path)}
+    found = Additions(crate, released).lines()
+    accepted = read_additions(listings / "additions")
+    refused = sorted(found - accepted)
+    print(f"new items: {len(refused)} refused, {len(found & accepted)} with a reason")
+    for line in refused:
+        print(f"+ {line}")
+    if refused:
+        print("Make a hidden item `pub(crate)`, or export it where it is documented. Mark an exhaustive type `#[non_exhaustive]`.")
+        print(f"If that is not possible, copy its line to {listings / 'additions'}, below a comment with the reason.")
+    for line in sorted(accepted - found):
+        print(f"remove this line from {listings / 'additions'}, because it is not refused: {line}")
+    return found == accepted
+
+
+def check_releases(crate: Crate, listings: Path) -> bool:
     """Prints each released line that the crate lacks. Returns whether all of them are exceptions."""
-    exceptions, all_missing = read_listing(EXCEPTIONS), set()
-    for path in sorted(LISTINGS.glob("*.txt")):
+    exceptions = read_listing(listings / "exceptions")
+    all_missing = set()
+    for path in sorted(listings.glob("*.txt")):
         released = read_listing(path)
         current = Listing(crate, set(map(subject, released))).lines()
         missing = released - current
@@ -338,7 +450,7 @@ def check(crate: Crate) -> bool:
             for changed in sorted(new for new in current - released if subject(new) == subject(line)):
                 print(f"+ {changed}")
     for line in sorted(exceptions - all_missing):
-        print(f"remove this line from {EXCEPTIONS.relative_to(ROOT)}, because it is not broken: {line}")
+        print(f"remove this line from {listings / 'exceptions'}, because it is not broken: {line}")
     return all_missing == exceptions
 
 
@@ -356,15 +468,19 @@ def run_rustdoc() -> Path:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--json", type=Path, help="read this output of rustdoc instead of running it")
+    parser.add_argument("--listings", type=Path, default=LISTINGS, help="folder with the listings of the releases")
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("check")
     commands.add_parser("freeze").add_argument("name")
     arguments = parser.parse_args()
     crate = Crate(json.loads((arguments.json or run_rustdoc()).read_bytes()))
     if arguments.command == "freeze":
-        write_listing(LISTINGS / f"{arguments.name}.txt", Listing(crate, set()).lines())
-    elif not check(crate):
-        sys.exit("The public items differ from those of a release. See 'The public items of a release' in CONTRIBUTING.md.")
+        write_listing(arguments.listings / f"{arguments.name}.txt", Listing(crate, set()).lines())
+        return
+    keeps_releases = check_releases(crate, arguments.listings)
+    has_valid_additions = check_additions(crate, arguments.listings)
+    if not (keeps_releases and has_valid_additions):
+        sys.exit("The public items break a rule. See 'The public items of a release' in CONTRIBUTING.md.")
 
 
 if __name__ == "__main__":
