@@ -3,6 +3,8 @@
 # A release replaces this stage by a folder with the binaries that it has already built.
 FROM rust:1.95-bookworm AS build
 ARG TARGETARCH
+# For `leat --version`.
+ARG LEAT_COMMIT
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --profile dist && install -D target/dist/leat "/$TARGETARCH/leat"

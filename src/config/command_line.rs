@@ -61,9 +61,15 @@ Examples:
   source <(leat completions zsh)      in ~/.zshrc, after compinit
   leat completions fish | source      in ~/.config/fish/config.fish";
 
+/// The version of the crate, followed by its commit if `build.rs` has found one.
+const VERSION: &str = match option_env!("LEAT_VERSION") {
+    Some(with_commit) => with_commit,
+    None => env!("CARGO_PKG_VERSION"),
+};
+
 /// A serverless event store and stream store on an object-store bucket
 #[derive(Debug, Parser)]
-#[command(name = "leat", version, after_help = SERVE_EXAMPLES, args_conflicts_with_subcommands = true)]
+#[command(name = "leat", version = VERSION, after_help = SERVE_EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct CommandLine {
     #[command(subcommand)]
     pub(crate) role: Option<RoleArgs>,

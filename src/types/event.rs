@@ -426,7 +426,7 @@ pub struct EventPage {
     /// What the positions mean; `None` if the stream does not exist yet.
     pub history: Option<History>,
     /// Age at which the stream deletes events; `None` if it keeps them.
-    pub retention_secs: Option<u64>,
+    pub(crate) retention_secs: Option<u64>,
 }
 
 /// State of the index of a stream.

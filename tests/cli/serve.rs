@@ -52,10 +52,8 @@ fn help_and_version_are_printed_to_stdout() {
     }
     let version = leat(&["--version"], &[]);
     assert_eq!(version.status.code(), Some(0));
-    assert_eq!(
-        stdout(&version),
-        format!("leat {}\n", env!("CARGO_PKG_VERSION"))
-    );
+    let expected = option_env!("LEAT_VERSION").unwrap_or(env!("CARGO_PKG_VERSION"));
+    assert_eq!(stdout(&version), format!("leat {expected}\n"));
 }
 
 #[test]
