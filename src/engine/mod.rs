@@ -49,6 +49,7 @@ pub use options::Options;
 pub(crate) use query::{Limit, SegmentFault};
 pub(crate) use read::held::{Arrived, Wanted};
 pub use read::records::Batch;
+pub(crate) use read::retry::ReadRetries;
 pub use stream::Stream;
 pub(crate) use stream::erase::{Eraser, Task};
 pub(crate) use stream::events::{Events, Page};

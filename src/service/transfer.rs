@@ -2,7 +2,9 @@
 
 use std::{ops::Range, sync::Arc};
 
-use crate::engine::{self, Events, Limit, ManifestVersion, Page, Reader, Stream, Wanted};
+use crate::engine::{
+    self, Events, Limit, ManifestVersion, Page, ReadRetries, Reader, Stream, Wanted,
+};
 use crate::service::context::Context;
 use crate::service::durable;
 use crate::service::error::durable::stream_error as durable_error;
@@ -51,30 +53,30 @@ impl Transfer<'_> {
         records: &[SequencedRecord],
     ) -> Result<Vec<u64>> {
         let stream = self.context.engine.stream(identity);
-        let history = version.doc.header.history();
         let mut times = Vec::with_capacity(records.len());
-        let mut missing = None;
+        let mut retries = ReadRetries::default();
         let failed = |error| stream_error(&identity.name, error);
-        while let Some(next) = records.get(times.len()).filter(|next| {
-            version.doc.header.history() == history && next.seq_num >= version.doc.first_held()
-        }) {
+        while let Some(next) = records.get(times.len())
+            && next.seq_num >= version.doc.first_held()
+        {
             let wanted = Wanted {
                 from: next.seq_num,
                 until_ms: u64::MAX,
                 amount: Amount::BATCH,
             };
-            let held = match stream.read_held(&version.doc, wanted, missing).await {
-                // The sweeper has replaced a chunk.
-                Err(engine::Error::Missing(id)) if missing.replace(id) != Some(id) => {
-                    version = stream
-                        .reload()
-                        .await
-                        .and_then(|_| stream.known_live())
-                        .map_err(failed)?;
+            let read = stream.read_held(&version.doc, wanted, retries.missing());
+            let held = match read.await {
+                Err(engine::Error::Missing(id)) => {
+                    version = match stream.next_version(&mut retries, &version, id).await {
+                        // The stream has another history now, in which these records have no times.
+                        Err(engine::Error::NoStream) if stream.known_live().is_ok() => break,
+                        current => current.map_err(failed)?,
+                    };
                     continue;
                 }
                 held => held.map_err(failed)?,
             };
+            retries = ReadRetries::default();
             let before = times.len();
             for arrived in held {
                 if records

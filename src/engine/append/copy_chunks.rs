@@ -12,6 +12,7 @@ use crate::engine::append::roll::{Roller, refs_per_roll};
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::UploadContext;
 use crate::engine::read::records::Records;
+use crate::engine::read::retry::ReadRetries;
 use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions};
 use crate::storage::format::durable_state::Stage;
 use crate::storage::format::index::{Ref, Target};
@@ -51,9 +52,8 @@ impl ChunkCopier<'_> {
         end: u64,
     ) -> Result<Option<u64>> {
         let mut version = version.clone();
-        let incarnation = version.doc.header.incarnation;
         let mut next = version.doc.log.trim_point;
-        let mut missing = None;
+        let mut retries = ReadRetries::default();
         loop {
             let refs = self.copyable_refs(&version.doc, next..end).await?;
             let group = self.refs_per_commit(&refs);
@@ -61,17 +61,15 @@ impl ChunkCopier<'_> {
                 return Ok(Some(next));
             };
             match self.copy_group(&version.doc, group).await {
-                Ok(Copied::Committed) => next = last.end_seq(),
+                Ok(Copied::Committed) => {
+                    next = last.end_seq();
+                    retries = ReadRetries::default();
+                }
                 Ok(Copied::Invalidated) => {}
                 Ok(Copied::Ended) => return Ok(None),
                 // The sweeper has replaced the chunk. The current version names one with the same records.
-                Err(Error::Missing(id)) if missing != Some(id) => {
-                    missing = Some(id);
-                    self.source.reload().await?;
-                    version = self.source.known_live()?;
-                    if version.doc.header.incarnation != incarnation {
-                        return Err(Error::NoStream);
-                    }
+                Err(Error::Missing(id)) => {
+                    version = retries.next_version(self.source, &version, id).await?;
                     if version.doc.log.trim_point > next {
                         return Ok(Some(next));
                     }

@@ -4,4 +4,5 @@ mod bounds;
 pub(crate) mod chunk;
 pub(crate) mod held;
 pub(crate) mod records;
+pub(crate) mod retry;
 pub(crate) mod runs;

@@ -14,6 +14,7 @@ use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::load_page;
 use crate::engine::read::bounds::Bounds;
 use crate::engine::read::chunk::{ChunkReader, wanted_blocks};
+use crate::engine::read::retry::ReadRetries;
 use crate::engine::versions::{ManifestVersion, Versions};
 use crate::storage;
 use crate::storage::format::amount::Amount;
@@ -31,8 +32,6 @@ use crate::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart, Seque
 pub(super) const FETCHES_AT_ONCE: usize = 32;
 /// Time that expired records remain readable, so that small differences between clocks never hide one too early.
 const RETENTION_SLACK_MS: u64 = 5_000;
-/// Versions that a read tries while the sweeper replaces the objects under it.
-const VERSIONS_MAX: usize = 16;
 /// Reads that look for the end of damaged records.
 const DAMAGED_READS_MAX: usize = 16;
 
@@ -157,23 +156,16 @@ impl<'v> Records<'v> {
         limits: ReadLimits,
     ) -> Result<Batch> {
         let mut version = version.clone();
-        for _ in 0..VERSIONS_MAX {
+        let mut retries = ReadRetries::default();
+        loop {
+            bounds.missing = retries.missing();
             match self.try_read(&version.doc, bounds, limits).await {
                 Err(Error::Missing(id)) => {
-                    bounds.missing = Some(id);
-                    let incarnation = version.doc.header.incarnation;
-                    self.versions.reload().await?;
-                    version = self.versions.known_live()?;
-                    if version.doc.header.incarnation != incarnation {
-                        return Err(Error::NoStream);
-                    }
+                    version = retries.next_version(self.versions, &version, id).await?
                 }
                 outcome => return outcome,
             }
         }
-        Err(Error::Overloaded(
-            "the stream is being rewritten faster than it can be read",
-        ))
     }
 
     async fn try_read(

@@ -12,6 +12,7 @@ use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
 use crate::engine::query::{Found, Limit, Search};
 use crate::engine::read::records::Records;
+use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
 use crate::engine::stream::repeat::is_same_event;
 use crate::engine::versions::ManifestVersion;
@@ -22,9 +23,6 @@ use crate::types::query::{Guard, Pattern, Query, Source};
 use crate::types::record::{AppendInput, Header, Rejection, SequencedRecord};
 use crate::types::time::Deadline;
 use crate::types::usage::Counter;
-
-/// Versions that a read tries while the sweeper replaces the objects under it.
-const VERSIONS_MAX: usize = 16;
 
 /// Outcome of an append of events that has not failed.
 type Outcome = std::result::Result<Appended, Declined>;
@@ -53,11 +51,11 @@ impl Events<'_> {
         limit: Limit,
     ) -> Result<Page> {
         let versions = &self.0.versions;
-        let history = version.doc.header.history();
         let end = range.end.min(version.doc.log.next_seq_num);
         let mut version = version.clone();
-        let mut missing = None;
-        for _ in 0..VERSIONS_MAX {
+        let mut retries = ReadRetries::default();
+        let page = loop {
+            let missing = retries.missing();
             let read = async {
                 let oldest = Records::of(versions).oldest(&version.doc, missing).await?;
                 let search = Search {
@@ -77,30 +75,21 @@ impl Events<'_> {
                 })
             };
             match read.await {
-                // The sweeper may have replaced the object.
-                Err(Error::Missing(id)) => missing = Some(id),
-                Err(error) => return Err(error),
-                Ok(page) => {
-                    let bytes: u64 = page
-                        .records
-                        .iter()
-                        .map(SequencedRecord::metered_bytes)
-                        .sum();
-                    versions
-                        .shared
-                        .meter
-                        .count(&[(Counter::ReadBytes, bytes as i64)]);
-                    return Ok(page);
+                Err(Error::Missing(id)) => {
+                    version = retries.next_version(versions, &version, id).await?
                 }
+                outcome => break outcome?,
             }
-            versions.reload().await?;
-            version = Some(versions.known_live()?)
-                .filter(|now| now.doc.header.history() == history)
-                .ok_or(Error::NoStream)?;
-        }
-        Err(Error::Overloaded(
-            "the stream is being rewritten faster than it can be read",
-        ))
+        };
+
+        let bytes: u64 = page
+            .records
+            .iter()
+            .map(SequencedRecord::metered_bytes)
+            .sum();
+        let meter = &versions.shared.meter;
+        meter.count(&[(Counter::ReadBytes, bytes as i64)]);
+        Ok(page)
     }
 
     /// Appends a batch unless it is a repeat, or its condition fails. Yields `None` if the stream is not ready for events, because

@@ -22,6 +22,7 @@ use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writab
 use crate::engine::error::{Error, Result};
 use crate::engine::read::held::{Arrived, Wanted, read_held};
 use crate::engine::read::records::{Batch, Records};
+use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::follow::{Follow, SharedPoller};
 use crate::engine::versions::due::put_marker;
 use crate::engine::versions::{
@@ -110,6 +111,17 @@ impl Stream {
     /// replaced objects that the known one names.
     pub async fn reload(&self) -> Result<Option<Arc<ManifestVersion>>> {
         self.versions.reload().await
+    }
+
+    /// The version with which a read continues after an object of the `outdated` one was missing: see
+    /// [`ReadRetries::next_version`].
+    pub(crate) async fn next_version(
+        &self,
+        retries: &mut ReadRetries,
+        outdated: &ManifestVersion,
+        id: ObjectId,
+    ) -> Result<Arc<ManifestVersion>> {
+        retries.next_version(&self.versions, outdated, id).await
     }
 
     /// Begins to follow the stream.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::engine::{self, Reader, Updated};
+use crate::engine::{self, ReadRetries, Reader, Updated};
 use crate::service::context::Context;
 use crate::service::durable::read::new_reader;
 use crate::service::durable::{
@@ -108,7 +108,8 @@ impl Snapshots<'_> {
         self,
         target: &DurableRef,
     ) -> Result<(Option<StreamSnapshot>, StreamReader)> {
-        let mut missing = None;
+        let failed = |error| stream_error(&target.name, error);
+        let mut retries = ReadRetries::default();
         loop {
             let (stream, version) = self.durable.usable_stream(target).await?;
             let snapshot = match durable_state(&version.doc)?.snapshot_ref.clone() {
@@ -124,12 +125,12 @@ impl Snapshots<'_> {
                             content_type,
                             bytes,
                         }),
-                        // A newer snapshot has replaced it.
-                        Err(engine::Error::Missing(id)) if missing != Some(id) => {
-                            missing = Some(id);
+                        // A newer snapshot has replaced it. Nothing was read yet, so the request starts over.
+                        Err(engine::Error::Missing(id)) => {
+                            retries.count_missing(id).map_err(failed)?;
                             continue;
                         }
-                        Err(error) => return Err(stream_error(&target.name, error)),
+                        Err(error) => return Err(failed(error)),
                     }
                 }
             };

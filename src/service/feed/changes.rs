@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use crate::engine::{Arrived, Error, FoundByHash, ManifestVersion, Result, Stream, Wanted};
+use crate::engine::{
+    Arrived, Error, FoundByHash, ManifestVersion, ReadRetries, Result, Stream, Wanted,
+};
 use crate::service::error::{Result as ServiceResult, stream_error};
 use crate::service::feed::Feed;
 use crate::service::feed::hints::ChangeHints;
@@ -21,9 +23,6 @@ use crate::types::id::{ObjectId, StreamHash};
 use crate::types::limits::RECORD_METERED_BYTES_MAX;
 use crate::types::query::{ID, TAG, TYPE};
 use crate::types::record::SequencedRecord;
-
-/// Versions that a read tries while the sweeper replaces the objects under it.
-const VERSIONS_MAX: usize = 16;
 
 /// A version of a stream with changes that its feed lacks.
 #[derive(Debug)]
@@ -119,8 +118,9 @@ impl Backlog {
         until_ms: &AtomicU64,
     ) -> ServiceResult<Changes> {
         let name = self.stream.identity.name.clone();
-        let mut missing = None;
-        for _ in 0..VERSIONS_MAX {
+        let failed = |error| stream_error(&name, error);
+        let mut retries = ReadRetries::default();
+        loop {
             let stream = &*self.stream;
             let manifest = &self.version.doc;
             let member = &self.member;
@@ -134,28 +134,22 @@ impl Backlog {
                 next: Vec::new(),
                 at_ms: member.created_ms,
             };
-            let id = match reader
-                .read(self.position, self.first_seq_num(), missing)
-                .await
-            {
-                Err(Error::Missing(id)) => *missing.insert(id),
-                changes => return changes.map_err(|error| stream_error(&name, error)),
+            let read = reader.read(self.position, self.first_seq_num(), retries.missing());
+            let id = match read.await {
+                Err(Error::Missing(id)) => id,
+                changes => return changes.map_err(failed),
             };
-            let version = self
-                .stream
-                .reload()
-                .await
-                .and_then(|found| found.ok_or(Error::Missing(id)));
-            let version = version.map_err(|error| stream_error(&name, error))?;
+            retries.count_missing(id).map_err(failed)?;
+
+            // Unlike other readers, a feed also reads a stream that is being deleted, and takes its position from each version.
+            let Some(version) = self.stream.reload().await.map_err(failed)? else {
+                return Err(failed(Error::Missing(id)));
+            };
             let Some(newer) = Self::of(feed, self.stream, version, self.collected) else {
                 return Ok(Changes::default());
             };
             self = newer;
         }
-        Err(stream_error(
-            &name,
-            Error::Overloaded("a stream is being rewritten faster than its feed can read it"),
-        ))
     }
 }
 
