@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use crate::storage;
 use crate::types::id::ObjectId;
-use crate::types::record::{Rejection, StreamPosition};
+use crate::types::record::{AppendAck, Rejection, StreamPosition};
 
 /// Result of an engine call.
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// Result of a step that can only fail in the storage layer.
 pub(super) type StorageResult<T> = std::result::Result<T, storage::Error>;
+
+/// What the writer of a stream answers to a queued batch.
+pub(super) type AppendOutcome = std::result::Result<AppendAck, AppendFailure>;
 
 /// Why a call failed. Nothing was written, except perhaps with [`Error::Indefinite`].
 #[derive(Clone, Debug, thiserror::Error)]
@@ -53,6 +56,33 @@ pub enum Error {
         #[source]
         source: Option<Arc<storage::Error>>,
     },
+}
+
+/// Why a queued batch was not acknowledged.
+#[derive(Debug)]
+pub(crate) enum AppendFailure {
+    /// The commit could not rule out that an event since the search of the batch violates its guard (I-36).
+    GuardFailed {
+        /// Next sequence number of the stream.
+        next: u64,
+    },
+    Other(Error),
+}
+
+impl AppendFailure {
+    /// The public form of the failure. The public enums are exhaustive, and have no variant for guards.
+    pub(super) fn into_error(self) -> Error {
+        match self {
+            Self::GuardFailed { next } => Error::Rejected(Rejection::SeqNumMismatch { next }),
+            Self::Other(error) => error,
+        }
+    }
+}
+
+impl From<Error> for AppendFailure {
+    fn from(error: Error) -> Self {
+        Self::Other(error)
+    }
 }
 
 impl From<Rejection> for Error {

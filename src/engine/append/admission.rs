@@ -42,6 +42,8 @@ pub struct Admission {
     /// Latest time by which a lifetime is judged.
     lifetime_ms_max: u64,
     failed_sessions: HashSet<SessionId>,
+    /// Indexes of the batches whose guards have failed, in order.
+    failed_guards: Vec<usize>,
 }
 
 impl Admission {
@@ -65,6 +67,7 @@ impl Admission {
             now_ms,
             lifetime_ms_max: u64::MAX,
             failed_sessions,
+            failed_guards: Vec::new(),
         }
     }
 
@@ -111,6 +114,19 @@ impl Admission {
             self.failed_sessions.insert(id);
         }
         self.outcomes.push(outcome);
+    }
+
+    /// Rejects the next batch because its guard has failed. [`Rejection`] has no variant for that, so the public outcome only says
+    /// that the stream has moved on.
+    pub(super) fn reject_guard(&mut self) {
+        let next = self.log.next_seq_num;
+        self.failed_guards.push(self.outcomes.len());
+        self.outcomes.push(Err(Rejection::SeqNumMismatch { next }));
+    }
+
+    /// Whether the batch with this index was rejected because of its guard.
+    pub(super) fn has_failed_guard(&self, index: usize) -> bool {
+        self.failed_guards.binary_search(&index).is_ok()
     }
 
     fn admit_one(&mut self, batch: &AppendInput) -> Result<Admitted, Rejection> {

@@ -11,7 +11,7 @@ use crate::engine::append::group::BatchGroup;
 use crate::engine::append::guards::NewestEvents;
 use crate::engine::append::producers::log_with_producers;
 use crate::engine::deadline::in_time;
-use crate::engine::error::{Error, Result};
+use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::engine::read::runs::{RunLoader, Runs};
 use crate::engine::versions::Versions;
 use crate::storage::format::manifest::{LogState, Manifest};
@@ -128,17 +128,12 @@ pub(super) fn admit(
         let next = admission.log.next_seq_num;
         if batch.input.is_for_feed() != base.is_feed() {
             admission.outcomes.push(Err(Rejection::OtherKind));
-        } else if batch
-            .input
-            .guard
-            .as_ref()
-            .zip(events.as_ref())
-            .is_some_and(|(guard, events)| !events.permit(guard))
+        } else if let Some(guard) = &batch.input.guard
+            && let Some(events) = &events
+            && !events.permit(guard)
         {
             // Its caller searches again, and finds the reason among the committed events.
-            admission
-                .outcomes
-                .push(Err(Rejection::SeqNumMismatch { next }));
+            admission.reject_guard();
         } else {
             admission.admit(&batch.input, batch.session(incarnation));
         }
@@ -156,26 +151,31 @@ pub(super) fn admit(
 }
 
 /// Outcomes for the callers. `committed` is the manifest that contains the accepted batches.
-pub(super) fn outcomes(
-    admission: Admission,
-    committed: Option<&Manifest>,
-) -> Vec<Result<AppendAck>> {
-    let outcome = |outcome| match (outcome, committed) {
-        (Ok(Admitted { start, end, .. }), Some(manifest)) => {
-            let tail = manifest.tail_position();
-            let incarnation = manifest.header.incarnation;
-            Ok(AppendAck {
-                start,
-                end,
-                tail,
-                incarnation,
-            })
-        }
-        (Ok(_), None) => Err(Error::Indefinite {
+pub(super) fn outcomes(admission: &Admission, committed: Option<&Manifest>) -> Vec<AppendOutcome> {
+    let mut outcomes = Vec::with_capacity(admission.outcomes.len());
+    for (index, outcome) in admission.outcomes.iter().enumerate() {
+        outcomes.push(match outcome {
+            Ok(admitted) => acknowledge(admitted, committed),
+            &Err(Rejection::SeqNumMismatch { next }) if admission.has_failed_guard(index) => {
+                Err(AppendFailure::GuardFailed { next })
+            }
+            Err(rejection) => Err(Error::Rejected(rejection.clone()).into()),
+        });
+    }
+    outcomes
+}
+
+fn acknowledge(admitted: &Admitted, committed: Option<&Manifest>) -> AppendOutcome {
+    let Some(manifest) = committed else {
+        return Err(AppendFailure::Other(Error::Indefinite {
             why: "accepted, but not committed",
             source: None,
-        }),
-        (Err(rejection), _) => Err(Error::Rejected(rejection)),
+        }));
     };
-    admission.outcomes.into_iter().map(outcome).collect()
+    Ok(AppendAck {
+        start: admitted.start,
+        end: admitted.end,
+        tail: manifest.tail_position(),
+        incarnation: manifest.header.incarnation,
+    })
 }

@@ -60,7 +60,7 @@ impl Committer<'_> {
             {
                 Ok((admission, Some(next))) => break (base, is_current, admission, next),
                 Ok((admission, None)) if is_current => {
-                    group.answer(outcomes(admission, None));
+                    group.answer(outcomes(&admission, None));
                     return Ok(Attempt::Committed);
                 }
                 Ok((_, None)) => drop(Box::pin(in_time(deadline, versions.refresh())).await?),
@@ -108,7 +108,7 @@ impl Committer<'_> {
                     Indexer::committed(shared, base.doc.log.next_seq_num, committed, age);
                 }
                 // The commit proves that its base was current, so rejections by that base are valid, too.
-                group.answer(outcomes(admission, Some(&next)));
+                group.answer(outcomes(&admission, Some(&next)));
                 versions.recycle(base);
             }
             Ok(Attempt::Conflict) => {

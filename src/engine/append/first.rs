@@ -29,7 +29,7 @@ pub(crate) fn add_first_batch(
     let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max);
     first.tail.0.push(commit.filter(|commit| commit.count > 0)?);
     first.log = admission.log.clone();
-    outcomes(admission, Some(first)).pop()?.ok()
+    outcomes(&admission, Some(first)).pop()?.ok()
 }
 
 /// Commits the first manifest of a stream. With a batch from [`add_first_batch`], that is also an append.

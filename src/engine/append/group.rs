@@ -11,7 +11,7 @@ use crate::engine::append::admission::{Admission, Admitted};
 use crate::engine::append::group_chunk::GroupChunk;
 use crate::engine::append::queue::{QueuedBatch, Session};
 use crate::engine::contention::{LoadedSubmission, SubmissionId};
-use crate::engine::error::{Error, Result};
+use crate::engine::error::{AppendOutcome, Error};
 use crate::engine::freshness::Ticket;
 use crate::storage::format::inbox::{BatchOutcome, PendingSubmission};
 use crate::storage::format::manifest::Manifest;
@@ -111,9 +111,17 @@ impl BatchGroup {
     }
 
     /// Answers every caller.
-    pub(crate) fn answer(&mut self, outcomes: impl IntoIterator<Item = Result<AppendAck>>) {
+    pub(crate) fn answer(&mut self, outcomes: Vec<AppendOutcome>) {
         for (batch, outcome) in self.batches.drain(..).zip(outcomes) {
             batch.answer(outcome);
+        }
+        self.taken.clear();
+    }
+
+    /// Answers every caller with the same error.
+    pub(crate) fn fail(&mut self, error: &Error) {
+        for batch in self.batches.drain(..) {
+            batch.fail(error.clone());
         }
         self.taken.clear();
     }
@@ -183,9 +191,9 @@ impl BatchGroup {
             if is_decided {
                 self.batches.push(batch);
             } else {
-                batch.answer(Err(Error::Overloaded(
+                batch.fail(Error::Overloaded(
                     "the outcome of an earlier append is not known yet",
-                )));
+                ));
             }
         }
     }
@@ -195,7 +203,7 @@ impl BatchGroup {
     pub(super) fn answer_unfit(&mut self, manifest: &Manifest) {
         for batch in std::mem::take(&mut self.batches) {
             match batch.check(manifest) {
-                Err(rejection) => batch.answer(Err(rejection.into())),
+                Err(rejection) => batch.fail(rejection.into()),
                 Ok(()) => self.batches.push(batch),
             }
         }

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::engine::Shared;
 use crate::engine::append::roll::Roller;
 use crate::engine::contention::{Alternation, Contention, HintReader};
-use crate::engine::error::{Error, Result};
+use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
@@ -26,7 +26,7 @@ const OUTCOME_GRACE: Duration = Duration::from_millis(200);
 /// A queued batch whose outcome is to come.
 #[derive(Debug)]
 pub struct Submitted {
-    outcome: oneshot::Receiver<Result<AppendAck>>,
+    outcome: oneshot::Receiver<AppendOutcome>,
     deadline: Deadline,
     session: Option<Arc<Session>>,
 }
@@ -34,6 +34,11 @@ pub struct Submitted {
 impl Submitted {
     /// Outcome of the batch.
     pub async fn outcome(self) -> Result<AppendAck> {
+        self.answer().await.map_err(AppendFailure::into_error)
+    }
+
+    /// Waits for the answer of the writer, which tells a failed guard from other failures.
+    pub(crate) async fn answer(self) -> AppendOutcome {
         let Self {
             outcome,
             deadline,
@@ -48,7 +53,7 @@ impl Submitted {
         if let Some(session) = session {
             session.end();
         }
-        Err(Error::Indefinite { why, source: None })
+        Err(Error::Indefinite { why, source: None }.into())
     }
 }
 
@@ -118,7 +123,7 @@ pub(crate) struct QueuedBatch {
     /// Memory of the batch.
     pub(crate) _memory: Option<Held>,
     /// Taken when the batch is answered.
-    pub(crate) reply: Option<oneshot::Sender<Result<AppendAck>>>,
+    pub(crate) reply: Option<oneshot::Sender<AppendOutcome>>,
 }
 
 impl QueuedBatch {
@@ -156,13 +161,20 @@ impl QueuedBatch {
     }
 
     /// Answers the caller, if it still waits. A failure ends the session.
-    pub(crate) fn answer(mut self, outcome: Result<AppendAck>) {
-        if let (Some(session), Err(_)) = (&self.session, &outcome) {
+    pub(crate) fn answer(mut self, outcome: AppendOutcome) {
+        if outcome.is_err()
+            && let Some(session) = &self.session
+        {
             session.end();
         }
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(outcome);
         }
+    }
+
+    /// Answers the caller with an error.
+    pub(crate) fn fail(self, error: Error) {
+        self.answer(Err(error.into()));
     }
 }
 
@@ -309,9 +321,9 @@ impl Queue {
         while let Some(batch) = state.batches.pop_front() {
             if batch.deadline.has_passed() {
                 state.bytes -= batch.encoded_bytes;
-                batch.answer(Err(Error::Overloaded(
+                batch.fail(Error::Overloaded(
                     "the append waited too long behind earlier ones, or for the store",
-                )));
+                ));
                 continue;
             }
             if !taken.is_empty() && bytes + batch.encoded_bytes > CHUNK_BYTES_MAX {

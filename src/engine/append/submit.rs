@@ -35,7 +35,7 @@ pub(super) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup
             Ok(facts) => {
                 let admission = admit(shared, &base.doc, facts, group);
                 if !admission.accepts_any() {
-                    group.answer(outcomes(admission, None));
+                    group.answer(outcomes(&admission, None));
                     return Ok(());
                 }
             }

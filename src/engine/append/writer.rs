@@ -85,7 +85,7 @@ impl Writer {
         let bytes = group.bytes();
         let began = monotonic();
         if let Err(error) = self.commit(&mut group).await {
-            group.answer(std::iter::repeat(Err(error)));
+            group.fail(&error);
         }
         group
             .chunk
@@ -162,7 +162,7 @@ impl Writer {
             .await
         {
             Ok(at_ms) => group.arrival_ms = at_ms,
-            Err(error) => group.answer(std::iter::repeat(Err(Error::from(error)))),
+            Err(error) => group.fail(&Error::from(error)),
         }
         Some(group).filter(|group| !group.is_empty())
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::engine::deadline::in_time;
-use crate::engine::error::{Error, Result};
+use crate::engine::error::{AppendFailure, Error, Result};
 use crate::engine::freshness::Ticket;
 use crate::engine::query::{Found, Limit, Search};
 use crate::engine::read::records::Records;
@@ -124,7 +124,7 @@ impl Events<'_> {
                     retention_secs,
                 }) => {
                     let guarded = Arc::new(input.with_guard(guard));
-                    match self.0.append_until(deadline, guarded, None).await {
+                    match self.0.queue_and_wait(deadline, guarded, None).await {
                         Ok(ack) => {
                             let first = ack.start.seq_num;
                             let last = ack.end.seq_num - 1;
@@ -135,8 +135,9 @@ impl Events<'_> {
                                 retention_secs,
                             })));
                         }
-                        Err(Error::Rejected(Rejection::SeqNumMismatch { .. })) => {}
-                        Err(error) => return Err(error),
+                        // The next search covers the events that came first.
+                        Err(AppendFailure::GuardFailed { .. }) => {}
+                        Err(AppendFailure::Other(error)) => return Err(error),
                     }
                 }
                 Ok(Checked::NotReady) => return Ok(None),

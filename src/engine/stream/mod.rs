@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::engine::Shared;
 use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writable};
-use crate::engine::error::{Error, Result};
+use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::engine::read::held::{Arrived, Wanted, read_held};
 use crate::engine::read::records::{Batch, Records};
 use crate::engine::read::retry::ReadRetries;
@@ -246,13 +246,21 @@ impl Stream {
         input: Arc<AppendInput>,
         incarnation: Option<Incarnation>,
     ) -> Result<AppendAck> {
-        let submitted = self
-            .queue
-            .push(input, incarnation.map(Session::begin), None, deadline)?;
-        self.shared()
-            .scheduler
-            .write_until(self, submitted.outcome())
-            .await
+        let outcome = self.queue_and_wait(deadline, input, incarnation).await;
+        outcome.map_err(AppendFailure::into_error)
+    }
+
+    /// Queues a batch, makes sure that the stream has a writer, and waits for its answer.
+    async fn queue_and_wait(
+        self: &Arc<Self>,
+        deadline: Deadline,
+        input: Arc<AppendInput>,
+        incarnation: Option<Incarnation>,
+    ) -> AppendOutcome {
+        let session = incarnation.map(Session::begin);
+        let submitted = self.queue.push(input, session, None, deadline)?;
+        let scheduler = &self.shared().scheduler;
+        scheduler.write_until(self, submitted.answer()).await
     }
 
     /// Queues a batch behind those submitted before it. The memory is released once the batch is answered.
