@@ -105,12 +105,17 @@ impl Admission {
         batch: &AppendInput,
         session: Option<(SessionId, Result<(), Rejection>)>,
     ) {
-        let outcome = match &session {
-            Some((_, Err(rejection))) => Err(rejection.clone()),
-            Some((id, Ok(()))) if self.failed_sessions.contains(id) => Err(Rejection::SessionEnded),
-            Some(_) | None => self.admit_one(batch),
+        let Some((id, session_check)) = session else {
+            let outcome = self.admit_one(batch);
+            self.outcomes.push(outcome);
+            return;
         };
-        if let (Some((id, _)), Err(_)) = (session, &outcome) {
+        let outcome = match session_check {
+            Err(rejection) => Err(rejection),
+            Ok(()) if self.failed_sessions.contains(&id) => Err(Rejection::SessionEnded),
+            Ok(()) => self.admit_one(batch),
+        };
+        if outcome.is_err() {
             self.failed_sessions.insert(id);
         }
         self.outcomes.push(outcome);
@@ -185,9 +190,13 @@ impl Admission {
         };
         let incarnation = self.incarnation;
         let tail = self.log.next_seq_num;
-        let is_for_another =
+        let is_for_another_incarnation =
             |tags: &Vec<StateTag>| tags.iter().all(|tag| tag.incarnation != incarnation);
-        let checked = if conditions.expected.as_ref().is_some_and(is_for_another) {
+        let checked = if conditions
+            .expected
+            .as_ref()
+            .is_some_and(is_for_another_incarnation)
+        {
             Err(Refusal::StateMismatch)
         } else {
             let context = Context {
@@ -195,24 +204,19 @@ impl Admission {
                 tail,
                 has_records: !batch.records().is_empty(),
             };
-            conditions::check(
-                state,
-                conditions,
-                context,
-                self.now_ms
-                    .max(self.log.last_arrival_ms)
-                    .min(self.lifetime_ms_max),
-            )
+            let arrival_ms = self.now_ms.max(self.log.last_arrival_ms);
+            let judged_at_ms = arrival_ms.min(self.lifetime_ms_max);
+            conditions::check(state, conditions, context, judged_at_ms)
         };
-        let is_closed = state.is_closed;
-        checked.map(|next| Some(Box::new(next))).map_err(|why| {
+        let next = checked.map_err(|why| {
             Rejection::Refused(Refused {
                 why,
                 incarnation,
                 tail,
-                is_closed,
+                is_closed: state.is_closed,
             })
-        })
+        })?;
+        Ok(Some(Box::new(next)))
     }
 }
 
@@ -224,19 +228,14 @@ pub fn assign_timestamps(
     now_ms: u64,
 ) -> Result<Vec<u64>, Rejection> {
     let mut timestamps = Vec::with_capacity(batch.records().len());
-    for (record, given) in batch
-        .records()
-        .iter()
-        .map(|record| record.timestamp)
-        .enumerate()
-    {
-        let wanted = match (timestamping.mode, given) {
+    for (index, record) in batch.records().iter().enumerate() {
+        let wanted = match (timestamping.mode, record.timestamp) {
             (TimestampingMode::Arrival, _) | (TimestampingMode::ClientPrefer, None) => now_ms,
             (TimestampingMode::ClientPrefer | TimestampingMode::ClientRequire, Some(given)) => {
                 given
             }
             (TimestampingMode::ClientRequire, None) => {
-                return Err(Rejection::TimestampMissing { record });
+                return Err(Rejection::TimestampMissing { record: index });
             }
         };
         let capped = if timestamping.uncapped {

@@ -94,16 +94,16 @@ fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> N
     let mut events = NewestEvents::new(index, from, base.first_held()..tail);
     let added = runs().rev().try_for_each(|run| {
         run.for_each(base, &(from..tail), |position, record| {
-            Terms::parse(record.headers(), base.source())
-                .into_iter()
-                .for_each(|terms| events.push(position, terms));
+            if let Some(terms) = Terms::parse(record.headers(), base.source()) {
+                events.push(position, terms);
+            }
         })
     });
-    if added.is_ok() {
-        events
-    } else {
-        NewestEvents::new(index, tail, base.first_held()..tail)
+    if added.is_err() {
+        // Some events are unknown, so only the guards that were searched up to the tail can pass.
+        return NewestEvents::new(index, tail, base.first_held()..tail);
     }
+    events
 }
 
 /// Decides which batches this version of the stream accepts.
@@ -138,12 +138,12 @@ pub(super) fn admit(
             admission.admit(&batch.input, batch.session(incarnation));
         }
         if let Some(events) = &mut events {
-            // Plain appends count, too.
+            // The guards of later batches are checked against these records, also if this batch has no guard.
             for (position, record) in (next..admission.log.next_seq_num).zip(batch.input.records())
             {
-                Header::terms(&record.headers, base.source())
-                    .into_iter()
-                    .for_each(|terms| events.push(position, terms));
+                if let Some(terms) = Header::terms(&record.headers, base.source()) {
+                    events.push(position, terms);
+                }
             }
         }
     }

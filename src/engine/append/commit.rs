@@ -35,6 +35,13 @@ pub(super) struct Committer<'a> {
     pub(super) prepared: &'a mut Option<Box<BatchGroup>>,
 }
 
+/// The version that a commit tries to replace.
+struct Base {
+    version: Arc<ManifestVersion>,
+    /// Whether it is known to be current since the group was taken. Only then may it reject batches (I-7).
+    is_current: bool,
+}
+
 impl Committer<'_> {
     /// Tries once to commit a group, and answers its callers if that succeeds.
     pub(super) async fn try_commit(
@@ -48,22 +55,24 @@ impl Committer<'_> {
         let lock = versions.lock(deadline).await?;
         let mut missing = None;
         let (base, is_current, admission, mut next) = loop {
-            let (base, is_current) = in_time(deadline, self.base(group, route.start())).await?;
+            let Base {
+                version: base,
+                is_current,
+            } = in_time(deadline, self.base(group, route.start())).await?;
             if !group.keep_open(shared, &base.doc) {
                 return Ok(Attempt::Conflict);
             }
-            match in_time(
-                deadline,
-                unless_late(deadline, Box::pin(self.prepare(&base.doc, group))),
-            )
-            .await
-            {
+            let prepare = Box::pin(self.prepare(&base.doc, group));
+            match in_time(deadline, unless_late(deadline, prepare)).await {
                 Ok((admission, Some(next))) => break (base, is_current, admission, next),
                 Ok((admission, None)) if is_current => {
                     group.answer(outcomes(&admission, None));
                     return Ok(Attempt::Committed);
                 }
-                Ok((_, None)) => drop(Box::pin(in_time(deadline, versions.refresh())).await?),
+                // All batches were rejected, but by a version that may be outdated.
+                Ok((_, None)) => {
+                    Box::pin(in_time(deadline, versions.refresh())).await?;
+                }
                 // The sweeper may have removed the object since this version was replaced.
                 Err(Error::Missing(id)) if missing != Some(id) => {
                     missing = Some(id);
@@ -72,13 +81,14 @@ impl Committer<'_> {
                 Err(error) => return Err(error),
             }
         };
-        // Only for the next commit of this process: if others are likely to come first, the upload would be for nothing.
+
+        // Uploads that start ahead serve the next commit of this process. They are wasted if other processes come first.
         if route.start() == Start::Known && (is_current || !self.was_idle(&base.doc)) {
             // Records in the express store should reach the main store soon.
             let may_fill = base.doc.place == Place::Main && matches!(route, Route::Owned(_));
             self.memory.roller.start_ahead(versions, &next, may_fill);
         }
-        let indexed = next
+        let index_age = next
             .header
             .event_index()
             .map(|_| Stopwatch::start(&shared.clock));
@@ -91,8 +101,9 @@ impl Committer<'_> {
         let attempt = self
             .prepare_next_during(pin!(lock.commit(change)), &base.doc)
             .await;
+
         self.memory.has_failed = attempt.is_err();
-        if let (Ok(attempt), false) = (&attempt, is_current) {
+        if !is_current && let Ok(attempt) = &attempt {
             self.note_stale(*attempt == Attempt::Conflict);
         }
         match attempt {
@@ -102,8 +113,8 @@ impl Committer<'_> {
                 self.memory
                     .committed(shared, &base.doc, &next, group.taken.len());
                 group.chunk.discard(shared, Some(&next));
-                if let Some((age, committed)) =
-                    indexed.and_then(|age| Some((age, versions.known()?)))
+                if let Some(age) = index_age
+                    && let Some(committed) = versions.known()
                 {
                     Indexer::committed(shared, base.doc.log.next_seq_num, committed, age);
                 }
@@ -128,13 +139,8 @@ impl Committer<'_> {
         Ok(attempt?)
     }
 
-    /// The version to replace, and whether it is known to be current since the group was taken. Only then may batches be
-    /// rejected by it.
-    async fn base(
-        &mut self,
-        group: &BatchGroup,
-        start: Start,
-    ) -> Result<(Arc<ManifestVersion>, bool)> {
+    /// The version to replace: the known one if that is worth a try, or else the current one.
+    async fn base(&mut self, group: &BatchGroup, start: Start) -> Result<Base> {
         let is_current = self.versions.is_known_since(group.ticket);
         let known = self.versions.known_live().ok();
         if let Some(known) = &known
@@ -142,36 +148,35 @@ impl Committer<'_> {
                 || start == Start::Known && !self.needs_upload_after_idleness(&known.doc, group))
             && !self.memory.has_failed
         {
-            return Ok((known.clone(), is_current));
+            return Ok(Base {
+                version: known.clone(),
+                is_current,
+            });
         }
         let current = Box::pin(self.versions.refresh_live()).await?;
         if let Some(known) = known {
             self.note_stale(known.etag != current.etag);
         }
-        Ok((current, true))
+        Ok(Base {
+            version: current,
+            is_current: true,
+        })
     }
 
     /// Whether the last append is so old that the stream may have been deleted and swept since. Nothing would ever remove an
     /// upload for it.
     fn was_idle(&self, known: &Manifest) -> bool {
         let written_ms = known.log.last_arrival_ms.max(known.created_at_ms);
-        self.versions
-            .shared
-            .clock
-            .now_ms()
-            .saturating_sub(written_ms)
-            > UPLOAD_AGE_MS_MAX
+        let now_ms = self.versions.shared.clock.now_ms();
+        now_ms.saturating_sub(written_ms) > UPLOAD_AGE_MS_MAX
     }
 
     /// Whether a group may need an upload for a stream that was idle.
     fn needs_upload_after_idleness(&self, known: &Manifest, group: &BatchGroup) -> bool {
         let limits = &self.versions.shared.options.manifest_limits;
-        let has_many_producers = || {
-            known
-                .log
-                .durable
-                .as_ref()
-                .is_some_and(|of| of.producers.overflow(limits.producer_bytes_max / 2))
+        let has_many_producers = || match &known.log.durable {
+            Some(durable) => durable.producers.overflow(limits.producer_bytes_max / 2),
+            None => false,
         };
         self.was_idle(known)
             && (known.tail.bytes() + group.bytes() > limits.inline_bytes_max / 2
@@ -201,12 +206,8 @@ impl Committer<'_> {
         group: &mut BatchGroup,
     ) -> Result<(Admission, Option<Draft>)> {
         let versions = self.versions;
-        let admission = admit(
-            &versions.shared,
-            base,
-            Facts::load(versions, base, group).await?,
-            group,
-        );
+        let facts = Facts::load(versions, base, group).await?;
+        let admission = admit(&versions.shared, base, facts, group);
         let decided = group.decided(&admission);
         if !admission.accepts_any() && decided.is_empty() {
             return Ok((admission, None));
@@ -240,12 +241,8 @@ impl Committer<'_> {
         base: &Manifest,
     ) -> T {
         let queue = self.queue;
-        let inline_max = self
-            .versions
-            .shared
-            .options
-            .manifest_limits
-            .inline_bytes_max;
+        let options = &self.versions.shared.options;
+        let inline_max = options.manifest_limits.inline_bytes_max;
         loop {
             if self.prepared.is_none()
                 && queue.bytes() > 2 * inline_max
@@ -272,27 +269,21 @@ impl Committer<'_> {
         }
         let now_ms = shared.arrivals.take(Some(&base.hash));
         let mut group = BatchGroup::new(batches, now_ms, Ticket::take());
-        let mut last = 0;
+        let timestamping = base.config.timestamping;
+        let mut last_timestamp = 0;
         let mut assigned = Vec::with_capacity(group.len());
         for batch in group.own() {
-            let assign =
-                |()| assign_timestamps(last, base.config.timestamping, &batch.input, now_ms);
+            let assign = |()| assign_timestamps(last_timestamp, timestamping, &batch.input, now_ms);
+            // A batch that would be rejected gets no timestamps, and is left out of the chunk.
             let timestamps = batch.check(base).and_then(assign).ok();
-            last = timestamps
-                .as_ref()
-                .and_then(|all| all.last().copied())
-                .unwrap_or(last);
+            if let Some([.., last]) = timestamps.as_deref() {
+                last_timestamp = *last;
+            }
             assigned.push(timestamps);
         }
-        group.chunk.start(
-            shared,
-            base,
-            now_ms,
-            group
-                .batches
-                .iter()
-                .zip(assigned.iter().map(Option::as_deref)),
-        );
+        let timestamps = assigned.iter().map(Option::as_deref);
+        let batches = group.batches.iter().zip(timestamps);
+        group.chunk.start(shared, base, now_ms, batches);
         *self.prepared = Some(Box::new(group));
     }
 }

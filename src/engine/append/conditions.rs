@@ -22,13 +22,14 @@ pub(crate) struct Context {
 pub(crate) fn check(
     state: &DurableState,
     conditions: &AppendConditions,
-    Context {
+    context: Context,
+    now_ms: u64,
+) -> Result<DurableState, Refusal> {
+    let Context {
         incarnation,
         tail,
         has_records,
-    }: Context,
-    now_ms: u64,
-) -> Result<DurableState, Refusal> {
+    } = context;
     match (state.check_usable(now_ms), conditions.creation_part) {
         (Ok(()), CreationPart::None) => {}
         (Err(Unusable::BeingCreated), CreationPart::Partial(own) | CreationPart::Final(own))
@@ -66,7 +67,8 @@ pub(crate) fn check(
     if let Some(producer) = producer {
         check_order(state, producer)?;
     }
-    if let (Some(seq), Some(last)) = (&conditions.writer_seq, &state.writer_seq)
+    if let Some(seq) = &conditions.writer_seq
+        && let Some(last) = &state.writer_seq
         && seq <= last
     {
         let last = String::from_utf8_lossy(last.as_bytes()).into_owned();

@@ -86,13 +86,13 @@ impl ChunkCopier<'_> {
             .await?;
         let whole = refs
             .iter()
-            .take_while(|r| r.end_seq() <= records.end)
+            .take_while(|chunk_ref| chunk_ref.end_seq() <= records.end)
             .count();
         refs.truncate(whole);
         let bytes_min = self.target.shared.options.manifest_limits.copied_bytes_min;
         let large = refs
             .iter()
-            .rposition(|r| r.chunk_bytes() >= bytes_min)
+            .rposition(|chunk_ref| chunk_ref.chunk_bytes() >= bytes_min)
             .map_or(0, |last| last + 1);
         refs.truncate(large);
         if let Some(first) = refs.first_mut() {
@@ -103,16 +103,17 @@ impl ChunkCopier<'_> {
 
     /// The first refs, as many as one commit takes.
     fn refs_per_commit<'a>(&self, refs: &'a [Ref]) -> &'a [Ref] {
+        let count_max = refs_per_roll(&self.target.shared.options.manifest_limits);
+        let mut count = 0;
         let mut bytes = 0;
-        let fitting = refs
-            .iter()
-            .take(refs_per_roll(&self.target.shared.options.manifest_limits))
-            .take_while(|r| {
-                let fits = bytes < COMMIT_BYTES;
-                bytes += r.chunk_bytes();
-                fits
-            });
-        refs.get(..fitting.count()).unwrap_or_default()
+        for chunk_ref in refs {
+            if count == count_max || bytes >= COMMIT_BYTES {
+                break;
+            }
+            count += 1;
+            bytes += chunk_ref.chunk_bytes();
+        }
+        refs.get(..count).unwrap_or_default()
     }
 
     /// Copies some chunks and commits them.
@@ -123,7 +124,7 @@ impl ChunkCopier<'_> {
         let context = UploadContext::new(&base.doc, self.target.shared.clock.now_ms());
         let copies: Vec<_> = group
             .iter()
-            .map(|r| self.copy_chunk(from, *r, context))
+            .map(|chunk_ref| self.copy_chunk(from, *chunk_ref, context))
             .collect();
         let copies: Vec<Ref> = futures::stream::iter(copies)
             .buffered(COPIES_AT_ONCE)
@@ -194,30 +195,35 @@ impl ChunkCopier<'_> {
         Ok(next)
     }
 
-    async fn copy_chunk(&self, from: &Manifest, r: Ref, context: UploadContext) -> Result<Ref> {
+    async fn copy_chunk(
+        &self,
+        from: &Manifest,
+        chunk_ref: Ref,
+        context: UploadContext,
+    ) -> Result<Ref> {
         let Target::Chunk {
             first,
             footer_at,
             footer_crc,
             bytes,
             ..
-        } = r.target
+        } = chunk_ref.target
         else {
             return Err(Error::invariant("index", "level 0 names a page"));
         };
         let id = ObjectId::fresh();
-        let old = r.key(&self.source.hash, from.header.incarnation);
+        let old = chunk_ref.key(&self.source.hash, from.header.incarnation);
         let new = key::chunk(context.class, &self.target.hash, context.incarnation, id);
         let copy = self.target.shared.store.copy(&old, &new);
         match tokio::time::timeout(self.target.shared.options.write_timeout, copy).await {
             Ok(Ok(true)) => {}
-            Ok(Ok(false)) => return Err(Error::Missing(r.id)),
+            Ok(Ok(false)) => return Err(Error::Missing(chunk_ref.id)),
             Ok(Err(error)) => return Err(error.into()),
             Err(_elapsed) => {
                 return Err(Error::Overloaded("the store did not copy a chunk in time"));
             }
         }
-        let writer = Some(r.target.written_by(from.header.incarnation));
+        let writer = Some(chunk_ref.target.written_by(from.header.incarnation));
         let target = Target::Chunk {
             class: context.class,
             first,
@@ -226,18 +232,24 @@ impl ChunkCopier<'_> {
             bytes,
             writer,
         };
-        Ok(Ref { id, target, ..r })
+        Ok(Ref {
+            id,
+            target,
+            ..chunk_ref
+        })
     }
 }
 
 /// Lets a ref begin at `seq_num`, if it begins before.
-fn skip_records_before(r: &mut Ref, seq_num: u64) {
-    let skipped = seq_num.saturating_sub(r.base_seq).min(r.count - 1);
-    if let Target::Chunk { first, .. } = &mut r.target {
+fn skip_records_before(chunk_ref: &mut Ref, seq_num: u64) {
+    let skipped = seq_num
+        .saturating_sub(chunk_ref.base_seq)
+        .min(chunk_ref.count - 1);
+    if let Target::Chunk { first, .. } = &mut chunk_ref.target {
         *first += skipped;
     }
     // An estimate: the ref does not know the size of each record.
-    r.metered_bytes -= r.metered_bytes / r.count * skipped;
-    r.base_seq += skipped;
-    r.count -= skipped;
+    chunk_ref.metered_bytes -= chunk_ref.metered_bytes / chunk_ref.count * skipped;
+    chunk_ref.base_seq += skipped;
+    chunk_ref.count -= skipped;
 }

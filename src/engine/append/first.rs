@@ -26,8 +26,11 @@ pub(crate) fn add_first_batch(
         Ticket::take(),
     );
     let admission = admit(shared, first, Facts::of_new_stream(first), &group);
-    let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max);
-    first.tail.0.push(commit.filter(|commit| commit.count > 0)?);
+    let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max)?;
+    if commit.count == 0 {
+        return None;
+    }
+    first.tail.0.push(commit);
     first.log = admission.log.clone();
     outcomes(&admission, Some(first)).pop()?.ok()
 }

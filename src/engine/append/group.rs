@@ -41,7 +41,7 @@ pub(crate) struct BatchGroup {
     pub(super) pending: Option<PendingSubmission>,
     /// Time at which the batches were taken from the queue: their arrival.
     pub(super) arrival_ms: u64,
-    /// A ticket of the stream after they have arrived.
+    /// Taken after the batches have arrived. Only a version that was current after it may reject them (I-7).
     pub(crate) ticket: Ticket,
     /// Upload of the records, if they are too large for the inline tail.
     pub(super) chunk: GroupChunk,
@@ -50,7 +50,7 @@ pub(crate) struct BatchGroup {
 /// A submission of another process that is committed with a group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TakenSubmission {
-    of: SubmissionId,
+    submission: SubmissionId,
     pub(super) batches: usize,
 }
 
@@ -131,7 +131,7 @@ impl BatchGroup {
         let accepted = || {
             admission
                 .accepted()
-                .filter_map(|(index, a)| Some((self.batches.get(index)?, a)))
+                .filter_map(|(index, admitted)| Some((self.batches.get(index)?, admitted)))
         };
         let timestamps = admission
             .accepted()
@@ -164,7 +164,7 @@ impl BatchGroup {
         self.taken.iter().map(|taken| taken.batches).sum()
     }
 
-    /// Keeps as many batches as one submission may have, and yields the others. A commit must have room for several.
+    /// Keeps as many batches as one submission may have, and yields the others. A commit must have room for several submissions.
     pub(super) fn split_for_submission(&mut self) -> Vec<QueuedBatch> {
         let mut bytes = 0;
         let fits = |batch: &&QueuedBatch| {
@@ -235,7 +235,7 @@ impl BatchGroup {
         self.taken = taken
             .iter()
             .map(|loaded| TakenSubmission {
-                of: loaded.id,
+                submission: loaded.id,
                 batches: loaded.batches.len(),
             })
             .collect();
@@ -254,7 +254,7 @@ impl BatchGroup {
         if self.taken.iter().all(&keeps) {
             return;
         }
-        // The chunk has the batches at other positions.
+        // The batches get other indexes in the group, so its uploaded chunk does not fit any more.
         self.chunk.discard(shared, None);
         let mut first = 0;
         self.taken.retain(|taken| {
@@ -271,11 +271,12 @@ impl BatchGroup {
     /// Leaves out submissions that a commit on this version must not contain. Returns whether the group itself may be
     /// committed: not if it lies in the inbox and does not count any more.
     pub(super) fn keep_open(&mut self, shared: &Arc<Shared>, base: &Manifest) -> bool {
-        let is_open = |of: Incarnation, epoch, id| {
-            of == base.header.incarnation && base.inbox.accepts(epoch, id)
+        let is_open = |incarnation: Incarnation, epoch, id| {
+            incarnation == base.header.incarnation && base.inbox.accepts(epoch, id)
         };
         self.retain_taken(shared, |taken| {
-            is_open(taken.of.incarnation, taken.of.epoch, taken.of.id)
+            let submission = taken.submission;
+            is_open(submission.incarnation, submission.epoch, submission.id)
         });
         self.pending
             .is_none_or(|own| is_open(own.incarnation, own.epoch, own.id))
@@ -287,7 +288,7 @@ impl BatchGroup {
         let submissions = self
             .taken
             .iter()
-            .map(|taken| (taken.of.id, taken.batches))
+            .map(|taken| (taken.submission.id, taken.batches))
             .chain(own);
         let mut outcomes = admission.outcomes.iter();
         let position = |outcome: &std::result::Result<Admitted, _>| {
@@ -321,18 +322,18 @@ impl BatchGroup {
 }
 
 /// Batches of another process, as if they had come from the queue. Its sessions exist here for one commit only.
-fn as_queued(LoadedSubmission { id, batches }: LoadedSubmission) -> Vec<QueuedBatch> {
-    let mut sessions = HashMap::new();
-    let batch = |SubmittedBatch { input, session }| {
-        let session = session.map(|n: u32| {
-            let session: &mut Arc<Session> = sessions
-                .entry(n)
-                .or_insert_with(|| Session::begin(id.incarnation));
-            session.clone()
+fn as_queued(submission: LoadedSubmission) -> Vec<QueuedBatch> {
+    let incarnation = submission.id.incarnation;
+    let mut sessions: HashMap<u32, Arc<Session>> = HashMap::new();
+    let mut queued = Vec::with_capacity(submission.batches.len());
+    for batch in submission.batches {
+        let session = batch.session.map(|number| {
+            let begin = || Session::begin(incarnation);
+            sessions.entry(number).or_insert_with(begin).clone()
         });
-        QueuedBatch::without_caller(Arc::new(input), session)
-    };
-    batches.into_iter().map(batch).collect()
+        queued.push(QueuedBatch::without_caller(Arc::new(batch.input), session));
+    }
+    queued
 }
 
 #[cfg(test)]

@@ -47,18 +47,17 @@ impl GroupChunk {
         let context = UploadContext::new(base, shared.clock.now_ms());
         let mut writer = ChunkWriter::new(context.incarnation);
         writer.begin_commit(arrival_ms);
-        let mut all = Vec::new();
+        let mut chunk_timestamps = Vec::new();
         let mut first_records = Vec::new();
         for (batch, timestamps) in batches {
-            first_records.push(timestamps.is_some().then_some(all.len()));
-            for (record, timestamp) in batch
-                .input
-                .records()
-                .iter()
-                .zip(timestamps.unwrap_or_default())
-            {
+            let Some(timestamps) = timestamps else {
+                first_records.push(None);
+                continue;
+            };
+            first_records.push(Some(chunk_timestamps.len()));
+            for (record, timestamp) in batch.input.records().iter().zip(timestamps) {
                 writer.push(*timestamp, &record.headers, &record.body);
-                all.push(*timestamp);
+                chunk_timestamps.push(*timestamp);
             }
         }
         let own = shared.clone();
@@ -71,7 +70,7 @@ impl GroupChunk {
                 id,
                 target,
                 first_records,
-                timestamps: all,
+                timestamps: chunk_timestamps,
                 arrival_ms,
             }))
         });
@@ -85,8 +84,8 @@ impl GroupChunk {
         let newest = committed
             .and_then(|manifest| manifest.levels.first()?.last())
             .map(|chunk| chunk.id);
-        if newest.is_some()
-            && chunk.peek().and_then(|chunk| Some(chunk.as_ref().ok()?.id)) == newest
+        if let Some(Ok(uploaded)) = chunk.peek()
+            && newest == Some(uploaded.id)
         {
             return;
         }
@@ -128,9 +127,11 @@ impl GroupChunk {
                 .map_or(0, |batch| batch.input.metered_bytes())
         };
         let metered_bytes = admission.accepted().map(metered).sum();
-        Ok(chunk
-            .reference(base, admission, now_ms)
-            .map(|r| Ref { metered_bytes, ..r }))
+        let reference = chunk.reference(base, admission, now_ms);
+        Ok(reference.map(|reference| Ref {
+            metered_bytes,
+            ..reference
+        }))
     }
 }
 
@@ -143,8 +144,9 @@ impl Uploaded {
         let mut count = 0;
         let timestamp_floor = base.log.last_timestamp;
         for (index, admitted) in admission.accepted() {
-            let at = (*self.first_records.get(index)?)?;
-            if at != *first.get_or_insert(at) + count {
+            let at = self.first_records.get(index).copied().flatten()?;
+            let expected_at = *first.get_or_insert(at) + count;
+            if at != expected_at {
                 return None;
             }
             let stored = self.timestamps.get(at..at + admitted.timestamps.len())?;

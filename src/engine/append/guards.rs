@@ -18,8 +18,9 @@ pub(super) struct NewestEvents<'a> {
     events: Vec<(u64, Terms<'a>)>,
     /// Indexes into `events`.
     by_tag: HashMap<&'a [u8], Vec<usize>>,
-    /// Last position of each id, and of a placeholder.
+    /// Last position of each id.
     ids: HashMap<&'a [u8], u64>,
+    /// Last position of a placeholder for a lost event, which may have matched any query.
     last_lost: Option<u64>,
 }
 
@@ -38,26 +39,27 @@ impl<'a> NewestEvents<'a> {
 
     /// Adds the next event.
     pub(super) fn push(&mut self, position: u64, terms: Terms<'a>) {
-        terms
-            .tags
-            .iter()
-            .for_each(|tag| self.by_tag.entry(tag).or_default().push(self.events.len()));
-        self.ids.extend(terms.id.map(|id| (id, position)));
-        self.last_lost = terms.is_lost.then_some(position).or(self.last_lost);
+        for tag in &terms.tags {
+            self.by_tag.entry(tag).or_default().push(self.events.len());
+        }
+        if let Some(id) = terms.id {
+            self.ids.insert(id, position);
+        }
+        if terms.is_lost {
+            self.last_lost = Some(position);
+        }
         self.events.push((position, terms));
     }
 
     /// Whether it is certain that no event since the search of a guard matches it or has its id (I-36).
-    pub(super) fn permit(
-        &self,
-        Guard {
+    pub(super) fn permit(&self, guard: &Guard) -> bool {
+        let Guard {
             index,
             searched_from,
             searched_to,
             query,
             id,
-        }: &Guard,
-    ) -> bool {
+        } = guard;
         let is_new = |position: &u64| position >= searched_to;
         let has_match = |item: &QueryItem| {
             let matches =

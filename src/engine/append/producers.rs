@@ -24,13 +24,12 @@ pub(crate) async fn log_with_producers(
     appends: impl Iterator<Item = &AppendConditions>,
 ) -> Result<LogState> {
     let mut log = manifest.log.clone();
-    let Some(durable) = log
-        .durable
-        .as_deref_mut()
-        .filter(|durable| durable.producers.page.is_some())
-    else {
+    let Some(durable) = log.durable.as_deref_mut() else {
         return Ok(log);
     };
+    if durable.producers.page.is_none() {
+        return Ok(log);
+    }
     let ids = appends
         .filter_map(|append| append.producer.as_ref())
         .map(Producer::id);
@@ -39,11 +38,10 @@ pub(crate) async fn log_with_producers(
         .collect();
     if !missing.is_empty() {
         let page = Box::pin(load_producers(versions, manifest, durable)).await?;
-        for producer in page
-            .into_iter()
-            .filter(|producer| missing.contains(&producer.last.id()))
-        {
-            durable.producers.recall(producer);
+        for producer in page {
+            if missing.contains(&producer.last.id()) {
+                durable.producers.recall(producer);
+            }
         }
     }
     Ok(log)
@@ -56,12 +54,8 @@ pub(crate) async fn spill_producers(
     next: &mut Draft,
 ) -> Result<()> {
     let bytes_max = versions.shared.options.manifest_limits.producer_bytes_max;
-    if !next
-        .log
-        .durable
-        .as_ref()
-        .is_some_and(|durable| durable.producers.overflow(bytes_max))
-    {
+    let durable = next.log.durable.as_ref();
+    if !durable.is_some_and(|durable| durable.producers.overflow(bytes_max)) {
         return Ok(());
     }
     let next = next.edit();

@@ -181,7 +181,9 @@ impl QueuedBatch {
 /// A batch that is dropped without an answer has failed, so its session ends.
 impl Drop for QueuedBatch {
     fn drop(&mut self) {
-        if let (Some(session), Some(_)) = (&self.session, &self.reply) {
+        if self.reply.is_some()
+            && let Some(session) = &self.session
+        {
             session.end();
         }
     }
@@ -291,8 +293,11 @@ impl Queue {
     /// Makes the caller the writer of the queue, unless it has one. Returns what the last writer has left.
     pub(crate) fn claim(&self) -> Option<Box<WriterMemory>> {
         let mut state = self.lock();
-        (!std::mem::replace(&mut state.has_writer, true))
-            .then(|| state.memory.take().unwrap_or_default())
+        if state.has_writer {
+            return None;
+        }
+        state.has_writer = true;
+        Some(state.memory.take().unwrap_or_default())
     }
 
     /// Ends the claim of a writer if the queue is empty, and keeps its memory for the next one. Otherwise returns the memory.
@@ -301,14 +306,16 @@ impl Queue {
         if !state.batches.is_empty() {
             return Some(memory);
         }
-        (state.has_writer, state.memory) = (false, Some(memory));
+        state.has_writer = false;
+        state.memory = Some(memory);
         None
     }
 
     /// Ends the claim of a writer that has failed. The queued batches get no answer.
     pub(crate) fn abandon(&self) {
         let mut state = self.lock();
-        (state.has_writer, state.bytes) = (false, 0);
+        state.has_writer = false;
+        state.bytes = 0;
         state.batches.clear();
     }
 

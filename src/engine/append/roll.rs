@@ -4,8 +4,6 @@
 
 use std::sync::Arc;
 
-use futures::future::OptionFuture;
-
 use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::{
@@ -93,11 +91,13 @@ impl Roller {
     /// A commit to a journal does not write the inline tail. There it `may_fill` further, which saves rolls.
     pub(crate) fn start_ahead(&mut self, versions: &Versions, manifest: &Manifest, may_fill: bool) {
         let shared = &versions.shared;
-        (self.is_tail_ahead, self.is_page_ahead) = (self.tail.is_none(), self.page.is_none());
+        // Uploads that began before this call are made of committed versions.
+        self.is_tail_ahead = self.tail.is_none();
+        self.is_page_ahead = self.page.is_none();
         let limits = shared.options.manifest_limits;
         let bytes = versions.tail_bytes(&manifest.tail);
-        let commits = manifest.tail.0.len().max(1);
-        let room = (bytes / commits * COMMITS_DURING_UPLOAD).max(limits.inline_bytes_max / 8);
+        let bytes_per_commit = bytes / manifest.tail.0.len().max(1);
+        let room = (bytes_per_commit * COMMITS_DURING_UPLOAD).max(limits.inline_bytes_max / 8);
         let fits = |room| bytes + room < limits.inline_bytes_max;
         let is_quick = || {
             shared
@@ -107,22 +107,16 @@ impl Roller {
                 .is_some_and(|journal| journal.interval.is_zero())
         };
         let may_grow = may_fill
-            && (fits(room) || is_quick() && fits(bytes / commits * COMMITS_DURING_QUICK_UPLOAD));
+            && (fits(room) || is_quick() && fits(bytes_per_commit * COMMITS_DURING_QUICK_UPLOAD));
         if is_worth_a_chunk(shared, bytes) && manifest.has_marker() && !may_grow {
             self.start_tail(shared, manifest);
         }
-        if self.page.is_none() {
-            let full = manifest
-                .levels
-                .iter()
-                .position(|refs| refs.len() >= refs_per_roll(&limits));
-            let start = |level| {
-                Some((
-                    level,
-                    Prepared::Uploading(PageRoll::start(shared, manifest, level)?),
-                ))
-            };
-            self.page = full.and_then(start);
+        let is_nearly_full = |refs: &Vec<Ref>| refs.len() >= refs_per_roll(&limits);
+        if self.page.is_none()
+            && let Some(level) = manifest.levels.iter().position(is_nearly_full)
+            && let Some(uploading) = PageRoll::start(shared, manifest, level)
+        {
+            self.page = Some((level, Prepared::Uploading(uploading)));
         }
     }
 
@@ -166,7 +160,7 @@ impl Roller {
         Ok(())
     }
 
-    /// Moves the whole inline tail of `next` into chunks. It must be committed already.
+    /// Moves the whole inline tail of `next` into chunks. The records of that tail must be committed already.
     pub(crate) async fn roll_tail(
         &mut self,
         shared: &Arc<Shared>,
@@ -247,7 +241,8 @@ impl Roller {
     /// readers of the version before.
     pub(crate) fn committed(&mut self) {
         self.applied.clear();
-        (self.is_tail_ahead, self.is_page_ahead) = (false, false);
+        self.is_tail_ahead = false;
+        self.is_page_ahead = false;
     }
 
     /// Forgets what the last commit has swapped in, because nobody knows whether it was committed.
@@ -260,17 +255,30 @@ impl Roller {
     fn discard_ahead(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
         let own = shared.clone();
         let hash = manifest.hash;
-        let tail = self.tail.take_if(|_| self.is_tail_ahead);
-        let page = self.page.take_if(|_| self.is_page_ahead);
-        (self.is_tail_ahead, self.is_page_ahead) = (false, false);
+        let tail = if self.is_tail_ahead {
+            self.tail.take()
+        } else {
+            None
+        };
+        let page = if self.is_page_ahead {
+            self.page.take()
+        } else {
+            None
+        };
+        self.is_tail_ahead = false;
+        self.is_page_ahead = false;
         if tail.is_none() && page.is_none() {
             return;
         }
         shared.tasks.spawn(async move {
-            if let Some(Ok(roll)) = OptionFuture::from(tail.map(Prepared::finish)).await {
+            if let Some(tail) = tail
+                && let Ok(roll) = tail.finish().await
+            {
                 Roll::Tail(roll).discard(&own, &hash);
             }
-            if let Some(Ok(roll)) = OptionFuture::from(page.map(|(_, page)| page.finish())).await {
+            if let Some((_, page)) = page
+                && let Ok(roll) = page.finish().await
+            {
                 Roll::Page(roll).discard(&own, &hash);
             }
         });
@@ -318,7 +326,8 @@ fn highest_full_level(
         if open_page(manifest, limits, level).is_some() {
             break;
         }
-        (level, adding) = (level + 1, 1);
+        level += 1;
+        adding = 1;
     }
     highest
 }
@@ -359,7 +368,8 @@ impl TailRoll {
             let mut timestamp_floor = None;
             for commit in &tail.0 {
                 let first = writer.push_commit(commit);
-                let first = first.map_err(|e| storage::Error::damaged(key::manifest(&hash), e))?;
+                let first =
+                    first.map_err(|error| storage::Error::damaged(key::manifest(&hash), error))?;
                 timestamp_floor.get_or_insert(first);
             }
             let (Some(first), Some(last)) = (tail.0.first(), tail.0.last()) else {
@@ -446,17 +456,12 @@ impl PageRoll {
                 }
             }
             refs.extend_from_slice(&moved);
-            let page_level = u8::try_from(level).unwrap_or(u8::MAX);
-            let page = put_page(
-                &own,
-                &hash,
-                Page {
-                    incarnation,
-                    level: page_level,
-                    refs,
-                },
-            )
-            .await?;
+            let page = Page {
+                incarnation,
+                level: u8::try_from(level).unwrap_or(u8::MAX),
+                refs,
+            };
+            let page = put_page(&own, &hash, page).await?;
             Ok(Self {
                 context,
                 level,

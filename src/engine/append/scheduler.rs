@@ -60,7 +60,9 @@ impl PolledByCaller<'_> {
                 return Poll::Ready(());
             };
             let polled = writer.as_mut().poll(context);
-            self.unfinished = polled.is_pending().then_some(writer);
+            if polled.is_pending() {
+                self.unfinished = Some(writer);
+            }
             polled
         })
     }
@@ -122,7 +124,9 @@ impl Scheduler {
 
     fn schedule(self: &Arc<Self>, ready: Option<Ready>) {
         match ready {
-            Some(Ready::Now(writer)) => drop(self.tasks.spawn(self.clone().run(writer))),
+            Some(Ready::Now(writer)) => {
+                self.tasks.spawn(self.clone().run(writer));
+            }
             Some(Ready::AtNextEntry(writer, journal)) => self.wait_for_entry(writer, journal),
             None => {}
         }
@@ -161,11 +165,9 @@ impl Scheduler {
         let entries = journal.entries();
         let mut committing = FuturesUnordered::new();
         let start = |committing: &mut FuturesUnordered<_>| {
-            committing.extend(
-                self.take_waiting(id)
-                    .into_iter()
-                    .map(|writer| Some(self.commit_once(writer)).into()),
-            );
+            for writer in self.take_waiting(id) {
+                committing.push(Some(self.commit_once(writer)).into());
+            }
         };
         loop {
             // The writers of the last entry answer their callers, and may have further batches.
@@ -241,12 +243,16 @@ impl Scheduler {
             .unwrap_or_default()
     }
 
-    /// Forgets a journal, unless a writer waits for it. Returns whether it does.
+    /// Forgets a journal, unless a writer waits for it. Returns whether the journal was forgotten.
     fn remove_if_empty(&self, journal: Incarnation) -> bool {
         let mut all = self.waiting.lock();
-        all.get(&journal)
-            .is_some_and(|waiting| waiting.writers.is_empty())
-            && all.remove(&journal).is_some()
+        let is_empty = all
+            .get(&journal)
+            .is_some_and(|waiting| waiting.writers.is_empty());
+        if is_empty {
+            all.remove(&journal);
+        }
+        is_empty
     }
 }
 
@@ -256,7 +262,9 @@ impl Scheduler {
 /// miss their entry. So this polls up to an empty future at the end of the line.
 async fn advance(all: &mut FuturesUnordered<OptionFuture<impl Future<Output = ()>>>) {
     all.push(None.into());
-    while futures::poll!(all.next()) != Poll::Ready(Some(None)) {}
+    // Only the empty future has the output `None`.
+    let end_of_line = Poll::Ready(Some(None));
+    while futures::poll!(all.next()) != end_of_line {}
 }
 
 /// Waits for `main`, and runs the `others` meanwhile.

@@ -34,11 +34,10 @@ pub(crate) async fn commit_side_object(
         let mut is_invalid = false;
         let updated = versions.update(Purpose::Other, Start::Current, |manifest| {
             is_invalid = !context.permits(manifest, clock.now_ms());
-            let mut next = if is_invalid {
-                None
-            } else {
-                change(manifest, object)
-            }?;
+            if is_invalid {
+                return None;
+            }
+            let mut next = change(manifest, object)?;
             next.classes_used |= context.class.bit();
             Some(next)
         });

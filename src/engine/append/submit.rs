@@ -48,6 +48,7 @@ pub(super) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup
     if group.is_empty() {
         return Ok(());
     }
+
     let later = group.split_for_submission();
     let batches = group.encode_submission(base.doc.header.incarnation);
     let mut submission = Submission::upload(
@@ -61,7 +62,7 @@ pub(super) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup
     let decided = wait_or_commit(committer, group, &mut submission).await;
     group.pending = None;
     group.leave_taken(shared);
-    // The chunk has the remaining batches at other positions.
+    // The remaining batches have other indexes in the group now, so its uploaded chunk does not fit any more.
     group.chunk.discard(shared, None);
     group.add_later(later, decided.is_ok());
     submission.remove();
@@ -164,13 +165,18 @@ async fn take_along(versions: &Versions, group: &mut BatchGroup, listed: Vec<Lis
         return;
     };
     // Only the outcomes of submissions need room in the manifest.
-    let room = COMBINED_BATCHES_MAX.saturating_sub(group.pending.map_or(0, |_| group.own().len()));
+    let own_batches = if group.pending.is_some() {
+        group.own().len()
+    } else {
+        0
+    };
+    let room = COMBINED_BATCHES_MAX.saturating_sub(own_batches);
     let inbox = InboxReader {
         versions,
         deadline: group.deadline(),
     };
     let mut taken = inbox.load(known.doc.header.incarnation, listed, room).await;
-    // They would need a new arrival time.
+    // The submissions would need a new arrival time, which a clock in doubt cannot give.
     if versions.shared.clock.is_in_doubt() {
         taken.clear();
     }

@@ -108,13 +108,9 @@ impl Writer {
     /// Whether the next group needs a chunk, which takes time to encode.
     pub(super) fn has_large_group(&self) -> bool {
         let stream = &self.lease.stream;
-        stream.queue().bytes()
-            > stream
-                .versions()
-                .shared
-                .options
-                .manifest_limits
-                .inline_bytes_max
+        let bytes = stream.queue().bytes();
+        let options = &stream.versions().shared.options;
+        bytes > options.manifest_limits.inline_bytes_max
     }
 
     /// The journal that is likely to get the next group, if that has at least this size.
@@ -153,8 +149,10 @@ impl Writer {
             return Some(*group);
         }
         let versions = self.lease.stream.versions();
-        let batches =
-            Some(self.lease.stream.queue().take()).filter(|batches| !batches.is_empty())?;
+        let batches = self.lease.stream.queue().take();
+        if batches.is_empty() {
+            return None;
+        }
         let mut group = BatchGroup::new(batches, 0, Ticket::take());
         match versions
             .shared
@@ -164,7 +162,7 @@ impl Writer {
             Ok(at_ms) => group.arrival_ms = at_ms,
             Err(error) => group.fail(&Error::from(error)),
         }
-        Some(group).filter(|group| !group.is_empty())
+        if group.is_empty() { None } else { Some(group) }
     }
 
     /// Commits a group, and starts over while other writers come first. After an error, its callers are not answered yet.
@@ -201,8 +199,8 @@ impl Writer {
         }
     }
 
-    /// Waits until as many batches are queued as the commit had that has just ended, at most the flush interval or the duration of
-    /// that commit.
+    /// Waits until the queue has as many batches as the commit that has just ended. Waits at most for the flush interval, and no
+    /// longer than that commit took.
     async fn wait_for_more(&mut self, batches: usize, began: Instant) {
         let versions = self.lease.stream.versions();
         let queue = self.lease.stream.queue();

@@ -82,18 +82,19 @@ impl<'a> Eraser<'a> {
     pub(crate) async fn run(mut self, deadline: Deadline) -> Result<()> {
         let began_at = self.part.next;
         let mut attempts = 0;
-        let mut loaded = None::<Stopwatch>;
+        let mut since_reload: Option<Stopwatch> = None;
         while self.part.next < self.part.end
             && (self.part.next == began_at || !deadline.has_passed())
         {
-            if loaded.as_ref().is_none_or(Stopwatch::is_overdue) {
-                loaded = Some(Stopwatch::start(&self.stream.shared().clock));
+            if since_reload.as_ref().is_none_or(Stopwatch::is_overdue) {
+                since_reload = Some(Stopwatch::start(&self.stream.shared().clock));
                 self.stream.reload().await?;
             }
             match Box::pin(self.step()).await {
                 Ok(()) => {}
                 Err(Error::Missing(id)) if self.missing != Some(id) => {
-                    (self.missing, loaded) = (Some(id), None);
+                    self.missing = Some(id);
+                    since_reload = None;
                 }
                 // No read finds the records of a stream that has ended, and the sweeper removes them.
                 Err(Error::NoStream) => {
@@ -167,18 +168,20 @@ impl<'a> Eraser<'a> {
         }
     }
 
-    /// Searches the start of a range. Returns the position that it has reached.
+    /// Searches the start of a range. Returns the position that it has reached, or `u64::MAX` if the range has no candidates.
     async fn search(&mut self, version: &Arc<ManifestVersion>, range: Range<u64>) -> Result<u64> {
         if range.is_empty() {
             return Ok(u64::MAX);
         }
         let manifest = &version.doc;
         let loader = self.loader(&version.doc);
-        let (records, reached) = match (&self.task, self.rule.candidates(manifest, range.clone())) {
-            (Task::DropRefused, _) => return self.search_refused(manifest, range).await,
-            (_, Candidates::At(wanted)) if wanted.is_empty() => return Ok(u64::MAX),
-            (_, Candidates::At(wanted)) => loader.records(&wanted).await?,
-            (_, Candidates::Matching(query)) => {
+        if let Task::DropRefused = self.task {
+            return self.search_refused(manifest, range).await;
+        }
+        let (records, reached) = match self.rule.candidates(manifest, range.clone()) {
+            Candidates::At(wanted) if wanted.is_empty() => return Ok(u64::MAX),
+            Candidates::At(wanted) => loader.records(&wanted).await?,
+            Candidates::Matching(query) => {
                 let shared = &self.stream.versions.shared;
                 let pattern = Pattern::Query(&query);
                 let search = Search {
@@ -225,25 +228,24 @@ impl<'a> Eraser<'a> {
         let loader = self.loader(version);
         let mut reached = None;
         let (refs, _) = loader.locate(std::slice::from_ref(&range)).await?;
-        let chunks = refs
-            .iter()
-            .filter_map(|r| Some(ChunkReader::of(loader.shared, version, r)?.whole_up_to(0)));
+        let chunks = refs.iter().filter_map(|chunk_ref| {
+            Some(ChunkReader::of(loader.shared, version, chunk_ref)?.whole_up_to(0))
+        });
         let chunks: Vec<_> = chunks.collect();
-        for (footer, r) in join_all(chunks.iter().map(ChunkReader::footer))
-            .await
-            .into_iter()
-            .zip(&refs)
-        {
+        let footers = join_all(chunks.iter().map(ChunkReader::footer)).await;
+        for (footer, chunk_ref) in footers.into_iter().zip(&refs) {
             match footer {
-                Ok(footer) => {
-                    self.found
-                        .extend((footer.count() > r.count).then_some(r.base_seq.max(range.start)));
+                Ok(footer) if footer.count() > chunk_ref.count => {
+                    self.found.push(chunk_ref.base_seq.max(range.start));
                 }
+                Ok(_) => {}
                 Err(error) => {
-                    return reached.ok_or_else(|| loader.error(r.base_seq..r.end_seq(), error));
+                    return reached.ok_or_else(|| {
+                        loader.error(chunk_ref.base_seq..chunk_ref.end_seq(), error)
+                    });
                 }
             }
-            reached = Some(r.end_seq());
+            reached = Some(chunk_ref.end_seq());
         }
         Ok(reached.unwrap_or(u64::MAX))
     }
@@ -265,13 +267,14 @@ impl<'a> Eraser<'a> {
         });
         let uploads: Vec<_> = refs
             .iter()
-            .map(|r| upload_erased(loader, eraser.clone(), *r))
+            .map(|chunk_ref| upload_erased(loader, eraser.clone(), *chunk_ref))
             .collect();
         let (chunks, erased): (Vec<_>, Vec<u64>) = try_join_all(uploads).await?.into_iter().unzip();
         if Box::pin(rewrite.try_replace(&chunks)).await? {
             self.part.erased += erased.iter().sum::<u64>();
-            self.found
-                .retain(|position| refs.last().is_none_or(|last| *position >= last.end_seq()));
+            if let Some(last) = refs.last() {
+                self.found.retain(|position| *position >= last.end_seq());
+            }
         }
         Ok(())
     }
@@ -282,8 +285,8 @@ impl<'a> Eraser<'a> {
         version: &Manifest,
         at_ms: u64,
     ) -> Result<u64> {
-        let is_later = |r: &&Ref| r.last_arrival_ms > at_ms;
-        let Some(mut r) = version
+        let is_later = |index_ref: &&Ref| index_ref.last_arrival_ms > at_ms;
+        let Some(mut index_ref) = version
             .levels
             .iter()
             .rev()
@@ -299,24 +302,26 @@ impl<'a> Eraser<'a> {
             return Ok(version.tail_base() + older.map(|commit| commit.count).sum::<u64>());
         };
         // Each round descends by one level.
-        while r.first_arrival_ms <= at_ms {
-            if let Some(chunk) = ChunkReader::of(stream.shared(), version, &r) {
+        while index_ref.first_arrival_ms <= at_ms {
+            if let Some(chunk) = ChunkReader::of(stream.shared(), version, &index_ref) {
                 let index = chunk.footer().await?.first_arrived_at(at_ms + 1);
-                return Ok(r.base_seq + index.saturating_sub(chunk.first).min(r.count));
+                return Ok(
+                    index_ref.base_seq + index.saturating_sub(chunk.first).min(index_ref.count)
+                );
             }
             let page = load_page(
                 stream.shared(),
                 &version.hash,
                 version.header.incarnation,
-                &r,
+                &index_ref,
             )
             .await?;
             let Some(below) = page.refs.iter().find(is_later) else {
-                return Ok(r.end_seq());
+                return Ok(index_ref.end_seq());
             };
-            r = *below;
+            index_ref = *below;
         }
-        Ok(r.base_seq)
+        Ok(index_ref.base_seq)
     }
 }
 

@@ -25,7 +25,14 @@ use crate::types::time::Deadline;
 use crate::types::usage::Counter;
 
 /// Outcome of an append of events that has not failed.
-type Outcome = std::result::Result<Appended, Declined>;
+#[derive(Debug)]
+pub(crate) enum EventOutcome {
+    /// The events are in the stream, by this append or by the one that it repeats.
+    Appended(Appended),
+    Declined(Declined),
+    /// The stream has no index, or nobody has chosen its retention. Nothing was appended.
+    NotReady,
+}
 
 /// The events of a stream.
 #[derive(Clone, Copy)]
@@ -76,7 +83,7 @@ impl Events<'_> {
             };
             match read.await {
                 Err(Error::Missing(id)) => {
-                    version = retries.next_version(versions, &version, id).await?
+                    version = retries.next_version(versions, &version, id).await?;
                 }
                 outcome => break outcome?,
             }
@@ -92,14 +99,13 @@ impl Events<'_> {
         Ok(page)
     }
 
-    /// Appends a batch unless it is a repeat, or its condition fails. Yields `None` if the stream is not ready for events, because
-    /// it has no index or nobody has chosen its retention.
+    /// Appends a batch unless it is a repeat, or its condition fails.
     pub(crate) async fn append(
         self,
         input: &AppendInput,
         condition: Option<&Condition>,
         deadline: Deadline,
-    ) -> Result<Option<Outcome>> {
+    ) -> Result<EventOutcome> {
         let versions = &self.0.versions;
         let arrived = Ticket::take();
         let mut missing = None;
@@ -128,27 +134,31 @@ impl Events<'_> {
                         Ok(ack) => {
                             let first = ack.start.seq_num;
                             let last = ack.end.seq_num - 1;
-                            return Ok(Some(Ok(Appended {
+                            return Ok(EventOutcome::Appended(Appended {
                                 first,
                                 last,
                                 is_repeat: false,
                                 retention_secs,
-                            })));
+                            }));
                         }
                         // The next search covers the events that came first.
                         Err(AppendFailure::GuardFailed { .. }) => {}
                         Err(AppendFailure::Other(error)) => return Err(error),
                     }
                 }
-                Ok(Checked::NotReady) => return Ok(None),
+                Ok(Checked::NotReady) => return Ok(EventOutcome::NotReady),
+                // The sweeper may have removed the object since this version was replaced.
                 Err(Error::Missing(id)) if missing != Some(id) => {
                     missing = Some(id);
                     in_time(deadline, versions.reload()).await?;
                 }
                 Err(error @ Error::Overloaded(_)) => return Err(error),
                 // Only a version that is current can refuse the batch (I-7).
-                _ if !is_current => drop(in_time(deadline, versions.refresh()).await?),
-                Ok(Checked::Decided(outcome)) => return Ok(Some(outcome)),
+                _ if !is_current => {
+                    in_time(deadline, versions.refresh()).await?;
+                }
+                Ok(Checked::Repeat(appended)) => return Ok(EventOutcome::Appended(appended)),
+                Ok(Checked::Declined(why)) => return Ok(EventOutcome::Declined(why)),
                 Err(error) => return Err(error),
             }
         }
@@ -166,7 +176,9 @@ enum Checked {
         retention_secs: Option<u64>,
     },
     NotReady,
-    Decided(Outcome),
+    /// The stream has these events already.
+    Repeat(Appended),
+    Declined(Declined),
 }
 
 /// The search for one batch in one version.
@@ -181,13 +193,14 @@ struct Check<'a> {
 impl Check<'_> {
     async fn run(&self) -> Result<Checked> {
         let manifest = &self.version.doc;
-        let declined = |why| Ok(Checked::Decided(Err(why)));
+        let declined = |why| Ok(Checked::Declined(why));
         if manifest.is_feed() {
             return Err(Rejection::OtherKind.into());
         }
         if manifest.cipher.is_some() {
             return Err(Rejection::OtherEncryption.into());
         }
+
         let tail = manifest.log.next_seq_num;
         let id = self
             .input
@@ -195,16 +208,16 @@ impl Check<'_> {
             .first()
             .and_then(|first| id_of(&first.headers));
         let from = self.condition.map_or(0, Condition::first_position);
-        if self
-            .condition
-            .and_then(|condition| condition.history)
-            .is_some_and(|history| history != manifest.header.history())
+        if let Some(condition) = self.condition
+            && let Some(history) = condition.history
+            && history != manifest.header.history()
         {
             return declined(Declined::OtherHistory);
         }
         if from > tail {
+            let after = self.condition.and_then(|condition| condition.after);
             return declined(Declined::BeyondEnd {
-                after: self.condition.and_then(|of| of.after).unwrap_or(0),
+                after: after.unwrap_or(0),
                 events: tail,
             });
         }
@@ -214,6 +227,7 @@ impl Check<'_> {
         if manifest.header.has_default_retention() {
             return Ok(Checked::NotReady);
         }
+
         let retention_secs = self.retention_secs();
         let query = self
             .condition
@@ -224,20 +238,20 @@ impl Check<'_> {
                 retention_secs,
             });
         }
+
         let oldest = Records::of(&self.stream.versions)
             .oldest(manifest, self.missing)
             .await?;
         let range = from.max(oldest)..tail;
         let has_all_events = from >= oldest;
+        // A query cannot be judged if some events of its range are gone. A repeat is still recognised.
         let judged = if has_all_events { query } else { None };
         let (repeat, matched) = tokio::join!(
             self.first_match(id.map(Pattern::Id), range.clone()),
             self.first_match(judged.map(Pattern::Query), range.clone())
         );
         if let Some(first) = repeat? {
-            return Box::pin(self.compare_repeat(first))
-                .await
-                .map(Checked::Decided);
+            return Box::pin(self.compare_repeat(first)).await;
         }
         if query.is_some() && !has_all_events {
             return declined(Declined::EventsGone { oldest });
@@ -298,9 +312,9 @@ impl Check<'_> {
         Ok(None)
     }
 
-    /// Compares the batch with the events from `first` on.
-    async fn compare_repeat(&self, first: u64) -> Result<Outcome> {
-        let in_use = Ok(Err(Declined::IdInUse { position: first }));
+    /// Compares the batch with the events from `first` on, where its id was found. Unless they are the same, the id is in use.
+    async fn compare_repeat(&self, first: u64) -> Result<Checked> {
+        let in_use = Ok(Checked::Declined(Declined::IdInUse { position: first }));
         let all = Query::all();
         let count = self.input.records().len();
         let last = first + count as u64 - 1;
@@ -329,7 +343,7 @@ impl Check<'_> {
         if unmatched.next().is_some() {
             return in_use;
         }
-        Ok(Ok(Appended {
+        Ok(Checked::Repeat(Appended {
             first,
             last,
             is_repeat: true,

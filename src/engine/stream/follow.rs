@@ -42,13 +42,14 @@ pub(super) struct SharedPoller(Mutex<Weak<Poller>>);
 impl SharedPoller {
     pub(super) fn follow(&self, stream: &Arc<Stream>) -> Follow {
         let mut shared = self.0.lock();
-        let poller = shared.upgrade().unwrap_or_else(|| {
-            let poller = Arc::new(Poller(
-                stream.shared().tasks.spawn(poll(Arc::downgrade(stream))),
-            ));
-            *shared = Arc::downgrade(&poller);
-            poller
-        });
+        let poller = if let Some(running) = shared.upgrade() {
+            running
+        } else {
+            let task = stream.shared().tasks.spawn(poll(Arc::downgrade(stream)));
+            let started = Arc::new(Poller(task));
+            *shared = Arc::downgrade(&started);
+            started
+        };
         Follow {
             _poller: poller,
             versions: stream.versions.watch(),
@@ -82,7 +83,7 @@ const FAILED_POLL_PAUSE: Duration = Duration::from_millis(500);
 
 async fn poll(stream: Weak<Stream>) {
     let mut unchanged = 0;
-    let mut last = (0, 0);
+    let mut last_revision = (0, 0);
     let mut pause = Duration::ZERO;
     loop {
         let Some(stream) = stream.upgrade() else {
@@ -92,8 +93,12 @@ async fn poll(stream: Weak<Stream>) {
         pause = match stream.versions.poll(pause / 2).await {
             Ok(current) => {
                 let revision = current.map_or((0, 0), |current| current.doc.revision());
-                unchanged = if revision == last { unchanged + 1 } else { 0 };
-                last = revision;
+                unchanged = if revision == last_revision {
+                    unchanged + 1
+                } else {
+                    0
+                };
+                last_revision = revision;
                 (monotonic().saturating_duration_since(began) * PAUSE_PER_POLL).min(PAUSE_MAX)
             }
             // A failed poll took as long as its time limit. Followers must not wait any longer when the store is back.

@@ -42,17 +42,21 @@ impl StreamIndex<'_> {
         // Tests with small manifests need small segments, too.
         let is_small = self.0.shared().options.manifest_limits.inline_bytes_max < INLINE_BYTES_MAX;
         let start = |now: &Manifest| {
-            let mut next =
-                (now.header.event_index().is_none() && now.cipher.is_none()).then(|| now.next())?;
+            if now.header.event_index().is_some() || now.cipher.is_some() {
+                return None;
+            }
+            let mut next = now.next();
             let records = now.log.next_seq_num;
-            next.header.set_event_index(Some(if is_small {
+            let index = if is_small {
                 EventIndex::tiny(records)
             } else {
                 EventIndex::new(records)
-            }));
+            };
+            next.header.set_event_index(Some(index));
             Some(next)
         };
-        // Many appends can find at once that there is no index. Each load would hold the lock of the stream for a request.
+        // This starts from the known version: many appends can find at once that there is no index, and each load would hold the
+        // lock of the stream for a request.
         if let Updated::Changed(indexed) = self.0.update_known(start).await? {
             self.note_events(&indexed).await;
         }
@@ -90,13 +94,15 @@ impl StreamIndex<'_> {
             .iter()
             .filter_map(|listed| keys.owner(&listed.key))
             .collect();
-        let unused = builder.existing.unused(&ids, held.clone());
-        let unused = listed.into_iter().filter_map(|listed| {
-            unused
-                .get(&keys.owner(&listed.key)?)
-                .map(|since_ms| (listed, *since_ms))
-        });
-        let unused = unused.collect();
+        let unused_since = builder.existing.unused(&ids, held.clone());
+        let mut unused = Vec::new();
+        for listed in listed {
+            if let Some(id) = keys.owner(&listed.key)
+                && let Some(since_ms) = unused_since.get(&id)
+            {
+                unused.push((listed, *since_ms));
+            }
+        }
         let indexed_to = builder.existing.covered_to(held);
         Ok(Some(Completed {
             version,

@@ -220,10 +220,8 @@ impl Stream {
     /// Detaches the stream from a journal that has ended, so that readers need its manifest only. Settling a journal misses the
     /// streams that have no records in it.
     pub(crate) async fn leave_ended_journal(&self) -> Result<()> {
-        match self
-            .update(|now| self.versions.names_ended_journal(now).then(|| now.next()))
-            .await
-        {
+        let leave = |now: &Manifest| self.versions.names_ended_journal(now).then(|| now.next());
+        match self.update(leave).await {
             Ok(_) | Err(Error::NoStream) => Ok(()),
             Err(error) => Err(error),
         }
@@ -390,12 +388,11 @@ impl Stream {
         let known = self
             .known()
             .filter(|known| known.doc.header.incarnation == incarnation);
-        match known.is_some_and(|known| known.doc.may_have_chunks()) {
-            true => {
-                self.schedule_visit(incarnation, self.shared().clock.now_ms())
-                    .await
-            }
-            false => self.schedule_final_visit(incarnation).await,
+        if known.is_some_and(|known| known.doc.may_have_chunks()) {
+            let now_ms = self.shared().clock.now_ms();
+            self.schedule_visit(incarnation, now_ms).await
+        } else {
+            self.schedule_final_visit(incarnation).await
         }
     }
 

@@ -97,7 +97,7 @@ impl Reader {
             .iter()
             .rev()
             .flatten()
-            .map(|r| (r.end_seq(), r.metered_bytes));
+            .map(|index_ref| (index_ref.end_seq(), index_ref.metered_bytes));
         let mut end_seq = manifest.tail_base();
         let inline = manifest.tail.0.iter().map(|commit| {
             end_seq += commit.count;
@@ -106,11 +106,11 @@ impl Reader {
         let mut left = refs
             .chain(inline)
             .filter(|(end_seq, _)| *end_seq > self.next_seq_num)
-            .map(|(_, b)| b);
+            .map(|(_, bytes)| bytes);
         // The first record alone may be larger than a batch.
         let first = left.next().unwrap_or(0);
-        let bytes =
-            (first + left.sum::<u64>()).min(metered_bytes_max.max(first.min(record_bytes_max)));
+        let bytes_max = metered_bytes_max.max(first.min(record_bytes_max));
+        let bytes = (first + left.sum::<u64>()).min(bytes_max);
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 

@@ -25,7 +25,7 @@ const PROTECTED_SHARE: f64 = 0.97;
 #[derive(Debug)]
 pub(crate) struct Registry {
     recent: Arc<BoundedCache<StreamHash, Recent, ByBytes>>,
-    /// Also those that did not fit, so that a process never has two writers for one stream.
+    /// All handles in use, also those that do not fit into `recent`, so that a process never has two writers for one stream.
     all: InUse<StreamHash, Stream>,
 }
 
@@ -122,14 +122,15 @@ impl<K, V> Default for InUse<K, V> {
 impl<K: Eq + Hash, V> InUse<K, V> {
     pub(crate) fn get(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
         let WeakValues { values, kept } = &mut *self.0.lock();
-        values.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            if values.len() >= UNUSED_CHECKED_MIN.max(*kept * 2) {
-                values.retain(|_, weak| weak.strong_count() > 0);
-                *kept = values.len();
-            }
-            let value = Arc::new(create());
-            values.insert(key, Arc::downgrade(&value));
-            value
-        })
+        if let Some(value) = values.get(&key).and_then(Weak::upgrade) {
+            return value;
+        }
+        if values.len() >= UNUSED_CHECKED_MIN.max(*kept * 2) {
+            values.retain(|_, weak| weak.strong_count() > 0);
+            *kept = values.len();
+        }
+        let value = Arc::new(create());
+        values.insert(key, Arc::downgrade(&value));
+        value
     }
 }

@@ -68,17 +68,17 @@ impl<'a> Rewrite<'a> {
             .roll_tail(&self.stream.versions.shared, &mut rolled)
             .await?;
         let swap = |now: &Manifest| {
-            let mut next = (now.levels == base.levels && now.tail_base() == base.tail_base())
-                .then(|| now.next())?;
-            next.tail.0 = now
-                .tail
-                .0
-                .get(base.tail.0.len() - rolled.tail.0.len()..)?
-                .to_vec();
+            if now.levels != base.levels || now.tail_base() != base.tail_base() {
+                return None;
+            }
+            let mut next = now.next();
+            let rolled_commits = base.tail.0.len() - rolled.tail.0.len();
+            next.tail.0 = now.tail.0.get(rolled_commits..)?.to_vec();
             next.levels.clone_from(&rolled.levels);
             Some(next)
         };
-        self.commit(swap).await.map(drop)
+        self.commit(swap).await?;
+        Ok(())
     }
 
     /// Tries to commit new chunks, and removes the objects that are of no use afterwards. Returns whether it has committed.
@@ -93,9 +93,11 @@ impl<'a> Rewrite<'a> {
             }
             let mut top = HashMap::new();
             let mut replaced = Vec::new();
-            for r in newest.doc.levels.concat() {
-                let new = self.replace_below(r, chunks, &mut replaced).await?;
-                top.extend((new != r).then_some((r.id, Some(new))));
+            for old in newest.doc.levels.concat() {
+                let new = self.replace_below(old, chunks, &mut replaced).await?;
+                if new != old {
+                    top.insert(old.id, Some(new));
+                }
             }
             if !chunks.iter().all(|chunk| replaced.contains(&chunk.old)) {
                 break;
@@ -105,7 +107,8 @@ impl<'a> Rewrite<'a> {
                 if chunks.iter().any(|chunk| chunk.changes_index) {
                     next.header.renew_event_index();
                 }
-                (replace_objects(&mut next, &top) == top.len()).then_some(next)
+                let replaced_refs = replace_objects(&mut next, &top);
+                (replaced_refs == top.len()).then_some(next)
             };
             if self.commit(swap).await?.is_some() {
                 self.remove(replaced).await;
@@ -120,29 +123,31 @@ impl<'a> Rewrite<'a> {
     /// A ref to the same records that leads to the new chunks. Adds the chunks and pages that it leaves out to `replaced`.
     fn replace_below<'b>(
         &'b self,
-        r: Ref,
+        old: Ref,
         chunks: &'b [Replacement],
         replaced: &'b mut Vec<Ref>,
     ) -> BoxFuture<'b, Result<Ref>> {
         Box::pin(async move {
             let shared = self.stream.shared();
             let hash = &self.base.hash;
-            let new = match chunks
+            let records = old.base_seq..old.end_seq();
+            let first_below = chunks
                 .iter()
-                .find(|chunk| (r.base_seq..r.end_seq()).contains(&chunk.old.base_seq))
-            {
-                Some(chunk) if chunk.old == r => chunk.new,
-                Some(_) if matches!(r.target, Target::Page { .. }) => {
-                    let mut page =
-                        Page::clone(&*load_page(shared, hash, self.context.incarnation, &r).await?);
-                    for r in &mut page.refs {
-                        *r = self.replace_below(*r, chunks, replaced).await?;
+                .find(|chunk| records.contains(&chunk.old.base_seq));
+            let new = match first_below {
+                Some(chunk) if chunk.old == old => chunk.new,
+                Some(_) if matches!(old.target, Target::Page { .. }) => {
+                    let mut page = Page::clone(
+                        &*load_page(shared, hash, self.context.incarnation, &old).await?,
+                    );
+                    for child in &mut page.refs {
+                        *child = self.replace_below(*child, chunks, replaced).await?;
                     }
                     put_page(shared, hash, page).await?
                 }
-                Some(_) | None => return Ok(r),
+                Some(_) | None => return Ok(old),
             };
-            replaced.push(r);
+            replaced.push(old);
             Ok(new)
         })
     }
@@ -157,7 +162,10 @@ impl<'a> Rewrite<'a> {
         let change = |now: &Manifest| {
             // A sweeper that finds the new marker may have given it to the stream.
             let is_valid = self.context.permits(now, shared.clock.now_ms()) && now.due != self.due;
-            let mut next = change(now).filter(|_| is_valid)?;
+            let mut next = change(now)?;
+            if !is_valid {
+                return None;
+            }
             former_due = now.has_marker().then(|| now.due.clone());
             next.collection_epoch += 1;
             next.classes_used |= self.context.class.bit();
@@ -175,12 +183,9 @@ impl<'a> Rewrite<'a> {
     }
 
     async fn remove(&self, objects: Vec<Ref>) {
-        join_all(
-            objects
-                .iter()
-                .map(|r| self.remove_key(r.key(&self.base.hash, self.context.incarnation))),
-        )
-        .await;
+        let key_of = |object: &Ref| object.key(&self.base.hash, self.context.incarnation);
+        let keys = objects.iter().map(key_of);
+        join_all(keys.map(|key| self.remove_key(key))).await;
     }
 
     async fn remove_key(&self, key: String) {

@@ -41,7 +41,7 @@ pub enum Settled {
 
 /// Ends a journal that is not in use, commits what it has to the manifests of its streams, and removes it later.
 pub(crate) async fn settle_journal(engine: &Engine, id: Incarnation) -> Result<Settled> {
-    // From the index on, because another sweeper may have removed the entries that this process would read next.
+    // A new log reads from the index on, because another sweeper may have removed the entries that this process would read next.
     let log = engine.shared.journals.new_log(id);
     let deadline = || Deadline::after(engine.options().write_timeout);
     log.catch_up().await?;
@@ -93,13 +93,16 @@ async fn settle_stream(
         );
         return Err(Error::damaged(key::manifest(&hash), why).into());
     };
-    let manifest =
-        Manifest::decode_any(&object.bytes).map_err(|e| Error::damaged(key::manifest(&hash), e))?;
+    let manifest = Manifest::decode_any(&object.bytes)
+        .map_err(|error| Error::damaged(key::manifest(&hash), error))?;
     let names_journal = |manifest: &Manifest| manifest.journal.is_some_and(|at| at.journal == id);
     let is_behind = manifest
         .journal
         .is_some_and(|at| at.journal == id && at.from <= newest);
-    let (true, Some(identity)) = (is_behind, manifest.identity) else {
+    if !is_behind {
+        return Ok(());
+    }
+    let Some(identity) = manifest.identity else {
         return Ok(());
     };
     let stream = engine.stream(&identity);
@@ -157,9 +160,12 @@ async fn remove_records(store: &dyn Store, log: &Log) -> Result<u64> {
 
 /// An entry and its version, if it has records. A destroyed one may be a release.
 async fn load_with_records(store: &dyn Store, id: EntryId) -> Result<Option<(Entry, ETag)>> {
-    let entry = salvage::<Entry>(store, &id).await?;
-    let entry = entry.and_then(|(entry, object)| Some((entry.into_doc()?, object.etag)));
-    Ok(entry.filter(
-        |(entry, _)| matches!(&entry.content, Content::Append(portions) if !portions.is_empty()),
-    ))
+    let Some((salvaged, object)) = salvage::<Entry>(store, &id).await? else {
+        return Ok(None);
+    };
+    let Some(entry) = salvaged.into_doc() else {
+        return Ok(None);
+    };
+    let has_records = matches!(&entry.content, Content::Append(portions) if !portions.is_empty());
+    Ok(has_records.then_some((entry, object.etag)))
 }

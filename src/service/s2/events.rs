@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use metrics::counter;
 
-use crate::engine::{self, Limit, ManifestVersion, Reader, Stream, StreamIndex};
+use crate::engine::{self, EventOutcome, Limit, ManifestVersion, Reader, Stream, StreamIndex};
 use crate::runtime::telemetry::EVENT_APPENDS;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::FeedReading;
@@ -59,17 +59,19 @@ impl Events {
 
     async fn append_input(
         &self,
-        StreamRef {
+        target: &StreamRef,
+        input: &AppendInput,
+        condition: Option<&Condition>,
+    ) -> Result<std::result::Result<Appended, Declined>> {
+        let StreamRef {
             basin,
             name,
             config,
             ..
-        }: &StreamRef,
-        input: &AppendInput,
-        condition: Option<&Condition>,
-    ) -> Result<std::result::Result<Appended, Declined>> {
+        } = target;
         for _ in 0..ATTEMPTS_MAX {
             let deadline = self.0.context.deadline();
+            // The inner error has a message for the client, in place of the one that `call_stream` would choose.
             let append = |stream| async move {
                 match Box::pin(engine::Events(&stream).append(input, condition, deadline)).await {
                     Err(engine::Error::Rejected(Rejection::OtherEncryption)) => {
@@ -87,32 +89,26 @@ impl Events {
                 .call_stream::<BasinRecord, _, _>(basin, name, append)
                 .await?
             {
-                Called::Done(outcome) => {
-                    if let Some(outcome) = outcome? {
-                        return Ok(outcome);
-                    }
-                    match Box::pin(self.prepare(basin, name)).await {
+                Called::Done(outcome) => match outcome? {
+                    EventOutcome::Appended(appended) => return Ok(Ok(appended)),
+                    EventOutcome::Declined(why) => return Ok(Err(why)),
+                    EventOutcome::NotReady => match Box::pin(self.prepare(basin, name)).await {
                         Ok(()) | Err(Error::StreamNotFound(_)) => continue,
                         Err(error) => return Err(error),
-                    }
-                }
+                    },
+                },
                 Called::NoStream(record) => record,
             };
             Box::pin(self.check_never_stored(&record, name)).await?;
             self.check_creatable(&record, name)?;
-            match condition {
-                Some(Condition {
-                    history: Some(_), ..
-                }) => return Ok(Err(Declined::OtherHistory)),
-                Some(Condition {
-                    after: Some(after), ..
-                }) => {
-                    return Ok(Err(Declined::BeyondEnd {
-                        after: *after,
-                        events: 0,
-                    }));
+            if let Some(condition) = condition {
+                // Either field names something that a stream without events does not have.
+                if condition.history.is_some() {
+                    return Ok(Err(Declined::OtherHistory));
                 }
-                _ => {}
+                if let Some(after) = condition.after {
+                    return Ok(Err(Declined::BeyondEnd { after, events: 0 }));
+                }
             }
             let config = StreamConfigLayer {
                 retention_policy: config.retention_policy.or(Some(RetentionPolicy::Infinite)),
@@ -264,7 +260,7 @@ impl Events {
                 .await?
                 .ok_or(engine::Error::NoStream)?;
             let is_complete = match completed.outcome {
-                // The sweeper has replaced a chunk.
+                // If the sweeper has replaced a chunk, the next call continues with the new one.
                 Err(engine::Error::Missing(_))
                     if stream
                         .reload()
@@ -334,27 +330,22 @@ fn to_input(
         condition.fail_if_events_match.check()?;
         check_no_stream(&condition.fail_if_events_match)?;
     }
-    let record = |(index, event)| {
-        Record::try_from(event).map_err(|Invalid(why)| Invalid(format!("event {index}: {why}")))
-    };
-    AppendInput::new(
-        events
-            .into_iter()
-            .enumerate()
-            .map(record)
-            .collect::<std::result::Result<_, _>>()?,
-        None,
-        None,
-    )
+    let mut records = Vec::with_capacity(events.len());
+    for (index, event) in events.into_iter().enumerate() {
+        let record = Record::try_from(event)
+            .map_err(|Invalid(why)| Invalid(format!("event {index}: {why}")))?;
+        records.push(record);
+    }
+    AppendInput::new(records, None, None)
 }
 
 fn check_no_stream(query: &Query) -> std::result::Result<(), Invalid> {
-    match query.names_stream() {
-        true => Err(Invalid(
+    if query.names_stream() {
+        return Err(Invalid(
             "only a query for a feed can name a `stream`: leave it out".to_owned(),
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 fn check_queryable(version: &ManifestVersion, name: &StreamName) -> Result<()> {
