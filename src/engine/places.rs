@@ -195,12 +195,10 @@ impl CopySaver {
 /// Removes the snapshots and producer pages that a committed version does not name any more. The copy of an express stream may
 /// still name them, so that the sweeper removes those later.
 pub(super) fn discard_replaced(shared: &Shared, base: &Manifest, next: &Manifest) {
-    let Some(durable) = base
-        .log
-        .durable
-        .as_ref()
-        .filter(|_| base.place != Place::Express)
-    else {
+    if base.place == Place::Express {
+        return;
+    }
+    let Some(durable) = &base.log.durable else {
         return;
     };
     let kept: Vec<_> = next

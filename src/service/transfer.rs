@@ -101,9 +101,9 @@ impl Transfer<'_> {
         empty: &EmptyStream,
     ) -> std::result::Result<Arc<ManifestVersion>, C::Error> {
         let fill = |manifest: &mut Manifest| {
-            let durable = |of| {
+            let durable = |content_type| {
                 Box::new(DurableState::new(
-                    of,
+                    content_type,
                     Lifetime::Unlimited,
                     self.context.now_ms(),
                 ))

@@ -53,7 +53,9 @@ pub(super) async fn check(engine: &Engine, marker: CatalogMarker, content: &[u8]
         .map(Ok)
         .try_for_each_concurrent(CONCURRENT_REQUESTS, check)
         .await?;
-    if let Some(checked) = last_key.filter(|_| !pages.has_ended()) {
+    if let Some(checked) = last_key
+        && !pages.has_ended()
+    {
         store.put(&marker.next_step().key(), checked.into()).await?;
     }
     Ok(store.delete(&marker.key()).await?)

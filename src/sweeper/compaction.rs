@@ -3,6 +3,7 @@
 //! Compaction writes new chunks and index pages and returns edits for the manifest. It neither changes the manifest nor
 //! removes objects.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture};
@@ -39,8 +40,8 @@ pub(crate) struct Compaction<'a> {
     removable: Removable,
     /// Small chunks with records below this sequence number are merged.
     compacted_to: u64,
-    /// Sequence numbers of the chunks that may need a copy: first, end.
-    to_copy: (u64, u64),
+    /// Sequence numbers of the chunks that may need a copy.
+    to_copy: Range<u64>,
     /// Only counts, and writes nothing.
     is_dry_run: bool,
     /// Whether a merged chunk did not fit on the disk.
@@ -101,7 +102,7 @@ impl<'a> Compaction<'a> {
             class: manifest.data_class(),
             removable,
             compacted_to: manifest.maintenance.compacted_to,
-            to_copy: copy.map_or((0, 0), |copy| (copy.from, copy.to)),
+            to_copy: copy.map_or(0..0, |copy| copy.from..copy.to),
             is_dry_run: options.dry_run,
             is_out_of_space: false,
             done: Compacted::default(),
@@ -125,28 +126,28 @@ impl<'a> Compaction<'a> {
         let mut rest = refs;
         let removable = refs
             .iter()
-            .take_while(|r| self.removable.contains_all(r))
+            .take_while(|index_ref| self.removable.contains_all(index_ref))
             .count();
         if let Some((old, kept)) = refs
             .split_at_checked(removable)
             .filter(|(old, _)| !old.is_empty())
         {
             let mut removed = 0;
-            for r in old {
+            for index_ref in old {
                 if self.done.unused.len() >= REMOVED_OBJECTS_MAX {
                     self.done.is_unfinished = true;
                     break;
                 }
-                self.add_unused(*r).await?;
+                self.add_unused(*index_ref).await?;
                 removed += 1;
             }
             self.edit(level, refs.get(..removed).unwrap_or_default(), Vec::new());
             rest = kept;
         }
         if level > 0 {
-            for r in rest {
-                if let Some(page) = self.compact_page(*r).await? {
-                    self.edit(level, &[*r], vec![page]);
+            for index_ref in rest {
+                if let Some(page) = self.compact_page(*index_ref).await? {
+                    self.edit(level, &[*index_ref], vec![page]);
                 }
             }
         } else {
@@ -169,36 +170,35 @@ impl<'a> Compaction<'a> {
     }
 
     /// Whether an index page may need changes, as far as its reference shows.
-    fn may_need_changes(&self, r: &Ref) -> bool {
-        let (from, to) = self.to_copy;
-        self.removable.contains_some(r)
-            || r.end_seq() > self.compacted_to
-            || (r.end_seq() > from && r.base_seq < to)
+    fn may_need_changes(&self, page_ref: &Ref) -> bool {
+        self.removable.contains_some(page_ref)
+            || page_ref.end_seq() > self.compacted_to
+            || (page_ref.end_seq() > self.to_copy.start && page_ref.base_seq < self.to_copy.end)
     }
 
     /// Compacts the references in an index page. Returns the reference to the new page, or `None` if nothing changed.
-    fn compact_page<'b>(&'b mut self, r: Ref) -> BoxFuture<'b, Result<Option<Ref>>> {
+    fn compact_page<'b>(&'b mut self, page_ref: Ref) -> BoxFuture<'b, Result<Option<Ref>>> {
         Box::pin(async move {
-            if self.done.is_unfinished || !self.may_need_changes(&r) {
+            if self.done.is_unfinished || !self.may_need_changes(&page_ref) {
                 return Ok(None);
             }
-            let page = self.load_page(&r).await?;
+            let page = self.load_page(&page_ref).await?;
             let removable = page
                 .refs
                 .iter()
-                .take_while(|r| self.removable.contains_all(r))
+                .take_while(|child| self.removable.contains_all(child))
                 .count();
             let (old, kept) = page.refs.split_at(removable);
             let mut refs = Vec::with_capacity(kept.len());
             let mut is_changed = !old.is_empty();
-            for r in old {
-                self.add_unused(*r).await?;
+            for child in old {
+                self.add_unused(*child).await?;
             }
             if page.level > 0 {
-                for r in kept {
-                    let new = self.compact_page(*r).await?;
+                for child in kept {
+                    let new = self.compact_page(*child).await?;
                     is_changed |= new.is_some();
-                    refs.push(new.unwrap_or(*r));
+                    refs.push(new.unwrap_or(*child));
                 }
             } else {
                 let (replaced, new) = self.compact_chunks(kept).await?;
@@ -208,7 +208,7 @@ impl<'a> Compaction<'a> {
             if !is_changed {
                 return Ok(None);
             }
-            self.add_unused_object(&r);
+            self.add_unused_object(&page_ref);
             let new = Ref::over(ObjectId::fresh(), page.level, &refs);
             let new =
                 new.ok_or_else(|| Error::Invariant("a compacted index page is empty".to_owned()))?;
@@ -228,10 +228,10 @@ impl<'a> Compaction<'a> {
 
     /// Merges and copies chunks. Returns the replaced references with their replacement, and the complete new list.
     async fn compact_chunks(&mut self, refs: &[Ref]) -> Result<(Vec<(Vec<Ref>, Ref)>, Vec<Ref>)> {
-        let merged = refs.partition_point(|r| r.end_seq() <= self.compacted_to);
+        let merged = refs.partition_point(|chunk_ref| chunk_ref.end_seq() <= self.compacted_to);
         let (merged, rest) = refs.split_at(merged);
         // Chunks that a lifecycle rule will delete are copied before anything is merged.
-        let has_copies = self.to_copy.0 < self.to_copy.1;
+        let has_copies = !self.to_copy.is_empty();
         let (ranges, considered) = if has_copies {
             (Vec::new(), 0)
         } else {
@@ -244,11 +244,11 @@ impl<'a> Compaction<'a> {
         let end = rest.len()..rest.len();
         for range in ranges.into_iter().chain(std::iter::once(end)) {
             single.extend_from_slice(rest.get(at..range.start).unwrap_or_default());
-            for (r, new) in self.copy_chunks(std::mem::take(&mut single)).await? {
+            for (chunk_ref, new) in self.copy_chunks(std::mem::take(&mut single)).await? {
                 if let Some(new) = new {
-                    replaced.push((vec![r], new));
+                    replaced.push((vec![chunk_ref], new));
                 }
-                all.push(new.unwrap_or(r));
+                all.push(new.unwrap_or(chunk_ref));
             }
             at = range.end;
             let Some(group) = rest.get(range).filter(|group| !group.is_empty()) else {
@@ -279,7 +279,7 @@ impl<'a> Compaction<'a> {
             }
         }
         if !self.done.is_unfinished && !self.is_out_of_space {
-            let next = rest.get(considered).map(|r| r.base_seq);
+            let next = rest.get(considered).map(|chunk_ref| chunk_ref.base_seq);
             let end = next.or_else(|| refs.last().map(Ref::end_seq));
             self.done.compacted_to = self.done.compacted_to.max(end);
         }
@@ -300,33 +300,39 @@ impl<'a> Compaction<'a> {
 
     /// Copies chunks to the right data class if they are in one with a shorter lifetime. Returns each with its copy.
     async fn copy_chunks(&mut self, refs: Vec<Ref>) -> Result<Vec<(Ref, Option<Ref>)>> {
-        let copies: Vec<_> = refs.into_iter().map(|r| (r, self.plan_copy(&r))).collect();
+        let copies: Vec<_> = refs
+            .into_iter()
+            .map(|chunk_ref| (chunk_ref, self.plan_copy(&chunk_ref)))
+            .collect();
         let store = self.store;
         let hash = self.hash;
         let incarnation = self.incarnation;
         let is_dry_run = self.is_dry_run;
-        let requests = copies.into_iter().map(|(r, copy)| async move {
-            let Some(new) = copy.filter(|_| !is_dry_run) else {
-                return Ok((r, copy));
+        let requests = copies.into_iter().map(|(chunk_ref, copy)| async move {
+            if is_dry_run {
+                return Ok((chunk_ref, copy));
+            }
+            let Some(new) = copy else {
+                return Ok((chunk_ref, None));
             };
-            let old = r.key(&hash, incarnation);
+            let old = chunk_ref.key(&hash, incarnation);
             if store.copy(&old, &new.key(&hash, incarnation)).await? {
-                return Ok((r, copy));
+                return Ok((chunk_ref, copy));
             }
             // The others must still be copied in time.
             tracing::error!(key = old, "a chunk is missing and cannot be copied");
-            Ok::<_, Error>((r, None))
+            Ok::<_, Error>((chunk_ref, None))
         });
         let copied = futures::stream::iter(requests).buffered(CONCURRENT_REQUESTS);
         let copied: Vec<_> = copied.try_collect().await?;
-        for (r, _) in copied.iter().filter(|(_, copy)| copy.is_some()) {
-            self.add_unused_object(r);
+        for (chunk_ref, _) in copied.iter().filter(|(_, copy)| copy.is_some()) {
+            self.add_unused_object(chunk_ref);
         }
         Ok(copied)
     }
 
     /// The copy that a chunk needs, if it needs one and the limit of the visit allows it.
-    fn plan_copy(&mut self, r: &Ref) -> Option<Ref> {
+    fn plan_copy(&mut self, chunk_ref: &Ref) -> Option<Ref> {
         let Target::Chunk {
             first,
             footer_at,
@@ -334,11 +340,11 @@ impl<'a> Compaction<'a> {
             bytes,
             writer,
             ..
-        } = r.target
+        } = chunk_ref.target
         else {
             return None;
         };
-        if !needs_copy(r, self.class) || self.done.is_unfinished {
+        if !needs_copy(chunk_ref, self.class) || self.done.is_unfinished {
             return None;
         }
         if self.done.copied >= COPIES_MAX {
@@ -357,7 +363,7 @@ impl<'a> Compaction<'a> {
         Some(Ref {
             id: ObjectId::fresh(),
             target,
-            ..*r
+            ..*chunk_ref
         })
     }
 
@@ -370,17 +376,26 @@ impl<'a> Compaction<'a> {
         let mut target = oldest.target;
         if !self.is_dry_run {
             let mut writer = ChunkWriter::new(self.incarnation);
-            let loads: Vec<_> = refs.iter().map(|r| self.load_chunk(r)).collect();
+            let loads: Vec<_> = refs
+                .iter()
+                .map(|chunk_ref| self.load_chunk(chunk_ref))
+                .collect();
             let mut objects = futures::stream::iter(loads).buffered(CONCURRENT_REQUESTS);
-            for r in refs {
+            for chunk_ref in refs {
                 let object = objects.try_next().await?;
                 let object =
                     object.ok_or_else(|| Error::Invariant("a chunk was not loaded".to_owned()))?;
-                let merged = read_records(&object, r, self.incarnation, |arrival_ms, record| {
-                    writer.continue_at(arrival_ms);
-                    writer.push(record.timestamp, &record.headers, &record.body);
-                });
-                merged.map_err(|source| storage::Error::damaged(r.id.to_string(), source))?;
+                let merged = read_records(
+                    &object,
+                    chunk_ref,
+                    self.incarnation,
+                    |arrival_ms, record| {
+                        writer.continue_at(arrival_ms);
+                        writer.push(record.timestamp, &record.headers, &record.body);
+                    },
+                );
+                merged
+                    .map_err(|source| storage::Error::damaged(chunk_ref.id.to_string(), source))?;
             }
             drop(objects);
             let encoded = writer.finish();
@@ -390,8 +405,8 @@ impl<'a> Compaction<'a> {
                 .await?;
         }
         self.done.merged += refs.len();
-        for r in refs {
-            self.add_unused_object(r);
+        for chunk_ref in refs {
+            self.add_unused_object(chunk_ref);
         }
         Ok(Ref {
             id,
@@ -399,30 +414,30 @@ impl<'a> Compaction<'a> {
             count: newest.end_seq() - oldest.base_seq,
             last_timestamp: newest.last_timestamp,
             last_arrival_ms: newest.last_arrival_ms,
-            metered_bytes: refs.iter().map(|r| r.metered_bytes).sum(),
+            metered_bytes: refs.iter().map(|chunk_ref| chunk_ref.metered_bytes).sum(),
             ..*oldest
         })
     }
 
     /// Adds a chunk, or an index page and everything below it, to the unused objects.
-    fn add_unused<'b>(&'b mut self, r: Ref) -> BoxFuture<'b, Result<()>> {
+    fn add_unused<'b>(&'b mut self, index_ref: Ref) -> BoxFuture<'b, Result<()>> {
         Box::pin(async move {
-            if let Target::Page { .. } = r.target {
-                let page = self.load_page(&r).await?;
-                for r in &page.refs {
-                    self.add_unused(*r).await?;
+            if let Target::Page { .. } = index_ref.target {
+                let page = self.load_page(&index_ref).await?;
+                for child in &page.refs {
+                    self.add_unused(*child).await?;
                 }
             }
-            self.add_unused_object(&r);
+            self.add_unused_object(&index_ref);
             Ok(())
         })
     }
 
-    fn add_unused_object(&mut self, r: &Ref) {
-        let key = r.key(&self.hash, self.incarnation);
+    fn add_unused_object(&mut self, index_ref: &Ref) {
+        let key = index_ref.key(&self.hash, self.incarnation);
         self.done.unused.push(UnusedObject {
             key,
-            bytes: r.chunk_bytes(),
+            bytes: index_ref.chunk_bytes(),
         });
     }
 
@@ -431,12 +446,12 @@ impl<'a> Compaction<'a> {
         key::chunk(self.class, &self.hash, self.incarnation, id)
     }
 
-    async fn load_page(&self, r: &Ref) -> Result<Arc<Page>> {
-        load_page(self.store, &self.hash, self.incarnation, r).await
+    async fn load_page(&self, page_ref: &Ref) -> Result<Arc<Page>> {
+        load_page(self.store, &self.hash, self.incarnation, page_ref).await
     }
 
-    async fn load_chunk(&self, r: &Ref) -> Result<bytes::Bytes> {
-        let key = r.key(&self.hash, self.incarnation);
+    async fn load_chunk(&self, chunk_ref: &Ref) -> Result<bytes::Bytes> {
+        let key = chunk_ref.key(&self.hash, self.incarnation);
         let object = self.store.get(&key).await?;
         Ok(object.ok_or(Error::Missing(key))?.bytes)
     }
@@ -447,9 +462,9 @@ pub(crate) async fn load_page(
     store: &dyn Store,
     hash: &StreamHash,
     incarnation: Incarnation,
-    r: &Ref,
+    page_ref: &Ref,
 ) -> Result<Arc<Page>> {
-    let stored = StoredPage::fetch(store, hash, incarnation, r).await?;
+    let stored = StoredPage::fetch(store, hash, incarnation, page_ref).await?;
     Ok(Arc::new(
         stored.decode()?.ok_or(Error::Missing(stored.key))?,
     ))

@@ -133,18 +133,15 @@ impl<'a> ErasureVisit<'a> {
         }
         // An entry of a journal can have records of any stream.
         let mut names = vec![format!("/{}", key::JOURNALS)];
-        names.extend(doc.parts.iter().flat_map(|of| {
-            [
-                of.incarnation().to_string(),
-                of.identity().hash().to_string(),
-            ]
-        }));
+        for part in &doc.parts {
+            names.push(part.incarnation().to_string());
+            names.push(part.identity().hash().to_string());
+        }
         let mut set_aside = list_all(self.store(), SET_ASIDE.to_owned()).await?;
         set_aside.retain(|listed| names.iter().any(|name| listed.key.contains(name)));
         let set_aside: Vec<_> = set_aside.into_iter().map(UnusedObject::from).collect();
-        garbage::remove(self.store(), &set_aside, self.report)
-            .await
-            .map(|()| true)
+        garbage::remove(self.store(), &set_aside, self.report).await?;
+        Ok(true)
     }
 
     /// Removes the orphans of one stream, as a visit does (I-12). Returns whether none is left.

@@ -50,14 +50,13 @@ impl IndexWork {
             .unused
             .into_iter()
             .partition(|(_, since_ms)| since_ms.saturating_add(GRACE_MS) < now_ms);
+        let index = completed.version.doc.header.event_index();
         Ok(Self {
-            completed: completed
-                .version
-                .doc
-                .header
-                .event_index()
-                .filter(|_| !is_unfinished)
-                .map(|index| index.id),
+            completed: if is_unfinished {
+                None
+            } else {
+                index.map(|index| index.id)
+            },
             is_unfinished,
             unused: old.into_iter().map(|(listed, _)| listed.into()).collect(),
             has_merged: !new.is_empty(),

@@ -114,10 +114,16 @@ fn add_used<'a>(
     used: &'a mut HashSet<ObjectId>,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
-        for r in refs {
-            used.insert(r.id);
-            if let Target::Page { .. } = r.target {
-                let page = load_page(store, &manifest.hash, manifest.header.incarnation, r).await?;
+        for index_ref in refs {
+            used.insert(index_ref.id);
+            if let Target::Page { .. } = index_ref.target {
+                let page = load_page(
+                    store,
+                    &manifest.hash,
+                    manifest.header.incarnation,
+                    index_ref,
+                )
+                .await?;
                 add_used(store, manifest, &page.refs, used).await?;
             }
         }

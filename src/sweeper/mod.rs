@@ -198,7 +198,9 @@ impl Sweeper {
                     });
                 report.failures += self.service.subscriptions().sweep(deadline).boxed().await;
             }
-            if let (true, Some(oldest)) = (done.is_empty(), markers.first()) {
+            if done.is_empty()
+                && let Some(oldest) = markers.first()
+            {
                 let due_ms = key::due_at_ms(&oldest.key).unwrap_or(now_ms);
                 report.lag_seconds = now_ms.saturating_sub(due_ms) / 1_000;
             }
@@ -352,10 +354,10 @@ impl Sweeper {
             return Ok(());
         };
         if let Some(marker) = CatalogMarker::parse(&listed.key) {
-            return match self.options.dry_run {
-                true => Ok(()),
-                false => catalog::check(self.service.engine(), marker, &object.bytes).await,
-            };
+            if self.options.dry_run {
+                return Ok(());
+            }
+            return catalog::check(self.service.engine(), marker, &object.bytes).await;
         }
         if key::is_due_erasure(&listed.key) {
             let visit = ErasureVisit {

@@ -23,8 +23,8 @@ pub(crate) fn chunks_to_merge(refs: &[Ref]) -> (Vec<Range<usize>>, usize) {
     let mut done = 0;
     let mut from = 0;
     let mut bytes = 0;
-    for (at, r) in refs.iter().enumerate() {
-        let size = match r.target {
+    for (at, chunk_ref) in refs.iter().enumerate() {
+        let size = match chunk_ref.target {
             Target::Chunk { bytes, .. } => bytes,
             Target::Page { .. } => u64::MAX,
         };
@@ -34,7 +34,8 @@ pub(crate) fn chunks_to_merge(refs: &[Ref]) -> (Vec<Range<usize>>, usize) {
             if at - from > 1 && is_worth_it(at - from, bytes) {
                 ranges.push(from..at);
             }
-            (from, bytes) = (at, 0);
+            from = at;
+            bytes = 0;
             done = at;
         }
         if is_small {
@@ -59,8 +60,8 @@ fn is_worth_it(chunks: usize, bytes: u64) -> bool {
 }
 
 /// Whether a chunk is in a data class whose lifetime is too short.
-pub(crate) fn needs_copy(r: &Ref, wanted: DataClass) -> bool {
-    matches!(r.target, Target::Chunk { class, .. } if class < wanted)
+pub(crate) fn needs_copy(chunk_ref: &Ref, wanted: DataClass) -> bool {
+    matches!(chunk_ref.target, Target::Chunk { class, .. } if class < wanted)
 }
 
 /// Replacement of consecutive references in one level of a manifest.
@@ -84,14 +85,14 @@ impl Edit {
         let Some(first) = self.old.first() else {
             return false;
         };
-        let at = refs.partition_point(|r| r.base_seq < first.base_seq);
+        let at = refs.partition_point(|chunk_ref| chunk_ref.base_seq < first.base_seq);
         let end = at + self.old.len();
         if refs.get(at..end) != Some(&self.old[..]) {
             return false;
         }
         refs.splice(at..end, self.new.iter().copied());
-        for r in &self.new {
-            if let Target::Chunk { class, .. } = r.target {
+        for chunk_ref in &self.new {
+            if let Target::Chunk { class, .. } = chunk_ref.target {
                 manifest.classes_used |= class.bit();
             }
         }

@@ -88,9 +88,10 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let title = match self.dry_run {
-            true => "Dry run, nothing was changed. A sweep would have this result:",
-            false => "Sweep finished:",
+        let title = if self.dry_run {
+            "Dry run, nothing was changed. A sweep would have this result:"
+        } else {
+            "Sweep finished:"
         };
         writeln!(f, "{title}")?;
         let removed = match self.objects_removed {

@@ -53,6 +53,15 @@ enum Attempt {
     Changed,
 }
 
+/// Outcome of the check whether a stream must end.
+enum Ending {
+    /// The stream has ended now, or would have without a dry run.
+    Ended,
+    /// The stream was due, but another process has changed it first.
+    Changed,
+    NotDue,
+}
+
 /// Whether decisions about `found` are still valid. A process that changes the retention or the collection epoch also
 /// changes the due marker in the manifest (`Manifest::check_next`).
 fn is_unchanged(found: &Manifest, now: &Manifest) -> bool {
@@ -81,10 +90,14 @@ impl Sweeper {
     }
 
     async fn try_visit(&self, due: &DueStream, report: &mut Report) -> Result<Attempt> {
-        let mut found = due.stream.reload().await.map_err(|e| due.failed(e))?;
-        if let Some(version) = found
-            .as_ref()
-            .filter(|of| of.doc.header.feed_role().is_some() && !self.options.dry_run)
+        let mut found = due
+            .stream
+            .reload()
+            .await
+            .map_err(|error| due.failed(error))?;
+        if let Some(version) = &found
+            && version.doc.header.feed_role().is_some()
+            && !self.options.dry_run
         {
             match Box::pin(
                 self.service
@@ -117,9 +130,10 @@ impl Sweeper {
                     && found.doc.header.is_live() =>
             {
                 // Streams without chunks need a few small requests only.
-                let _permit = match found.doc.may_have_chunks() {
-                    true => self.large_visits.acquire().await.ok(),
-                    false => None,
+                let _permit = if found.doc.may_have_chunks() {
+                    self.large_visits.acquire().await.ok()
+                } else {
+                    None
                 };
                 self.visit_live(due, found, report).await
             }
@@ -147,12 +161,12 @@ impl Sweeper {
                 .markers()
                 .is_awaited_by_feed(due.stream.identity.hash())
                 .await
-                .map_err(|e| due.failed(e))?
+                .map_err(|error| due.failed(error))?
             && due
                 .stream
                 .reload()
                 .await
-                .map_err(|e| due.failed(e))?
+                .map_err(|error| due.failed(error))?
                 .is_none()
         {
             return Err(due.failed(
@@ -167,7 +181,7 @@ impl Sweeper {
             .lifecycle()
             .resolve_entry(&due.stream, &entry, 0)
             .await
-            .map_err(|e| due.failed(e))?
+            .map_err(|error| due.failed(error))?
         {
             EntryState::Lost(lost) => Err(due.failed(lost)),
             EntryState::Live(_) | EntryState::BeingCreated | EntryState::Ended => {
@@ -185,9 +199,10 @@ impl Sweeper {
     ) -> Result<Attempt> {
         let is_own_tombstone = current.header.incarnation == due.incarnation;
         let named = current.catalog_entry(&due.stream.identity.name);
-        let entries = match is_own_tombstone && named.is_known() {
-            true => vec![named],
-            false => self.catalog_entries(due).await?,
+        let entries = if is_own_tombstone && named.is_known() {
+            vec![named]
+        } else {
+            self.catalog_entries(due).await?
         };
         if !is_own_tombstone && !entries.is_empty() {
             if !current.header.is_live() {
@@ -252,13 +267,11 @@ impl Sweeper {
             self.remove_replaced_marker(due, now_ms).await?;
             return Ok(Attempt::Finished);
         }
-        if let Some(has_ended) = self.end_if_over(due, &found, report).await? {
+        match self.end_if_over(due, &found, report).await? {
             // Another due marker leads to the objects of a stream that has ended.
-            return Ok(if has_ended {
-                Attempt::Finished
-            } else {
-                Attempt::Changed
-            });
+            Ending::Ended => return Ok(Attempt::Finished),
+            Ending::Changed => return Ok(Attempt::Changed),
+            Ending::NotDue => {}
         }
         let mut visit_report = Report::default();
         let attempt = self.visit_used(due, found, &mut visit_report).await?;
@@ -269,17 +282,21 @@ impl Sweeper {
         Ok(attempt)
     }
 
-    /// Ends a stream that has expired or was empty for long enough. Returns whether it has ended, or `None` if it must stay.
+    /// Ends a stream that has expired or was empty for long enough.
     async fn end_if_over(
         &self,
         due: &DueStream,
         found: &ManifestVersion,
         report: &mut Report,
-    ) -> Result<Option<bool>> {
+    ) -> Result<Ending> {
         let now_ms = self.clock.now_ms();
         let is_empty = is_empty_for_too_long(&found.doc, now_ms);
-        let ended = if self.options.dry_run {
-            is_empty.then_some(true)
+        let ending = if self.options.dry_run {
+            if is_empty {
+                Ending::Ended
+            } else {
+                Ending::NotDue
+            }
         } else if is_empty {
             let may_end = |now: &Manifest| is_empty_for_too_long(now, now_ms);
             let ended = self
@@ -287,7 +304,12 @@ impl Sweeper {
                 .lifecycle()
                 .end_stream(&due.stream, due.incarnation, may_end)
                 .await;
-            Some(ended.map_err(|e| due.failed(e))?)
+            let has_ended = ended.map_err(|error| due.failed(error))?;
+            if has_ended {
+                Ending::Ended
+            } else {
+                Ending::Changed
+            }
         } else if found.doc.log.durable.is_some() {
             let ended = self
                 .service
@@ -295,12 +317,19 @@ impl Sweeper {
                 .deletion()
                 .end_if_unusable(&due.stream, found, SLACK_MS)
                 .await;
-            ended.map_err(|e| due.failed(e))?.then_some(true)
+            let has_ended = ended.map_err(|error| due.failed(error))?;
+            if has_ended {
+                Ending::Ended
+            } else {
+                Ending::NotDue
+            }
         } else {
-            None
+            Ending::NotDue
         };
-        report.streams_deleted += u64::from(ended == Some(true));
-        Ok(ended)
+        if let Ending::Ended = ending {
+            report.streams_deleted += 1;
+        }
+        Ok(ending)
     }
 
     /// Removes a marker that the manifest does not name, unless it is so new that a running commit may name it.
@@ -332,7 +361,10 @@ impl Sweeper {
         if self.is_collection_due(base, started_ms) {
             progress.collected_ms = Some(started_ms);
             listed = garbage::list_incarnation(&*due.store, base, due.incarnation).await?;
-            due.stream.reload().await.map_err(|e| due.failed(e))?;
+            due.stream
+                .reload()
+                .await
+                .map_err(|error| due.failed(error))?;
         }
         let newest = due.stream.known().unwrap_or_else(|| found.clone());
         let mut orphans = garbage::orphans(&*due.store, &newest.doc, &listed, started_ms).await?;
@@ -345,10 +377,10 @@ impl Sweeper {
         if base.header.event_index().is_some() {
             index = Box::pin(IndexWork::run(&due.stream, started_ms))
                 .await
-                .map_err(|e| due.failed(e))?;
+                .map_err(|error| due.failed(error))?;
             garbage::remove(&*due.store, &index.unused, report).await?;
         }
-        let next = self.schedule_next_visit(due, base, (progress, &index), !orphans.is_empty());
+        let next = self.schedule_next_visit(due, base, progress, &index, !orphans.is_empty());
         let Some(committed) = next.await? else {
             return Ok(Attempt::Changed);
         };
@@ -363,12 +395,13 @@ impl Sweeper {
             due.stream
                 .leave_ended_journal()
                 .await
-                .map_err(|e| due.failed(e))?;
+                .map_err(|error| due.failed(error))?;
         }
-        match base.due == due.key {
-            true => due.store.delete(&due.key).await?,
+        if base.due == due.key {
+            due.store.delete(&due.key).await?;
+        } else {
             // The process that wrote this marker may still commit a version that names it.
-            false => self.remove_replaced_marker(due, started_ms).await?,
+            self.remove_replaced_marker(due, started_ms).await?;
         }
         Ok(Attempt::Finished)
     }
@@ -395,9 +428,11 @@ impl Sweeper {
         report.chunks_copied += compacted.copied as u64;
         let progress = Progress {
             compacted_to: compacted.compacted_to,
-            copied_to: compacted
-                .copied_to
-                .filter(|_| base.maintenance.copy.is_some()),
+            copied_to: if base.maintenance.copy.is_some() {
+                compacted.copied_to
+            } else {
+                None
+            },
             collected_ms: None,
             is_unfinished: compacted.is_unfinished,
         };
@@ -431,9 +466,10 @@ impl Sweeper {
             .maintenance
             .collected_ms
             .max(manifest.created_at_ms);
-        let wait_ms = match manifest.may_have_chunks() {
-            true => self.options.collect_every_ms,
-            false => COLLECT_WITHOUT_CHUNKS_MS,
+        let wait_ms = if manifest.may_have_chunks() {
+            self.options.collect_every_ms
+        } else {
+            COLLECT_WITHOUT_CHUNKS_MS
         };
         now_ms.saturating_sub(since_ms) >= wait_ms
     }
@@ -468,7 +504,8 @@ impl Sweeper {
         &self,
         due: &DueStream,
         base: &Manifest,
-        (progress, index): (Progress, &IndexWork),
+        progress: Progress,
+        index: &IndexWork,
         ends_uploads: bool,
     ) -> Result<Option<Box<Manifest>>> {
         let now_ms = self.clock.now_ms();
@@ -485,9 +522,10 @@ impl Sweeper {
         };
         let newest = due.stream.known();
         let newest = newest.as_ref().map_or(base, |newest| &newest.doc);
-        let mut at_ms = match progress.is_unfinished || index.is_unfinished {
-            true => now_ms,
-            false => next_visit_ms(&visited(newest), now_ms),
+        let mut at_ms = if progress.is_unfinished || index.is_unfinished {
+            now_ms
+        } else {
+            next_visit_ms(&visited(newest), now_ms)
         };
         if index.has_merged {
             at_ms = at_ms.min(now_ms + MERGED_SEGMENTS_MS);

@@ -159,8 +159,9 @@ impl Record {
         };
         match &*header.value {
             b"fence" => {
-                let token = std::str::from_utf8(&self.body)
-                    .map_err(|e| Invalid(format!("fence command: the token must be UTF-8: {e}")))?;
+                let token = std::str::from_utf8(&self.body).map_err(|error| {
+                    Invalid(format!("fence command: the token must be UTF-8: {error}"))
+                })?;
                 Ok(Some(Command::Fence(FencingToken::new(token.to_owned())?)))
             }
             b"trim" => {

@@ -92,7 +92,8 @@ impl Alternation {
             .iter()
             .all(|race| race.is_some_and(|at| is_within(at, put * RACES_WITHIN_PUTS)))
         {
-            (self.races, self.misses_left) = ([None; 2], self.misses_left.max(1));
+            self.races = [None; 2];
+            self.misses_left = self.misses_left.max(1);
         }
         if self.misses_left == 0 && !self.expects_other {
             return;
@@ -115,9 +116,10 @@ impl Alternation {
         let has_missed = tokio::time::timeout(longest, Box::pin(other_commit))
             .await
             .is_err();
-        self.misses_left = match has_missed {
-            true => self.misses_left.saturating_sub(1),
-            false => (self.misses_left + 1).clamp(MISSES_MIN, MISSES_MAX),
+        self.misses_left = if has_missed {
+            self.misses_left.saturating_sub(1)
+        } else {
+            (self.misses_left + 1).clamp(MISSES_MIN, MISSES_MAX)
         };
         self.was_expectation_wrong =
             has_missed && (self.expects_other || self.was_expectation_wrong);

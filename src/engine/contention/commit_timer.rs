@@ -57,12 +57,14 @@ impl<'a> CommitTimer<'a> {
     pub(super) fn time_left(&mut self, contention: &Contention, epoch: u64) -> Duration {
         let now = monotonic();
         if epoch != self.epoch {
-            (self.epoch, self.quiet_since) = (epoch, now);
+            self.epoch = epoch;
+            self.quiet_since = now;
         } else if now.saturating_duration_since(self.quiet_since)
             > self.commit_time() * COMMITS_PER_EPOCH_MAX
         {
             // Nobody commits the inbox, so there are fewer writers than it seemed.
-            (self.writers, self.quiet_since) = (self.writers / 16, now);
+            self.writers /= 16;
+            self.quiet_since = now;
             self.at = self.at.min(now + self.draw(contention).1);
         }
         self.at.saturating_duration_since(now)

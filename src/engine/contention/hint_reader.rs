@@ -39,7 +39,8 @@ async fn read(shared: &Shared, key: &str, last: Option<ETag>) -> Option<(ETag, O
     let hint = std::str::from_utf8(&object.bytes)
         .ok()
         .and_then(Hint::parse);
-    Some((object.etag, hint.filter(|_| is_new)))
+    let new_hint = if is_new { hint } else { None };
+    Some((object.etag, new_hint))
 }
 
 /// A read under way.
@@ -87,9 +88,8 @@ impl HintReader {
             .await
             .ok()??;
         self.seen = Some(seen);
-        hint.filter(|_| {
-            self.read_at
-                .is_some_and(|at| monotonic().saturating_duration_since(at) < BUSY)
-        })
+        let hint = hint?;
+        let age = monotonic().saturating_duration_since(self.read_at?);
+        (age < BUSY).then_some(hint)
     }
 }

@@ -165,11 +165,11 @@ mod tests {
     #[test]
     fn groups_use_the_inbox_while_several_processes_do() {
         let contention = Contention::default();
-        let of = |inbox: &Inbox, conflicts| contention.inbox_use(inbox, conflicts, 2, NOW);
-        assert_eq!(of(&Inbox::default(), 1), InboxUse::None);
-        assert_eq!(of(&Inbox::default(), 2), InboxUse::Submit);
-        assert_eq!(of(&inbox(1, false), 0), InboxUse::None);
-        assert_eq!(of(&inbox(2, false), 0), InboxUse::Submit);
+        let inbox_use = |inbox: &Inbox, conflicts| contention.inbox_use(inbox, conflicts, 2, NOW);
+        assert_eq!(inbox_use(&Inbox::default(), 1), InboxUse::None);
+        assert_eq!(inbox_use(&Inbox::default(), 2), InboxUse::Submit);
+        assert_eq!(inbox_use(&inbox(1, false), 0), InboxUse::None);
+        assert_eq!(inbox_use(&inbox(2, false), 0), InboxUse::Submit);
         assert_eq!(
             contention.inbox_use(&inbox(9, true), 0, 2, NOW + RECENT_MS),
             InboxUse::None,
@@ -183,11 +183,11 @@ mod tests {
         let other = Contention::default();
         let after = inbox(1, true);
         leader.committed(&Inbox::default(), &after);
-        let of =
+        let inbox_use =
             |contention: &Contention, conflicts| contention.inbox_use(&after, conflicts, 2, NOW);
-        assert_eq!(of(&leader, 1), InboxUse::Combine);
-        assert_eq!(of(&leader, 2), InboxUse::Submit, "others are faster");
-        assert_eq!(of(&other, 0), InboxUse::Submit);
+        assert_eq!(inbox_use(&leader, 1), InboxUse::Combine);
+        assert_eq!(inbox_use(&leader, 2), InboxUse::Submit, "others are faster");
+        assert_eq!(inbox_use(&other, 0), InboxUse::Submit);
     }
 
     #[test]

@@ -68,10 +68,11 @@ impl<'a> Submission<'a> {
         });
         let timer = CommitTimer::start(versions, contention, pending.epoch, deadline);
         // Unless several processes use the inbox, a busy writer does not look into it. Such a writer soon reaches this version.
-        let hint_at = versions
-            .known()
-            .filter(|_| timer.writers <= 1)
-            .map(|known| known.doc.header.version + 2);
+        let hint_at = if timer.writers <= 1 {
+            versions.known().map(|known| known.doc.header.version + 2)
+        } else {
+            None
+        };
         let poll_interval = versions.latency().estimate();
         Self {
             versions,

@@ -66,7 +66,8 @@ impl Demand {
                 appends_min
             };
             self.is_high = appends >= appends_min && self.streams.len() >= streams_min;
-            (self.since_ms, self.appends) = (now_ms, 0);
+            self.since_ms = now_ms;
+            self.appends = 0;
             self.streams.clear();
         }
         self.appends += 1;

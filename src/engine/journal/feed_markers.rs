@@ -28,7 +28,7 @@ impl MarkedFeeds {
             stream
                 .header
                 .membership()
-                .filter(|of| !self.ids.lock().contains(&of.feed.id))
+                .filter(|member| !self.ids.lock().contains(&member.feed.id))
         };
         if unmarked().is_some() {
             let _one_at_a_time = self.writing.lock().await;

@@ -79,7 +79,9 @@ impl Known {
     pub(super) fn add_index(&mut self, index: &Index) {
         // An end below the index is ignored: it was written late, in the place of an entry that the sweeper had removed.
         if index.next > self.indexable() || self.next == 0 {
-            (self.next, self.ended, self.written_ms) = (index.next, None, index.written_ms);
+            self.next = index.next;
+            self.ended = None;
+            self.written_ms = index.written_ms;
             self.newest.clone_from(&index.newest);
         }
         self.has_index = true;

@@ -152,7 +152,10 @@ impl Log {
     /// Address at which the owner can be reached, if the journal is in use.
     pub(crate) fn address(&self) -> Option<String> {
         let known = self.known();
-        known.address.clone().filter(|_| known.ended.is_none())
+        if known.ended.is_some() {
+            return None;
+        }
+        known.address.clone()
     }
 
     /// Entry with the newest records of each stream.
@@ -249,7 +252,9 @@ impl Log {
         while !self.has_ended() {
             if !has_loaded_index && found >= before_index {
                 self.load_index().await?;
-                (has_loaded_index, found, at_once) = (true, 0, READS_AT_ONCE_MAX / 8);
+                has_loaded_index = true;
+                found = 0;
+                at_once = READS_AT_ONCE_MAX / 8;
             }
             let next = self.next();
             let entries = join_all((next..next + at_once).map(|number| self.entry(number))).await;
@@ -459,9 +464,10 @@ impl Log {
             let is_checked = self
                 .known()
                 .is_checked_since(self.now_ms().saturating_sub(RELEASE_CHECK_MS));
-            match is_checked {
-                true => self.catch_up().await?,
-                false => self.catch_up_checked().await?,
+            if is_checked {
+                self.catch_up().await?;
+            } else {
+                self.catch_up_checked().await?;
             }
             self.check_reaches(from).await?;
         }
@@ -487,9 +493,10 @@ impl Log {
     /// The next number, and a release of all streams for which tasks wait. If nobody uses the journal, it ends.
     fn next_release(&self) -> (u64, Content) {
         let known = self.known();
-        let content = match known.is_quiet(self.now_ms()) || known.role == Role::FormerOwner {
-            true => Content::End,
-            false => Content::Release(known.wanted.clone()),
+        let content = if known.is_quiet(self.now_ms()) || known.role == Role::FormerOwner {
+            Content::End
+        } else {
+            Content::Release(known.wanted.clone())
         };
         (known.next, content)
     }

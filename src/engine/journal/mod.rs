@@ -232,9 +232,10 @@ impl Journals {
         } else {
             streams_min
         };
-        let pays = match interval.is_zero() && self.writers.len() < writers_min {
-            true => demand.is_high(now_ms),
-            false => demand.count(hash, now_ms, appends_min, streams_min),
+        let pays = if interval.is_zero() && self.writers.len() < writers_min {
+            demand.is_high(now_ms)
+        } else {
+            demand.count(hash, now_ms, appends_min, streams_min)
         };
         // Two journals in a folder would wait for the same disk.
         let has_two = demand.is_crowded(now_ms) && !interval.is_zero();
@@ -287,7 +288,8 @@ impl Journals {
                 let opened = journals.open(lane).await;
                 let mut lanes = journals.lanes(lane.place);
                 let slot = lanes.slot(lane);
-                (slot.opening, slot.opened) = (None, Some(monotonic()));
+                slot.opening = None;
+                slot.opened = Some(monotonic());
                 match opened {
                     Ok(writer) => {
                         slot.writer = Some(Arc::new(writer));

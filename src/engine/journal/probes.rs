@@ -80,7 +80,11 @@ impl Probes {
         let latency = self.log.latency();
         let others =
             PROBES_MAX - u8::try_from(self.under_way.available_permits()).unwrap_or(PROBES_MAX);
-        let last = self.state.lock().sent.filter(|_| others > 0);
+        let last = if others > 0 {
+            self.state.lock().sent
+        } else {
+            None
+        };
         let earliest =
             last.map(|sent| sent + latency.estimate() * u32::from(others) / PAUSES_PER_PUT);
         if let Some(pause) = earliest.and_then(|at| at.checked_duration_since(monotonic())) {
@@ -89,7 +93,8 @@ impl Probes {
         let permit = self.under_way.acquire().await;
         {
             let mut state = self.state.lock();
-            (state.is_planned, state.sent) = (false, Some(monotonic()));
+            state.is_planned = false;
+            state.sent = Some(monotonic());
         }
         let sent = Ticket::take();
         // After a failure, the reads load the journal themselves, and report the reason.
@@ -110,9 +115,12 @@ impl Probes {
         let mut second = is_being_written.then(|| self.tasks.spawn(request));
         for _ in 0..READS_MAX {
             let number = self.log.next();
-            let found = match second.take_if(|_| number == first + 1) {
-                Some(request) => request.await.ok()?.ok()?,
-                None => self.log.request(number).await,
+            let found = if number == first + 1
+                && let Some(request) = second.take()
+            {
+                request.await.ok()?.ok()?
+            } else {
+                self.log.request(number).await
             };
             if self.log.take_answer(found.ok()?.as_ref(), sent) {
                 break;

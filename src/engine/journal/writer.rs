@@ -391,7 +391,8 @@ impl JournalWriter {
             .iter()
             .any(|(entries, time)| number + 1 >= state.indexed + entries && age >= *time);
         if is_due && state.indexing.as_ref().is_none_or(JoinHandle::is_finished) {
-            (state.indexed, state.indexed_at) = (number + 1, Some(monotonic()));
+            state.indexed = number + 1;
+            state.indexed_at = Some(monotonic());
             let log = self.log.clone();
             let deadline = Deadline::after(INDEX_TIMEOUT);
             state.indexing = Some(self.tasks.spawn(async move {

@@ -112,10 +112,10 @@ pub(crate) async fn put_page(shared: &Shared, hash: &StreamHash, page: Page) -> 
         .store
         .put(&key::page(hash, page.incarnation, id), page.encode())
         .await?;
-    let r = Ref::over(id, page.level, &page.refs);
-    let r = r.ok_or_else(|| Error::invariant("index page", "it has no refs"))?;
+    let page_ref = Ref::over(id, page.level, &page.refs);
+    let page_ref = page_ref.ok_or_else(|| Error::invariant("index page", "it has no refs"))?;
     shared.objects.keep_page(id, Arc::new(page));
-    Ok(r)
+    Ok(page_ref)
 }
 
 /// Loads an index page, from memory or from the store.

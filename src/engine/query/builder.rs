@@ -395,9 +395,9 @@ impl<'a> Builder<'a> {
             };
             for run in &loaded.runs {
                 run.for_each(manifest, &rest, |position, record| {
-                    Terms::parse(record.headers(), manifest.source())
-                        .iter()
-                        .for_each(|terms| collected.entries.add_event(position, terms));
+                    if let Some(terms) = Terms::parse(record.headers(), manifest.source()) {
+                        collected.entries.add_event(position, &terms);
+                    }
                 })?;
                 rest.start = run.positions.end;
             }

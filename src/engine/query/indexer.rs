@@ -78,11 +78,13 @@ impl Indexer {
                 });
                 return;
             }
-            Entry::Vacant(idle) => drop(idle.insert(Backlog {
-                built_to,
-                version,
-                age,
-            })),
+            Entry::Vacant(idle) => {
+                idle.insert(Backlog {
+                    built_to,
+                    version,
+                    age,
+                });
+            }
         }
         shared.tasks.spawn(build_newest(shared.clone(), index));
     }

@@ -112,7 +112,7 @@ impl Hashes {
                 all,
                 any: types
                     .iter()
-                    .map(|of| Term::Type.hash(of.as_bytes()))
+                    .map(|event_type| Term::Type.hash(event_type.as_bytes()))
                     .collect(),
             }
         };
@@ -349,10 +349,9 @@ impl Search<'_> {
                 }
             }
         }
-        known
-            .into_iter()
-            .rev()
-            .for_each(|part| parts.push_front(part));
+        for part in known.into_iter().rev() {
+            parts.push_front(part);
+        }
         failure.map_or(Ok(()), Err)
     }
 
@@ -400,7 +399,7 @@ impl Search<'_> {
         .await?;
         for run in &loaded.runs {
             if !found.is_full {
-                self.check_run(run, (&wanted, &within), found, limit)?;
+                self.check_run(run, &wanted, &within, found, limit)?;
             }
         }
         Ok(())
@@ -410,7 +409,8 @@ impl Search<'_> {
     fn check_run(
         &self,
         run: &Run,
-        (wanted, within): (&[Range<u64>], &Range<u64>),
+        wanted: &[Range<u64>],
+        within: &Range<u64>,
         found: &mut Found,
         limit: Limit,
     ) -> Result<()> {
@@ -506,22 +506,19 @@ async fn candidates_in(
     span: Span,
     items: &[Hashes],
 ) -> std::result::Result<RoaringBitmap, NotLoaded> {
-    // The positions of a term, and those that are always candidates.
-    let positions = async |hash: u64| {
-        let Positions { of_term, always } = segments.look_up(span, hash).await?;
-        Ok::<_, NotLoaded>((of_term, always))
-    };
+    let positions = async |hash: u64| segments.look_up(span, hash).await;
     let of_item = async |Hashes { all, any }: &Hashes| {
         let mut common = None::<RoaringBitmap>;
         let mut always = RoaringBitmap::new();
         for hash in all {
-            let found;
-            (found, always) = positions(*hash).await?;
-            let found = if let Some(common) = common {
-                common & found
-            } else {
-                found
-            };
+            let Positions {
+                of_term: mut found,
+                always: always_in_segment,
+            } = positions(*hash).await?;
+            always = always_in_segment;
+            if let Some(common) = common {
+                found = common & found;
+            }
             if found.is_empty() {
                 return Ok(always);
             }
@@ -530,16 +527,16 @@ async fn candidates_in(
         let mut united = RoaringBitmap::new();
         let lookups = any.iter().copied().map(positions).collect::<Vec<_>>();
         let mut lookups = stream::iter(lookups).buffer_unordered(TERMS_AT_ONCE);
-        while let Some((found, of_segment)) = lookups.try_next().await? {
-            (united, always) = (united | found, of_segment);
+        while let Some(found) = lookups.try_next().await? {
+            united |= found.of_term;
+            always = found.always;
         }
-        Ok::<_, NotLoaded>(
-            match common {
-                Some(common) if any.is_empty() => common,
-                Some(common) => common & united,
-                None => united,
-            } | always,
-        )
+        let matching = match common {
+            Some(common) if any.is_empty() => common,
+            Some(common) => common & united,
+            None => united,
+        };
+        Ok::<_, NotLoaded>(matching | always)
     };
     if let [item] = items {
         return of_item(item).await;

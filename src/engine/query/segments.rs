@@ -260,14 +260,13 @@ impl<'a> Segments<'a> {
 
     /// Loads a segment for a merge. It asks the store even if the segment was absent a moment ago.
     pub(super) async fn load_again(&self, id: SegmentId) -> Result<Option<StoredSegment>> {
-        let loaded = match self.is_shard(id) {
-            true => self.fetch(id).await.map(|(segment, _)| segment),
-            false => {
-                self.shared
-                    .objects
-                    .load_segment(self.object_id(id), self.fetch(id))
-                    .await
-            }
+        let loaded = if self.is_shard(id) {
+            self.fetch(id).await.map(|(segment, _)| segment)
+        } else {
+            self.shared
+                .objects
+                .load_segment(self.object_id(id), self.fetch(id))
+                .await
         };
         match loaded {
             Ok(segment) => Ok(Some(segment)),
@@ -373,7 +372,7 @@ impl<'a> Segments<'a> {
     pub(crate) async fn list_all(&self) -> Result<(SegmentSet, Vec<Listed>)> {
         let mut set = SegmentSet::new(self.index);
         let mut listed = Vec::new();
-        self.list_into(&mut set, (self.keys().prefix, None), |page| {
+        self.list_into(&mut set, self.keys().prefix, None, |page| {
             listed.extend(page);
         })
         .await?;
@@ -393,7 +392,7 @@ impl<'a> Segments<'a> {
                 .start,
         );
         for span in [large, small] {
-            self.list_into(&mut set, (keys.folder(span), Some(keys.before(span))), drop)
+            self.list_into(&mut set, keys.folder(span), Some(keys.before(span)), drop)
                 .await?;
         }
         Ok(set)
@@ -402,7 +401,8 @@ impl<'a> Segments<'a> {
     async fn list_into(
         &self,
         set: &mut SegmentSet,
-        (prefix, start_after): (String, Option<String>),
+        prefix: String,
+        start_after: Option<String>,
         mut each: impl FnMut(Vec<Listed>),
     ) -> Result<()> {
         let keys = self.keys();

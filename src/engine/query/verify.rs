@@ -76,15 +76,17 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
             };
             let mut sum = Sum::default();
             let mut add = |hash, offset: u32| {
-                Some(id.span.start + u64::from(offset))
-                    .filter(|at| *at >= first_held)
-                    .into_iter()
-                    .for_each(|at| sum.add(hash, at));
+                let position = id.span.start + u64::from(offset);
+                if position >= first_held {
+                    sum.add(hash, position);
+                }
             };
-            segment.always().iter().for_each(|offset| add(None, offset));
-            parts
-                .iter()
-                .for_each(|part| part.for_each(|hash, offset| add(Some(hash), offset)));
+            for offset in segment.always() {
+                add(None, offset);
+            }
+            for part in &parts {
+                part.for_each(|hash, offset| add(Some(hash), offset));
+            }
             Ok((sum != expected).then_some(SegmentFault::Wrong { key }))
         }
     };
@@ -143,22 +145,22 @@ async fn add_records(
                     return;
                 };
                 let mut add = |id, hash| {
-                    sums.get_mut(&id)
-                        .into_iter()
-                        .for_each(|sum| sum.add(hash, position));
+                    if let Some(sum) = sums.get_mut(&id) {
+                        sum.add(hash, position);
+                    }
                 };
                 let Some(mut hashes) = hashes(&terms).map(Vec::from_iter) else {
-                    return spans
-                        .iter()
-                        .flat_map(|span| index.segments(*span))
-                        .for_each(|id| add(id, None));
+                    for id in spans.iter().flat_map(|span| index.segments(*span)) {
+                        add(id, None);
+                    }
+                    return;
                 };
                 hashes.sort_unstable();
                 hashes.dedup();
                 for span in &spans {
-                    hashes
-                        .iter()
-                        .for_each(|hash| add(index.segment_of(*span, *hash), Some(*hash)));
+                    for hash in &hashes {
+                        add(index.segment_of(*span, *hash), Some(*hash));
+                    }
                 }
             })?;
             rest.start = run.positions.end;

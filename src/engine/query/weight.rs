@@ -14,22 +14,22 @@ use crate::storage::format::manifest::Manifest;
 pub(super) async fn weigh(shared: &Shared, manifest: &Manifest, range: &Range<u64>) -> u64 {
     let mut bytes = weigh_inline(manifest, range);
     let mut refs: Vec<_> = refs_within(manifest.levels.iter().flatten(), range).collect();
-    while let Some(r) = refs.pop() {
-        let count = overlap(&(r.base_seq..r.end_seq()), range);
+    while let Some(index_ref) = refs.pop() {
+        let count = overlap(&(index_ref.base_seq..index_ref.end_seq()), range);
         // If the page cannot be loaded, the read of its records reports that.
-        if count < r.count
-            && matches!(r.target, Target::Page { .. })
+        if count < index_ref.count
+            && matches!(index_ref.target, Target::Page { .. })
             && let Ok(page) = Box::pin(load_page(
                 shared,
                 &manifest.hash,
                 manifest.header.incarnation,
-                &r,
+                &index_ref,
             ))
             .await
         {
             refs.extend(refs_within(page.refs.iter(), range));
         } else {
-            bytes += r.metered_bytes.saturating_mul(count) / r.count;
+            bytes += index_ref.metered_bytes.saturating_mul(count) / index_ref.count;
         }
     }
     bytes
@@ -38,7 +38,7 @@ pub(super) async fn weigh(shared: &Shared, manifest: &Manifest, range: &Range<u6
 /// A bound that [`weigh`] does not exceed, and that needs no request.
 pub(super) fn weight_max(manifest: &Manifest, range: &Range<u64>) -> u64 {
     let in_chunks: u64 = refs_within(manifest.levels.iter().flatten(), range)
-        .map(|r| r.metered_bytes)
+        .map(|index_ref| index_ref.metered_bytes)
         .sum();
     in_chunks + weigh_inline(manifest, range)
 }
@@ -62,7 +62,7 @@ fn refs_within<'a>(
     refs: impl Iterator<Item = &'a Ref>,
     range: &Range<u64>,
 ) -> impl Iterator<Item = Ref> {
-    refs.filter(move |r| overlap(&(r.base_seq..r.end_seq()), range) > 0)
+    refs.filter(move |index_ref| overlap(&(index_ref.base_seq..index_ref.end_seq()), range) > 0)
         .copied()
 }
 

@@ -56,10 +56,10 @@ impl Bounds {
         Self { amount, ..self }
     }
 
-    pub(super) fn skips(&self, r: &Ref) -> bool {
-        r.end_seq() <= self.seq_num
-            || r.last_arrival_ms < self.arrival_ms
-            || r.last_timestamp < self.timestamp
+    pub(super) fn skips(&self, index_ref: &Ref) -> bool {
+        index_ref.end_seq() <= self.seq_num
+            || index_ref.last_arrival_ms < self.arrival_ms
+            || index_ref.last_timestamp < self.timestamp
     }
 
     /// An error about the object that holds `records`. It names the records if the object is damaged, or missing although

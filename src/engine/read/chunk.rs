@@ -68,23 +68,23 @@ pub(crate) struct ChunkReader<'a> {
 
 impl<'a> ChunkReader<'a> {
     /// A reader of the chunk that a ref names, or `None` if it names a page.
-    pub(crate) fn of(shared: &'a Shared, manifest: &Manifest, r: &Ref) -> Option<Self> {
+    pub(crate) fn of(shared: &'a Shared, manifest: &Manifest, chunk_ref: &Ref) -> Option<Self> {
         let Target::Chunk {
             first,
             footer_at,
             footer_crc,
             bytes,
             ..
-        } = r.target
+        } = chunk_ref.target
         else {
             return None;
         };
-        let writer = r.target.written_by(manifest.header.incarnation);
-        let key = r.key(&manifest.hash, manifest.header.incarnation);
+        let writer = chunk_ref.target.written_by(manifest.header.incarnation);
+        let key = chunk_ref.key(&manifest.hash, manifest.header.incarnation);
         Some(Self {
             shared,
             key,
-            id: r.id,
+            id: chunk_ref.id,
             first,
             footer_at,
             footer_crc,
@@ -137,7 +137,7 @@ impl<'a> ChunkReader<'a> {
             ))
         })?;
         let footer = Footer::decode(&object.slice(at..), self.writer, self.footer_crc);
-        let footer = Arc::new(footer.map_err(|e| self.damaged(e))?);
+        let footer = Arc::new(footer.map_err(|error| self.damaged(error))?);
         if is_small {
             for (index, block) in footer.blocks.iter().enumerate() {
                 // A damaged block is an error only for those who need it.
@@ -213,6 +213,6 @@ impl<'a> ChunkReader<'a> {
         let (Some(start), Some(end)) = (start, end) else {
             return Err(self.damaged(Damaged::new("chunk", "a block lies beyond its end")));
         };
-        open_block(&object.slice(start..end)).map_err(|e| self.damaged(e))
+        open_block(&object.slice(start..end)).map_err(|error| self.damaged(error))
     }
 }

@@ -49,11 +49,11 @@ pub(crate) async fn read_held(
     let mut next = from;
     let mut planned = Amount::default();
     let mut refs = records.locate(manifest, &bounds, 1).await?;
-    refs.truncate(refs.partition_point(|r| r.last_arrival_ms <= until_ms) + 1);
+    refs.truncate(refs.partition_point(|chunk_ref| chunk_ref.last_arrival_ms <= until_ms) + 1);
     let mut fetches = Vec::new();
-    for r in &refs {
-        fetches.push(records.fetch(manifest, *r, bounds.loading(amount.less(planned))));
-        planned = planned + Amount::of_ref(r, from);
+    for chunk_ref in &refs {
+        fetches.push(records.fetch(manifest, *chunk_ref, bounds.loading(amount.less(planned))));
+        planned = planned + Amount::of_ref(chunk_ref, from);
         if planned.reaches(amount) {
             break;
         }
@@ -62,9 +62,9 @@ pub(crate) async fn read_held(
         .buffered(FETCHES_AT_ONCE)
         .collect()
         .await;
-    for (fetched, r) in fetched.into_iter().zip(refs) {
+    for (fetched, chunk_ref) in fetched.into_iter().zip(refs) {
         let fetched = match fetched {
-            Ok(fetched) if r.base_seq <= next => fetched,
+            Ok(fetched) if chunk_ref.base_seq <= next => fetched,
             Err(error) if held.is_empty() => return Err(error),
             _ => break,
         };
@@ -72,20 +72,19 @@ pub(crate) async fn read_held(
         held.extend(fetched.records.into_iter().map(|record| {
             let at_ms = fetched
                 .footer
-                .arrival_ms(fetched.first + (record.seq_num - r.base_seq));
+                .arrival_ms(fetched.first + (record.seq_num - chunk_ref.base_seq));
             Arrived {
-                at_ms: at_ms.max(r.first_arrival_ms),
+                at_ms: at_ms.max(chunk_ref.first_arrival_ms),
                 record,
             }
         }));
     }
     let mut first = manifest.tail_base();
-    for commit in manifest
-        .tail
-        .0
-        .iter()
-        .filter(|_| next >= manifest.tail_base())
-    {
+    if next < first {
+        // The chunks were not read to their end, so the inline tail does not follow yet.
+        return Ok(held);
+    }
+    for commit in &manifest.tail.0 {
         if first + commit.count > next {
             let run = decode_run(&commit.run, commit.count).map_err(|why| {
                 Error::from(storage::Error::damaged(key::manifest(&manifest.hash), why))

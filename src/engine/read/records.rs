@@ -72,27 +72,27 @@ impl<'v> Records<'v> {
             ReadStart::Timestamp(timestamp) => timestamp > tail.timestamp,
             ReadStart::TailOffset(_) => false,
         };
-        let start = match (is_beyond, request.beyond_tail, request.start) {
-            (true, BeyondTail::Refuse, _) => return Err(Error::BeyondTail(tail)),
-            (true, BeyondTail::Clamp, _) => tail.seq_num,
-            (false, _, ReadStart::SeqNum(seq_num)) => seq_num,
-            (false, _, ReadStart::TailOffset(offset)) => tail.seq_num.saturating_sub(offset),
-            (false, _, ReadStart::Timestamp(timestamp)) => {
+        let start = match request.start {
+            _ if is_beyond => match request.beyond_tail {
+                BeyondTail::Refuse => return Err(Error::BeyondTail(tail)),
+                BeyondTail::Clamp => tail.seq_num,
+            },
+            ReadStart::SeqNum(seq_num) => seq_num,
+            ReadStart::TailOffset(offset) => tail.seq_num.saturating_sub(offset),
+            ReadStart::Timestamp(timestamp) => {
                 let one = ReadLimits {
                     count: Some(1),
                     ..ReadLimits::default()
                 };
-                let found = self
-                    .read_from(
-                        version,
-                        Bounds {
-                            timestamp,
-                            ..Bounds::default()
-                        },
-                        one,
-                    )
-                    .await?;
-                found.records.first().map_or(tail.seq_num, |r| r.seq_num)
+                let bounds = Bounds {
+                    timestamp,
+                    ..Bounds::default()
+                };
+                let found = self.read_from(version, bounds, one).await?;
+                found
+                    .records
+                    .first()
+                    .map_or(tail.seq_num, |record| record.seq_num)
             }
         };
         if start == tail.seq_num && !request.may_follow() {
@@ -161,7 +161,7 @@ impl<'v> Records<'v> {
             bounds.missing = retries.missing();
             match self.try_read(&version.doc, bounds, limits).await {
                 Err(Error::Missing(id)) => {
-                    version = retries.next_version(self.versions, &version, id).await?
+                    version = retries.next_version(self.versions, &version, id).await?;
                 }
                 outcome => return outcome,
             }
@@ -181,16 +181,16 @@ impl<'v> Records<'v> {
         let refs = self.locate(manifest, &bounds, 1).await?;
         let fetches: Vec<_> = refs
             .iter()
-            .map(|r| self.fetch(manifest, *r, bounds))
+            .map(|chunk_ref| self.fetch(manifest, *chunk_ref, bounds))
             .collect();
         let fetched: Vec<_> = futures::stream::iter(fetches)
             .buffered(FETCHES_AT_ONCE)
             .collect()
             .await;
         let mut filler = Filler::new(manifest, bounds, limits);
-        for (fetched, r) in fetched.into_iter().zip(&refs) {
+        for (fetched, chunk_ref) in fetched.into_iter().zip(&refs) {
             let takes_more = match fetched {
-                Ok(fetched) => filler.fill(fetched, r),
+                Ok(fetched) => filler.fill(fetched, chunk_ref),
                 Err(error) if filler.batch.records.is_empty() => return Err(error),
                 // The next read begins with the error.
                 Err(_) => false,
@@ -201,7 +201,7 @@ impl<'v> Records<'v> {
         }
         if refs
             .last()
-            .is_none_or(|r| r.end_seq() == manifest.tail_base())
+            .is_none_or(|chunk_ref| chunk_ref.end_seq() == manifest.tail_base())
         {
             filler.fill_inline(&manifest.hash)?;
         }
@@ -221,7 +221,7 @@ impl<'v> Records<'v> {
         };
         if current
             .iter()
-            .all(|r| self.shared.objects.footer(r.id).is_some())
+            .all(|chunk_ref| self.shared.objects.footer(chunk_ref.id).is_some())
         {
             return;
         }
@@ -231,7 +231,7 @@ impl<'v> Records<'v> {
         let ahead: Vec<_> = refs
             .iter()
             .skip(current.len())
-            .filter_map(|r| ChunkReader::of(self.shared, manifest, r))
+            .filter_map(|chunk_ref| ChunkReader::of(self.shared, manifest, chunk_ref))
             .collect();
         let fetches: Vec<_> = ahead.iter().map(|chunk| chunk.footer()).collect();
         futures::stream::iter(fetches)
@@ -264,7 +264,7 @@ impl<'v> Records<'v> {
             .rev()
             .flatten()
             .next()
-            .map(|r| r.first_arrival_ms);
+            .map(|oldest| oldest.first_arrival_ms);
         let first_ms = in_chunk.or_else(|| manifest.tail.0.first().map(|commit| commit.arrival_ms));
         if first_ms.is_none_or(|first_ms| first_ms >= self.oldest_arrival_ms(manifest)) {
             return Ok(trimmed_to);
@@ -354,18 +354,24 @@ impl<'v> Records<'v> {
         found: &'a mut Found,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let from = refs.partition_point(|r| bounds.skips(r));
-            for r in refs.iter().skip(from) {
+            let from = refs.partition_point(|index_ref| bounds.skips(index_ref));
+            for index_ref in refs.iter().skip(from) {
                 if found.counted.reaches(found.wanted) {
                     break;
                 }
-                match r.target {
-                    Target::Chunk { .. } => found.push(*r),
+                match index_ref.target {
+                    Target::Chunk { .. } => found.push(*index_ref),
                     Target::Page { .. } => {
-                        let page =
-                            load_page(self.shared, &manifest.hash, manifest.header.incarnation, r)
-                                .await;
-                        let page = page.map_err(|e| bounds.error(r.base_seq..r.end_seq(), e))?;
+                        let page = load_page(
+                            self.shared,
+                            &manifest.hash,
+                            manifest.header.incarnation,
+                            index_ref,
+                        )
+                        .await;
+                        let page = page.map_err(|error| {
+                            bounds.error(index_ref.base_seq..index_ref.end_seq(), error)
+                        })?;
                         self.collect(manifest, &page.refs, bounds, found).await?;
                     }
                 }
@@ -378,24 +384,24 @@ impl<'v> Records<'v> {
     pub(super) async fn fetch(
         &self,
         manifest: &Manifest,
-        r: Ref,
+        chunk_ref: Ref,
         bounds: Bounds,
     ) -> Result<Fetched> {
-        let Some(chunk) = ChunkReader::of(self.shared, manifest, &r) else {
+        let Some(chunk) = ChunkReader::of(self.shared, manifest, &chunk_ref) else {
             return Err(Error::invariant("index", "level 0 names a page"));
         };
         let first = chunk.first;
         let footer = chunk
             .footer()
             .await
-            .map_err(|e| bounds.error(r.base_seq..r.end_seq(), e))?;
-        let end = first + r.count;
-        let mut from = first + bounds.seq_num.saturating_sub(r.base_seq);
-        if r.first_arrival_ms < bounds.arrival_ms {
+            .map_err(|error| bounds.error(chunk_ref.base_seq..chunk_ref.end_seq(), error))?;
+        let end = first + chunk_ref.count;
+        let mut from = first + bounds.seq_num.saturating_sub(chunk_ref.base_seq);
+        if chunk_ref.first_arrival_ms < bounds.arrival_ms {
             from = from.max(footer.first_arrived_at(bounds.arrival_ms).min(end));
         }
         // Stored timestamps below the floor of the ref are read as the floor.
-        let timestamp = if bounds.timestamp > r.timestamp_floor {
+        let timestamp = if bounds.timestamp > chunk_ref.timestamp_floor {
             bounds.timestamp
         } else {
             0
@@ -405,12 +411,13 @@ impl<'v> Records<'v> {
             .max(from);
         let blocks = wanted_blocks(&footer, from..end.min(last + 1), timestamp, bounds.amount);
         let runs = chunk.blocks(&blocks).await;
-        let seq_num_of = |index: u64| r.base_seq + (index.clamp(first, end) - first);
+        let seq_num_of = |index: u64| chunk_ref.base_seq + (index.clamp(first, end) - first);
         let mut records = Vec::new();
         let mut read_to = end;
         for ((_, block), run) in blocks.iter().zip(runs) {
             let decoded = run.and_then(|run| {
-                decode_block(&run, block).map_err(|e| storage::Error::damaged(&chunk.key, e).into())
+                decode_block(&run, block)
+                    .map_err(|error| storage::Error::damaged(&chunk.key, error).into())
             });
             let decoded = match decoded {
                 Ok(decoded) => decoded,
@@ -428,7 +435,7 @@ impl<'v> Records<'v> {
             read_to = block.first + block.count;
             for (place, record) in (block.first..).zip(decoded) {
                 if (from..end).contains(&place) {
-                    let timestamp = record.timestamp.max(r.timestamp_floor);
+                    let timestamp = record.timestamp.max(chunk_ref.timestamp_floor);
                     records.push(sequenced(seq_num_of(place), timestamp, record));
                 }
             }
@@ -461,11 +468,11 @@ struct Found {
 }
 
 impl Found {
-    fn push(&mut self, r: Ref) {
+    fn push(&mut self, chunk_ref: Ref) {
         if !self.refs.is_empty() {
-            self.counted = self.counted + Amount::of_ref(&r, 0);
+            self.counted = self.counted + Amount::of_ref(&chunk_ref, 0);
         }
-        self.refs.push(r);
+        self.refs.push(chunk_ref);
     }
 }
 
@@ -504,14 +511,14 @@ impl<'a> Filler<'a> {
     }
 
     /// Adds the records of a ref. Returns whether more may follow.
-    fn fill(&mut self, fetched: Fetched, r: &Ref) -> bool {
+    fn fill(&mut self, fetched: Fetched, chunk_ref: &Ref) -> bool {
         for record in fetched.records {
             if !self.push(record) {
                 return false;
             }
         }
         self.batch.next_seq_num = self.batch.next_seq_num.max(fetched.end_seq);
-        fetched.end_seq == r.end_seq()
+        fetched.end_seq == chunk_ref.end_seq()
     }
 
     /// Adds records of the inline tail.
@@ -525,7 +532,7 @@ impl<'a> Filler<'a> {
                 || commit.last_timestamp < self.bounds.timestamp;
             if !is_skipped {
                 let records = decode_run(&commit.run, commit.count)
-                    .map_err(|e| storage::Error::damaged(key::manifest(hash), e))?;
+                    .map_err(|error| storage::Error::damaged(key::manifest(hash), error))?;
                 for (seq_num, record) in (seq_num..).zip(records) {
                     if !self.push(sequenced(seq_num, record.timestamp, record)) {
                         return Ok(());

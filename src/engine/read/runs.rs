@@ -59,16 +59,12 @@ impl Run {
                 Damaged::new("run", "a record is malformed"),
             )
         };
-        for index in 0..self.skipped
-            + self
-                .positions
-                .end
-                .min(range.end)
-                .saturating_sub(self.positions.start)
-        {
+        let end = self.positions.end.min(range.end);
+        let count = self.skipped + end.saturating_sub(self.positions.start);
+        for index in 0..count {
             let mut record = RawRecord::take(&mut rest, timestamp).ok_or_else(damaged)?;
-            (timestamp, record.timestamp) =
-                (record.timestamp, record.timestamp.max(self.timestamp_floor));
+            timestamp = record.timestamp;
+            record.timestamp = timestamp.max(self.timestamp_floor);
             let position = index
                 .checked_sub(self.skipped)
                 .map(|offset| self.positions.start + offset);
@@ -102,7 +98,7 @@ pub(crate) struct RunLoader<'a> {
 /// Blocks of one chunk that one request loads, in the order of the chunk.
 struct Fetch<'a> {
     chunk: &'a ChunkReader<'a>,
-    r: &'a Ref,
+    chunk_ref: &'a Ref,
     blocks: Vec<(usize, Block)>,
 }
 
@@ -170,13 +166,13 @@ impl<'a> RunLoader<'a> {
             },
             (Err(error), _) => return Err(error),
         };
-        match loaded.runs.is_empty() {
-            true => Err(Error::invariant(
+        if loaded.runs.is_empty() {
+            return Err(Error::invariant(
                 "search",
                 "the version does not hold the wanted records",
-            )),
-            false => Ok(loaded),
+            ));
         }
+        Ok(loaded)
     }
 
     /// The records at the first wanted positions of a forward read, and the position that the load has reached.
@@ -188,7 +184,9 @@ impl<'a> RunLoader<'a> {
         let mut records = Vec::new();
         for run in &loaded.runs {
             run.for_each(self.manifest, &run.positions, |at, record| {
-                records.extend((count_within(wanted, at..at + 1) > 0).then(|| record.copy(at)));
+                if count_within(wanted, at..at + 1) > 0 {
+                    records.push(record.copy(at));
+                }
             })?;
         }
         Ok((
@@ -229,9 +227,11 @@ impl<'a> RunLoader<'a> {
     pub(crate) async fn locate(&self, wanted: &[Range<u64>]) -> Result<(Vec<Ref>, bool)> {
         let select = |refs: &mut dyn Iterator<Item = &Ref>| {
             self.ordered(
-                refs.filter(|r| count_within(wanted, r.base_seq..r.end_seq()) > 0)
-                    .copied()
-                    .collect(),
+                refs.filter(|index_ref| {
+                    count_within(wanted, index_ref.base_seq..index_ref.end_seq()) > 0
+                })
+                .copied()
+                .collect(),
             )
         };
         let mut refs = select(&mut self.manifest.levels.iter().rev().flatten());
@@ -241,41 +241,40 @@ impl<'a> RunLoader<'a> {
             refs.truncate(FETCHES_AT_ONCE);
             if refs
                 .iter()
-                .all(|r| matches!(r.target, Target::Chunk { .. }))
+                .all(|index_ref| matches!(index_ref.target, Target::Chunk { .. }))
             {
                 return Ok((refs, is_all));
             }
             // A page with many wanted positions has enough chunks by itself.
-            let is_dense = |r: &Ref| {
-                matches!(r.target, Target::Page { .. })
-                    && count_within(wanted, r.base_seq..r.end_seq()) > r.count / 2
+            let is_dense = |index_ref: &Ref| {
+                matches!(index_ref.target, Target::Page { .. })
+                    && count_within(wanted, index_ref.base_seq..index_ref.end_seq())
+                        > index_ref.count / 2
             };
             let needed = refs
                 .iter()
                 .position(is_dense)
                 .map_or(refs.len(), |at| at + 1);
             is_all &= needed == refs.len();
-            let open = async |r: &Ref| {
-                let Target::Page { .. } = r.target else {
-                    return Ok(vec![*r]);
+            let open = async |index_ref: &Ref| {
+                let Target::Page { .. } = index_ref.target else {
+                    return Ok(vec![*index_ref]);
                 };
                 let page = load_page(
                     self.shared,
                     &self.manifest.hash,
                     self.manifest.header.incarnation,
-                    r,
+                    index_ref,
                 )
                 .await;
-                Ok(select(
-                    &mut page
-                        .map_err(|error| self.error(r.base_seq..r.end_seq(), error))?
-                        .refs
-                        .iter(),
-                ))
+                let page = page
+                    .map_err(|error| self.error(index_ref.base_seq..index_ref.end_seq(), error))?;
+                Ok(select(&mut page.refs.iter()))
             };
             let (opened, is_whole) =
                 until_error(join_all(refs.iter().take(needed).map(open)).await)?;
-            (refs, is_all) = (opened.concat(), is_all && is_whole);
+            refs = opened.concat();
+            is_all &= is_whole;
         }
     }
 
@@ -285,24 +284,25 @@ impl<'a> RunLoader<'a> {
         let memory = self.hold_memory(&refs, wanted).await?;
         let chunks: Vec<_> = refs
             .iter()
-            .filter_map(|r| ChunkReader::of(self.shared, self.manifest, r))
+            .filter_map(|chunk_ref| ChunkReader::of(self.shared, self.manifest, chunk_ref))
             .map(|chunk| chunk.whole_up_to(WHOLE_CHUNK_BYTES_MAX))
             .collect();
         let footers = join_all(chunks.iter().map(ChunkReader::footer))
             .await
             .into_iter()
             .zip(&refs);
-        let (footers, has_all_footers) = until_error(footers.map(|(footer, r)| {
-            footer.map_err(|error| self.error(r.base_seq..r.end_seq(), error))
+        let (footers, has_all_footers) = until_error(footers.map(|(footer, chunk_ref)| {
+            footer.map_err(|error| self.error(chunk_ref.base_seq..chunk_ref.end_seq(), error))
         }))?;
 
         let mut fetches = Vec::<Fetch<'_>>::new();
         let mut bytes = 0;
         let mut has_all_blocks = true;
-        'chunks: for ((chunk, r), footer) in chunks.iter().zip(&refs).zip(&footers) {
-            let blocks = footer.blocks_of(chunk.first..chunk.first + r.count);
-            let blocks =
-                blocks.filter(|(_, block)| count_within(wanted, positions_of(chunk, r, block)) > 0);
+        'chunks: for ((chunk, chunk_ref), footer) in chunks.iter().zip(&refs).zip(&footers) {
+            let blocks = footer.blocks_of(chunk.first..chunk.first + chunk_ref.count);
+            let blocks = blocks.filter(|(_, block)| {
+                count_within(wanted, positions_of(chunk, chunk_ref, block)) > 0
+            });
             for (index, block) in self.ordered(blocks.collect()) {
                 if bytes >= LOAD_BYTES_MAX {
                     has_all_blocks = false;
@@ -310,7 +310,7 @@ impl<'a> RunLoader<'a> {
                 }
                 bytes += block.len;
                 let is_adjacent = |fetch: &&mut Fetch<'_>| {
-                    std::ptr::eq(fetch.r, r)
+                    std::ptr::eq(fetch.chunk_ref, chunk_ref)
                         && fetch
                             .blocks
                             .iter()
@@ -321,7 +321,7 @@ impl<'a> RunLoader<'a> {
                     (Some(fetch), Direction::Backwards) => fetch.blocks.insert(0, (index, *block)),
                     (None, _) => fetches.push(Fetch {
                         chunk,
-                        r,
+                        chunk_ref,
                         blocks: vec![(index, *block)],
                     }),
                 }
@@ -340,9 +340,10 @@ impl<'a> RunLoader<'a> {
 
     /// Waits for the memory that these chunks are likely to need.
     async fn hold_memory(&self, refs: &[Ref], wanted: &[Range<u64>]) -> Result<Held> {
-        let needed = |r: &Ref| {
-            r.metered_bytes.min(
-                count_within(wanted, r.base_seq..r.end_seq()).saturating_mul(WHOLE_CHUNK_BYTES_MAX),
+        let needed = |chunk_ref: &Ref| {
+            chunk_ref.metered_bytes.min(
+                count_within(wanted, chunk_ref.base_seq..chunk_ref.end_seq())
+                    .saturating_mul(WHOLE_CHUNK_BYTES_MAX),
             )
         };
         let bytes = usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX))
@@ -358,18 +359,25 @@ impl<'a> RunLoader<'a> {
         })
     }
 
-    async fn fetch(&self, Fetch { chunk, r, blocks }: &Fetch<'_>) -> Vec<Result<Run>> {
+    async fn fetch(
+        &self,
+        Fetch {
+            chunk,
+            chunk_ref,
+            blocks,
+        }: &Fetch<'_>,
+    ) -> Vec<Result<Run>> {
         let runs = blocks
             .iter()
             .zip(chunk.blocks(blocks).await)
             .map(|((_, block), bytes)| {
-                let positions = positions_of(chunk, r, block);
+                let positions = positions_of(chunk, chunk_ref, block);
                 let bytes = bytes.map_err(|error| self.error(positions.clone(), error))?;
                 Ok(Run {
                     positions,
                     bytes,
                     skipped: chunk.first.saturating_sub(block.first),
-                    timestamp_floor: r.timestamp_floor,
+                    timestamp_floor: chunk_ref.timestamp_floor,
                 })
             });
         self.ordered(runs.collect())
@@ -377,7 +385,8 @@ impl<'a> RunLoader<'a> {
 }
 
 /// Positions of the records in a block that a ref names.
-fn positions_of(chunk: &ChunkReader<'_>, r: &Ref, block: &Block) -> Range<u64> {
-    let position = |index: u64| r.base_seq + index.saturating_sub(chunk.first).min(r.count);
+fn positions_of(chunk: &ChunkReader<'_>, chunk_ref: &Ref, block: &Block) -> Range<u64> {
+    let position =
+        |index: u64| chunk_ref.base_seq + index.saturating_sub(chunk.first).min(chunk_ref.count);
     position(block.first)..position(block.first + block.count)
 }

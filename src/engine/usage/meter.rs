@@ -51,9 +51,12 @@ impl Meter {
     pub fn is_worth_writing(&self, until_secs: u64) -> bool {
         let pending = self.lock();
         pending.0.iter().any(|(container, usage)| {
-            let is_reason = |start_secs: u64, counter: Counter| match *container == INTERNAL {
-                true => counter.is_account_operation() || counter.is_basin_operation(),
-                false => !counter.is_of_store() || start_secs <= until_secs,
+            let is_reason = |start_secs: u64, counter: Counter| {
+                if *container == INTERNAL {
+                    counter.is_account_operation() || counter.is_basin_operation()
+                } else {
+                    !counter.is_of_store() || start_secs <= until_secs
+                }
             };
             let mut counted = usage.counted.iter();
             counted.any(|(start_secs, amounts)| {

@@ -51,10 +51,10 @@ impl ArrivalClock {
     pub(crate) async fn measure(&self, store: &dyn Store, deadline: Deadline) -> store::Result<()> {
         for _ in (0..MEASUREMENTS_MAX).take_while(|_| self.clock.is_in_doubt()) {
             // The response sets the clock.
-            let response = until(deadline, store.get(key::STORE))
-                .await
-                .filter(|_| !deadline.has_passed());
-            response.ok_or_else(|| store::Error::unanswered(Operation::Get, key::STORE))??;
+            match until(deadline, store.get(key::STORE)).await {
+                Some(response) if !deadline.has_passed() => response?,
+                _ => return Err(store::Error::unanswered(Operation::Get, key::STORE)),
+            };
             if self.clock.is_outdated() {
                 // This store does not report its time.
                 self.clock.accept_jump();
@@ -106,7 +106,8 @@ impl ArrivalClock {
         }
         let mut times = self.times.lock();
         if at_ms > times.acknowledged_ms {
-            (times.acknowledged_ms, times.acknowledged_in) = (at_ms, Some(*stream));
+            times.acknowledged_ms = at_ms;
+            times.acknowledged_in = Some(*stream);
         } else if at_ms == times.acknowledged_ms {
             times.acknowledged_in.take_if(|other| other != stream);
         }

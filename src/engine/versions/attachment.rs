@@ -156,9 +156,11 @@ impl StreamJournal {
         let attached = manifest
             .journal
             .filter(|at| self.shared.journals.writer_of(at.journal).is_none())?;
-        self.log(attached)
-            .address()
-            .filter(|_| !self.is_released(manifest))
+        let address = self.log(attached).address()?;
+        if self.is_released(manifest) {
+            return None;
+        }
+        Some(address)
     }
 
     /// Whether no other process has changed the stream in the last minute, as far as known.
@@ -283,9 +285,8 @@ impl StreamJournal {
             if let Some((own, addition)) = entry.take_if(|(own, _)| own.writer.lane == lane) {
                 return Destination::Journal(own, addition);
             }
-            if let Some(writer) = journals
-                .writer(lane)
-                .filter(|_| self.may_attach(base.unwrap_or(next), next.place))
+            if let Some(writer) = journals.writer(lane)
+                && self.may_attach(base.unwrap_or(next), next.place)
             {
                 // The next entry may be under way. It has nothing of this stream.
                 let from = writer.log.next();

@@ -211,15 +211,14 @@ impl<'a> CommitLock<'a> {
                         && versions.own_journal().is_some()
                         && !newest.is_in_doubt()
                 };
-                let etag = etag.filter(|_| {
-                    !matches!(destination, Destination::ManifestKeepingJournal) || is_owner()
-                });
-                let current = etag.map(|etag| {
-                    Arc::new(Versioned {
+                let keeps_journal = matches!(destination, Destination::ManifestKeepingJournal);
+                let current = match etag {
+                    Some(etag) if !keeps_journal || is_owner() => Some(Arc::new(Versioned {
                         doc: next.clone(),
                         etag,
-                    })
-                });
+                    })),
+                    _ => None,
+                };
                 Written {
                     attempt: Attempt::Committed,
                     current,

@@ -49,7 +49,10 @@ pub(crate) async fn mark_for_upload(
 /// Names an earlier due marker in the next version of a stream, if the planned visit would be too late for it. Returns whether
 /// it does.
 pub(super) async fn advance_visit(shared: &Shared, next: &mut Draft) -> Result<bool, Error> {
-    let Some(identity) = next.identity.as_ref().filter(|_| next.header.is_live()) else {
+    if !next.header.is_live() {
+        return Ok(false);
+    }
+    let Some(identity) = next.identity.as_ref() else {
         return Ok(false);
     };
     if !next.has_marker() && !next.needs_marker() {

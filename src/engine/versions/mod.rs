@@ -209,7 +209,9 @@ impl Versions {
 
     /// The version that followers need. It may be as old as `age`, so that all owned streams share one request.
     pub(crate) async fn poll(&self, age: Duration) -> Result<Option<Arc<ManifestVersion>>> {
-        if let Some(known) = self.known().filter(|_| !self.newest.is_in_doubt()) {
+        if let Some(known) = self.known()
+            && !self.newest.is_in_doubt()
+        {
             let confirmed = self.journal.confirm_own(&known.doc, age);
             if self
                 .shared

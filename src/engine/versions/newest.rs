@@ -88,7 +88,7 @@ impl Newest {
             fits = newest.is_some();
             let is_new =
                 fits && newest.as_ref().map(Arc::as_ptr) != known.as_ref().map(Arc::as_ptr);
-            if let Some(newest) = newest.filter(|_| is_new) {
+            if is_new && let Some(newest) = newest {
                 let tail_bytes = self.tail_bytes_given(known.as_deref(), &newest.doc.tail);
                 self.tail_bytes.store(tail_bytes, Ordering::Relaxed);
                 let bytes = memory_bytes(&newest, tail_bytes);
@@ -183,8 +183,11 @@ fn newest_of(
     };
     let lacks_records = later.doc.header.incarnation == earlier.header.incarnation
         && later.doc.log.next_seq_num < earlier.log.next_seq_num;
+    if !lacks_records {
+        return Some(later.clone());
+    }
     // A version without a journal has all records of its stream.
-    let Some(attached) = later.doc.journal.filter(|_| lacks_records) else {
+    let Some(attached) = later.doc.journal else {
         return Some(later.clone());
     };
     let read = earlier

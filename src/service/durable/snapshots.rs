@@ -74,10 +74,12 @@ impl Snapshots<'_> {
         let mut refused = None;
         let updated = stream.commit_side_object(bytes, |manifest, object| {
             let durable = manifest.log.durable.as_deref()?;
-            refused = match durable.check_usable(now_ms) {
-                _ if manifest.header.incarnation != incarnation => Some(not_found()),
-                Ok(()) => check(manifest).err(),
-                Err(why) => Some(unusable(&target.name, why)),
+            refused = if manifest.header.incarnation != incarnation {
+                Some(not_found())
+            } else if let Err(why) = durable.check_usable(now_ms) {
+                Some(unusable(&target.name, why))
+            } else {
+                check(manifest).err()
             };
             if refused.is_some() {
                 return None;
@@ -136,10 +138,8 @@ impl Snapshots<'_> {
             };
             let next = version.doc.log.trim_point;
             let (version, feed) = FeedReading::begin(self.feeds, version, next).await?;
-            return Ok((
-                snapshot,
-                new_reader(self.durable, Reader::new(stream, version, next), feed).await,
-            ));
+            let reader = new_reader(self.durable, Reader::new(stream, version, next), feed).await;
+            return Ok((snapshot, reader));
         }
     }
 }

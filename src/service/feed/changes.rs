@@ -240,9 +240,10 @@ impl ChangeReader<'_> {
                 Err(Error::Unreadable { resume_at, .. }) => resume_at,
                 held => {
                     for Arrived { at_ms, record } in held? {
-                        (self.at_ms, from) = (self.at_ms.max(at_ms), record.seq_num + 1);
+                        self.at_ms = self.at_ms.max(at_ms);
+                        from = record.seq_num + 1;
                         self.push(self.kind_of(&record), record.seq_num..from, Some(&record));
-                        // The merge would drop the others. This one tells it when the stream continues.
+                        // The merge would drop later changes. This change tells the merge when the stream continues.
                         if self.at_ms > self.until_ms.load(Ordering::Relaxed) {
                             break;
                         }
@@ -287,18 +288,21 @@ impl ChangeReader<'_> {
         };
         // A reference keeps the headers by which queries find it, unless they are encrypted.
         let is_queryable = form == EventForm::Headers && self.manifest.cipher.is_none();
-        let terms = source
-            .filter(|_| is_queryable && matches!(kind, EventKind::Record | EventKind::Reference));
+        let keeps_terms = is_queryable && matches!(kind, EventKind::Record | EventKind::Reference);
+        let terms = if keeps_terms { source } else { None };
         let reference = |event: &FeedEvent| event.encode(form, terms.map(terms_only).as_ref());
         let mut record = match kind {
             EventKind::Reference => reference(&event),
-            _ => event.encode(form, source.filter(|_| self.feed.link.config.bodies)),
+            _ if self.feed.link.config.bodies => event.encode(form, source),
+            _ => event.encode(form, None),
         };
         if record.metered_bytes() > RECORD_METERED_BYTES_MAX {
             event.kind = EventKind::Reference;
-            record = Some(reference(&event))
-                .filter(|record| record.metered_bytes() <= RECORD_METERED_BYTES_MAX)
-                .unwrap_or_else(|| event.encode(form, None));
+            record = reference(&event);
+        }
+        // Even the terms alone may be too large.
+        if record.metered_bytes() > RECORD_METERED_BYTES_MAX {
+            record = event.encode(form, None);
         }
         self.next.push(Change {
             at_ms: self.at_ms,

@@ -124,7 +124,7 @@ impl Ledger {
 
     async fn load_checkpoint(&self, feed: &Feed) -> Result<()> {
         let stored = match load::<Checkpoint>(&*feed.store(), &feed.id()).await {
-            // The events say the same, as long as they are all there.
+            // The events of the feed give the same positions as a checkpoint, as long as they are all there.
             Err(error) if error.is_damaged() => None,
             stored => stored?.map(|stored| stored.doc.collected),
         };
@@ -193,7 +193,7 @@ impl Ledger {
         self.is_checkpoint_wanted.store(false, Ordering::Relaxed);
         let deadline = Deadline::after(feed.engine.options().write_timeout);
         let base = match store.get(&Checkpoint::key(&id)).await? {
-            // A damaged one says as much as none.
+            // A damaged checkpoint counts as an empty one.
             Some(Object { bytes, etag, .. }) => {
                 let empty = || Checkpoint {
                     header: DocumentHeader::first(id, State::Live),
@@ -211,11 +211,11 @@ impl Ledger {
                 return Ok(base.collected.end);
             }
             Some(base) => base.header.next(id, State::Live),
-            // A feed that was removed meanwhile must not get one again.
-            None => feed
-                .refresh()
-                .await
-                .map(|_| DocumentHeader::first(id, State::Live))?,
+            None => {
+                // This fails if the feed was removed meanwhile, which must not get a checkpoint again.
+                feed.refresh().await?;
+                DocumentHeader::first(id, State::Live)
+            }
         };
         let next = Checkpoint { header, collected };
         let commit = Commit {
