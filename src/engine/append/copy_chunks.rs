@@ -12,6 +12,7 @@ use crate::engine::append::roll::{Roller, refs_per_roll};
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::UploadContext;
 use crate::engine::read::records::Records;
+use crate::engine::read::retry::ReadRetries;
 use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions};
 use crate::storage::format::durable_state::Stage;
 use crate::storage::format::index::{Ref, Target};
@@ -51,9 +52,8 @@ impl ChunkCopier<'_> {
         end: u64,
     ) -> Result<Option<u64>> {
         let mut version = version.clone();
-        let incarnation = version.doc.header.incarnation;
         let mut next = version.doc.log.trim_point;
-        let mut missing = None;
+        let mut retries = ReadRetries::default();
         loop {
             let refs = self.copyable_refs(&version.doc, next..end).await?;
             let group = self.refs_per_commit(&refs);
@@ -61,17 +61,15 @@ impl ChunkCopier<'_> {
                 return Ok(Some(next));
             };
             match self.copy_group(&version.doc, group).await {
-                Ok(Copied::Committed) => next = last.end_seq(),
+                Ok(Copied::Committed) => {
+                    next = last.end_seq();
+                    retries = ReadRetries::default();
+                }
                 Ok(Copied::Invalidated) => {}
                 Ok(Copied::Ended) => return Ok(None),
                 // The sweeper has replaced the chunk. The current version names one with the same records.
-                Err(Error::Missing(id)) if missing != Some(id) => {
-                    missing = Some(id);
-                    self.source.reload().await?;
-                    version = self.source.known_live()?;
-                    if version.doc.header.incarnation != incarnation {
-                        return Err(Error::NoStream);
-                    }
+                Err(Error::Missing(id)) => {
+                    version = retries.next_version(self.source, &version, id).await?;
                     if version.doc.log.trim_point > next {
                         return Ok(Some(next));
                     }
@@ -88,13 +86,13 @@ impl ChunkCopier<'_> {
             .await?;
         let whole = refs
             .iter()
-            .take_while(|r| r.end_seq() <= records.end)
+            .take_while(|chunk_ref| chunk_ref.end_seq() <= records.end)
             .count();
         refs.truncate(whole);
         let bytes_min = self.target.shared.options.manifest_limits.copied_bytes_min;
         let large = refs
             .iter()
-            .rposition(|r| r.chunk_bytes() >= bytes_min)
+            .rposition(|chunk_ref| chunk_ref.chunk_bytes() >= bytes_min)
             .map_or(0, |last| last + 1);
         refs.truncate(large);
         if let Some(first) = refs.first_mut() {
@@ -105,16 +103,17 @@ impl ChunkCopier<'_> {
 
     /// The first refs, as many as one commit takes.
     fn refs_per_commit<'a>(&self, refs: &'a [Ref]) -> &'a [Ref] {
+        let count_max = refs_per_roll(&self.target.shared.options.manifest_limits);
+        let mut count = 0;
         let mut bytes = 0;
-        let fitting = refs
-            .iter()
-            .take(refs_per_roll(&self.target.shared.options.manifest_limits))
-            .take_while(|r| {
-                let fits = bytes < COMMIT_BYTES;
-                bytes += r.chunk_bytes();
-                fits
-            });
-        refs.get(..fitting.count()).unwrap_or_default()
+        for chunk_ref in refs {
+            if count == count_max || bytes >= COMMIT_BYTES {
+                break;
+            }
+            count += 1;
+            bytes += chunk_ref.chunk_bytes();
+        }
+        refs.get(..count).unwrap_or_default()
     }
 
     /// Copies some chunks and commits them.
@@ -125,7 +124,7 @@ impl ChunkCopier<'_> {
         let context = UploadContext::new(&base.doc, self.target.shared.clock.now_ms());
         let copies: Vec<_> = group
             .iter()
-            .map(|r| self.copy_chunk(from, *r, context))
+            .map(|chunk_ref| self.copy_chunk(from, *chunk_ref, context))
             .collect();
         let copies: Vec<Ref> = futures::stream::iter(copies)
             .buffered(COPIES_AT_ONCE)
@@ -196,30 +195,35 @@ impl ChunkCopier<'_> {
         Ok(next)
     }
 
-    async fn copy_chunk(&self, from: &Manifest, r: Ref, context: UploadContext) -> Result<Ref> {
+    async fn copy_chunk(
+        &self,
+        from: &Manifest,
+        chunk_ref: Ref,
+        context: UploadContext,
+    ) -> Result<Ref> {
         let Target::Chunk {
             first,
             footer_at,
             footer_crc,
             bytes,
             ..
-        } = r.target
+        } = chunk_ref.target
         else {
             return Err(Error::invariant("index", "level 0 names a page"));
         };
         let id = ObjectId::fresh();
-        let old = r.key(&self.source.hash, from.header.incarnation);
+        let old = chunk_ref.key(&self.source.hash, from.header.incarnation);
         let new = key::chunk(context.class, &self.target.hash, context.incarnation, id);
         let copy = self.target.shared.store.copy(&old, &new);
         match tokio::time::timeout(self.target.shared.options.write_timeout, copy).await {
             Ok(Ok(true)) => {}
-            Ok(Ok(false)) => return Err(Error::Missing(r.id)),
+            Ok(Ok(false)) => return Err(Error::Missing(chunk_ref.id)),
             Ok(Err(error)) => return Err(error.into()),
             Err(_elapsed) => {
                 return Err(Error::Overloaded("the store did not copy a chunk in time"));
             }
         }
-        let writer = Some(r.target.written_by(from.header.incarnation));
+        let writer = Some(chunk_ref.target.written_by(from.header.incarnation));
         let target = Target::Chunk {
             class: context.class,
             first,
@@ -228,18 +232,24 @@ impl ChunkCopier<'_> {
             bytes,
             writer,
         };
-        Ok(Ref { id, target, ..r })
+        Ok(Ref {
+            id,
+            target,
+            ..chunk_ref
+        })
     }
 }
 
 /// Lets a ref begin at `seq_num`, if it begins before.
-fn skip_records_before(r: &mut Ref, seq_num: u64) {
-    let skipped = seq_num.saturating_sub(r.base_seq).min(r.count - 1);
-    if let Target::Chunk { first, .. } = &mut r.target {
+fn skip_records_before(chunk_ref: &mut Ref, seq_num: u64) {
+    let skipped = seq_num
+        .saturating_sub(chunk_ref.base_seq)
+        .min(chunk_ref.count - 1);
+    if let Target::Chunk { first, .. } = &mut chunk_ref.target {
         *first += skipped;
     }
     // An estimate: the ref does not know the size of each record.
-    r.metered_bytes -= r.metered_bytes / r.count * skipped;
-    r.base_seq += skipped;
-    r.count -= skipped;
+    chunk_ref.metered_bytes -= chunk_ref.metered_bytes / chunk_ref.count * skipped;
+    chunk_ref.base_seq += skipped;
+    chunk_ref.count -= skipped;
 }

@@ -26,10 +26,13 @@ pub(crate) fn add_first_batch(
         Ticket::take(),
     );
     let admission = admit(shared, first, Facts::of_new_stream(first), &group);
-    let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max);
-    first.tail.0.push(commit.filter(|commit| commit.count > 0)?);
+    let commit = group.inline(&admission, shared.options.manifest_limits.inline_bytes_max)?;
+    if commit.count == 0 {
+        return None;
+    }
+    first.tail.0.push(commit);
     first.log = admission.log.clone();
-    outcomes(admission, Some(first)).pop()?.ok()
+    outcomes(&admission, Some(first)).pop()?.ok()
 }
 
 /// Commits the first manifest of a stream. With a batch from [`add_first_batch`], that is also an append.

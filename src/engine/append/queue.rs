@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::engine::Shared;
 use crate::engine::append::roll::Roller;
 use crate::engine::contention::{Alternation, Contention, HintReader};
-use crate::engine::error::{Error, Result};
+use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
@@ -26,7 +26,7 @@ const OUTCOME_GRACE: Duration = Duration::from_millis(200);
 /// A queued batch whose outcome is to come.
 #[derive(Debug)]
 pub struct Submitted {
-    outcome: oneshot::Receiver<Result<AppendAck>>,
+    outcome: oneshot::Receiver<AppendOutcome>,
     deadline: Deadline,
     session: Option<Arc<Session>>,
 }
@@ -34,6 +34,11 @@ pub struct Submitted {
 impl Submitted {
     /// Outcome of the batch.
     pub async fn outcome(self) -> Result<AppendAck> {
+        self.answer().await.map_err(AppendFailure::into_error)
+    }
+
+    /// Waits for the answer of the writer, which tells a failed guard from other failures.
+    pub(crate) async fn answer(self) -> AppendOutcome {
         let Self {
             outcome,
             deadline,
@@ -48,7 +53,7 @@ impl Submitted {
         if let Some(session) = session {
             session.end();
         }
-        Err(Error::Indefinite { why, source: None })
+        Err(Error::Indefinite { why, source: None }.into())
     }
 }
 
@@ -118,7 +123,7 @@ pub(crate) struct QueuedBatch {
     /// Memory of the batch.
     pub(crate) _memory: Option<Held>,
     /// Taken when the batch is answered.
-    pub(crate) reply: Option<oneshot::Sender<Result<AppendAck>>>,
+    pub(crate) reply: Option<oneshot::Sender<AppendOutcome>>,
 }
 
 impl QueuedBatch {
@@ -156,20 +161,29 @@ impl QueuedBatch {
     }
 
     /// Answers the caller, if it still waits. A failure ends the session.
-    pub(crate) fn answer(mut self, outcome: Result<AppendAck>) {
-        if let (Some(session), Err(_)) = (&self.session, &outcome) {
+    pub(crate) fn answer(mut self, outcome: AppendOutcome) {
+        if outcome.is_err()
+            && let Some(session) = &self.session
+        {
             session.end();
         }
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(outcome);
         }
     }
+
+    /// Answers the caller with an error.
+    pub(crate) fn fail(self, error: Error) {
+        self.answer(Err(error.into()));
+    }
 }
 
 /// A batch that is dropped without an answer has failed, so its session ends.
 impl Drop for QueuedBatch {
     fn drop(&mut self) {
-        if let (Some(session), Some(_)) = (&self.session, &self.reply) {
+        if self.reply.is_some()
+            && let Some(session) = &self.session
+        {
             session.end();
         }
     }
@@ -279,8 +293,11 @@ impl Queue {
     /// Makes the caller the writer of the queue, unless it has one. Returns what the last writer has left.
     pub(crate) fn claim(&self) -> Option<Box<WriterMemory>> {
         let mut state = self.lock();
-        (!std::mem::replace(&mut state.has_writer, true))
-            .then(|| state.memory.take().unwrap_or_default())
+        if state.has_writer {
+            return None;
+        }
+        state.has_writer = true;
+        Some(state.memory.take().unwrap_or_default())
     }
 
     /// Ends the claim of a writer if the queue is empty, and keeps its memory for the next one. Otherwise returns the memory.
@@ -289,14 +306,16 @@ impl Queue {
         if !state.batches.is_empty() {
             return Some(memory);
         }
-        (state.has_writer, state.memory) = (false, Some(memory));
+        state.has_writer = false;
+        state.memory = Some(memory);
         None
     }
 
     /// Ends the claim of a writer that has failed. The queued batches get no answer.
     pub(crate) fn abandon(&self) {
         let mut state = self.lock();
-        (state.has_writer, state.bytes) = (false, 0);
+        state.has_writer = false;
+        state.bytes = 0;
         state.batches.clear();
     }
 
@@ -309,9 +328,9 @@ impl Queue {
         while let Some(batch) = state.batches.pop_front() {
             if batch.deadline.has_passed() {
                 state.bytes -= batch.encoded_bytes;
-                batch.answer(Err(Error::Overloaded(
+                batch.fail(Error::Overloaded(
                     "the append waited too long behind earlier ones, or for the store",
-                )));
+                ));
                 continue;
             }
             if !taken.is_empty() && bytes + batch.encoded_bytes > CHUNK_BYTES_MAX {

@@ -19,9 +19,10 @@ use bytes::Bytes;
 
 use crate::engine::Shared;
 use crate::engine::append::{self, ChunkCopier, Queue, Session, Submitted, Writable};
-use crate::engine::error::{Error, Result};
+use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::engine::read::held::{Arrived, Wanted, read_held};
 use crate::engine::read::records::{Batch, Records};
+use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::follow::{Follow, SharedPoller};
 use crate::engine::versions::due::put_marker;
 use crate::engine::versions::{
@@ -110,6 +111,17 @@ impl Stream {
     /// replaced objects that the known one names.
     pub async fn reload(&self) -> Result<Option<Arc<ManifestVersion>>> {
         self.versions.reload().await
+    }
+
+    /// The version with which a read continues after an object of the `outdated` one was missing: see
+    /// [`ReadRetries::next_version`].
+    pub(crate) async fn next_version(
+        &self,
+        retries: &mut ReadRetries,
+        outdated: &ManifestVersion,
+        id: ObjectId,
+    ) -> Result<Arc<ManifestVersion>> {
+        retries.next_version(&self.versions, outdated, id).await
     }
 
     /// Begins to follow the stream.
@@ -208,10 +220,8 @@ impl Stream {
     /// Detaches the stream from a journal that has ended, so that readers need its manifest only. Settling a journal misses the
     /// streams that have no records in it.
     pub(crate) async fn leave_ended_journal(&self) -> Result<()> {
-        match self
-            .update(|now| self.versions.names_ended_journal(now).then(|| now.next()))
-            .await
-        {
+        let leave = |now: &Manifest| self.versions.names_ended_journal(now).then(|| now.next());
+        match self.update(leave).await {
             Ok(_) | Err(Error::NoStream) => Ok(()),
             Err(error) => Err(error),
         }
@@ -234,13 +244,21 @@ impl Stream {
         input: Arc<AppendInput>,
         incarnation: Option<Incarnation>,
     ) -> Result<AppendAck> {
-        let submitted = self
-            .queue
-            .push(input, incarnation.map(Session::begin), None, deadline)?;
-        self.shared()
-            .scheduler
-            .write_until(self, submitted.outcome())
-            .await
+        let outcome = self.queue_and_wait(deadline, input, incarnation).await;
+        outcome.map_err(AppendFailure::into_error)
+    }
+
+    /// Queues a batch, makes sure that the stream has a writer, and waits for its answer.
+    async fn queue_and_wait(
+        self: &Arc<Self>,
+        deadline: Deadline,
+        input: Arc<AppendInput>,
+        incarnation: Option<Incarnation>,
+    ) -> AppendOutcome {
+        let session = incarnation.map(Session::begin);
+        let submitted = self.queue.push(input, session, None, deadline)?;
+        let scheduler = &self.shared().scheduler;
+        scheduler.write_until(self, submitted.answer()).await
     }
 
     /// Queues a batch behind those submitted before it. The memory is released once the batch is answered.
@@ -370,12 +388,11 @@ impl Stream {
         let known = self
             .known()
             .filter(|known| known.doc.header.incarnation == incarnation);
-        match known.is_some_and(|known| known.doc.may_have_chunks()) {
-            true => {
-                self.schedule_visit(incarnation, self.shared().clock.now_ms())
-                    .await
-            }
-            false => self.schedule_final_visit(incarnation).await,
+        if known.is_some_and(|known| known.doc.may_have_chunks()) {
+            let now_ms = self.shared().clock.now_ms();
+            self.schedule_visit(incarnation, now_ms).await
+        } else {
+            self.schedule_final_visit(incarnation).await
         }
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::engine::{self, Reader, Updated};
+use crate::engine::{self, ReadRetries, Reader, Updated};
 use crate::service::context::Context;
 use crate::service::durable::read::new_reader;
 use crate::service::durable::{
@@ -74,10 +74,12 @@ impl Snapshots<'_> {
         let mut refused = None;
         let updated = stream.commit_side_object(bytes, |manifest, object| {
             let durable = manifest.log.durable.as_deref()?;
-            refused = match durable.check_usable(now_ms) {
-                _ if manifest.header.incarnation != incarnation => Some(not_found()),
-                Ok(()) => check(manifest).err(),
-                Err(why) => Some(unusable(&target.name, why)),
+            refused = if manifest.header.incarnation != incarnation {
+                Some(not_found())
+            } else if let Err(why) = durable.check_usable(now_ms) {
+                Some(unusable(&target.name, why))
+            } else {
+                check(manifest).err()
             };
             if refused.is_some() {
                 return None;
@@ -108,7 +110,8 @@ impl Snapshots<'_> {
         self,
         target: &DurableRef,
     ) -> Result<(Option<StreamSnapshot>, StreamReader)> {
-        let mut missing = None;
+        let failed = |error| stream_error(&target.name, error);
+        let mut retries = ReadRetries::default();
         loop {
             let (stream, version) = self.durable.usable_stream(target).await?;
             let snapshot = match durable_state(&version.doc)?.snapshot_ref.clone() {
@@ -124,21 +127,19 @@ impl Snapshots<'_> {
                             content_type,
                             bytes,
                         }),
-                        // A newer snapshot has replaced it.
-                        Err(engine::Error::Missing(id)) if missing != Some(id) => {
-                            missing = Some(id);
+                        // A newer snapshot has replaced it. Nothing was read yet, so the request starts over.
+                        Err(engine::Error::Missing(id)) => {
+                            retries.count_missing(id).map_err(failed)?;
                             continue;
                         }
-                        Err(error) => return Err(stream_error(&target.name, error)),
+                        Err(error) => return Err(failed(error)),
                     }
                 }
             };
             let next = version.doc.log.trim_point;
             let (version, feed) = FeedReading::begin(self.feeds, version, next).await?;
-            return Ok((
-                snapshot,
-                new_reader(self.durable, Reader::new(stream, version, next), feed).await,
-            ));
+            let reader = new_reader(self.durable, Reader::new(stream, version, next), feed).await;
+            return Ok((snapshot, reader));
         }
     }
 }

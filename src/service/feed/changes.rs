@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use crate::engine::{Arrived, Error, FoundByHash, ManifestVersion, Result, Stream, Wanted};
+use crate::engine::{
+    Arrived, Error, FoundByHash, ManifestVersion, ReadRetries, Result, Stream, Wanted,
+};
 use crate::service::error::{Result as ServiceResult, stream_error};
 use crate::service::feed::Feed;
 use crate::service::feed::hints::ChangeHints;
@@ -21,9 +23,6 @@ use crate::types::id::{ObjectId, StreamHash};
 use crate::types::limits::RECORD_METERED_BYTES_MAX;
 use crate::types::query::{ID, TAG, TYPE};
 use crate::types::record::SequencedRecord;
-
-/// Versions that a read tries while the sweeper replaces the objects under it.
-const VERSIONS_MAX: usize = 16;
 
 /// A version of a stream with changes that its feed lacks.
 #[derive(Debug)]
@@ -119,8 +118,9 @@ impl Backlog {
         until_ms: &AtomicU64,
     ) -> ServiceResult<Changes> {
         let name = self.stream.identity.name.clone();
-        let mut missing = None;
-        for _ in 0..VERSIONS_MAX {
+        let failed = |error| stream_error(&name, error);
+        let mut retries = ReadRetries::default();
+        loop {
             let stream = &*self.stream;
             let manifest = &self.version.doc;
             let member = &self.member;
@@ -134,28 +134,22 @@ impl Backlog {
                 next: Vec::new(),
                 at_ms: member.created_ms,
             };
-            let id = match reader
-                .read(self.position, self.first_seq_num(), missing)
-                .await
-            {
-                Err(Error::Missing(id)) => *missing.insert(id),
-                changes => return changes.map_err(|error| stream_error(&name, error)),
+            let read = reader.read(self.position, self.first_seq_num(), retries.missing());
+            let id = match read.await {
+                Err(Error::Missing(id)) => id,
+                changes => return changes.map_err(failed),
             };
-            let version = self
-                .stream
-                .reload()
-                .await
-                .and_then(|found| found.ok_or(Error::Missing(id)));
-            let version = version.map_err(|error| stream_error(&name, error))?;
+            retries.count_missing(id).map_err(failed)?;
+
+            // Unlike other readers, a feed also reads a stream that is being deleted, and takes its position from each version.
+            let Some(version) = self.stream.reload().await.map_err(failed)? else {
+                return Err(failed(Error::Missing(id)));
+            };
             let Some(newer) = Self::of(feed, self.stream, version, self.collected) else {
                 return Ok(Changes::default());
             };
             self = newer;
         }
-        Err(stream_error(
-            &name,
-            Error::Overloaded("a stream is being rewritten faster than its feed can read it"),
-        ))
     }
 }
 
@@ -246,9 +240,10 @@ impl ChangeReader<'_> {
                 Err(Error::Unreadable { resume_at, .. }) => resume_at,
                 held => {
                     for Arrived { at_ms, record } in held? {
-                        (self.at_ms, from) = (self.at_ms.max(at_ms), record.seq_num + 1);
+                        self.at_ms = self.at_ms.max(at_ms);
+                        from = record.seq_num + 1;
                         self.push(self.kind_of(&record), record.seq_num..from, Some(&record));
-                        // The merge would drop the others. This one tells it when the stream continues.
+                        // The merge would drop later changes. This change tells the merge when the stream continues.
                         if self.at_ms > self.until_ms.load(Ordering::Relaxed) {
                             break;
                         }
@@ -293,18 +288,21 @@ impl ChangeReader<'_> {
         };
         // A reference keeps the headers by which queries find it, unless they are encrypted.
         let is_queryable = form == EventForm::Headers && self.manifest.cipher.is_none();
-        let terms = source
-            .filter(|_| is_queryable && matches!(kind, EventKind::Record | EventKind::Reference));
+        let keeps_terms = is_queryable && matches!(kind, EventKind::Record | EventKind::Reference);
+        let terms = if keeps_terms { source } else { None };
         let reference = |event: &FeedEvent| event.encode(form, terms.map(terms_only).as_ref());
         let mut record = match kind {
             EventKind::Reference => reference(&event),
-            _ => event.encode(form, source.filter(|_| self.feed.link.config.bodies)),
+            _ if self.feed.link.config.bodies => event.encode(form, source),
+            _ => event.encode(form, None),
         };
         if record.metered_bytes() > RECORD_METERED_BYTES_MAX {
             event.kind = EventKind::Reference;
-            record = Some(reference(&event))
-                .filter(|record| record.metered_bytes() <= RECORD_METERED_BYTES_MAX)
-                .unwrap_or_else(|| event.encode(form, None));
+            record = reference(&event);
+        }
+        // Even the terms alone may be too large.
+        if record.metered_bytes() > RECORD_METERED_BYTES_MAX {
+            record = event.encode(form, None);
         }
         self.next.push(Change {
             at_ms: self.at_ms,
