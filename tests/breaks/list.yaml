@@ -144,7 +144,7 @@
   description: A chunk that was made of a version which lost its race enters a later manifest.
   edits:
     - file: src/engine/append/roll.rs
-      old: self.tail.take_if(|_| self.is_tail_ahead)
+      old: 'if self.is_tail_ahead { self.tail.take() } else { None }'
       new: None
     - *unchecked-manifests
     - *unchecked-pages
