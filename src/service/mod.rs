@@ -33,7 +33,7 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::task::TaskTracker;
 
 pub use erasure::Erasures;
-pub(crate) use error::stream_error;
+pub(crate) use error::{Denial, stream_error};
 pub use error::{Error, Result, Source};
 pub(crate) use feed::{Notice, Selection, View};
 pub(crate) use lifecycle::{EntryState, live_version};

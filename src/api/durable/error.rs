@@ -126,7 +126,7 @@ impl Error {
                     .header(header::RETRY_AFTER, 1)
             }
             E::AlreadyExists { .. } => Self::conflict("already_exists", message),
-            E::Invalid(_) if error.is_denied() => {
+            E::Invalid(_) if error.denial().is_some() => {
                 HttpError::new(Code::PermissionDenied, message).into()
             }
             // Durable Streams are not encrypted.

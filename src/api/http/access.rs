@@ -32,8 +32,8 @@ pub(crate) struct Protected {
 
 impl Protected {
     pub(crate) fn new(service: Service) -> Self {
-        let without_feeds =
-            service.with_view(View::Refused(Arc::new(service::Error::feed_denied())));
+        let denied = service::Error::from(service::Denial::FeedNotCovered);
+        let without_feeds = service.with_view(View::Refused(Arc::new(denied)));
         Self {
             all: Arc::new(service),
             without_feeds: Arc::new(without_feeds),
@@ -291,7 +291,7 @@ impl Access {
         let service = match feed_filter::parse(query) {
             Ok(Some(filter)) if has_all => Cow::Owned(service.with_feed_filter(filter)),
             Err(why) if has_all => {
-                Cow::Owned(service.with_view(View::Refused(Arc::new(service::Error::Invalid(why)))))
+                Cow::Owned(service.with_view(View::Refused(Arc::new(service::Error::invalid(why)))))
             }
             _ => Cow::Borrowed(service),
         };

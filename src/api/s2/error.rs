@@ -176,7 +176,7 @@ impl From<service::Error> for Error {
             E::BasinDeletionPending(_) => Self::new(Code::BasinDeletionPending, message),
             E::AlreadyExists { .. } => Self::new(Code::ResourceAlreadyExists, message),
             E::TransactionConflict(_) => Self::new(Code::TransactionConflict, message),
-            E::Invalid(_) if error.is_denied() => Self::new(Code::PermissionDenied, message),
+            E::Invalid(_) if error.denial().is_some() => Self::new(Code::PermissionDenied, message),
             E::Invalid(_) => Self::new(Code::Invalid, message),
             E::InvalidKey { .. } => Self::new(
                 Code::BadHeader,
@@ -210,6 +210,15 @@ impl IntoResponse for Error {
 mod tests {
     use super::*;
     use crate::types::encryption::Cipher;
+
+    #[test]
+    fn a_denial_is_403_and_a_request_that_quotes_one_is_422() {
+        let denial = service::Denial::FeedNotCovered;
+        let quoted = Error::from(service::Error::invalid(denial.to_string()));
+        assert_eq!(quoted.status(), StatusCode::UNPROCESSABLE_ENTITY);
+        let denied = Error::from(service::Error::from(denial));
+        assert_eq!(denied.status(), StatusCode::FORBIDDEN);
+    }
 
     #[test]
     fn every_service_error_has_its_status_and_body() {

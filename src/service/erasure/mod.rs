@@ -14,7 +14,7 @@ pub(crate) use stages::{Mode, Stages};
 use crate::engine::{Eraser, ManifestVersion, Stream, Task};
 use crate::runtime::freeze::Stopwatch;
 use crate::service::context::Context;
-use crate::service::error::{Error, Result, Unfinished, stream_error};
+use crate::service::error::{Cause, Error, Result, stream_error};
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::protection::Removal;
 use crate::service::s2::Streams;
@@ -23,7 +23,6 @@ use crate::storage::format::backup::RestoreMarker;
 use crate::storage::format::erased::{Fingerprints, Form};
 use crate::storage::format::erasure::{Erasure, Origin, Part, shown_as};
 use crate::storage::format::{erasure_rule::Rule, identity::Identity, manifest::Manifest};
-use crate::storage::lost_stream::LostStream;
 use crate::storage::{self, key, key::CatalogEntry};
 use crate::types::erasure::{Erase, Erased, Preview, Selector, TermCounts};
 use crate::types::error::Invalid;
@@ -67,7 +66,7 @@ impl<'a> Erasures<'a> {
         }
         request
             .check()
-            .map_err(|Invalid(why)| Error::Invalid(why))?;
+            .map_err(|Invalid(why)| Error::invalid(why))?;
         self.check_no_restore(container).await?;
         let erasure = self.plan_in_live_stream(container, name, request).await?;
         Box::pin(self.run(erasure)).await
@@ -82,7 +81,7 @@ impl<'a> Erasures<'a> {
     ) -> Result<Preview> {
         request
             .check()
-            .map_err(|Invalid(why)| Error::Invalid(why))?;
+            .map_err(|Invalid(why)| Error::invalid(why))?;
         let mut erasure = self.plan_in_live_stream(container, name, request).await?;
         self.add_fingerprints(&mut erasure).await?;
         let deadline = self.context.deadline();
@@ -175,10 +174,7 @@ impl<'a> Erasures<'a> {
             "nothing was erased, because a restore of {container} could bring it back: repeat the request when `leat restore` \
              has run to its end, or a day after it was interrupted"
         );
-        Err(Error::Unavailable {
-            message,
-            source: Arc::new(Unfinished),
-        })
+        Err(Error::unfinished(message))
     }
 
     /// A tombstone for a name without one. A restored store has no trace of deleted streams, apart from their copies.
@@ -400,14 +396,14 @@ fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) ->
         }
         (Selector::Query(_), _) => return Ok(()),
     };
-    Err(Error::Invalid(why))
+    Err(Error::invalid(why))
 }
 
 /// An error after the first change, which must not promise that nothing was written.
 fn interrupted(error: Error) -> Error {
     let cause = match &error {
         Error::Indefinite { .. } => "the outcome of a change is unknown".to_owned(),
-        Error::Storage { source, .. } if source.is::<LostStream>() => {
+        _ if matches!(error.typed_cause(), Some(Cause::LostStream)) => {
             "a stream with copies has lost its manifest; run `leat repair` first".to_owned()
         }
         Error::Storage { message, .. } => format!("{message}; run `leat repair` first"),

@@ -316,8 +316,5 @@ pub(super) async fn load_unless_lost(
     let message = format!(
         "a stream named `{name}` has lost its manifest: run `leat repair`, and then erase in what it saves"
     );
-    Err(Error::Storage {
-        message,
-        source: Arc::new(lost),
-    })
+    Err(Error::lost_stream(message, lost))
 }

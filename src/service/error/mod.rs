@@ -1,8 +1,13 @@
 //! Errors of the service.
 
+mod cause;
+mod denial;
 pub(super) mod durable;
 
 use std::sync::Arc;
+
+pub(crate) use cause::Cause;
+pub(crate) use denial::Denial;
 
 use crate::storage::placement::is_lost;
 use crate::types::encryption::Cipher;
@@ -15,22 +20,6 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// Source of an [`Error`].
 pub type Source = Arc<dyn std::error::Error + Send + Sync>;
-
-/// End of the message of every refusal by a protection.
-const UNTIL_LIFTED: &str = " until the protection is lifted";
-
-/// End of the message that refuses a change of a feed.
-const IS_A_FEED: &str =
-    " is a feed, which can only be read; change or remove it at `/feed` of its basin or bucket";
-
-/// Message for a caller that may not see all events of a feed.
-const FEED_DENIED: &str = "this stream is a feed: the token or link must cover all streams, or the read must have the query \
-                           parameter `prefix` with a value that it covers";
-
-/// Source of an [`Error::Unavailable`] for work that takes longer than a request, and that a repetition continues.
-#[derive(Debug, thiserror::Error)]
-#[error("the work is not finished")]
-pub(super) struct Unfinished;
 
 /// Why a call failed. Every variant except [`Error::Indefinite`] promises that nothing was written.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -140,38 +129,19 @@ impl Error {
 
     /// Whether the call only needs more time. No request to the object store has failed.
     pub(crate) fn is_unfinished(&self) -> bool {
-        matches!(self, Self::Unavailable { source, .. } if source.is::<Unfinished>())
+        matches!(self.typed_cause(), Some(Cause::Unfinished))
     }
 
     /// Whether the protection of a basin or bucket has refused the call.
     #[must_use]
     pub fn is_protected(&self) -> bool {
-        matches!(self, Self::Invalid(message) if message.ends_with(UNTIL_LIFTED))
-    }
-
-    pub(crate) fn protected(refusal: &str) -> Self {
-        Self::Invalid(format!("{refusal}{UNTIL_LIFTED}"))
+        matches!(self.denial(), Some(Denial::Protected { .. }))
     }
 
     /// Whether the call was refused because it would change or fork a feed.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Invalid(message) if message.ends_with(IS_A_FEED))
-    }
-
-    pub(crate) fn read_only(feed: &StreamName) -> Self {
-        Self::Invalid(format!("stream `{feed}`{IS_A_FEED}"))
-    }
-
-    /// Whether the call is valid, but not permitted.
-    pub(crate) fn is_denied(&self) -> bool {
-        self.is_protected()
-            || self.is_read_only()
-            || matches!(self, Self::Invalid(message) if message == FEED_DENIED)
-    }
-
-    pub(crate) fn feed_denied() -> Self {
-        Self::Invalid(FEED_DENIED.to_owned())
+        matches!(self.denial(), Some(Denial::ReadOnly(_)))
     }
 
     pub(crate) fn session_ended() -> Self {

@@ -10,14 +10,14 @@ use futures::FutureExt;
 
 use crate::engine::{self, JournalChanges};
 use crate::runtime::telemetry::{FEED_DELAY, FEED_EVENTS};
-use crate::service::error::{Error, Result};
+use crate::service::error::Error;
 use crate::service::feed::Feed;
 use crate::service::feed::cleanup::{MarkerCount, PendingCleanup};
 use crate::service::feed::hints::{ChangeHints, ListedMarker, NewestHint};
 use crate::service::feed::journals::{self, Journaled};
 use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::merge::Change;
-use crate::service::feed::obstacles::{Obstacle, Subject};
+use crate::service::feed::obstacles::{Obstacle, StepError, Subject};
 use crate::service::feed::step::Step;
 use crate::storage::format::{feed_marker::Marked, manifest::Manifest};
 use crate::store::{ListQuery, Listed, Pages};
@@ -76,7 +76,7 @@ impl Collection {
     }
 
     /// Tries to append the oldest changes. Returns what can be cleaned up after that.
-    pub(super) async fn step(&mut self, feed: &Feed) -> Result<PendingCleanup> {
+    pub(super) async fn step(&mut self, feed: &Feed) -> Result<PendingCleanup, StepError> {
         let version = if std::mem::take(&mut self.has_appended) {
             feed.known()?
         } else {
@@ -157,7 +157,7 @@ impl Collection {
     }
 
     /// Lists the next markers, and reads the journals among them.
-    async fn list(&mut self, feed: &Feed) -> Result<()> {
+    async fn list(&mut self, feed: &Feed) -> Result<(), StepError> {
         let pages = self.markers.get_or_insert_with(|| {
             Pages::new(ListQuery {
                 prefix: Marked::prefix(feed.id()),
@@ -165,7 +165,8 @@ impl Collection {
                 limit: feed.limit(PAGE_KEYS),
             })
         });
-        let page = pages.next(&*feed.store()).await?.unwrap_or_default();
+        let page = pages.next(&*feed.store()).await.map_err(Error::from)?;
+        let page = page.unwrap_or_default();
         self.listed
             .add(page.iter().filter(|marker| !is_of_feed(marker)).count());
         let is_last = pages.has_ended();
@@ -224,7 +225,11 @@ impl Collection {
     }
 
     /// Reads the changes of some streams that are not later than any of another stream.
-    async fn read(&mut self, feed: &Feed, streams: &BTreeSet<StreamHash>) -> Result<Step> {
+    async fn read(
+        &mut self,
+        feed: &Feed,
+        streams: &BTreeSet<StreamHash>,
+    ) -> Result<Step, StepError> {
         let others_ms = self.queue.first().map_or(u64::MAX, |(at_ms, _)| *at_ms);
         let mut step = Step::new(feed, others_ms.min(self.cutoff_ms - 1));
         // While one stream blocks the feed, loading the others would be wasted.
@@ -243,7 +248,7 @@ impl Collection {
             .enumerate()
         {
             if !matches!(error, Error::Storage { .. } | Error::Unavailable { .. }) {
-                return Err(error);
+                return Err(error.into());
             }
             let mut name = feed.obstacles.name_of(Subject::Stream(hash));
             if let Some(hints) = self
@@ -271,12 +276,12 @@ impl Collection {
     }
 
     /// Notes an obstacle, and fails if the collection cannot go on without its subject.
-    fn note_obstacle(&mut self, feed: &Feed, obstacle: &Arc<Obstacle>) -> Result<()> {
+    fn note_obstacle(&mut self, feed: &Feed, obstacle: &Arc<Obstacle>) -> Result<(), StepError> {
         feed.obstacles
             .note(feed, obstacle, self.newest_hint(obstacle.subject));
         self.damaged.insert(obstacle.subject);
         if obstacle.blocks() {
-            Err(obstacle.error())
+            Err(StepError::Obstacle(obstacle.clone()))
         } else {
             Ok(())
         }
@@ -294,7 +299,7 @@ impl Collection {
 }
 
 /// Appends events directly after those of `base` (I-25). Returns whether that is confirmed.
-async fn append(feed: &Feed, base: &Manifest, changes: Vec<Change>) -> Result<bool> {
+async fn append(feed: &Feed, base: &Manifest, changes: Vec<Change>) -> Result<bool, Error> {
     let Some(oldest_ms) = changes.first().map(|change| change.at_ms) else {
         return Ok(true);
     };

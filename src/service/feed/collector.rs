@@ -8,10 +8,10 @@ use futures::FutureExt;
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::service::error::{Error, Result};
+use crate::service::error::Error;
 use crate::service::feed::cleanup::{Cleanup, MarkerCount};
 use crate::service::feed::collection::Collection;
-use crate::service::feed::obstacles::Obstacle;
+use crate::service::feed::obstacles::{Naming, StepError};
 use crate::service::feed::{Feed, Feeds};
 use crate::types::error::describe;
 use crate::types::time::Deadline;
@@ -77,7 +77,7 @@ impl Collector {
         feeds: &Feeds,
         feed: &Arc<Feed>,
         is_needed: impl Fn() -> bool,
-    ) -> Result<bool> {
+    ) -> Result<bool, StepError> {
         let state = feed.collector.state.clone().lock_owned().await;
         if !is_needed() {
             return Ok(false);
@@ -122,7 +122,7 @@ async fn run_step(
     feeds: Feeds,
     feed: Arc<Feed>,
     mut state: OwnedMutexGuard<CollectorState>,
-) -> Result<bool> {
+) -> Result<bool, StepError> {
     let collector = &feed.collector;
     let mut collection = match state.current.take() {
         Some(collection) => collection,
@@ -134,7 +134,7 @@ async fn run_step(
     let pending = collection
         .step(&feed)
         .await
-        .map_err(|error| Obstacle::of_step(&feed, error))?;
+        .map_err(|error| error.noted(&feed))?;
     feed.obstacles.unblock();
     let permit = collector.cleanups.clone().acquire_owned().await;
     let cleanup = Cleanup::new(&feeds, &feed);
@@ -190,8 +190,9 @@ async fn follow(feeds: Feeds, feed: Arc<Feed>) {
         while goes_on {
             goes_on = match Collector::step(&feeds, &feed, || true).await {
                 Ok(goes_on) => goes_on,
-                Err(Error::StreamNotFound(_)) => return,
+                Err(StepError::Other(Error::StreamNotFound(_))) => return,
                 Err(error) => {
+                    let error = error.into_error(Naming::Anonymous);
                     tracing::warn!(error = %describe(&error), container = feed.container().as_str(), "collecting a feed failed");
                     false
                 }

@@ -50,14 +50,14 @@ pub(crate) use view::View;
 use crate::engine::{self, Attempt, Engine, ManifestVersion, Stream};
 use crate::runtime::memory::Share;
 use crate::service::context::Context;
-use crate::service::error::{Error, Result, Unfinished, durable, stream_error};
+use crate::service::error::{Error, Result, durable, stream_error};
 use crate::service::feed::cleanup::Cleanup;
 use crate::service::feed::collector::Collector;
 use crate::service::feed::enable::FeedSetup;
 use crate::service::feed::ledger::Ledger;
 use crate::service::feed::markers::Markers;
 use crate::service::feed::members::Members;
-use crate::service::feed::obstacles::{Obstacle, Obstacles, Subject};
+use crate::service::feed::obstacles::{Obstacles, Subject};
 use crate::service::feed::sweep::FeedSweep;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
@@ -183,10 +183,7 @@ fn unfinished(container: &ContainerName, what: &str) -> Error {
         container.kind(),
         container.as_str()
     );
-    Error::Unavailable {
-        message,
-        source: Arc::new(Unfinished),
-    }
+    Error::unfinished(message)
 }
 
 /// A feed, as the record of its basin or bucket names it.
@@ -431,13 +428,12 @@ impl Feeds {
         &self,
         feed: &Arc<Feed>,
     ) -> Result<(Arc<ManifestVersion>, Option<Error>)> {
-        let caught_up = match feed
-            .obstacles
-            .blocking()
-            .filter(|_| feed.obstacles.is_blocked())
+        let caught_up = if let Some(obstacle) = feed.obstacles.blocking()
+            && feed.obstacles.is_blocked()
         {
-            Some(obstacle) => Err(Obstacle::reword(obstacle.error(), self.view.naming())),
-            None => self.catch_up(feed).await,
+            Err(obstacle.error(self.view.naming()))
+        } else {
+            self.catch_up(feed).await
         };
         match caught_up {
             Ok(version) => Ok((version, None)),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::runtime::telemetry::FEED_OBSTACLES;
-use crate::service::error::Error;
+use crate::service::error::{Cause, Error};
 use crate::service::feed::Feed;
 use crate::service::feed::hints::NewestHint;
 use crate::storage::frame::Place;
@@ -62,13 +62,16 @@ enum Remedy {
 }
 
 impl Remedy {
-    fn of(cause: &Error, place: Place) -> Self {
-        let (Error::Unavailable { source, .. } | Error::Storage { source, .. }) = cause else {
-            return Self::Wait;
+    /// The remedy for an error. `place` is the store that has the unreadable stream or journal.
+    fn of(error: &Error, place: Place) -> Self {
+        let storage_error = match error.typed_cause() {
+            None => return Self::Wait,
+            Some(Cause::Storage(cause)) => Some(cause),
+            Some(Cause::Unfinished | Cause::LostStream | Cause::Other) => None,
         };
-        match source.downcast_ref() {
-            Some(storage::Error::Store(error)) if is_lost(error) => Self::Recover,
-            Some(storage::Error::Store(error)) if error.is_out_of_space() => Self::Wait,
+        match storage_error {
+            Some(storage::Error::Store(cause)) if is_lost(cause) => Self::Recover,
+            Some(storage::Error::Store(cause)) if cause.is_out_of_space() => Self::Wait,
             Some(storage::Error::Store(store::Error::Refused { .. })) => Self::GrantAccess,
             Some(storage::Error::Store(store::Error::Indefinite { key, .. }))
                 if key.starts_with(key::EXPRESS) =>
@@ -76,8 +79,8 @@ impl Remedy {
                 Self::WaitOrRecover
             }
             Some(storage::Error::NewerFormat { .. }) => Self::Reconfigure,
-            Some(storage::Error::Damaged { .. }) if cause.is_outage() => Self::Reconfigure,
-            _ if !cause.is_outage() => Self::Repair,
+            Some(storage::Error::Damaged { .. }) if error.is_outage() => Self::Reconfigure,
+            _ if !error.is_outage() => Self::Repair,
             _ if place == Place::Express => Self::WaitOrRecover,
             _ => Self::Wait,
         }
@@ -93,6 +96,41 @@ impl Remedy {
             Self::Recover => "recover",
             Self::Reconfigure => "reconfigure",
         }
+    }
+}
+
+/// Why a step of a collection has failed.
+#[derive(Debug)]
+pub(super) enum StepError {
+    /// An obstacle that the feed has noted.
+    Obstacle(Arc<Obstacle>),
+    /// Any other error.
+    Other(Error),
+}
+
+impl StepError {
+    /// Turns a failure of the store into an obstacle of the whole feed, and notes that obstacle.
+    pub(super) fn noted(self, feed: &Feed) -> Self {
+        let Self::Other(cause @ (Error::Unavailable { .. } | Error::Storage { .. })) = self else {
+            return self;
+        };
+        let obstacle = Obstacle::new(feed, Subject::Feed, None, cause);
+        feed.obstacles.note(feed, &obstacle, NewestHint::default());
+        Self::Obstacle(obstacle)
+    }
+
+    /// The public error, whose message names streams only if the caller may see them.
+    pub(super) fn into_error(self, naming: Naming) -> Error {
+        match self {
+            Self::Obstacle(obstacle) => obstacle.error(naming),
+            Self::Other(error) => error,
+        }
+    }
+}
+
+impl From<Error> for StepError {
+    fn from(error: Error) -> Self {
+        Self::Other(error)
     }
 }
 
@@ -131,44 +169,20 @@ impl Obstacle {
         })
     }
 
-    /// Notes the error of a step as an obstacle, unless it is one already or no failure of the store.
-    pub(super) fn of_step(feed: &Feed, error: Error) -> Error {
-        match &error {
-            Error::Unavailable { source, .. } | Error::Storage { source, .. }
-                if !source.is::<Self>() =>
-            {
-                let obstacle = Self::new(feed, Subject::Feed, None, error);
-                feed.obstacles.note(feed, &obstacle, NewestHint::default());
-                obstacle.error()
-            }
-            _ => error,
-        }
-    }
-
     /// Whether all later changes wait.
     pub(super) fn blocks(&self) -> bool {
         self.subject == Subject::Feed || self.cause.is_outage()
     }
 
-    /// The error of a collection. Its message names no stream.
-    pub(super) fn error(self: &Arc<Self>) -> Error {
-        let message = self.message(Naming::Anonymous);
+    /// The public error, whose message names streams only if the caller may see them.
+    pub(super) fn error(self: &Arc<Self>, naming: Naming) -> Error {
+        let message = self.message(naming);
         let source = self.clone();
-        match self.cause.is_outage() {
-            true => Error::Unavailable { message, source },
-            false => Error::Storage { message, source },
+        if self.cause.is_outage() {
+            Error::Unavailable { message, source }
+        } else {
+            Error::Storage { message, source }
         }
-    }
-
-    /// Rewrites the message of an error, so that it names streams only if the caller may see them.
-    pub(super) fn reword(mut error: Error, naming: Naming) -> Error {
-        if let Error::Unavailable { message, source } | Error::Storage { message, source } =
-            &mut error
-            && let Some(obstacle) = source.downcast_ref::<Self>()
-        {
-            *message = obstacle.message(naming);
-        }
-        error
     }
 
     pub(super) fn message(&self, naming: Naming) -> String {

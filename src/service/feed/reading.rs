@@ -12,7 +12,6 @@ use crate::engine::{ManifestVersion, Reader};
 use crate::service::error::{Error, Result};
 use crate::service::feed::collector::Collector;
 use crate::service::feed::filter::Selection;
-use crate::service::feed::obstacles::Obstacle;
 use crate::service::feed::{Feed, Feeds, unfinished};
 use crate::storage::format::amount::Amount;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -175,18 +174,18 @@ impl FeedReading {
             } else {
                 deadline.remaining()
             };
-            let error = match tokio::time::timeout(longest, Collector::step(feeds, feed, is_needed))
-                .await
-            {
+            let naming = feeds.view.naming();
+            let step = Collector::step(feeds, feed, is_needed);
+            let error = match tokio::time::timeout(longest, step).await {
                 Ok(Ok(_)) => continue,
-                Ok(Err(error)) => error,
-                Err(_elapsed) => feed.obstacles.blocking().map_or_else(
-                    || unfinished(feed.container(), "collecting earlier changes"),
-                    |found| found.error(),
-                ),
+                Ok(Err(error)) => error.into_error(naming),
+                Err(_elapsed) => match feed.obstacles.blocking() {
+                    Some(obstacle) => obstacle.error(naming),
+                    None => unfinished(feed.container(), "collecting earlier changes"),
+                },
             };
             if stored_from(feed, from).count == 0 {
-                return Err(Obstacle::reword(error, feeds.view.naming()));
+                return Err(error);
             }
             *wait_until = Some(Deadline::after(Duration::ZERO));
         }

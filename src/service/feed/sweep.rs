@@ -10,6 +10,7 @@ use crate::service::error::{Error, Result, durable};
 use crate::service::feed::cleanup::Cleanup;
 use crate::service::feed::collector::Collector;
 use crate::service::feed::markers::{PAGE_KEYS, is_of_feed};
+use crate::service::feed::obstacles::Naming;
 use crate::service::feed::{Feeds, has_events_of};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::feed_marker::Marked;
@@ -103,15 +104,17 @@ impl FeedSweep<'_> {
         let number = feed.collector.next_number();
         let is_needed = || !feed.collector.covers(number) && !deadline.has_passed();
         while is_needed() {
-            Collector::step(self.feeds, &feed, is_needed).await?;
+            Collector::step(self.feeds, &feed, is_needed)
+                .await
+                .map_err(|error| error.into_error(Naming::Anonymous))?;
         }
         feed.collector.wait_for_cleanups().await;
         Cleanup::new(self.feeds, &feed).save_oldest().boxed().await;
         feed.ledger.write_checkpoint(&feed).await?;
-        feed.obstacles
-            .damaged(1)
-            .first()
-            .map_or(Ok(()), |obstacle| Err(obstacle.error().into()))
+        match feed.obstacles.damaged(1).first() {
+            Some(obstacle) => Err(obstacle.error(Naming::Anonymous).into()),
+            None => Ok(()),
+        }
     }
 
     /// Lets the sweeper remove the records of a stream that no collector needs any more.

@@ -1,8 +1,6 @@
 //! Checks that a missing or new stream does not hide lost events.
 
-use std::sync::Arc;
-
-use crate::service::error::{Error, Result, Unfinished};
+use crate::service::error::{Error, Result};
 use crate::service::lifecycle::Lifecycle;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key;
@@ -26,10 +24,7 @@ pub(crate) async fn check_nothing_lost(
     let entries = catalog_entries(&*store, stream).await?;
     if let Some(lost) = LostStream::find_among(&*store, stream, &entries, current).await? {
         let message = format!("a stream named `{name}` has lost its manifest: run `leat repair`");
-        return Err(Error::Storage {
-            message,
-            source: Arc::new(lost),
-        });
+        return Err(Error::lost_stream(message, lost));
     }
     if let Some(live) = live {
         lifecycle.without_lost_predecessor.insert(live, ());
@@ -43,10 +38,7 @@ pub(crate) async fn check_nothing_lost(
         if key::is_restored(entry.incarnation) {
             let message =
                 format!("stream `{name}` is being restored: wait, or let `leat restore` finish it");
-            return Err(Error::Unavailable {
-                message,
-                source: Arc::new(Unfinished),
-            });
+            return Err(Error::unfinished(message));
         }
     }
     Ok(())

@@ -36,6 +36,9 @@ pub(crate) trait ContainerRecord:
     /// Kind of the streams in it.
     const KIND: StreamKind;
 
+    /// The name of a container, together with its kind.
+    fn container_name(name: &Self::Id) -> ContainerName;
+
     /// Incarnations of containers that were open when this process last looked.
     ///
     /// A live manifest found under a cached incarnation is valid, because a container ends only after its streams. That a

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::service::context::Context;
-use crate::service::error::{Error, Result};
+use crate::service::error::{Denial, Error, Result};
 use crate::service::lifecycle::container::ContainerRecord;
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::basin::BasinRecord;
-use crate::storage::key::StreamKind;
 use crate::store::Store;
 use crate::types::config::{BasinConfig, StorageClass, StreamConfig};
 use crate::types::display::duration;
@@ -43,34 +42,19 @@ pub(crate) enum Removal {
 impl Removal {
     /// Fails if this record of a container is protected.
     pub(crate) fn check<C: ContainerRecord>(self, record: &C, name: &C::Id) -> Result<()> {
-        self.refuse(
-            record.header(),
-            if C::KIND == StreamKind::S2 {
-                "basin"
-            } else {
-                "bucket"
-            },
-            name,
-        )
+        self.check_header(record.header(), &C::container_name(name))
     }
 
     /// Fails if this header of a container record is protected.
     pub(crate) fn check_header(self, header: &DocumentHeader, name: &ContainerName) -> Result<()> {
-        self.refuse(header, name.kind(), name.as_str())
-    }
-
-    fn refuse(
-        self,
-        header: &DocumentHeader,
-        kind: &str,
-        name: impl std::fmt::Display,
-    ) -> Result<()> {
         if !header.is_protected() {
             return Ok(());
         }
-        Err(Error::protected(&format!(
-            "{kind} `{name}` is protected: {self}"
-        )))
+        let denial = Denial::Protected {
+            container: name.clone(),
+            refusal: self.to_string(),
+        };
+        Err(denial.into())
     }
 
     /// Fails if a container is protected, by a request sent now.

@@ -11,12 +11,16 @@ use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
 use crate::storage::key::StreamKind;
 use crate::types::id::Incarnation;
-use crate::types::name::{BasinName, BucketName, StreamName};
+use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 
 impl ContainerRecord for BasinRecord {
     type Error = Error;
 
     const KIND: StreamKind = StreamKind::S2;
+
+    fn container_name(name: &BasinName) -> ContainerName {
+        name.into()
+    }
 
     fn cache(containers: &Containers) -> &Cache<BasinName, Incarnation> {
         &containers.basins
@@ -50,6 +54,10 @@ impl ContainerRecord for BucketRecord {
     type Error = durable::Error;
 
     const KIND: StreamKind = StreamKind::Durable;
+
+    fn container_name(name: &BucketName) -> ContainerName {
+        name.into()
+    }
 
     fn cache(containers: &Containers) -> &Cache<BucketName, Incarnation> {
         &containers.buckets
